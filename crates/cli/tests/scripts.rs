@@ -206,3 +206,34 @@ fn scripts_of_several_workers_are_atomic() {
         }
     });
 }
+
+#[test]
+fn a_script_chooses_which_copies_get_its_writes() {
+    let (folder, other) = (Folder::new("set-repl"), Folder::new("set-repl-replica"));
+    let options = ["--appendonly", "yes", "--appendfsync", "always"];
+    let mut primary = Server::in_folder(&folder, &options);
+    let port = primary.port.to_string();
+    let replica = Server::in_folder(&other, &["--replicaof", "127.0.0.1", &port]);
+    harness::until("it follows", || replica.ask("INFO")[0].contains("master_link_status:up"));
+    let write = |to: &str| format!("redis.set_repl(redis.REPL_{to}) redis.call('incr', '{to}') ");
+    let each = ["ALL", "REPLICA", "NONE", "AOF"].map(write);
+    // Under the locks of its slots and in the exclusive section; all together and each alone.
+    for first in ["", "redis.call('keys', '*')"] {
+        for writes in [each.concat()].iter().chain(&each) {
+            assert_eq!(primary.ask(&format!("EVAL \"{first} {writes} return 1\" 0")), ["1"]);
+        }
+    }
+    let offset = |server: &Server| {
+        let info = server.ask("INFO replication").remove(0);
+        info.lines().find(|line| line.starts_with("master_repl_offset")).unwrap().to_owned()
+    };
+    let holds = |server: &Server, there: &str, missing: &str| {
+        assert_eq!(server.ask(&format!("MGET ALL {there}")), ["4", "4"]);
+        assert_eq!(server.ask(&format!("EXISTS NONE {missing}")), ["0"]);
+    };
+    harness::until("it has caught up", || offset(&replica) == offset(&primary));
+    holds(&replica, "REPLICA", "AOF");
+    primary.signal("-KILL");
+    primary.ended();
+    holds(&Server::in_folder(&folder, &options), "AOF", "REPLICA");
+}

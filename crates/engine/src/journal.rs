@@ -126,7 +126,7 @@ impl Reader {
             return Err(OutOfReach);
         }
         let first = tail.stream_only.partition_point(|range| range.start < from);
-        let hidden = tail.stream_only.range(first..).copied().collect();
+        let hidden = tail.stream_only.range(first..).cloned().collect();
         Ok(Marks { hidden, names: tail.names.iter().copied().collect() })
     }
 
@@ -183,13 +183,15 @@ struct Block {
     bytes: Arc<Vec<u8>>,
 }
 
-/// A range that only replicas are to see (keep-alives): no other reader writes it down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A range that only replicas are to see (keep-alives, messages): no other reader writes it down.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamOnly {
     /// Where it begins.
     pub start: Offset,
     /// Its length.
     pub len: u64,
+    /// What the append-only file gets in its place.
+    pub for_aof: Option<Arc<[u8]>>,
 }
 
 /// From this offset on the history has this name.
@@ -381,8 +383,18 @@ impl Journal {
     /// Records effects on one database, which end up next to each other. Returns the end: what the reply to
     /// their command depends on. Call it while the slots of the effects are locked.
     pub fn append(&self, db: DbIndex, effects: &[u8]) -> Offset {
+        self.append_marked(db, effects, &[])
+    }
+
+    /// The same where some ranges of the effects are for replicas only. These count from the first byte of `effects`.
+    pub fn append_marked(&self, db: DbIndex, effects: &[u8], marks: &[StreamOnly]) -> Offset {
         let mut tail = self.tail.lock();
         tail.select(db);
+        let start = tail.end();
+        for mark in marks {
+            let mark = StreamOnly { start: start.plus(mark.start.0), ..mark.clone() };
+            tail.stream_only.push_back(mark);
+        }
         tail.push(effects);
         self.finish(tail)
     }
@@ -407,7 +419,7 @@ impl Journal {
     /// Records bytes for replicas only.
     pub fn append_stream_only(&self, bytes: &[u8]) -> Offset {
         let mut tail = self.tail.lock();
-        let mark = StreamOnly { start: tail.end(), len: bytes.len() as u64 };
+        let mark = StreamOnly { start: tail.end(), len: bytes.len() as u64, for_aof: None };
         tail.stream_only.push_back(mark);
         tail.push(bytes);
         self.finish(tail)

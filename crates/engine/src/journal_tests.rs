@@ -144,7 +144,7 @@ fn keep_alives_are_for_replicas_only() {
     assert_eq!(text(&journal, Offset(0)), b"abcPINGd");
     let reader = journal.join(Offset(0)).expect("the beginning");
     let hidden = |from| reader.marks(&journal, Offset(from)).expect("current").hidden;
-    assert_eq!(hidden(0), [StreamOnly { start: Offset(3), len: 4 }]);
+    assert_eq!(hidden(0), [StreamOnly { start: Offset(3), len: 4, for_aof: None }]);
     assert!(hidden(4).is_empty());
 }
 

@@ -9,7 +9,7 @@ use larder_store::{DbIndex, Gone, View};
 use smallvec::SmallVec;
 
 use crate::changed::{Changed, KeyFingerprint};
-use crate::journal::Journal;
+use crate::journal::{Journal, StreamOnly};
 use crate::request::Request;
 
 /// Where effects are recorded: the journal, and beside it which keys they changed.
@@ -37,6 +37,19 @@ impl EffectLog<'_> {
     }
 }
 
+/// Which copies of the data repeat an effect. Only scripts choose anything but `All`, by `redis.set_repl`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Copies {
+    /// Replicas and the append-only file.
+    All,
+    /// Replicas only.
+    Replicas,
+    /// The append-only file only.
+    Aof,
+    /// Neither.
+    None,
+}
+
 /// Effects of several commands that must stay together (a transaction), gathered until they are recorded.
 pub struct Unit<'b> {
     log: EffectLog<'b>,
@@ -47,6 +60,10 @@ pub struct Unit<'b> {
     /// The keys are wanted.
     noted: bool,
     tags: SmallVec<[KeyFingerprint; 2]>,
+    /// Where the commands go that are added from now on. Keys that expire meanwhile are deleted in all copies.
+    pub copies: Copies,
+    /// The ranges of `bytes` that the append-only file does not get.
+    marks: Vec<StreamOnly>,
 }
 
 impl<'b> Unit<'b> {
@@ -54,8 +71,17 @@ impl<'b> Unit<'b> {
     #[must_use]
     pub fn of(log: EffectLog<'b>) -> Unit<'b> {
         let noted = log.changed.is_on();
-        let (gone, bytes) = (Vec::new(), Vec::new());
-        Unit { log, gone, count: 0, bytes, noted, tags: SmallVec::new() }
+        let (gone, bytes, marks) = (Vec::new(), Vec::new(), Vec::new());
+        Unit {
+            log,
+            gone,
+            count: 0,
+            bytes,
+            noted,
+            tags: SmallVec::new(),
+            copies: Copies::All,
+            marks,
+        }
     }
 
     /// Adds what the view let go since the last call: a deletion for each key. Keys of another database than the
@@ -82,16 +108,31 @@ impl<'b> Unit<'b> {
     pub fn add(&mut self, request: &Request<'_>, effects: &mut Effects, changes: u64, ok: bool) {
         let changes = if repeats(request.entry.command) && ok { changes } else { 0 };
         let count = effects.close(changes, request.args.all());
-        self.count += count;
-        if self.bytes.is_empty() {
-            self.bytes = effects.take();
-        } else {
-            self.bytes.extend_from_slice(effects.bytes());
+        match self.copies {
+            _ if count == 0 => return,
+            Copies::None => return,
+            Copies::All if self.bytes.is_empty() => self.bytes = effects.take(),
+            Copies::All => self.bytes.extend_from_slice(effects.bytes()),
+            Copies::Replicas => self.add_for_replicas(effects.bytes(), None),
+            Copies::Aof => {
+                // Replies wait for offsets, so it needs bytes of the stream. As two requests it becomes a transaction, before
+                // whose end the file notes its true position.
+                self.add_for_replicas(b"*1\r\n$4\r\nPING\r\n", Some(effects.bytes()));
+                self.count += 1;
+            }
         }
-        if self.noted && count > 0 {
+        self.count += count;
+        if self.noted {
             // A key that was only read among them costs its bytes in a copy, no more.
             self.tags.extend(request.keys.iter().map(|key| KeyFingerprint::of(key.name)));
         }
+    }
+
+    #[cold]
+    fn add_for_replicas(&mut self, bytes: &[u8], for_aof: Option<&[u8]>) {
+        let (start, len) = (Offset(self.bytes.len() as u64), bytes.len() as u64);
+        self.marks.push(StreamOnly { start, len, for_aof: for_aof.map(Into::into) });
+        self.bytes.extend_from_slice(bytes);
     }
 
     fn record_gone(&mut self) {
@@ -106,13 +147,16 @@ impl<'b> Unit<'b> {
         let journal = self.log.journal;
         let end = match self.count {
             0 => return,
-            1 => journal.append(db, &self.bytes),
+            1 => journal.append_marked(db, &self.bytes, &self.marks),
             _ => {
                 let mut whole = Vec::with_capacity(self.bytes.len() + 32);
                 encode_command(&mut whole, &[b"MULTI"]);
+                for mark in &mut self.marks {
+                    mark.start = mark.start.plus(whole.len() as u64);
+                }
                 whole.extend_from_slice(&self.bytes);
                 encode_command(&mut whole, &[b"EXEC"]);
-                journal.append(db, &whole)
+                journal.append_marked(db, &whole, &self.marks)
             }
         };
         self.log.note(end, self.tags);
@@ -191,7 +235,7 @@ impl<'b> Transaction<'b> {
     }
 
     fn append(&mut self, unit: &Unit<'b>, db: DbIndex) {
-        let end = self.log.journal.append(db, &unit.bytes);
+        let end = self.log.journal.append_marked(db, &unit.bytes, &unit.marks);
         self.log.note(end, unit.tags.iter().copied());
         self.begun = Some(db);
     }

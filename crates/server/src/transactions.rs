@@ -19,7 +19,7 @@ use crate::clock::Ticks;
 use crate::control::control_of;
 use crate::control::{ControlCommand, Session, persistence};
 use crate::dispatch::{self, Ready};
-use crate::durability::record::{Transaction, Unit};
+use crate::durability::record::{Copies, Transaction, Unit};
 use crate::durability::save;
 use crate::execution::{self, Recording};
 use crate::recorder::CompletedCommand;
@@ -418,8 +418,8 @@ fn run_exclusive(session: &mut Session<'_, '_, '_>, multi: &Multi, flag: Option<
 /// Where a command belongs that runs in the exclusive section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// To a script.
-    OfScript,
+    /// To a script, whose writes go to these copies.
+    OfScript(Copies),
     /// To a transaction with others.
     OfTransaction,
     /// It is all of a transaction.
@@ -436,8 +436,10 @@ pub fn run_alone(session: &mut Session<'_, '_, '_>, request: &Request<'_>, part:
         let (id, tracker) = (client.id, client.caches().cloned());
         let view = execution::view_for(server, client.db, request, session.turn.now);
         let mut context = context(server, client, view, session.turn.rng);
-        context.in_script = part == Part::OfScript;
         let mut unit = Unit::of(server.effect_log());
+        if let Part::OfScript(copies) = part {
+            (context.in_script, unit.copies) = (true, copies);
+        }
         let ready = &mut *session.turn.ready;
         let failed = run_queued(server, &mut context, tracker.as_ref(), request, &mut unit, ready);
         if let Some(whole) = &mut session.transaction {

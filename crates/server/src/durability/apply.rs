@@ -170,6 +170,8 @@ impl<'s> Applier<'s> {
                     None => self.record(raw),
                 }
             }
+            // It stands for what a script wrote for its primary's append-only file alone.
+            ("ping", Some(queue)) => queue.raw.extend_from_slice(raw),
             (_, Some(queue)) => {
                 queue.raw.extend_from_slice(raw);
                 queue.requests.push((self.db, dispatch::owned(args)));

@@ -17,7 +17,7 @@ use super::attendant::Attendant;
 use crate::clock::Ticks;
 use crate::control::Session;
 use crate::dispatch::{self, OUT_OF_MEMORY};
-use crate::durability::record::{Transaction, Unit};
+use crate::durability::record::{Copies, Transaction, Unit};
 use crate::recorder::CompletedCommand;
 use crate::request::Request;
 use crate::server::Server;
@@ -113,6 +113,7 @@ pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
     slot: Option<u16>,
     keeps_to_slot: bool,
     has_written: bool,
+    copies: Copies,
     what: (&'h Code, Args<'h>),
     began: Ticks,
     /// When others are told that the server is busy.
@@ -154,6 +155,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             slot: has_keys.then(|| server.keyspace.locate(declared).slot),
             keeps_to_slot: server.cluster.is_on() && !crosses,
             has_written: false,
+            copies: Copies::All,
             what,
             began: Ticks::now(),
             threshold: (threshold > 0).then(|| Duration::from_millis(threshold)),
@@ -322,6 +324,7 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
         let session = &mut *self.session;
         if let (Some(locked), Run::Data(_)) = (&mut self.locked, request.entry.command.run) {
             locked.context.reply.set_version(reply.version());
+            locked.unit.copies = self.copies;
             let failed = locked.run(session, &request);
             let said = locked.context.reply.written_since(0);
             enter(session, &request, begun, failed, said);
@@ -330,7 +333,8 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
         // Commands write to the client: what they say to a script is taken from there.
         let kept = std::mem::take(&mut session.client.out);
         let version = std::mem::replace(&mut session.client.version, reply.version());
-        let failed = transactions::run_alone(session, &request, transactions::Part::OfScript);
+        let failed =
+            transactions::run_alone(session, &request, transactions::Part::OfScript(self.copies));
         let said = std::mem::replace(&mut session.client.out, kept);
         session.client.version = version;
         enter(session, &request, begun, failed, &said);
@@ -352,8 +356,14 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
         functions::log(level, message);
     }
 
-    /// The log and the replicas hold the same here, so a script cannot choose one of them.
-    fn set_replication(&mut self, _: ReplicationTargets) {}
+    fn set_replication(&mut self, targets: ReplicationTargets) {
+        self.copies = match (targets.replicas, targets.aof) {
+            (true, true) => Copies::All,
+            (true, false) => Copies::Replicas,
+            (false, true) => Copies::Aof,
+            (false, false) => Copies::None,
+        };
+    }
 
     fn interruption(&mut self) -> Option<Interruption> {
         let threshold = u64::try_from(self.threshold?.as_nanos()).unwrap_or(u64::MAX);

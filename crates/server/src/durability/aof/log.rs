@@ -104,11 +104,10 @@ impl Log {
             let marks = self.reader.marks(&server.journal, self.position)?;
             for part in &parts {
                 for (bytes, end) in pieces(part, &marks, to) {
-                    if bytes.is_empty() {
-                        self.gap |= end > self.position;
-                    } else {
+                    if !bytes.is_empty() {
                         self.note_place(&marks)?;
                     }
+                    self.gap |= end.since(self.position) != bytes.len() as u64;
                     self.set.append(bytes, end.0)?;
                     self.position = end;
                 }
@@ -199,26 +198,28 @@ impl Log {
 
 /// The bytes of a part that the log is to have, each with the offset where it ends, up to an offset. Where it is to have
 /// none, they are empty; none crosses a place where the history is named anew.
-fn pieces<'p>(part: &'p Part, marks: &Marks, to: Offset) -> Vec<(&'p [u8], Offset)> {
+fn pieces<'p>(part: &'p Part, marks: &'p Marks, to: Offset) -> Vec<(&'p [u8], Offset)> {
     let (mut at, end) = (part.start, part.end().min(to));
     if at >= end {
         return Vec::new();
     }
     let place = |offset: Offset| usize::try_from(offset.since(part.start)).unwrap_or(usize::MAX);
     let hidden = marks.hidden.iter().map(|range| (range.start, range.start.plus(range.len)));
-    let bounds = hidden.clone().flat_map(|(from, until)| [from, until]);
+    let bounds = hidden.flat_map(|(from, until)| [from, until]);
     let names = marks.names.iter().map(|named| named.from);
     let mut bounds: Vec<Offset> =
         bounds.chain(names).filter(|bound| at < *bound && *bound < end).collect();
     bounds.push(end);
     bounds.sort_unstable();
     bounds.dedup();
-    let mut hidden = hidden.peekable();
+    let mut hidden = marks.hidden.iter().peekable();
     let mut pieces = Vec::with_capacity(bounds.len());
     for bound in bounds {
-        while hidden.next_if(|(_, until)| *until <= at).is_some() {}
-        let is_hidden = hidden.peek().is_some_and(|(from, _)| *from <= at);
-        let bytes = part.bytes().get(place(at)..place(bound)).filter(|_| !is_hidden);
+        while hidden.next_if(|range| range.start.plus(range.len) <= at).is_some() {}
+        let bytes = match hidden.peek().filter(|range| range.start <= at) {
+            Some(range) => range.for_aof.as_deref(),
+            None => part.bytes().get(place(at)..place(bound)),
+        };
         pieces.push((bytes.unwrap_or(&[]), bound));
         at = bound;
     }
