@@ -69,10 +69,10 @@ pub struct RoutingNode {
     pub endpoint_ipv6: Option<String>,
     /// Its address on the bus, for connections among nodes (replication, MIGRATE).
     pub host: String,
-    /// Client port without TLS; 0 if there is none.
-    pub port: u16,
-    /// Client port with TLS; 0 if there is none.
-    pub tls_port: u16,
+    /// Its client ports as other nodes reach them.
+    pub ports: Ports,
+    /// Those that clients are told.
+    pub client_ports: Ports,
     /// Whether it is a replica.
     pub is_replica: bool,
     /// Whether the cluster agrees that it does not answer.
@@ -81,12 +81,20 @@ pub struct RoutingNode {
     pub zone: String,
 }
 
-impl RoutingNode {
-    /// The port for a client that came with (`tls`) or without TLS; the other one if there is no such port.
+/// The two client ports of a node; 0 where there is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ports {
+    /// Without TLS.
+    pub plain: u16,
+    /// With TLS.
+    pub tls: u16,
+}
+
+impl Ports {
+    /// The port for a connection with (`tls`) or without TLS; the other one if there is no such port.
     #[must_use]
-    pub const fn client_port(&self, tls: bool) -> u16 {
-        let prefer_tls = self.port == 0 || (tls && self.tls_port != 0);
-        if prefer_tls { self.tls_port } else { self.port }
+    pub const fn choose(self, tls: bool) -> u16 {
+        if self.plain == 0 || (tls && self.tls != 0) { self.tls } else { self.plain }
     }
 }
 

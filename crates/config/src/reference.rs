@@ -32,7 +32,7 @@ pub fn page() -> String {
         "# Configuration\n\n\
          <!-- Made from the option table by a test; change the table, not this page. -->\n\n\
          Larder reads `redis.conf`: `larder [file] [-] [--option value ...]`; a later line wins. Every option of \
-         Redis 7.0 and Valkey 8 is known.\n\n\
+         Redis 7.0 and Valkey 9.1 is known.\n\n\
          - **works**: as described.\n\
          - **no effect**: accepted, checked and shown, and a line in the log says that nothing obeys it.\n\
          - **refused**: only the default is accepted, because the feature behind it is not there.\n\n\
@@ -42,9 +42,8 @@ pub fn page() -> String {
          clients stay off as in Redis, so that no client is closed by a limit that nobody set. `databases` ends at \
          256.\n\n\
          Lines that are no options: `include` (nested 16 deep; the last part of the path may hold a pattern), \
-         `rename-command NAME NEW` (an empty name takes the command away). `user` is accepted for the \
-         user `default` with all rights only, as CONFIG REWRITE of Redis writes it (its password comes from \
-         `requirepass`); `loadmodule` and `sentinel` are refused. Values with control characters are refused, passwords apart. CONFIG SET cannot change options marked *at start*, \
+         `rename-command NAME NEW` (an empty name takes the command away), \
+         `user NAME RULES` ([users](security.md)); `loadmodule` and `sentinel` are refused. Values with control characters are refused, passwords apart. CONFIG SET cannot change options marked *at start*, \
          and those marked *protected* only if `enable-protected-configs` allows it.\n",
     );
     for (theme, rows) in options::THEMES {

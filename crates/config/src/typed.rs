@@ -84,6 +84,12 @@ config! {
     tls_prefer_server_ciphers: bool = "tls-prefer-server-ciphers",
     /// Sessions are kept.
     tls_session_caching: bool = "tls-session-caching",
+    /// Most sessions that are kept; 0 = no limit of the user's.
+    tls_session_cache_size: usize = "tls-session-cache-size",
+    /// Seconds for which one is kept.
+    tls_session_cache_timeout: u64 = "tls-session-cache-timeout",
+    /// Seconds between two looks at the files of TLS.
+    tls_auto_reload_interval: u64 = "tls-auto-reload-interval",
     /// Refuses foreign hosts while there is no password.
     protected_mode: bool = "protected-mode",
     /// Connections waiting to be accepted.
@@ -238,6 +244,10 @@ config! {
     cluster_announce_port: u16 = "cluster-announce-port",
     /// The same with TLS.
     cluster_announce_tls_port: u16 = "cluster-announce-tls-port",
+    /// Port shown to clients; 0 = the one that other nodes use.
+    cluster_announce_client_port: u16 = "cluster-announce-client-port",
+    /// The same with TLS.
+    cluster_announce_client_tls_port: u16 = "cluster-announce-client-tls-port",
     /// Its bus port; 0 = the one that it listens on.
     cluster_announce_bus_port: u16 = "cluster-announce-bus-port",
     /// What redirections show.

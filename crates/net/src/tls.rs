@@ -3,6 +3,7 @@
 mod certificate;
 mod ciphers;
 mod files;
+mod sessions;
 mod trust;
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
@@ -19,6 +20,7 @@ use crate::socket;
 
 pub use certificate::CertificateField;
 pub use files::{ClientCertificates, KeyFile, TlsConfig, TlsFiles};
+pub use sessions::SessionLimits;
 
 /// Bytes taken from a socket at once: a record of the greatest size.
 const RECEIVED_MAX: usize = 17 * 1024;

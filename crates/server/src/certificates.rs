@@ -1,11 +1,11 @@
-//! The certificates in force: read at the start, by CONFIG SET, and when their files change. Who has connected stays as he is; new ones
+//! The certificates in force: read at the start, by CONFIG SET, and when their files change. Open connections keep theirs; new ones
 //! are for new connections. What is bad changes nothing. It must never know who shows them to whom.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use larder_net::{ClientCertificates, KeyFile, TlsConfig, TlsFiles};
+use larder_net::{ClientCertificates, KeyFile, SessionLimits, TlsConfig, TlsFiles};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::config::{Config, TlsAuthClients};
@@ -18,7 +18,7 @@ pub struct Certificates {
     current: RwLock<Option<TlsConfig>>,
     /// There are some.
     shown: AtomicBool,
-    /// Held by whoever reads the files until what he has read is in force, so that nobody puts an older state in its place.
+    /// Held from reading the files until they are in force, so that no other thread puts an older state in its place.
     seen: Mutex<Seen>,
 }
 
@@ -29,6 +29,8 @@ pub struct Seen {
     read: Vec<Stamp>,
     /// At the last look, if they had changed.
     changed: Option<Vec<Stamp>>,
+    /// Seconds since the last look.
+    waited: u64,
 }
 
 /// What changes with a file: when it was written, its length, and which one it is.
@@ -52,16 +54,21 @@ impl Certificates {
 
     /// Puts them in force for connections from now on.
     pub fn set(&self, seen: &mut Seen, stamps: Vec<Stamp>, tls: Option<TlsConfig>) {
-        *seen = Seen { read: stamps, changed: None };
+        *seen = Seen { read: stamps, ..Seen::default() };
         self.shown.store(tls.is_some(), Ordering::Relaxed);
         *self.current.write() = tls;
     }
 
     /// Reads the files anew when they have changed, and have stopped changing: a certificate and its key are seldom written
-    /// at the same moment.
+    /// at the same moment. Call it once a second.
     pub fn look(&self, config: &Config, doors: &BoundListeners) {
         // The thread that sets options holds this, too: the next look is soon enough.
         let Some(mut seen) = self.seen.try_lock() else { return };
+        seen.waited += 1;
+        if seen.changed.is_none() && seen.waited < config.tls_auto_reload_interval {
+            return;
+        }
+        seen.waited = 0;
         let stamps = stamps(config);
         if stamps == seen.read {
             seen.changed = None;
@@ -81,7 +88,7 @@ impl Certificates {
             }
             Err(reason) => {
                 // Told once: these files are not read again before they change.
-                *seen = Seen { read: stamps, changed: None };
+                *seen = Seen { read: stamps, ..Seen::default() };
                 warning(&format!(
                     "The files of TLS have changed, and are bad: {reason}. The former certificate stays in force."
                 ));
@@ -160,7 +167,10 @@ pub fn read(config: &Config) -> Result<Option<TlsConfig>, String> {
         ciphers: config.tls_ciphers.clone(),
         suites: config.tls_ciphersuites.clone(),
         own_order: config.tls_prefer_server_ciphers,
-        sessions: config.tls_session_caching,
+        sessions: config.tls_session_caching.then(|| SessionLimits {
+            count: config.tls_session_cache_size,
+            age: Duration::from_secs(config.tls_session_cache_timeout),
+        }),
     };
     TlsConfig::read(&files).map(Some)
 }

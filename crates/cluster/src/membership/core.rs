@@ -251,6 +251,8 @@ impl Core {
         me.about.nodename.clone_from(&settings.announce_nodename);
         me.about.client_ipv4.clone_from(&settings.announce_client_ipv4);
         me.about.client_ipv6.clone_from(&settings.announce_client_ipv6);
+        me.about.client_port = settings.announce_client_port;
+        me.about.client_tls_port = settings.announce_client_tls_port;
         me.about.zone.clone_from(&settings.zone);
         me.no_failover = settings.replica_no_failover;
         // Clients may be told of all of them in another way now.

@@ -184,9 +184,13 @@ pub enum Fault {
     Lose(i64),
     /// With such a message its link breaks.
     CloseOnLoss(bool),
+    /// Links that are gone are not opened again.
+    NoReconnection(bool),
+    /// Nodes are pinged only when their time has come.
+    NoRandomPings(bool),
     /// The links with a node break.
     Cut {
-        /// Its id.
+        /// Its id, or `all`.
         node: String,
         /// That to the node.
         to: bool,

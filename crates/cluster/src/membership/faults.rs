@@ -8,6 +8,8 @@ pub(super) struct Faults {
     lost: Option<i64>,
     /// With a message that is lost its link breaks.
     pub(super) closes: bool,
+    pub(super) no_reconnection: bool,
+    pub(super) no_random_pings: bool,
 }
 
 impl Faults {
@@ -16,6 +18,8 @@ impl Faults {
         match fault {
             Fault::Lose(kind) => self.lost = (*kind != -1).then_some(*kind),
             Fault::CloseOnLoss(closes) => self.closes = *closes,
+            Fault::NoReconnection(on) => self.no_reconnection = *on,
+            Fault::NoRandomPings(on) => self.no_random_pings = *on,
             Fault::Cut { .. } => {}
         }
     }

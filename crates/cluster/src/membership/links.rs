@@ -87,7 +87,7 @@ impl Core {
     pub(super) fn connect(&mut self, key: NodeKey) {
         let (now, pause_max) = (self.now, self.timeout() / PAUSE_SHARE);
         let Some(node) = self.members.get_linked_mut(key) else { return };
-        if node.outbound.is_some() || !node.has_address() {
+        if node.outbound.is_some() || !node.has_address() || self.faults.no_reconnection {
             return;
         }
         let pause = PAUSE_MS.saturating_mul(1 << node.attempts.min(16));
@@ -297,11 +297,13 @@ fn kind_of(body: &Body) -> Kind {
 impl Core {
     pub(super) fn begin_fault(&mut self, fault: &Fault) {
         self.faults.begin(fault);
-        if let Fault::Cut { node, to, from } = fault
-            && let Some(node) = self.members.find(node)
-        {
-            let links = [node.outbound.filter(|_| *to), node.inbound.filter(|_| *from)];
-            links.into_iter().flatten().for_each(|link| self.close_link(link));
+        let Fault::Cut { node: id, to, from } = fault else { return };
+        let all = id.eq_ignore_ascii_case("all");
+        let nodes = self.members.others().filter(|node| all || node.id.as_str() == id);
+        let links =
+            nodes.flat_map(|node| [node.outbound.filter(|_| *to), node.inbound.filter(|_| *from)]);
+        for link in links.flatten().collect::<Vec<_>>() {
+            self.close_link(link);
         }
     }
 

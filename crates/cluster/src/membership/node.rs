@@ -9,7 +9,7 @@ use super::event::LinkId;
 use super::settings::{EndpointType, Settings};
 use crate::bus::{ExtensionSet, Extensions, flags};
 use crate::node_id::NodeId;
-use crate::routing::RoutingNode;
+use crate::routing::{Ports, RoutingNode};
 use crate::slot_set::SlotSet;
 
 /// A node's number in this process. Unlike the id it never changes, and it is never given to another node.
@@ -190,20 +190,33 @@ impl Node {
         }
     }
 
+    /// Its client ports as other nodes reach them.
+    pub const fn ports(&self, settings: &Settings) -> Ports {
+        match settings.tls_cluster {
+            true => Ports { plain: self.other_port, tls: self.port },
+            false => Ports { plain: self.port, tls: self.other_port },
+        }
+    }
+
+    /// The ports that clients are told.
+    pub fn client_ports(&self, settings: &Settings) -> Ports {
+        let own = self.ports(settings);
+        let or = |announced: u16, own: u16| if announced == 0 { own } else { announced };
+        Ports {
+            plain: or(self.about.client_port, own.plain),
+            tls: or(self.about.client_tls_port, own.tls),
+        }
+    }
+
     /// All that clients are told of it.
     pub fn for_clients(&self, settings: &Settings) -> RoutingNode {
-        let (port, tls_port) = if settings.tls_cluster {
-            (self.other_port, self.port)
-        } else {
-            (self.port, self.other_port)
-        };
         RoutingNode {
             id: self.id,
             endpoint: self.endpoint(settings, false).map(str::to_owned),
             endpoint_ipv6: self.endpoint(settings, true).map(str::to_owned),
             host: self.host.clone(),
-            port,
-            tls_port,
+            ports: self.ports(settings),
+            client_ports: self.client_ports(settings),
             is_replica: self.is_replica(),
             is_failed: self.is_failed(),
             zone: self.about.zone.clone(),

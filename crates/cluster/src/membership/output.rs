@@ -188,7 +188,7 @@ impl Core {
     fn replication_source(&self) -> Option<(NodeId, &str, u16)> {
         let primary = self.members.get(self.members.me.primary()?)?;
         if primary.has_address() {
-            let port = self.shown_port(primary, self.settings.tls_replication);
+            let port = primary.ports(&self.settings).choose(self.settings.tls_replication);
             Some((primary.id, &primary.host, port))
         } else {
             self.followed()

@@ -12,6 +12,7 @@ use super::node::{Health, Node, NodeKey};
 use super::query::{Asker, Query, Value};
 use super::settings::EndpointType;
 use crate::node_id::NodeId;
+use crate::routing::Ports;
 
 fn text(value: impl Into<String>) -> Value {
     Value::Text(value.into())
@@ -96,7 +97,7 @@ impl Core {
     }
 
     fn slots_node(&self, node: &Node, asker: Asker) -> Value {
-        let port = self.shown_port(node, asker.tls);
+        let port = node.client_ports(&self.settings).choose(asker.tls);
         let mut more = Vec::new();
         if self.settings.endpoint_type != EndpointType::Ip {
             more.push(("ip", text(node.client_host(asker.ipv6))));
@@ -141,11 +142,7 @@ impl Core {
     }
 
     fn shards_node(&self, node: &Node, asker: Asker) -> Value {
-        let (port, tls_port) = if self.settings.tls_cluster {
-            (node.other_port, node.port)
-        } else {
-            (node.port, node.other_port)
-        };
+        let Ports { plain: port, tls: tls_port } = node.client_ports(&self.settings);
         let offset = self.offset(node);
         let health = match (node.health, node.is_replica(), offset) {
             (Health::Failed(_), ..) => "fail",

@@ -32,12 +32,6 @@ impl Core {
         }
     }
 
-    /// The port that a client is shown: the one for its kind, with TLS or without, if the node has it.
-    pub(super) fn shown_port(&self, node: &Node, tls: bool) -> u16 {
-        let first = tls == self.settings.tls_cluster || node.other_port == 0;
-        if first { node.port } else { node.other_port }
-    }
-
     /// One node's line. A client is shown what is for it, nodes.conf what nodes use among themselves.
     pub(super) fn node_line(&self, node: &Node, asker: Option<Asker>) -> NodeLine {
         let is_me = node.key == self.members.me.key;
@@ -47,12 +41,12 @@ impl Core {
             nodes.filter_map(|(slot, key)| Some((slot.get(), self.members.get(*key)?.id))).collect()
         };
         let connected = node.outbound.and_then(|id| self.links.get(id));
-        let tls = asker.map_or(self.settings.tls_cluster, |asker| asker.tls);
+        let shown = |asker: Asker| node.client_ports(&self.settings).choose(asker.tls);
         let unix = |at: Option<Millis>| at.map_or(0, Millis::get);
         NodeLine {
             id: node.id,
             host: asker.map_or(&*node.host, |asker| node.client_host(asker.ipv6)).to_owned(),
-            port: self.shown_port(node, tls),
+            port: asker.map_or(node.port, shown),
             bus_port: node.bus_port,
             hostname: node.about.hostname.clone(),
             extra: self.extra_fields(node, primary),
@@ -138,8 +132,17 @@ impl Core {
         }
         let Some(node) = self.members.get_mut(key) else { return };
         node.host.clone_from(&line.host);
-        (node.port, node.bus_port) = (line.port, line.bus_port);
-        node.other_port = line.extra.tcp_port.max(line.extra.tls_port);
+        node.bus_port = line.bus_port;
+        // Valkey names both ports behind the address, and the file may be from before `tls-cluster` was changed.
+        (node.port, node.other_port) = match (line.extra.tcp_port, line.extra.tls_port) {
+            (0, 0) => (line.port, 0),
+            (plain, tls) => {
+                let or_first =
+                    |own, other| if own == 0 && other != line.port { line.port } else { own };
+                let (plain, tls) = (or_first(plain, tls), or_first(tls, plain));
+                if self.settings.tls_cluster { (tls, plain) } else { (plain, tls) }
+            }
+        };
         node.about = about(line);
         node.no_address = line.flags & flags::NOADDR != 0;
         node.no_failover = line.flags & flags::NOFAILOVER != 0;
@@ -208,5 +211,36 @@ fn about(line: &NodeLine) -> Extensions {
         zone: extra.zone,
         forgotten: Vec::new(),
         shard_id: extra.shard_id,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::{Settings, Start};
+
+    #[test]
+    fn each_port_of_a_line_keeps_its_meaning() {
+        for (fields, tls_cluster, own, told) in [
+            ("", false, (7000, 0), (7000, 0)),
+            ("", true, (0, 7000), (0, 7000)),
+            (",,tls-port=7100", false, (7000, 7100), (7000, 7100)),
+            (",,tls-port=7100", true, (7000, 7100), (7000, 7100)),
+            (",,tcp-port=6900", true, (6900, 7000), (6900, 7000)),
+            (",,tcp-port=7000,tls-port=0", false, (7000, 0), (7000, 0)),
+            (",,tcp-port=6900,tls-port=7000", true, (6900, 7000), (6900, 7000)),
+            (",,client-tcp-port=80,client-tls-port=443", false, (7000, 0), (80, 443)),
+        ] {
+            let (me, peer) = ("a".repeat(40), "b".repeat(40));
+            let nodes_conf = Some(format!(
+                "{me} 10.0.0.1:1@2 myself,master - 0 0 1 connected\n\
+                 {peer} 10.0.0.2:7000@2{fields} master - 0 0 2 connected 0\n"
+            ));
+            let settings = Settings { tls_cluster, ..Settings::default() };
+            let core = Core::new(settings, Start { nodes_conf, ..Start::default() }, Millis(0));
+            let node = &core.unwrap().routing().nodes[1];
+            assert_eq!((node.ports.plain, node.ports.tls), own, "{fields}");
+            assert_eq!((node.client_ports.plain, node.client_ports.tls), told, "{fields}");
+        }
     }
 }

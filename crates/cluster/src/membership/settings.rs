@@ -39,6 +39,10 @@ pub struct Settings {
     pub announce_client_ipv4: String,
     /// `cluster-announce-client-ipv6` of Valkey, or empty.
     pub announce_client_ipv6: String,
+    /// `cluster-announce-client-port` of Valkey, or 0.
+    pub announce_client_port: u16,
+    /// `cluster-announce-client-tls-port` of Valkey, or 0.
+    pub announce_client_tls_port: u16,
     /// `availability-zone`, or empty.
     pub zone: String,
     /// `cluster-preferred-endpoint-type`.
@@ -78,6 +82,8 @@ impl Default for Settings {
             announce_nodename: String::new(),
             announce_client_ipv4: String::new(),
             announce_client_ipv6: String::new(),
+            announce_client_port: 0,
+            announce_client_tls_port: 0,
             zone: String::new(),
             endpoint_type: EndpointType::Ip,
             require_full_coverage: true,

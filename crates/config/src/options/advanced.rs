@@ -35,6 +35,12 @@ pub(super) static ROWS: &[Row] = &[
     Row::new("io-threads-do-reads", Kind::Bool, "no", "Whether those threads read, too.")
         .immutable()
         .harmless("every worker reads and writes"),
+    Row::new("io-threads-always-active", Kind::Bool, "no", "Whether they work without load, too.")
+        .hidden()
+        .harmless("'spread-connections' says whether all workers serve from the start"),
+    Row::new("hash-seed", Kind::Secret, "", "Makes cursors of SCAN valid on other servers.")
+        .immutable()
+        .later("each process draws its own seed"),
     Row::new(
         "hz",
         Kind::Integer(0, INT),

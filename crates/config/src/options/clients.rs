@@ -104,6 +104,7 @@ pub(super) static ROWS: &[Row] = &[
         "Milliseconds after which a slow script is ended that has written nothing; others have ten times as long. 0 = no limit.",
     ),
     Row::new("lua-enable-deprecated-api", Kind::Bool, "no", "Old functions in scripts.")
+        .alias("lua-enable-insecure-api")
         .immutable()
         .hidden()
         .harmless(NO_SCRIPTS),

@@ -14,6 +14,21 @@ pub(super) static ROWS: &[Row] = &[
     .immutable(),
     Row::new("cluster-config-file", Kind::Text, "nodes.conf", "File of the nodes.").immutable(),
     Row::new(
+        "cluster-config-save-behavior",
+        Kind::Choice(&["sync", "best-effort"]),
+        "sync",
+        "Whether a node goes on when that file cannot be written.",
+    )
+    .later("a node that forgot its vote could elect two primaries, so it waits for the disk"),
+    Row::new(
+        "cluster-message-gossip-perc",
+        Kind::Integer(1, 100),
+        "10",
+        "Percentage of the nodes that a heartbeat tells of.",
+    )
+    .hidden()
+    .harmless("heartbeats tell of a tenth of the nodes, 12 at most"),
+    Row::new(
         "cluster-node-timeout",
         Kind::Integer(0, i64::MAX),
         "15000",
@@ -90,6 +105,18 @@ pub(super) static ROWS: &[Row] = &[
         Kind::Announced(Announced::Ipv6),
         "",
         "IPv6 address shown to clients.",
+    ),
+    Row::new(
+        "cluster-announce-client-port",
+        Kind::Integer(0, 65535),
+        "0",
+        "Port shown to clients; 0 = the one that other nodes use.",
+    ),
+    Row::new(
+        "cluster-announce-client-tls-port",
+        Kind::Integer(0, 65535),
+        "0",
+        "The same for TLS.",
     ),
     Row::new(
         "cluster-announce-hostname",

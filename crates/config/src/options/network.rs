@@ -66,6 +66,16 @@ pub(super) static ROWS: &[Row] = &[
     )
     .immutable()
     .later("marking sockets is not implemented"),
+    Row::new("mptcp", Kind::Bool, "no", "Multipath TCP for clients.").immutable().later(TCP_ONLY),
+    Row::new("repl-mptcp", Kind::Bool, "no", "The same for replicas.").immutable().later(TCP_ONLY),
+    Row::new("rdma-port", Kind::Integer(0, 65535), "0", "Port for RDMA; 0 = none.").later(TCP_ONLY),
+    Row::new("rdma-bind", Kind::Text, "", "Addresses for RDMA.").later(TCP_ONLY),
+    Row::new("rdma-rx-size", Kind::Integer(1 << 16, 1 << 24), "1048576", "Its receive buffer.")
+        .immutable()
+        .later(TCP_ONLY),
+    Row::new("rdma-completion-vector", Kind::Integer(-1, 1024), "-1", "Its completion vector.")
+        .immutable()
+        .later(TCP_ONLY),
     Row::new(
         "max-new-connections-per-cycle",
         Kind::Integer(1, 1000),
@@ -112,21 +122,25 @@ pub(super) static ROWS: &[Row] = &[
         "tls-session-cache-size",
         Kind::Integer(0, super::INT),
         "20480",
-        "Number of TLS sessions kept.",
-    )
-    .harmless(FIXED_SESSIONS),
+        "Number of TLS sessions kept; 0 = as many as a million.",
+    ),
     Row::new(
         "tls-session-cache-timeout",
         Kind::Integer(0, super::INT),
         "300",
         "Seconds a TLS session is kept.",
-    )
-    .harmless(FIXED_SESSIONS),
+    ),
     Row::new(
         "tls-cert-file",
         Kind::Text,
         "",
         "File of the server's certificate in PEM, followed by those between it and its authority. All files of TLS are read again, for new connections, when they change or are set anew.",
+    ),
+    Row::new(
+        "tls-auto-reload-interval",
+        Kind::Integer(0, super::INT),
+        "0",
+        "Seconds between two looks whether the files of TLS have changed; 0 = one.",
     ),
     Row::new(
         "tls-key-file",
@@ -172,4 +186,4 @@ pub(super) static ROWS: &[Row] = &[
     Row::new("tls-ciphersuites", Kind::Text, "", "The same for TLS 1.3."),
 ];
 
-const FIXED_SESSIONS: &str = "the last 256 sessions are kept";
+const TCP_ONLY: &str = "connections are plain TCP, TLS or Unix sockets";

@@ -17,6 +17,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use super::certificate::check_time;
 use super::ciphers;
+use super::sessions::{SessionCache, SessionLimits};
 use super::trust::OfAuthorities;
 
 /// Whether clients show certificates.
@@ -72,7 +73,7 @@ pub struct TlsFiles {
     /// The server's order of ciphers counts, not the client's.
     pub own_order: bool,
     /// Clients may take up an earlier session, which spares both sides most of a handshake.
-    pub sessions: bool,
+    pub sessions: Option<SessionLimits>,
 }
 
 impl TlsFiles {
@@ -89,7 +90,7 @@ impl TlsFiles {
             ciphers: String::new(),
             suites: String::new(),
             own_order: false,
-            sessions: true,
+            sessions: None,
         }
     }
 }
@@ -215,7 +216,9 @@ fn accept(
         .with_single_cert(own.chain.clone(), own.key.clone_key())
         .map_err(|error| own.refused(error))?;
     config.ignore_client_order = files.own_order;
-    if !files.sessions {
+    if let Some(limits) = files.sessions {
+        config.session_storage = Arc::new(SessionCache::new(limits));
+    } else {
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
     }

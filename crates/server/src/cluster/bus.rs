@@ -196,6 +196,8 @@ pub fn settings(config: &Config) -> Settings {
         announce_nodename: config.cluster_announce_human_nodename.clone(),
         announce_client_ipv4: config.cluster_announce_client_ipv4.clone(),
         announce_client_ipv6: config.cluster_announce_client_ipv6.clone(),
+        announce_client_port: config.cluster_announce_client_port,
+        announce_client_tls_port: config.cluster_announce_client_tls_port,
         zone: config.availability_zone.clone(),
         endpoint_type: match config.cluster_preferred_endpoint_type {
             EndpointType::Ip => larder_cluster::membership::EndpointType::Ip,

@@ -245,6 +245,6 @@ fn sent_to(word: &str, client: &Client, slot: Slot, node: &RoutingNode) -> Comma
     CommandError::new(format!(
         "{word} {} {host}:{}",
         slot.get(),
-        node.client_port(client.stream.is_tls())
+        node.client_ports.choose(client.stream.is_tls())
     ))
 }

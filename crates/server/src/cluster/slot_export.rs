@@ -173,7 +173,7 @@ impl<'s> Export<'s> {
         let Some(node) = table.node(job.target) else {
             return End::failed("The target node is not known any more");
         };
-        let (host, port) = (node.host.clone(), node.client_port(config.tls_replication));
+        let (host, port) = (node.host.clone(), node.ports.choose(config.tls_replication));
         let password = config.primaryauth.reveal();
         let auth = (!password.is_empty()).then(|| {
             (config.primaryuser.clone().map(String::into_bytes), password.as_bytes().to_vec())

@@ -53,11 +53,27 @@ const PROBES: &[Row] = &[
     ),
     (
         "clusterlink",
-        "KILL <TO | FROM | ALL> node-id",
+        "KILL <TO | FROM | ALL> <node-id | ALL>",
         "Breaks the connections with another node.",
         3,
         3,
         cut_links,
+    ),
+    (
+        "disable-cluster-random-ping",
+        "<0 | 1>",
+        "Whether other nodes are pinged only when their time has come.",
+        1,
+        1,
+        |session, args| fault(session, Fault::NoRandomPings(args.i64(2)? != 0)),
+    ),
+    (
+        "disable-cluster-reconnection",
+        "<0 | 1>",
+        "Whether broken connections to other nodes stay broken.",
+        1,
+        1,
+        |session, args| fault(session, Fault::NoReconnection(args.i64(2)? != 0)),
     ),
     (
         "drop-cluster-packet-filter",
