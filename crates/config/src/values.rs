@@ -434,6 +434,10 @@ fn announced(what: Announced, word: &str) -> Result<String, Reason> {
         Announced::Address if !word.chars().all(|letter| is_host(letter) || letter == ':') => {
             "argument must be an address"
         }
+        // The field in messages of the cluster bus holds no more.
+        Announced::Address if word.len() > 45 => {
+            "cluster-announce-ip is too long: 45 characters at most; use cluster-announce-hostname"
+        }
         Announced::Ipv4 if word.parse::<Ipv4Addr>().is_err() => "Invalid IPv4 address",
         Announced::Ipv6 if word.parse::<Ipv6Addr>().is_err() => "Invalid IPv6 address",
         Announced::Name if !word.chars().all(is_plain) => "argument contains an invalid character",

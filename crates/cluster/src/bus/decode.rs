@@ -5,7 +5,7 @@ use thiserror::Error;
 use super::extensions::Extensions;
 use super::{
     Address, Body, Decoded, GOSSIP_BYTES, Gossip, Header, Kind, LIGHT, LIGHT_HEADER_BYTES, Message,
-    SIGNATURE, VERSION, is_address,
+    SIGNATURE, VERSION,
 };
 use crate::node_id::NodeId;
 use crate::slot_set::SlotSet;
@@ -53,7 +53,7 @@ fn read_header(port: u16, bytes: &mut Bytes<'_>) -> Option<(Header, u16)> {
         zeros if zeros.iter().all(|b| *b == 0) => None,
         id => Some(NodeId::parse(id)?),
     };
-    let ip = bytes.address()?.to_owned();
+    let ip = Address::from_field(bytes.array()?)?.as_str().to_owned();
     let extensions = bytes.u16()?;
     bytes.take(30)?;
     let other_port = bytes.u16()?;
@@ -87,7 +87,10 @@ fn read_body(kind: u16, count: u16, extensions: u16, mut bytes: Bytes<'_>) -> Op
     let body = match known {
         Kind::Ping | Kind::Pong | Kind::Meet => {
             let mut entries = Bytes(bytes.take(usize::from(count) * GOSSIP_BYTES)?);
-            let gossip = (0..count).map(|_| read_gossip(&mut entries)).collect::<Option<_>>()?;
+            let mut gossip = Vec::with_capacity(count.into());
+            for _ in 0..count {
+                gossip.push(read_gossip(&mut entries)?);
+            }
             let extensions = Extensions::decode(extensions, bytes.0)?;
             return Some(Body::Heartbeat { kind: known, gossip, extensions });
         }
@@ -138,7 +141,7 @@ fn read_gossip(bytes: &mut Bytes<'_>) -> Option<Gossip> {
         id: bytes.id()?,
         ping_sent_secs: bytes.u32()?,
         pong_received_secs: bytes.u32()?,
-        ip: Address::new(bytes.text()?)?,
+        ip: Address::from_field(bytes.array()?)?,
         port: bytes.u16()?,
         bus_port: bytes.u16()?,
         flags: bytes.u16()?,
@@ -178,15 +181,5 @@ impl<'a> Bytes<'a> {
 
     fn id(&mut self) -> Option<NodeId> {
         NodeId::parse(self.take(NodeId::LEN)?)
-    }
-
-    fn address(&mut self) -> Option<&'a str> {
-        self.text().filter(|text| is_address(text))
-    }
-
-    /// The field of an address: text up to the first NUL.
-    fn text(&mut self) -> Option<&'a str> {
-        let field = self.take(super::ADDRESS_BYTES_MAX + 1)?;
-        std::str::from_utf8(field.split(|b| *b == 0).next()?).ok()
     }
 }

@@ -1,8 +1,8 @@
 //! Messages to bytes.
 
 use super::{
-    Body, ExtensionSet, Gossip, HEADER_BYTES, Header, Kind, LIGHT, LIGHT_HEADER_BYTES, Message,
-    SIGNATURE, VERSION,
+    Body, ExtensionSet, GOSSIP_BYTES, Gossip, HEADER_BYTES, Header, Kind, LIGHT,
+    LIGHT_HEADER_BYTES, Message, SIGNATURE, VERSION,
 };
 
 /// Bytes of an address field, its NULs included.
@@ -11,8 +11,8 @@ const ADDRESS_FIELD_BYTES: usize = super::ADDRESS_BYTES_MAX + 1;
 /// The frame of a message. `known` says which extensions the receiver understands.
 #[must_use]
 pub fn encode(message: &Message, known: ExtensionSet) -> Vec<u8> {
-    let mut out = Vec::with_capacity(HEADER_BYTES + 64);
     let (kind, count) = kind_and_count(&message.body);
+    let mut out = Vec::with_capacity(HEADER_BYTES + usize::from(count) * GOSSIP_BYTES + 128);
     write_header(&message.header, kind, count, &mut out);
     let extensions = write_body(&message.body, known, &mut out);
     patch(&mut out, 2214, &extensions.to_be_bytes());

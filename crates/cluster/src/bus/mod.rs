@@ -204,6 +204,14 @@ impl Address {
         is_address(text).then_some(Address { bytes })
     }
 
+    /// Reads a field of a message: the text ends at the first NUL.
+    fn from_field(mut bytes: [u8; ADDRESS_BYTES_MAX + 1]) -> Option<Address> {
+        let end = bytes.iter().position(|byte| !is_in_address(*byte))?;
+        let rest = bytes.get_mut(end..).filter(|rest| rest.first() == Some(&0))?;
+        rest.fill(0);
+        Some(Address { bytes })
+    }
+
     /// The text.
     #[must_use]
     pub fn as_str(&self) -> &str {
@@ -215,6 +223,12 @@ impl Address {
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.bytes[0] == 0
+    }
+}
+
+impl From<std::net::IpAddr> for Address {
+    fn from(ip: std::net::IpAddr) -> Address {
+        Address::new(&ip.to_string()).unwrap_or_default()
     }
 }
 
@@ -317,10 +331,11 @@ pub enum Decoded {
 /// begin another field.
 #[must_use]
 pub fn is_address(text: &str) -> bool {
-    text.len() <= ADDRESS_BYTES_MAX
-        && text
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b':' | b'-' | b'_' | b'%'))
+    text.len() <= ADDRESS_BYTES_MAX && text.bytes().all(is_in_address)
+}
+
+const fn is_in_address(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b':' | b'-' | b'_' | b'%')
 }
 
 /// Whether `text` is safe as a host name, node name or zone, for the same reason.

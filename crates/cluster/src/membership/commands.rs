@@ -56,8 +56,8 @@ impl Core {
         else {
             return fail(format!("Invalid node address specified: {host}:{port}"));
         };
-        let host = ip.to_string();
-        if !self.is_greeting(&host, bus_port) {
+        let host = ip.into();
+        if !self.is_greeting(host, bus_port) {
             self.add_handshake(host, client_port, bus_port, true);
         }
         ok()
@@ -209,7 +209,7 @@ impl Core {
 
     /// Peers notice the reset when they connect anew.
     fn close_unknown_links(&mut self) {
-        for link in self.links.iter().map(|(id, _)| id).collect::<Vec<_>>() {
+        for link in self.links.find(|_| true) {
             self.close_link(link);
         }
     }

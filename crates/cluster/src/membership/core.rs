@@ -19,6 +19,7 @@ use super::output::Output;
 use super::settings::Settings;
 use super::state::Availability;
 use super::stats::Stats;
+use crate::bus::Address;
 use crate::node_id::NodeId;
 use crate::nodes_conf::{ConfError, NodesConf};
 
@@ -244,8 +245,8 @@ impl Core {
             (settings.port, settings.tls_port)
         };
         me.bus_port = settings.bus_port;
-        if !settings.announce_ip.is_empty() {
-            me.host.clone_from(&settings.announce_ip);
+        if let Some(host) = Address::new(&settings.announce_ip).filter(|host| !host.is_empty()) {
+            me.host = host;
         }
         me.about.hostname.clone_from(&settings.announce_hostname);
         me.about.nodename.clone_from(&settings.announce_nodename);

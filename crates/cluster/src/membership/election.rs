@@ -131,14 +131,9 @@ impl Core {
 
     /// The other replicas of the same primary that may ask for votes.
     fn rivals(&self) -> impl Iterator<Item = &Node> {
-        let (me, primary) = (self.members.me.key, self.members.me.primary());
-        self.members.others().filter(move |node| {
-            node.key != me
-                && node.primary().is_some()
-                && node.primary() == primary
-                && node.is_ok()
-                && !node.no_failover
-        })
+        let me = &self.members.me;
+        let replicas = me.primary().into_iter().flat_map(|key| self.members.replicas_of(key));
+        replicas.filter(|node| node.key != me.key && node.is_ok() && !node.no_failover)
     }
 
     fn standing(&self, node: &Node, offset: u64) -> Standing {

@@ -6,7 +6,7 @@ use super::action::LogLevel;
 use super::core::Core;
 use super::event::LinkId;
 use super::node::{Health, NodeKey, NodeRole};
-use crate::bus::{Gossip, flags};
+use crate::bus::{Address, Gossip, flags};
 use crate::node_id::NodeId;
 
 /// A gossiped time may be so far ahead of this clock, in milliseconds.
@@ -60,7 +60,7 @@ impl Core {
         }
         if lost && entry.flags & flags::NOADDR == 0 && !entry.ip.is_empty() {
             let (port, other, bus) = (entry.port, entry.other_port, entry.bus_port);
-            self.set_address(key, entry.ip.as_str().to_owned(), port, other, bus);
+            self.set_address(key, entry.ip, port, other, bus);
         }
     }
 
@@ -75,7 +75,7 @@ impl Core {
                 continue;
             }
             let Some(node) = self.members.add(entry.id, now) else { continue };
-            entry.ip.as_str().clone_into(&mut node.host);
+            node.host = entry.ip;
             (node.port, node.other_port, node.bus_port) =
                 (entry.port, entry.other_port, entry.bus_port);
             // Only the role is taken over: whether it answers is seen here.
@@ -91,13 +91,13 @@ impl Core {
     }
 
     /// Whether a handshake with this address is under way.
-    pub(super) fn is_greeting(&self, host: &str, bus_port: u16) -> bool {
+    pub(super) fn is_greeting(&self, host: Address, bus_port: u16) -> bool {
         let mut nodes = self.members.others();
         nodes.any(|node| node.handshake && node.host == host && node.bus_port == bus_port)
     }
 
     /// Adds a node whose id is not known yet. It gets a random one until it answers.
-    pub(super) fn add_handshake(&mut self, host: String, port: u16, bus_port: u16, meet: bool) {
+    pub(super) fn add_handshake(&mut self, host: Address, port: u16, bus_port: u16, meet: bool) {
         let id = NodeId::random(&mut self.rng);
         let now = self.now;
         let Some(node) = self.members.add(id, now) else { return };
@@ -119,8 +119,7 @@ impl Core {
 
     /// Removes a node and its links.
     pub(super) fn remove_node(&mut self, key: NodeKey) {
-        let links = self.links.iter().filter(|(_, link)| link.node == Some(key));
-        for id in links.map(|(id, _)| id).collect::<Vec<_>>() {
+        for id in self.links.find(|link| link.node == Some(key)) {
             self.close_link(id);
         }
         self.members.remove(key);
@@ -160,7 +159,6 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bus::Address;
     use crate::membership::{Settings, Start};
 
     /// Among a thousand nodes the others tell of each so often that it would never be pinged again, and the cluster stay down here.

@@ -5,7 +5,7 @@ use larder_base::time::Millis;
 use super::core::Core;
 use super::event::LinkId;
 use super::node::{Health, Node, NodeKey};
-use crate::bus::{Address, Body, ExtensionSet, Gossip, Header, Kind, flags};
+use crate::bus::{Body, ExtensionSet, Gossip, Header, Kind, flags};
 
 /// What this node can read, as header flags.
 const OWN_ABILITIES: u16 = flags::EXTENSIONS | flags::LIGHT_PUBLISH | flags::LIGHT_MODULE;
@@ -103,7 +103,9 @@ impl Core {
         // A minority misses most of the cluster and cannot agree on anybody's failure, and what it misses when it comes back is its own
         // fault.
         let lost = self.members.lost().take(if self.is_cut_off() { wanted } else { usize::MAX });
-        told.take(wanted).chain(lost).map(gossip_about).collect()
+        let mut gossip = Vec::with_capacity(wanted + lost.size_hint().1.unwrap_or(0));
+        gossip.extend(told.take(wanted).chain(lost).map(gossip_about));
+        gossip
     }
 }
 
@@ -113,7 +115,7 @@ fn gossip_about(node: &Node) -> Gossip {
         id: node.id,
         ping_sent_secs: secs(node.ping_sent),
         pong_received_secs: secs(node.pong_received),
-        ip: Address::new(&node.host).unwrap_or_default(),
+        ip: node.host,
         port: node.port,
         bus_port: node.bus_port,
         flags: node.flags(),

@@ -1,11 +1,12 @@
 //! The connections of the bus: one that this node opened to each peer, and one that each peer opened to it. Pings go out on
 //! the first kind and are answered on the same link, so the answers on an outbound link can be counted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use larder_base::time::Millis;
+use rustc_hash::FxBuildHasher;
 
 use super::action::{Action, Frame, Lane, LogLevel};
 use super::core::Core;
@@ -41,7 +42,7 @@ pub(super) struct Link {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Links {
-    all: BTreeMap<LinkId, Link>,
+    all: HashMap<LinkId, Link, FxBuildHasher>,
     /// Those whose node is not known.
     unknown: BTreeSet<LinkId>,
     last_outbound: u64,
@@ -56,8 +57,12 @@ impl Links {
         self.all.get_mut(&id)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (LinkId, &Link)> {
-        self.all.iter().map(|(id, link)| (*id, link))
+    /// Ascending, so that a simulated run repeats.
+    pub fn find(&self, fits: impl Fn(&Link) -> bool) -> Vec<LinkId> {
+        let found = self.all.iter().filter(|(_, link)| fits(link));
+        let mut ids: Vec<LinkId> = found.map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        ids
     }
 
     /// Links whose node is not known.
@@ -96,7 +101,7 @@ impl Core {
         self.links.last_outbound += 1;
         let link = LinkId::Outbound(self.links.last_outbound);
         node.outbound = Some(link);
-        let (host, port) = (node.host.clone(), node.bus_port);
+        let (host, port) = (node.host.as_str().to_owned(), node.bus_port);
         self.links.add(link, Some(key), now);
         self.push(Action::Connect { link, host, port });
     }

@@ -10,9 +10,10 @@ use larder_base::Slot;
 use larder_base::time::Millis;
 
 use super::node::{Node, NodeKey, NodeRole};
-use super::overview::{self, Overview, Shares};
+use super::overview::{Overview, Shares};
 use super::settings::Settings;
 use crate::node_id::NodeId;
+use crate::routing::RoutingNode;
 use crate::slot_set::SlotSet;
 
 /// Most nodes that are known at once. Clusters of Redis end at 1,000 and those of Valkey at 2,000 nodes.
@@ -31,14 +32,16 @@ const AT_ONCE: Millis = Millis(i64::MIN);
 pub(super) struct Members {
     /// This node. It stands apart so that it is always there.
     pub me: Node,
-    /// Ascending by key, and `turns` and `row` in the same order. Those stand apart, so that a tick and a message read little memory.
+    /// Ascending by key, and `turns`, `row` and `shown` in the same order. Those stand apart, so that a tick and a message read little memory.
     others: Vec<Node>,
     turns: Vec<Turn>,
     /// Fingerprints of the ids.
     row: Vec<u64>,
+    /// How clients are told of each node, until it changes.
+    shown: Vec<Option<Arc<RoutingNode>>>,
     ids: HashMap<NodeId, NodeKey>,
-    /// All nodes, ascending by id, until one comes or goes.
-    by_id: OnceCell<Vec<NodeKey>>,
+    /// All nodes, ascending by id.
+    by_id: Vec<NodeKey>,
     next_key: NonZeroU32,
     owners: Vec<Option<NodeKey>>,
     /// Of the other nodes, until one of them changes.
@@ -63,8 +66,9 @@ impl Members {
             others: Vec::new(),
             turns: Vec::new(),
             row: Vec::new(),
+            shown: Vec::new(),
             ids: HashMap::from([(my_id, key)]),
-            by_id: OnceCell::new(),
+            by_id: vec![key],
             next_key: NonZeroU32::MIN.saturating_add(1),
             owners: vec![None; Slot::COUNT],
             overview: OnceCell::new(),
@@ -87,9 +91,9 @@ impl Members {
         }
         let key = NodeKey(self.next_key);
         self.next_key = self.next_key.checked_add(1)?;
-        self.ids.insert(id, key);
-        self.by_id.take();
-        self.forget_overview();
+        self.enter_id(id, key);
+        self.forget_share(self.others.len());
+        self.shown.push(None);
         self.turns.push(Turn { key, at: AT_ONCE });
         self.row.push(id.fingerprint());
         self.others.push(Node::new(key, id, now));
@@ -102,8 +106,9 @@ impl Members {
         self.turns.remove(index);
         self.row.remove(index);
         let node = self.others.remove(index);
+        self.shown.remove(index);
         self.ids.remove(&node.id);
-        self.by_id.take();
+        self.by_id.retain(|other| *other != key);
         for owner in self.owners.iter_mut().filter(|owner| **owner == Some(key)) {
             *owner = None;
         }
@@ -139,9 +144,15 @@ impl Members {
             *known = id.fingerprint();
         }
         self.ids.remove(&old);
-        self.ids.insert(id, key);
-        self.by_id.take();
+        self.by_id.retain(|other| *other != key);
+        self.enter_id(id, key);
         true
+    }
+
+    fn enter_id(&mut self, id: NodeId, key: NodeKey) {
+        self.ids.insert(id, key);
+        let is_before = |other: &NodeKey| self.get(*other).is_some_and(|node| node.id < id);
+        self.by_id.insert(self.by_id.partition_point(is_before), key);
     }
 
     fn index_of(&self, key: NodeKey) -> Option<usize> {
@@ -164,23 +175,23 @@ impl Members {
             return Some(&mut self.me);
         }
         let index = self.index_of(key)?;
-        self.overview.take();
-        self.orphans.take();
-        self.shares.get_mut().forget(index);
-        let node = self.in_turn_at_once(key)?;
-        node.shown = None;
-        Some(node)
+        self.forget_share(index);
+        *self.shown.get_mut(index)? = None;
+        self.in_turn_at_once(key)
     }
 
-    /// Derives how clients are told of each node, for those that have changed.
-    pub fn show(&mut self, settings: &Settings) {
-        // This node itself is changed anywhere.
-        self.me.shown = None;
-        for node in self.others.iter_mut().chain([&mut self.me]) {
-            if node.shown.is_none() {
-                node.shown = Some(Arc::new(node.for_clients(settings)));
+    /// The members as clients are told of them, ascending by id, each with its [place](Members::place).
+    pub fn show(&mut self, settings: &Settings) -> Vec<(usize, Arc<RoutingNode>)> {
+        let show = |node: &Node| (!node.handshake).then(|| Arc::new(node.for_clients(settings)));
+        for (shown, node) in self.shown.iter_mut().zip(&self.others) {
+            if shown.is_none() {
+                *shown = show(node);
             }
         }
+        // This node itself is changed anywhere.
+        let me = show(&self.me);
+        let places = self.by_id.iter().filter_map(|key| self.place(*key));
+        places.filter_map(|at| Some((at, self.shown.get(at).unwrap_or(&me).clone()?))).collect()
     }
 
     /// A place among all nodes, which is that of another node later.
@@ -253,6 +264,9 @@ impl Members {
             }
         };
         if let Some(node) = self.others.get_mut(about_index) {
+            if let (0, Some(now)) = (node.reporters, failing) {
+                node.reported_since = now;
+            }
             node.reporters = node.reporters.saturating_add_signed(more);
         }
         true
@@ -268,6 +282,9 @@ impl Members {
 
     /// Forgets the reports of a node's failure that are older than `oldest`.
     pub fn forget_reports(&mut self, about: NodeKey, oldest: Millis) {
+        if self.get(about).is_none_or(|node| node.reported_since >= oldest) {
+            return;
+        }
         let mut gone = 0;
         for node in &mut self.others {
             if let Ok(index) = node.reports.binary_search_by_key(&about, |(about, _)| *about)
@@ -291,6 +308,12 @@ impl Members {
 
     /// A node has answered. `fresh`: a ping that was sent after this node began to rejoin.
     pub fn take_answer(&mut self, key: NodeKey, now: Millis, fresh: bool) {
+        if fresh
+            && self.get(key).is_some_and(|node| !node.heard)
+            && let Some(index) = self.index_of(key)
+        {
+            self.forget_share(index);
+        }
         if let Some(node) = self.in_turn_at_once(key) {
             node.heard |= fresh;
             node.meet = false;
@@ -317,20 +340,31 @@ impl Members {
         self.turns.iter_mut().for_each(|turn| turn.at = AT_ONCE);
     }
 
+    fn forget_share(&mut self, index: usize) {
+        self.shares.get_mut().forget(index);
+        self.overview.take();
+        self.orphans.take();
+    }
+
     fn forget_overview(&mut self) {
-        self.shares.get_mut().forget_all();
+        self.shares.take();
         self.overview.take();
         self.orphans.take();
     }
 
     /// Other primaries that no other node replicates any more.
     pub fn orphans(&self) -> &[NodeKey] {
-        self.orphans.get_or_init(|| overview::orphans(&self.others))
+        let find = || self.shares.borrow_mut().orphans(&self.others, |key| self.index_of(key));
+        self.orphans.get_or_init(find)
     }
 
     /// What the other nodes are together.
     pub fn overview(&self) -> &Overview {
-        self.overview.get_or_init(|| self.shares.borrow_mut().sum(&self.others))
+        self.overview.get_or_init(|| {
+            let sum = self.shares.borrow_mut().sum(&self.others).clone();
+            debug_assert_eq!(sum, *Shares::default().sum(&self.others));
+            sum
+        })
     }
 
     /// The nodes that every heartbeat tells of.
@@ -366,8 +400,7 @@ impl Members {
 
     /// All nodes, ascending by id.
     pub fn by_id(&self) -> impl Iterator<Item = &Node> {
-        let sorted = || sorted_by_id(self.all()).map(|node| node.key).collect();
-        self.by_id.get_or_init(sorted).iter().filter_map(|key| self.get(*key))
+        self.by_id.iter().filter_map(|key| self.get(*key))
     }
 
     /// All others, in an order that does not change.
@@ -378,7 +411,7 @@ impl Members {
     pub fn others_mut(&mut self) -> impl Iterator<Item = &mut Node> {
         self.forget_overview();
         self.all_in_turn();
-        self.others.iter_mut().for_each(|node| node.shown = None);
+        self.shown.fill(None);
         self.others.iter_mut()
     }
 
@@ -392,7 +425,10 @@ impl Members {
 
     /// The replicas of a node, ascending by id: clients and redis-cli compare what several nodes answer.
     pub fn replicas_of(&self, primary: NodeKey) -> impl Iterator<Item = &Node> {
-        sorted_by_id(self.all().filter(move |node| node.primary() == Some(primary)))
+        let mut replicas = self.shares.borrow_mut().replicas(&self.others, primary);
+        replicas.extend(Some(&self.me).filter(|me| me.primary() == Some(primary)));
+        replicas.sort_unstable_by_key(|node| node.id);
+        replicas.into_iter()
     }
 
     /// The primary of this node's shard: itself, or the node that it follows.
@@ -448,10 +484,4 @@ impl Members {
     pub fn epoch_max(&self) -> u64 {
         self.all().map(|node| node.config_epoch).max().unwrap_or(0)
     }
-}
-
-fn sorted_by_id<'a>(nodes: impl Iterator<Item = &'a Node>) -> impl Iterator<Item = &'a Node> {
-    let mut nodes: Vec<&Node> = nodes.collect();
-    nodes.sort_unstable_by_key(|node| node.id);
-    nodes.into_iter()
 }

@@ -1,13 +1,12 @@
 //! One node of the cluster, as this node sees it.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
 
 use larder_base::time::Millis;
 
 use super::event::LinkId;
 use super::settings::{EndpointType, Settings};
-use crate::bus::{ExtensionSet, Extensions, flags};
+use crate::bus::{Address, ExtensionSet, Extensions, flags};
 use crate::node_id::NodeId;
 use crate::routing::{Ports, RoutingNode};
 use crate::slot_set::SlotSet;
@@ -38,7 +37,7 @@ pub(super) enum Health {
     Failed(Millis),
 }
 
-/// A node. What each message looks up for all the nodes that it tells of comes first, in one or two lines of the processor's cache: a
+/// A node. What each message looks up for all the nodes that it tells of comes first, in three lines of the processor's cache: a
 /// cluster of a thousand does little else.
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
@@ -61,15 +60,6 @@ pub(super) struct Node {
     pub meet: bool,
     /// It answered a ping that was sent after this node began to rejoin.
     pub heard: bool,
-    pub slots: SlotSet,
-    /// How clients are told of it, until it changes.
-    pub shown: Option<Arc<RoutingNode>>,
-    /// When anything came from it.
-    pub data_received: Option<Millis>,
-    pub outbound: Option<LinkId>,
-    pub inbound: Option<LinkId>,
-    /// Address, or empty.
-    pub host: String,
     /// Client port of the cluster's own kind.
     pub port: u16,
     /// The other client port, or 0.
@@ -80,6 +70,13 @@ pub(super) struct Node {
     pub no_failover: bool,
     /// It has or had replicas, so others' spare replicas may move to it.
     pub had_replicas: bool,
+    /// May be empty.
+    pub host: Address,
+    pub outbound: Option<LinkId>,
+    pub inbound: Option<LinkId>,
+    pub slots: SlotSet,
+    /// When anything came from it.
+    pub data_received: Option<Millis>,
     pub config_epoch: u64,
     /// Replication offset, and whether it was told since this process started.
     pub offset: Option<u64>,
@@ -87,6 +84,8 @@ pub(super) struct Node {
     pub about: Extensions,
     /// The nodes that it reports as failing, ascending, and when it last did.
     pub reports: Vec<(NodeKey, Millis)>,
+    /// No report about this node is older.
+    pub reported_since: Millis,
     pub created: Millis,
     /// Since when it refuses connections.
     pub refused: Option<Millis>,
@@ -105,7 +104,7 @@ impl Node {
             key,
             id,
             created: now,
-            host: String::new(),
+            host: Address::default(),
             port: 0,
             other_port: 0,
             bus_port: 0,
@@ -121,7 +120,6 @@ impl Node {
             config_epoch: 0,
             offset: None,
             slots: SlotSet::new(),
-            shown: None,
             ping_sent: None,
             pong_received: None,
             data_received: None,
@@ -133,6 +131,7 @@ impl Node {
             one_way_since: None,
             reports: Vec::new(),
             reporters: 0,
+            reported_since: now,
             heard: false,
         }
     }
@@ -177,7 +176,7 @@ impl Node {
     /// The address that clients are told.
     pub fn client_host(&self, ipv6: bool) -> &str {
         let announced = if ipv6 { &self.about.client_ipv6 } else { &self.about.client_ipv4 };
-        if announced.is_empty() { &self.host } else { announced }
+        if announced.is_empty() { self.host.as_str() } else { announced }
     }
 
     /// The address that clients are told, by `cluster-preferred-endpoint-type`.
@@ -214,7 +213,7 @@ impl Node {
             id: self.id,
             endpoint: self.endpoint(settings, false).map(str::to_owned),
             endpoint_ipv6: self.endpoint(settings, true).map(str::to_owned),
-            host: self.host.clone(),
+            host: self.host.as_str().to_owned(),
             ports: self.ports(settings),
             client_ports: self.client_ports(settings),
             is_replica: self.is_replica(),

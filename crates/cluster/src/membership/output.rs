@@ -11,7 +11,7 @@ use super::action::{Action, Lasting};
 use super::core::Core;
 use super::node::NodeKey;
 use crate::node_id::NodeId;
-use crate::routing::{NOBODY, Role, RoutingTable};
+use crate::routing::{NOBODY, Role, RoutingNode, RoutingTable};
 
 /// Changes that the cluster would tell again after a restart are saved this often.
 const SAVE_MS: i64 = 1000;
@@ -189,7 +189,7 @@ impl Core {
         let primary = self.members.get(self.members.me.primary()?)?;
         if primary.has_address() {
             let port = primary.ports(&self.settings).choose(self.settings.tls_replication);
-            Some((primary.id, &primary.host, port))
+            Some((primary.id, primary.host.as_str(), port))
         } else {
             self.followed()
         }
@@ -223,8 +223,8 @@ impl Core {
         let output = &mut self.output;
         (output.table_changed, output.owners_changed, output.nodes_changed) = (false, false, false);
         self.output.table_derived = Some(self.now);
-        self.members.show(&self.settings);
-        let mut table = self.routing_table();
+        let shown = self.members.show(&self.settings);
+        let mut table = self.routing_table(shown);
         table.version = self.output.table.version;
         if table != *self.output.table {
             table.version += 1;
@@ -233,28 +233,23 @@ impl Core {
         }
     }
 
-    fn routing_table(&self) -> RoutingTable {
+    fn routing_table(&self, shown: Vec<(usize, Arc<RoutingNode>)>) -> RoutingTable {
         let mut table = RoutingTable::empty();
         table.state = self.availability.state;
         let mut indexes = vec![NOBODY; self.members.len()];
         let index_of = |indexes: &[u16], key: NodeKey| {
             self.members.place(key).and_then(|place| indexes.get(place)).copied()
         };
-        for (node, index) in self.members.by_id().filter(|node| !node.handshake).zip(0u16..) {
-            if let Some(place) = self.members.place(node.key).and_then(|at| indexes.get_mut(at)) {
+        for ((place, _), index) in shown.iter().zip(0u16..) {
+            if let Some(place) = indexes.get_mut(*place) {
                 *place = index;
             }
-            table.nodes.extend(node.shown.clone());
         }
-        let mut last = None;
-        for (owner, key) in table.owners.iter_mut().zip(self.members.owners()) {
-            // Neighbours mostly have one owner.
-            let index = match last {
-                Some((before, index)) if before == *key => index,
-                _ => key.and_then(|key| index_of(&indexes, key)).unwrap_or(NOBODY),
-            };
-            last = Some((*key, index));
-            *owner = index;
+        table.nodes = shown.into_iter().map(|(_, node)| node).collect();
+        let mut rest = table.owners.as_mut_slice();
+        for run in self.members.owners().chunk_by(|one, next| one == next) {
+            let index = run.first().and_then(|key| index_of(&indexes, (*key)?));
+            rest.split_off_mut(..run.len()).unwrap_or_default().fill(index.unwrap_or(NOBODY));
         }
         let me = &self.members.me;
         table.myself = index_of(&indexes, me.key).unwrap_or(0);

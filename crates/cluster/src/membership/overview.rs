@@ -3,100 +3,125 @@
 
 use super::node::{Health, Node, NodeKey};
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Overview {
     /// Primaries with slots.
     pub voters: usize,
     /// Those of them that answer.
     pub reachable_voters: usize,
+    /// Those that have answered since this node began to rejoin.
+    pub heard_voters: usize,
     /// Number of slots that have an owner.
     pub slots: usize,
-    /// An owner of slots has failed.
-    pub failed_owner: bool,
-    /// Places of the nodes that every heartbeat tells of.
+    /// Owners of slots that have failed.
+    pub failed_owners: usize,
+    /// Places of the nodes that every heartbeat tells of, ascending.
     pub lost: Vec<usize>,
 }
 
-/// What one node adds to it.
-#[derive(Clone, Copy, Debug)]
+impl Overview {
+    /// The node at this place has changed.
+    fn exchange(&mut self, place: usize, old: Share, new: Share) {
+        let update =
+            |sum: &mut usize, part: fn(Share) -> usize| *sum = *sum + part(new) - part(old);
+        update(&mut self.voters, |share| share.is_voter.into());
+        update(&mut self.reachable_voters, |share| (share.is_voter && share.is_ok).into());
+        update(&mut self.heard_voters, |share| (share.is_voter && share.is_heard).into());
+        update(&mut self.slots, |share| share.slots.into());
+        update(&mut self.failed_owners, |share| share.is_failed_owner.into());
+        match (self.lost.binary_search(&place), new.is_lost) {
+            (Ok(index), false) => drop(self.lost.remove(index)),
+            (Err(index), true) => self.lost.insert(index, place),
+            (Ok(_), true) | (Err(_), false) => {}
+        }
+    }
+}
+
+/// What one node adds to it. A search among these reads a fortieth of the memory that the nodes take.
+#[derive(Clone, Copy, Debug, Default)]
 struct Share {
+    primary: Option<NodeKey>,
     slots: u16,
     is_voter: bool,
     is_ok: bool,
+    is_heard: bool,
     is_failed_owner: bool,
     is_lost: bool,
+    wants_replica: bool,
 }
 
 impl Share {
     fn of(node: &Node) -> Share {
         Share {
+            primary: node.primary(),
             slots: u16::try_from(node.slots.len()).unwrap_or(u16::MAX),
             is_voter: node.is_voter(),
             is_ok: node.is_ok(),
+            is_heard: node.heard,
             is_failed_owner: node.is_failed() && !node.slots.is_empty(),
             is_lost: is_lost(node),
+            wants_replica: node.had_replicas && node.is_voter() && !node.is_failed(),
         }
     }
 }
 
-/// The shares of all nodes, in their order. After the change of one node its own is derived anew, and the rest is a short sum.
+/// The shares of all nodes, in their order, and their sum. After the change of one node only its own is derived anew.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shares {
     all: Vec<Share>,
     outdated: Vec<usize>,
+    sum: Overview,
 }
 
 impl Shares {
-    /// The node at this place may have changed.
+    /// The node at this place may have changed, or is new.
     pub fn forget(&mut self, place: usize) {
         if self.outdated.last() != Some(&place) {
             self.outdated.push(place);
         }
     }
 
-    /// Nodes have come, gone, or changed anywhere.
-    pub fn forget_all(&mut self) {
-        self.all.clear();
-        self.outdated.clear();
-    }
-
-    pub fn sum(&mut self, nodes: &[Node]) -> Overview {
-        if self.all.len() == nodes.len() {
-            for place in self.outdated.drain(..) {
-                if let (Some(share), Some(node)) = (self.all.get_mut(place), nodes.get(place)) {
-                    *share = Share::of(node);
-                }
-            }
-        } else {
-            self.outdated.clear();
-            self.all = nodes.iter().map(Share::of).collect();
-        }
-        let mut overview = Overview::default();
-        for (place, share) in self.all.iter().enumerate() {
-            overview.voters += usize::from(share.is_voter);
-            overview.reachable_voters += usize::from(share.is_voter && share.is_ok);
-            overview.slots += usize::from(share.slots);
-            overview.failed_owner |= share.is_failed_owner;
-            if share.is_lost {
-                overview.lost.push(place);
+    /// Brings all shares up to date.
+    pub fn sum(&mut self, nodes: &[Node]) -> &Overview {
+        let new = self.all.len()..nodes.len();
+        self.all.resize(nodes.len(), Share::default());
+        for place in self.outdated.drain(..).chain(new) {
+            if let (Some(share), Some(node)) = (self.all.get_mut(place), nodes.get(place)) {
+                let old = std::mem::replace(share, Share::of(node));
+                self.sum.exchange(place, old, *share);
             }
         }
-        overview
+        &self.sum
     }
-}
 
-/// Primaries whose replicas are all gone or do not answer.
-pub(super) fn orphans(nodes: &[Node]) -> Vec<NodeKey> {
-    let working = nodes.iter().filter(|node| node.is_ok());
-    let mut followed: Vec<NodeKey> = working.filter_map(Node::primary).collect();
-    followed.sort_unstable();
-    let is_orphan = |node: &&Node| {
-        node.had_replicas
-            && node.is_voter()
-            && !node.is_failed()
-            && followed.binary_search(&node.key).is_err()
-    };
-    nodes.iter().filter(is_orphan).map(|node| node.key).collect()
+    /// The nodes that follow this one.
+    pub fn replicas<'n>(&mut self, nodes: &'n [Node], primary: NodeKey) -> Vec<&'n Node> {
+        self.sum(nodes);
+        let found = self.all.iter().zip(nodes).filter(|(share, _)| share.primary == Some(primary));
+        found.map(|(_, node)| node).collect()
+    }
+
+    /// Primaries whose replicas are all gone or do not answer, ascending.
+    pub fn orphans(
+        &mut self,
+        nodes: &[Node],
+        place_of: impl Fn(NodeKey) -> Option<usize>,
+    ) -> Vec<NodeKey> {
+        self.sum(nodes);
+        let mut alone: Vec<bool> = self.all.iter().map(|share| share.wants_replica).collect();
+        let working = self.all.iter().filter(|share| share.is_ok);
+        for place in working.filter_map(|share| place_of(share.primary?)) {
+            if let Some(is_alone) = alone.get_mut(place) {
+                *is_alone = false;
+            }
+        }
+        nodes
+            .iter()
+            .zip(alone)
+            .filter(|(_, is_alone)| *is_alone)
+            .map(|(node, _)| node.key)
+            .collect()
+    }
 }
 
 /// A replica that missed the message of its primary's failure learns of it by heartbeats alone, also where another node has taken

@@ -4,7 +4,7 @@ use super::action::{Action, LogLevel};
 use super::core::Core;
 use super::event::LinkId;
 use super::node::{Health, Node, NodeKey, NodeRole};
-use crate::bus::{Body, Decoded, Extensions, Gossip, Header, Kind, Message, flags};
+use crate::bus::{Address, Body, Decoded, Extensions, Gossip, Header, Kind, Message, flags};
 use crate::node_id::NodeId;
 
 /// Most nodes that greeted this one and have not answered yet. Anybody who reaches the bus port can greet.
@@ -184,9 +184,9 @@ impl Core {
             return;
         }
         let Some((_, local)) = self.links.get(link).and_then(|link| link.addresses) else { return };
-        let host = local.to_string();
+        let host = Address::from(local);
         if me.host != host {
-            self.log(LogLevel::Warning, format!("IP address for this node updated to {host}"));
+            self.log(LogLevel::Warning, format!("IP address for this node updated to {local}"));
             self.members.me.host = host;
             self.topology_changed();
         }
@@ -214,21 +214,19 @@ impl Core {
         self.forgotten.remove(&header.sender);
         let host = self.peer_host(link, header);
         let greeted = self.members.others().filter(|node| node.handshake && !node.meet).count();
-        if !host.is_empty()
-            && greeted < UNCONFIRMED_MAX
-            && !self.is_greeting(&host, header.bus_port)
+        if !host.is_empty() && greeted < UNCONFIRMED_MAX && !self.is_greeting(host, header.bus_port)
         {
             self.add_handshake(host, header.port, header.bus_port, false);
         }
     }
 
     /// The address of the sender: what it announces, or where it connects from.
-    fn peer_host(&self, link: LinkId, header: &Header) -> String {
+    fn peer_host(&self, link: LinkId, header: &Header) -> Address {
         if !header.ip.is_empty() {
-            return header.ip.clone();
+            return Address::new(&header.ip).unwrap_or_default();
         }
         let addresses = self.links.get(link).and_then(|link| link.addresses);
-        addresses.map(|(peer, _)| peer.to_string()).unwrap_or_default()
+        addresses.map(|(peer, _)| peer.into()).unwrap_or_default()
     }
 
     /// Compares the node that answers on an outbound link with the one that was expected, and completes handshakes. Returns
@@ -243,7 +241,7 @@ impl Core {
         let node = self.members.get(expected)?;
         if node.handshake {
             if let Some(known) = sender {
-                let (host, port, bus_port) = (node.host.clone(), header.port, header.bus_port);
+                let (host, port, bus_port) = (node.host, header.port, header.bus_port);
                 self.remove_node(expected);
                 self.set_address(known, host, port, header.other_port, bus_port);
                 return None;
@@ -283,7 +281,7 @@ impl Core {
     fn address_lost(&mut self, key: NodeKey) {
         let Some(node) = self.members.get_mut(key) else { return };
         node.no_address = true;
-        node.host.clear();
+        node.host = Address::default();
         let (id, link, last) = (node.id, node.outbound, node.data_received);
         let alone =
             node.inbound.is_none() || last.is_none_or(|last| self.since(last) > self.timeout() / 2);
@@ -309,7 +307,7 @@ impl Core {
     pub(super) fn set_address(
         &mut self,
         key: NodeKey,
-        host: String,
+        host: Address,
         port: u16,
         other_port: u16,
         bus_port: u16,
@@ -332,7 +330,7 @@ impl Core {
         let id = node.id;
         (node.host, node.port, node.bus_port) = (host, port, bus_port);
         node.no_address = false;
-        let line = format!("Address updated for node {id}, now {}:{port}", node.host);
+        let line = format!("Address updated for node {id}, now {}:{port}", host.as_str());
         let outbound = node.outbound;
         if let Some(link) = outbound {
             self.close_link(link);

@@ -27,24 +27,21 @@ impl Core {
     /// Notes since when primaries are without replicas, and moves there if this is the replica that can best be spared: of the
     /// primaries with the most replicas, the one with the smallest id.
     pub(super) fn consider_migration(&mut self) {
-        let now = self.now;
-        let own = self.members.me.primary();
-        let orphans = self.members.orphans().iter().filter(|key| Some(**key) != own);
-        let since = |key: &NodeKey| self.orphans.get(key).copied().unwrap_or(now);
-        self.orphans = orphans.map(|key| (*key, since(key))).collect();
-        if self.orphans.is_empty() {
+        let Some(primary) = self.members.me.primary() else { return self.orphans.clear() };
+        let orphans = self.members.orphans().iter().filter(|key| **key != primary);
+        if !orphans.clone().eq(self.orphans.keys()) {
+            let since = |key: &NodeKey| self.orphans.get(key).copied().unwrap_or(self.now);
+            self.orphans = orphans.map(|key| (*key, since(key))).collect();
+        }
+        if self.orphans.is_empty()
+            || !self.settings.allow_replica_migration
+            || self.availability.state != ClusterState::Ok
+        {
             return;
         }
-        let Some(primary) = self.members.me.primary() else { return };
-        let replicas = self.working_replicas();
         let barrier = usize::try_from(self.settings.migration_barrier).unwrap_or(usize::MAX);
-        let siblings = replicas.get(&primary).copied().unwrap_or(0);
-        if !self.settings.allow_replica_migration
-            || self.availability.state != ClusterState::Ok
-            || siblings < 2
-            || siblings <= barrier
-            || !self.is_most_dispensable(siblings, &replicas)
-        {
+        let siblings = self.members.replicas_of(primary).filter(|node| node.is_ok()).count();
+        if siblings <= barrier.max(1) || !self.is_most_dispensable(siblings) {
             return;
         }
         let mut waiting = self.orphans.iter();
@@ -55,7 +52,8 @@ impl Core {
         self.follow(key);
     }
 
-    fn is_most_dispensable(&self, siblings: usize, replicas: &Replicas) -> bool {
+    fn is_most_dispensable(&self, siblings: usize) -> bool {
+        let replicas = self.working_replicas();
         let most = replicas.values().copied().max().unwrap_or(0).max(siblings);
         let spare = self.members.all().filter(|node| {
             let count = node.primary().and_then(|primary| replicas.get(&primary));

@@ -8,7 +8,7 @@ use super::arriving::{Import, Stage};
 use super::core::Core;
 use super::node::{Health, Node, NodeKey, NodeRole};
 use super::query::Asker;
-use crate::bus::{Extensions, flags};
+use crate::bus::{Address, Extensions, flags};
 use crate::node_id::NodeId;
 use crate::nodes_conf::{ExtraFields, NodeLine, NodesConf};
 use crate::slot_import::IMPORTS_MAX;
@@ -45,7 +45,7 @@ impl Core {
         let unix = |at: Option<Millis>| at.map_or(0, Millis::get);
         NodeLine {
             id: node.id,
-            host: asker.map_or(&*node.host, |asker| node.client_host(asker.ipv6)).to_owned(),
+            host: asker.map_or(node.host.as_str(), |asker| node.client_host(asker.ipv6)).to_owned(),
             port: asker.map_or(node.port, shown),
             bus_port: node.bus_port,
             hostname: node.about.hostname.clone(),
@@ -131,7 +131,7 @@ impl Core {
             self.members.assign(slot, Some(key));
         }
         let Some(node) = self.members.get_mut(key) else { return };
-        node.host.clone_from(&line.host);
+        node.host = Address::new(&line.host).unwrap_or_default();
         node.bus_port = line.bus_port;
         // Valkey names both ports behind the address, and the file may be from before `tls-cluster` was changed.
         (node.port, node.other_port) = match (line.extra.tcp_port, line.extra.tls_port) {

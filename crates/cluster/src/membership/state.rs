@@ -122,7 +122,8 @@ impl Core {
     pub(super) fn renew_unanswered_links(&mut self) {
         let rejoining = self.availability.rejoining.map(|(since, _)| since);
         let primary = self.members.me.primary();
-        if rejoining.is_none() && self.following.doubted.is_none() {
+        let is_late = |asked: Millis| self.since(asked) > self.timeout() / 2;
+        if !rejoining.is_some_and(is_late) && !self.following.doubted.is_some_and(is_late) {
             return;
         }
         let unanswered = self.members.others().filter_map(|node| {
@@ -132,8 +133,7 @@ impl Core {
                 rejoining.filter(|_| !node.heard)
             };
             let (asked, id) = (asked?, node.outbound?);
-            let late = self.since(asked) > self.timeout() / 2;
-            (late && self.links.get(id)?.created < asked).then_some(id)
+            (is_late(asked) && self.links.get(id)?.created < asked).then_some(id)
         });
         for id in unanswered.collect::<Vec<_>>() {
             self.close_link(id);
@@ -142,12 +142,11 @@ impl Core {
 
     /// Whether enough nodes have answered since the return of this one.
     fn is_confirmed(&self, since: Millis) -> bool {
-        let heard = |node: &&Node| node.heard || node.key == self.members.me.key;
-        let voters = self.members.all().filter(|node| node.is_voter());
+        let me = &self.members.me;
+        let heard = self.members.overview().heard_voters + usize::from(me.is_voter());
         let wait = self.timeout().clamp(WAIT_MS_MIN, WAIT_MS_MAX);
-        let mut replicas = self.members.replicas_of(self.members.me.key);
-        voters.filter(heard).count() >= self.members.quorum()
-            && (self.since(since) > wait || replicas.all(|node| node.heard))
+        heard >= self.members.quorum()
+            && (self.since(since) > wait || self.members.replicas_of(me.key).all(|node| node.heard))
     }
 
     /// Whether this primary asks to be replaced itself.
@@ -171,7 +170,7 @@ impl Core {
         }
         let others = self.members.overview();
         let assigned = others.slots + self.members.me.slots.len();
-        let uncovered = assigned < Slot::COUNT || others.failed_owner;
+        let uncovered = assigned < Slot::COUNT || others.failed_owners > 0;
         let state = match self.availability.rejoining {
             _ if self.availability.lost_data.is_some() => ClusterState::Down(DownReason::LostData),
             _ if self.availability.in_minority => ClusterState::Down(DownReason::Minority),

@@ -11,7 +11,7 @@ const MEASURED_MS: i64 = 60_000;
 #[ignore = "a thousand nodes take minutes"]
 fn gossip_of_idle_clusters() {
     for count in [6, 100, 1000] {
-        let mut world = form(1, Size { nodes: count, primaries: count / 2, late: 0 });
+        let mut world = form(1, Size::whole(count));
         world.run_until(CALM_MS);
         let (frames, bytes) = (world.frames, world.bytes);
         world.run_until(CALM_MS + MEASURED_MS);

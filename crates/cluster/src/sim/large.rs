@@ -1,5 +1,5 @@
 //! Large clusters at the worst of times: `cargo test --release -p larder-cluster large_cluster -- --nocapture` with
-//! `LARDER_SIM_NODES=1000`, from `LARDER_SIM_FIRST` on, `LARDER_SIM_SEEDS` times. A thousand nodes take about eight minutes each time.
+//! `LARDER_SIM_NODES=1000`, from `LARDER_SIM_FIRST` on, `LARDER_SIM_SEEDS` times. A thousand nodes take minutes and 8 GB.
 
 use larder_base::{Rng, Slot};
 
@@ -21,7 +21,11 @@ pub struct Size {
 }
 
 impl Size {
-    fn of(nodes: usize) -> Size {
+    pub fn whole(nodes: usize) -> Size {
+        Size { nodes, primaries: nodes / 2, late: 0 }
+    }
+
+    fn growing(nodes: usize) -> Size {
         let late = nodes / 10;
         Size { nodes, primaries: (nodes - late) / 2, late }
     }
@@ -105,51 +109,91 @@ fn recover(world: &mut World, what: &str) -> Result<(), String> {
     }
 }
 
-/// What can go wrong in a cluster that stands.
-fn run(seed: u64, size: Size, mut world: World) -> Result<(), String> {
-    let Size { nodes, primaries: count, late } = size;
-    let mut rng = Rng::new(seed);
-    world.rng = Rng::new(rng.next_u64());
+/// One less than half of the primaries goes, so that the others can decide. Returns them.
+fn kill_half(world: &mut World, size: Size) -> Vec<usize> {
+    let mut primaries: Vec<usize> = (0..size.primaries).collect();
+    primaries.sort_by_cached_key(|_| world.rng.next_u64());
+    primaries.truncate(size.primaries / 2 - 1);
+    primaries.iter().for_each(|node| world.stop(*node, true));
+    primaries
+}
 
-    // One less than half of the primaries: the others are to decide.
-    let mut primaries: Vec<usize> = (0..count).collect();
-    primaries.sort_by_cached_key(|_| rng.next_u64());
-    let killed: Vec<usize> = primaries.into_iter().take(count / 2 - 1).collect();
-    killed.iter().for_each(|node| world.stop(*node, true));
-    (nodes - late..nodes).for_each(|node| meet(&mut world, node));
-    recover(&mut world, "half of the primaries are gone, and a tenth of all nodes joins")?;
-    killed.iter().for_each(|node| world.start(*node));
-    world.run_until(world.now + TIMEOUT_MS);
-
-    // A fifth of the nodes is cut off from the others.
-    world.weather.sides = (0..nodes).map(|_| rng.below(5) == 0).collect();
+fn cut_off_a_fifth(world: &mut World) -> Result<(), String> {
+    world.weather.sides = (0..world.nodes.len()).map(|_| world.rng.below(5) == 0).collect();
     world.run_until(world.now + 2 * TIMEOUT_MS);
     world.check_owners()?;
     world.weather.sides.clear();
-    recover(&mut world, "a fifth was cut off")?;
+    recover(world, "a fifth was cut off")
+}
 
-    let some = nodes / 20;
-    for first in (0..nodes).step_by(some) {
-        let group = first..(first + some).min(nodes);
-        group.clone().for_each(|node| world.stop(node, false));
+fn restart_in_turn(world: &mut World) -> Result<(), String> {
+    let mut nodes: Vec<usize> = (0..world.nodes.len()).collect();
+    nodes.sort_by_cached_key(|_| world.rng.next_u64());
+    for group in nodes.chunks(nodes.len() / 20) {
+        group.iter().for_each(|node| world.stop(*node, false));
         world.run_until(world.now + 300);
-        group.for_each(|node| world.start(node));
+        group.iter().for_each(|node| world.start(*node));
         world.run_until(world.now + 700);
     }
-    recover(&mut world, "all were started again in turn")?;
-    world.check_members()
+    recover(world, "all were started again in turn")
+}
+
+/// Lets the same go wrong with each seed. The cluster is formed once, which takes a good part of a run.
+fn with_each_seed(size: fn(usize) -> Size, run: fn(&mut World, Size) -> Result<(), String>) {
+    let size = size(variable("LARDER_SIM_NODES").map_or(60, |count| count.try_into().unwrap()));
+    let first = variable("LARDER_SIM_FIRST").unwrap_or(0);
+    let mut formed = form(0, size);
+    recover(&mut formed, "formed").unwrap();
+    for seed in first..first + variable("LARDER_SIM_SEEDS").unwrap_or(1) {
+        let mut world = formed.clone();
+        world.rng = Rng::new(seed);
+        let result = run(&mut world, size).and_then(|()| world.check_members());
+        result.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        println!("seed {seed}: no violation");
+    }
 }
 
 #[test]
-fn a_large_cluster_recovers() {
-    let nodes = variable("LARDER_SIM_NODES").map_or(60, |nodes| usize::try_from(nodes).unwrap());
-    let first = variable("LARDER_SIM_FIRST").unwrap_or(0);
-    // The same cluster for all: to form it takes a good part of a run.
-    let mut formed = form(first, Size::of(nodes));
-    recover(&mut formed, "formed").unwrap();
-    for seed in first..first + variable("LARDER_SIM_SEEDS").unwrap_or(1) {
-        println!("seed {seed}");
-        let result = run(seed, Size::of(nodes), formed.clone());
-        result.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    }
+fn a_large_cluster_loses_half_of_its_primaries() {
+    with_each_seed(Size::whole, |world, size| {
+        kill_half(world, size);
+        recover(world, "half of the primaries are gone")
+    });
+}
+
+#[test]
+fn a_large_cluster_is_partitioned() {
+    with_each_seed(Size::whole, |world, _| cut_off_a_fifth(world));
+}
+
+#[test]
+fn a_large_cluster_is_restarted() {
+    with_each_seed(Size::whole, |world, _| restart_in_turn(world));
+}
+
+#[test]
+fn a_large_cluster_grows() {
+    with_each_seed(Size::growing, |world, size| {
+        let begun = world.now;
+        (size.nodes - size.late..size.nodes).for_each(|node| meet(world, node));
+        while world.check_members().is_err() && world.now - begun < 5 * TIMEOUT_MS {
+            world.run_until(world.now + 250);
+            world.check_coverage()?;
+        }
+        recover(world, &format!("a tenth of all nodes joined within {} ms", world.now - begun))
+    });
+}
+
+/// Each fault meets what the one before has left behind.
+#[test]
+fn a_large_cluster_meets_all_faults() {
+    with_each_seed(Size::growing, |world, size| {
+        let killed = kill_half(world, size);
+        (size.nodes - size.late..size.nodes).for_each(|node| meet(world, node));
+        recover(world, "half of the primaries are gone, and a tenth of all nodes joins")?;
+        killed.iter().for_each(|node| world.start(*node));
+        world.run_until(world.now + TIMEOUT_MS);
+        cut_off_a_fifth(world)?;
+        restart_in_turn(world)
+    });
 }

@@ -1,9 +1,10 @@
 //! One simulated machine: its disk, its process, and how the process executes the actions of its core.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use larder_base::Rng;
 use larder_base::time::Millis;
+use rustc_hash::FxBuildHasher;
 
 use super::data::Data;
 use crate::membership::{Core, DataReport, LinkId, Settings, Start};
@@ -42,7 +43,7 @@ pub struct SimNode {
     /// Until when the whole process stands still.
     pub frozen_until: i64,
     /// The other end of each link.
-    pub peers: BTreeMap<LinkId, End>,
+    pub peers: HashMap<LinkId, End, FxBuildHasher>,
     pub next_inbound: u64,
     /// Difference of this node's clock, and its drift in millionths.
     pub skew: i64,
@@ -64,7 +65,7 @@ impl SimNode {
             last_heard: None,
             paused_until: None,
             frozen_until: 0,
-            peers: BTreeMap::new(),
+            peers: HashMap::default(),
             next_inbound: 0,
             skew: rng.below(2000).cast_signed() - 1000,
             drift: rng.below(200).cast_signed() - 100,

@@ -159,7 +159,7 @@ impl World {
     pub fn stop(&mut self, node: usize, silently: bool) {
         self.nodes[node].core = None;
         self.nodes[node].follows = None;
-        let links = std::mem::take(&mut self.nodes[node].peers);
+        let links: BTreeMap<_, _> = self.nodes[node].peers.drain().collect();
         for to in links.into_values().filter(|_| !silently) {
             self.at(1, Happening::Close { to });
         }
