@@ -231,7 +231,7 @@ impl Data {
         }
         let outcome = handler(&mut context, view);
         let changes = context.keys.tally.dirty - context.keys.tally.expired;
-        for gone in std::mem::take(&mut context.keys.told.gone) {
+        for gone in std::mem::take(&mut context.keys.events.gone) {
             let word = larder_commands::deletion(gone.lazily);
             larder_protocol::encode_command(journal, &[word, &gone.key]);
         }

@@ -73,8 +73,8 @@ fuzz_target!(|bytes: &[u8]| {
     }
     // The other side: what a replica tells, word by word.
     let words: Vec<&[u8]> = rest.split(|byte| *byte == b' ').collect();
-    let mut follower = ReplicaState::new(Millis(0));
-    let _ = follower.replconf(Millis(0), &words);
+    let mut replica_state = ReplicaState::new(Millis(0));
+    let _ = replica_state.replconf(Millis(0), &words);
     if let Ok(request) = SyncRequest::parse(&words) {
         assert!(request.position.is_none_or(|position| position.offset.0 < u64::MAX));
     }

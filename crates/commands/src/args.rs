@@ -2,7 +2,7 @@
 
 use larder_base::number;
 
-use crate::fault::CommandError;
+use crate::error::CommandError;
 
 /// The arguments; position 0 is the command's name.
 #[derive(Clone, Copy, Debug)]

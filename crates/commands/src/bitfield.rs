@@ -5,7 +5,7 @@ use larder_store::{EventClass, Text};
 use crate::args::Args;
 use crate::bitmap::{byte_of, expect_string, offset};
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::string::check_length;
 use crate::table::{Command, Flags, Group, KeySpec};
 

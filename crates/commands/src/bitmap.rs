@@ -5,7 +5,7 @@ use larder_store::{Deadline, EventClass, Kind, Text};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::string::{check_length, span};
 use crate::table::{Command, Flags, Group, KeySpec};
 
@@ -354,15 +354,19 @@ mod tests {
             ("BITPOS none 0", ":0"),
             ("BITPOS a 2", "-ERR The bit argument must be 1 or 0."),
         ]);
-        let mut bench = CommandHarness::new();
-        bench.raw(&[b"SET", b"a", b"\xff\xff"]);
-        bench.script(&[("BITPOS a 0", ":16"), ("BITPOS a 0 0 -1", ":-1"), ("BITPOS a 0 5", ":-1")]);
+        let mut harness = CommandHarness::new();
+        harness.raw(&[b"SET", b"a", b"\xff\xff"]);
+        harness.script(&[
+            ("BITPOS a 0", ":16"),
+            ("BITPOS a 0 0 -1", ":-1"),
+            ("BITPOS a 0 5", ":-1"),
+        ]);
     }
 
     #[test]
     fn operations() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("MSET a abc b a", "+OK"),
             ("BITOP AND c a b", ":3"),
             ("BITOP XOR c a a", ":3"),

@@ -5,7 +5,7 @@ use larder_protocol::reply::Reply;
 use larder_store::{Kind, Settings, View};
 
 use crate::effects::Effects;
-use crate::fault::CommandError;
+use crate::error::CommandError;
 
 /// The surroundings of one command. The fields are public so that handlers can borrow them apart.
 pub struct Context<'a> {

@@ -3,7 +3,7 @@
 use larder_base::time::Millis;
 
 use crate::args::Args;
-use crate::fault::CommandError;
+use crate::error::CommandError;
 
 /// Units and origin of an expiry argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use larder_base::rng::Rng;
 use larder_store::Text;
 
 use crate::args::Args;
-use crate::fault::CommandError;
+use crate::error::CommandError;
 
 /// The count that stands behind the key; negative = elements may come twice.
 pub(crate) fn count(args: Args<'_>) -> Result<i64, CommandError> {

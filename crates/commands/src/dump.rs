@@ -12,7 +12,7 @@ use larder_store::{Deadline, EventClass, Hash, RecordRef, Settings};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::effects::deletion;
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::table::{Command, Flags, Group, KeySpec};
 
 /// The rows.
@@ -59,7 +59,7 @@ const RESTORE_ASKING: Command = Command {
 
 /// What RESTORE was told beside the value.
 #[derive(Default)]
-struct Told {
+struct Events {
     replace: bool,
     absolute: bool,
     idle_s: Option<i64>,
@@ -92,8 +92,8 @@ pub fn dump_record(record: RecordRef<'_>, settings: &Settings) -> Result<Vec<u8>
     rdb::dump(&payload, Version::DEFAULT).or_else(|_| rdb::dump(&payload, newer))
 }
 
-fn told(args: Args<'_>) -> Result<Told, CommandError> {
-    let mut told = Told::default();
+fn told(args: Args<'_>) -> Result<Events, CommandError> {
+    let mut told = Events::default();
     let mut at = 4;
     while at < args.len() {
         let more = at + 1 < args.len();
@@ -211,7 +211,7 @@ fn repeat_field_ttl(ctx: &mut Context<'_>, key: &[u8]) -> Result<(), CommandErro
 }
 
 /// Lets the eviction policy know what it knew of the key elsewhere.
-fn mark(ctx: &mut Context<'_>, key: &[u8], told: &Told) {
+fn mark(ctx: &mut Context<'_>, key: &[u8], told: &Events) {
     let now = ctx.keys.now();
     let bits = match (ctx.settings.eviction_bits, told.idle_s, told.frequency) {
         (EvictionBits::LastAccess, Some(idle), _) => {
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn every_type_comes_back_as_it_was() {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         for line in [
             "SET text hello",
             "SET number 12345",
@@ -241,59 +241,59 @@ mod tests {
             "HSET hash f v g w",
             "ZADD zset 1 a 2.5 b -3 c",
         ] {
-            bench.run(line);
+            harness.run(line);
         }
         for key in ["text", "number", "list", "ints", "set", "hash", "zset"] {
-            let reply = bench.raw(&[b"DUMP", key.as_bytes()]);
+            let reply = harness.raw(&[b"DUMP", key.as_bytes()]);
             let start = reply.iter().position(|byte| *byte == b'\n').expect("a bulk") + 1;
             let payload = &reply[start..reply.len() - 2];
-            assert_eq!(bench.raw(&[b"RESTORE", b"copy", b"0", payload]), b"+OK\r\n", "{key}");
+            assert_eq!(harness.raw(&[b"RESTORE", b"copy", b"0", payload]), b"+OK\r\n", "{key}");
             assert_eq!(
-                bench.raw(&[b"RESTORE", b"copy", b"0", payload]),
+                harness.raw(&[b"RESTORE", b"copy", b"0", payload]),
                 b"-BUSYKEY Target key name already exists.\r\n"
             );
-            assert_eq!(bench.raw(&[b"DUMP", b"copy"]), reply, "{key}");
+            assert_eq!(harness.raw(&[b"DUMP", b"copy"]), reply, "{key}");
             let mut broken = payload.to_vec();
             broken[0] ^= 1;
             assert_eq!(
-                bench.raw(&[b"RESTORE", b"copy", b"0", &broken, b"REPLACE"]),
+                harness.raw(&[b"RESTORE", b"copy", b"0", &broken, b"REPLACE"]),
                 b"-ERR DUMP payload version or checksum are wrong\r\n"
             );
-            bench.run("DEL copy");
+            harness.run("DEL copy");
         }
     }
 
     #[test]
     fn replicas_get_a_payload_that_they_can_read() {
-        let mut bench = CommandHarness::new();
-        bench.run("SET a v");
-        let reply = bench.raw(&[b"DUMP", b"a"]);
+        let mut harness = CommandHarness::new();
+        harness.run("SET a v");
+        let reply = harness.raw(&[b"DUMP", b"a"]);
         let start = reply.iter().position(|byte| *byte == b'\n').expect("a bulk") + 1;
         let old = reply[start..reply.len() - 2].to_vec();
         // The same, as Redis 7.2 says it.
         let mut new = old[..old.len() - 10].to_vec();
         new.extend(11u16.to_le_bytes());
         new.extend(larder_persist::crc64::Crc64::of(&new).to_le_bytes());
-        assert_eq!(bench.raw(&[b"RESTORE", b"b", b"0", &new]), b"+OK\r\n");
-        assert!(bench.effects.ends_with(" ABSTTL"), "as it came: {}", bench.effects);
-        assert_eq!(bench.raw(&[b"RESTORE", b"c", b"0", &old]), b"+OK\r\n");
-        assert!(!bench.effects.ends_with(" ABSTTL"), "{}", bench.effects);
+        assert_eq!(harness.raw(&[b"RESTORE", b"b", b"0", &new]), b"+OK\r\n");
+        assert!(harness.effects.ends_with(" ABSTTL"), "as it came: {}", harness.effects);
+        assert_eq!(harness.raw(&[b"RESTORE", b"c", b"0", &old]), b"+OK\r\n");
+        assert!(!harness.effects.ends_with(" ABSTTL"), "{}", harness.effects);
     }
 
     /// Neither Redis 7.4 nor Valkey 9 reads the other's payloads with TTLs of fields.
     #[test]
     fn field_ttl_are_repeated_as_commands() {
-        let mut bench = CommandHarness::new();
-        bench.run("HSET h f 1 g 2 i 3 j 4");
-        bench.run("HPEXPIREAT h 4000000000000 FIELDS 2 f g");
-        bench.run("HPEXPIREAT h 5000000000000 FIELDS 1 i");
-        let reply = bench.raw(&[b"DUMP", b"h"]);
+        let mut harness = CommandHarness::new();
+        harness.run("HSET h f 1 g 2 i 3 j 4");
+        harness.run("HPEXPIREAT h 4000000000000 FIELDS 2 f g");
+        harness.run("HPEXPIREAT h 5000000000000 FIELDS 1 i");
+        let reply = harness.raw(&[b"DUMP", b"h"]);
         let start = reply.iter().position(|byte| *byte == b'\n').expect("a bulk") + 1;
         let payload = reply[start..reply.len() - 2].to_vec();
-        assert_eq!(bench.raw(&[b"RESTORE", b"copy", b"0", &payload]), b"+OK\r\n");
-        assert_eq!(bench.run("HPEXPIRETIME copy FIELDS 2 g j"), "*2 :4000000000000 :-1");
-        bench.raw(&[b"RESTORE", b"copy", b"0", &payload, b"REPLACE"]);
-        let (restore, ttl) = bench.effects.split_once("; ").expect("several commands");
+        assert_eq!(harness.raw(&[b"RESTORE", b"copy", b"0", &payload]), b"+OK\r\n");
+        assert_eq!(harness.run("HPEXPIRETIME copy FIELDS 2 g j"), "*2 :4000000000000 :-1");
+        harness.raw(&[b"RESTORE", b"copy", b"0", &payload, b"REPLACE"]);
+        let (restore, ttl) = harness.effects.split_once("; ").expect("several commands");
         assert!(restore.starts_with("RESTORE copy 0 "), "{restore}");
         assert!(ttl.contains("HPEXPIREAT copy 4000000000000 FIELDS 2 f g"), "{ttl}");
         assert!(ttl.ends_with("HPEXPIREAT copy 5000000000000 FIELDS 1 i"), "{ttl}");
@@ -301,22 +301,22 @@ mod tests {
 
     #[test]
     fn deadlines_are_relative_or_absolute_and_past_ones_delete() {
-        let mut bench = CommandHarness::new();
-        bench.run("SET a v");
-        let reply = bench.raw(&[b"DUMP", b"a"]);
+        let mut harness = CommandHarness::new();
+        harness.run("SET a v");
+        let reply = harness.raw(&[b"DUMP", b"a"]);
         let start = reply.iter().position(|byte| *byte == b'\n').expect("a bulk") + 1;
         let payload = reply[start..reply.len() - 2].to_vec();
-        bench.raw(&[b"RESTORE", b"b", b"5000", &payload]);
-        assert_eq!(bench.run("PTTL b"), ":5000");
+        harness.raw(&[b"RESTORE", b"b", b"5000", &payload]);
+        assert_eq!(harness.run("PTTL b"), ":5000");
         assert!(
-            bench.raw(&[b"RESTORE", b"b", b"1", &payload, b"REPLACE", b"ABSTTL"]) == b"+OK\r\n"
+            harness.raw(&[b"RESTORE", b"b", b"1", &payload, b"REPLACE", b"ABSTTL"]) == b"+OK\r\n"
         );
-        assert_eq!(bench.effects, "UNLINK b");
-        assert_eq!(bench.run("EXISTS b"), ":0");
-        bench.raw(&[b"RESTORE", b"c", b"0", &payload, b"IDLETIME", b"100"]);
-        assert_eq!(bench.run("OBJECT IDLETIME c"), ":100");
+        assert_eq!(harness.effects, "UNLINK b");
+        assert_eq!(harness.run("EXISTS b"), ":0");
+        harness.raw(&[b"RESTORE", b"c", b"0", &payload, b"IDLETIME", b"100"]);
+        assert_eq!(harness.run("OBJECT IDLETIME c"), ":100");
         assert_eq!(
-            bench.raw(&[b"RESTORE", b"d", b"-1", &payload]),
+            harness.raw(&[b"RESTORE", b"d", b"-1", &payload]),
             b"-ERR Invalid TTL value, must be >= 0\r\n"
         );
     }

@@ -46,7 +46,7 @@ impl Effects {
         }
     }
 
-    /// As `instead`, but only if the command turns out to have changed something.
+    /// As `replicate_as`, but only if the command turns out to have changed something.
     #[inline]
     pub fn replicate_as_if_changed(&mut self, request: &[&[u8]]) {
         if self.wanted {
@@ -109,7 +109,7 @@ mod tests {
     /// What redis-server 7.0.15 writes into its AOF for the same commands (field deadlines: Valkey 9).
     #[test]
     fn a_copy_repeats_what_happened_not_what_was_asked() {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         let at = |ms: i64| (1_700_000_000_000 + ms).to_string();
         let cases: &[(&str, String)] = &[
             ("SET a 1", "SET a 1".into()),
@@ -174,35 +174,35 @@ mod tests {
             ("HEXPIREAT h 1 FIELDS 1 f", "HDEL h f".into()),
         ];
         for (command, effects) in cases {
-            bench.run(command);
-            assert_eq!(&bench.effects, effects, "{command}");
+            harness.run(command);
+            assert_eq!(&harness.effects, effects, "{command}");
         }
     }
 
     #[test]
     fn copies_free_values_as_they_are_told_to() {
-        let mut bench = CommandHarness::new();
-        bench.settings.lazily = Lazily { expired: false, evicted: true, aside: true };
+        let mut harness = CommandHarness::new();
+        harness.settings.lazily = Lazily { expired: false, evicted: true, aside: true };
         for (line, effects) in [
             ("SET a 1", "SET a 1"),
             ("EXPIRE a -1", "DEL a"),
             ("SADD s a", "SADD s a"),
             ("SPOP s 5", "UNLINK s"),
         ] {
-            bench.run(line);
-            assert_eq!(bench.effects, effects, "{line}");
+            harness.run(line);
+            assert_eq!(harness.effects, effects, "{line}");
         }
-        bench.settings.lazily.aside = false;
-        bench.run("SADD s a");
-        bench.run("SPOP s 5");
-        assert_eq!(bench.effects, "DEL s");
+        harness.settings.lazily.aside = false;
+        harness.run("SADD s a");
+        harness.run("SPOP s 5");
+        assert_eq!(harness.effects, "DEL s");
     }
 
     /// Replicas may be Redis 7.0 or Valkey 8.0, or 7.4 where fields have deadlines, which do not know these commands and
     /// options.
     #[test]
     fn what_older_replicas_lack_is_said_in_their_words() {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         let cases = [
             ("SET a 1", "SET a 1"),
             ("SET a 2 IFEQ 1", "SET a 2"),
@@ -233,22 +233,22 @@ mod tests {
             ("GEOSEARCHSTORE near places BYPOLYGON 3 20 20 21 21 22 20", ""),
         ];
         for (command, effects) in cases {
-            bench.run(command);
-            assert_eq!(bench.effects, effects, "{command}");
+            harness.run(command);
+            assert_eq!(harness.effects, effects, "{command}");
         }
     }
 
     #[test]
     fn what_expired_on_the_way_is_told_first() {
-        let mut bench = CommandHarness::new();
-        bench.run("HSETEX h PX 10 FIELDS 1 f v");
-        bench.run("HSET h g w");
-        bench.now.0 += 20;
-        bench.run("HGET h g");
-        assert_eq!(bench.effects, "HDEL h f");
-        bench.run("HSETEX h PX 10 FIELDS 1 f v");
-        bench.now.0 += 20;
-        bench.run("HDEL h g nope");
-        assert_eq!(bench.effects, "HDEL h f; HDEL h g nope");
+        let mut harness = CommandHarness::new();
+        harness.run("HSETEX h PX 10 FIELDS 1 f v");
+        harness.run("HSET h g w");
+        harness.now.0 += 20;
+        harness.run("HGET h g");
+        assert_eq!(harness.effects, "HDEL h f");
+        harness.run("HSETEX h PX 10 FIELDS 1 f v");
+        harness.now.0 += 20;
+        harness.run("HDEL h g nope");
+        assert_eq!(harness.effects, "HDEL h f; HDEL h g nope");
     }
 }

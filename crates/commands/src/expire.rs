@@ -7,7 +7,7 @@ use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::deadline::Clock;
 use crate::effects::deletion;
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::table::{Command, Flags, Group, KeySpec};
 
 const READ_FAST: Flags = Flags::READONLY.or(Flags::FAST);
@@ -258,8 +258,8 @@ mod tests {
 
     #[test]
     fn deadlines_come_and_go() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("TTL a", ":-2"),
             ("SET a 1", "+OK"),
             ("TTL a", ":-1"),
@@ -282,7 +282,7 @@ mod tests {
             ("EXPIRE a 1 FOO", "-ERR Unsupported option FOO"),
             ("EXPIRE a -1", ":1"),
         ]);
-        assert_eq!(bench.events, ["del"]);
-        assert_eq!(bench.run("EXISTS a"), ":0");
+        assert_eq!(harness.events, ["del"]);
+        assert_eq!(harness.run("EXISTS a"), ":0");
     }
 }

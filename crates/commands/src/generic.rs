@@ -9,7 +9,7 @@ use larder_store::{DbIndex, EventClass, RecordRef};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::table::{Command, Flags, Group, KeySpec, Run};
 
 const READ: Flags = Flags::READONLY;
@@ -518,8 +518,8 @@ mod tests {
 
     #[test]
     fn names_and_databases() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("MSET a 1 b 2", "+OK"),
             ("EXISTS a a c", ":2"),
             ("TOUCH a c", ":1"),
@@ -547,14 +547,14 @@ mod tests {
 
     #[test]
     fn walking_the_keyspace() {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         for i in 0..1000 {
-            assert_eq!(bench.run(&format!("SET key:{i} x")), "+OK");
+            assert_eq!(harness.run(&format!("SET key:{i} x")), "+OK");
         }
         let mut cursor = "0".to_owned();
         let mut seen = std::collections::BTreeSet::new();
         loop {
-            let reply = bench.run(&format!("SCAN {cursor} COUNT 30"));
+            let reply = harness.run(&format!("SCAN {cursor} COUNT 30"));
             let words: Vec<&str> = reply.split(' ').collect();
             seen.extend(words.iter().filter(|w| w.starts_with("key:")).map(|w| (*w).to_owned()));
             cursor = words[2].to_owned();
@@ -563,16 +563,16 @@ mod tests {
             }
         }
         assert_eq!(seen.len(), 1000);
-        assert!(bench.run("KEYS key:99?").starts_with("*10 "));
-        assert_eq!(bench.run("SCAN 0 COUNT 0"), "-ERR syntax error");
-        assert_eq!(bench.run("SCAN x"), "-ERR invalid cursor");
-        assert_eq!(bench.run("SCAN 0 COUNT 5000 TYPE list"), "*2 $1 0 *0");
+        assert!(harness.run("KEYS key:99?").starts_with("*10 "));
+        assert_eq!(harness.run("SCAN 0 COUNT 0"), "-ERR syntax error");
+        assert_eq!(harness.run("SCAN x"), "-ERR invalid cursor");
+        assert_eq!(harness.run("SCAN 0 COUNT 5000 TYPE list"), "*2 $1 0 *0");
     }
 
     #[test]
     fn objects() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("SET a 1", "+OK"),
             ("OBJECT ENCODING a", "$3 int"),
             ("OBJECT REFCOUNT a", ":1"),
@@ -581,10 +581,10 @@ mod tests {
             ("OBJECT ENCODING a", "$3 raw"),
             ("OBJECT BAD a", "-ERR unknown subcommand 'BAD'. Try OBJECT HELP."),
         ]);
-        bench.now.0 += 20_500;
-        bench.run("EXISTS a");
-        assert_eq!(bench.run("OBJECT IDLETIME a"), ":20");
-        bench.run("TOUCH a");
-        assert_eq!(bench.run("OBJECT IDLETIME a"), ":0");
+        harness.now.0 += 20_500;
+        harness.run("EXISTS a");
+        assert_eq!(harness.run("OBJECT IDLETIME a"), ":20");
+        harness.run("TOUCH a");
+        assert_eq!(harness.run("OBJECT IDLETIME a"), ":0");
     }
 }

@@ -8,7 +8,7 @@ use larder_store::value::SortedSet;
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::sorted_set::{Options, add, ranges};
 use crate::support::at_least_one;
 
@@ -483,8 +483,8 @@ mod tests {
 
     #[test]
     fn places_are_found() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("GEOADD s 13.361389 38.115556 Palermo 15.087269 37.502669 Catania", ":2"),
             ("GEODIST s Palermo Catania", "$11 166274.1516"),
             ("GEOHASH s Palermo", "*1 $11 sqc8b49rny0"),

@@ -13,7 +13,7 @@ use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::draws;
 use crate::effects::deletion;
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::support::{ScanOptions, bulk, write_scan};
 
 mod field_expiry;
@@ -421,8 +421,8 @@ mod tests {
 
     #[test]
     fn fields_are_set_read_and_removed() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("HSET h a 1 b 2", ":2"),
             ("HSET h a 1 b", "-ERR wrong number of arguments for 'hset' command"),
             ("HMGET h a x", "*2 $1 1 $-1"),
@@ -436,15 +436,15 @@ mod tests {
             ("HDEL h a b", ":2"),
             ("HGETALL h", "*0"),
         ]);
-        assert_eq!(bench.run("HSETNX h f v"), ":1");
-        bench.run("HDEL h f");
-        assert_eq!(bench.events, ["hdel", "del"]);
+        assert_eq!(harness.run("HSETNX h f v"), ":1");
+        harness.run("HDEL h f");
+        assert_eq!(harness.events, ["hdel", "del"]);
     }
 
     #[test]
     fn fields_expire() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("HSET h a 1 b 2", ":2"),
             ("HEXPIRE h 10 FIELDS 2 a x", "*2 :1 :-2"),
             ("HEXPIRE h 5 GT FIELDS 1 a", "*1 :0"),
@@ -483,8 +483,8 @@ mod tests {
             ("HGETEX other EX -1 FIELDS 1 b", "-ERR invalid expire time in 'hgetex' command"),
             ("EXISTS other", ":0"),
         ]);
-        bench.now = bench.now.saturating_add(1000);
-        bench.script(&[
+        harness.now = harness.now.saturating_add(1000);
+        harness.script(&[
             ("HGET h a", "$-1"),
             ("HLEN h", ":1"),
             ("HGETDEL h FIELDS 1 b", "*1 $1 2"),
@@ -494,63 +494,63 @@ mod tests {
 
     #[test]
     fn a_command_removes_few_of_many_due_fields_and_shows_none() {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         for number in 0..2000 {
             let life = if number % 2 == 0 { 100 } else { 10_000 };
-            bench.run(&format!("HSETEX h PX {life} FIELDS 1 f{number} v"));
+            harness.run(&format!("HSETEX h PX {life} FIELDS 1 f{number} v"));
         }
-        bench.now = bench.now.saturating_add(1000);
-        assert_eq!(bench.run("HLEN h"), ":1000");
+        harness.now = harness.now.saturating_add(1000);
+        assert_eq!(harness.run("HLEN h"), ":1000");
         assert_eq!(
-            bench.effects.split(' ').count(),
+            harness.effects.split(' ').count(),
             2 + 128,
             "HDEL, the key and some of the fields"
         );
-        assert_eq!(bench.events, ["hexpired"]);
-        let all = bench.run("HGETALL h");
+        assert_eq!(harness.events, ["hexpired"]);
+        let all = harness.run("HGETALL h");
         assert!(all.starts_with("*2000 "));
         assert_eq!(all.matches('v').count(), 1000);
-        let (keys, values) = (bench.run("HKEYS h"), bench.run("HVALS h"));
+        let (keys, values) = (harness.run("HKEYS h"), harness.run("HVALS h"));
         assert!(keys.starts_with("*1000 ") && values.starts_with("*1000 "));
         assert_eq!((keys.matches('f').count(), values.matches('v').count()), (1000, 1000));
-        assert_eq!(bench.run("HRANDFIELD h 5000").matches('f').count(), 1000);
-        assert_eq!(bench.run("HSETNX h f1998 w"), ":1");
-        assert_eq!(bench.run("HINCRBY h f1996 7"), ":7");
-        assert_eq!(bench.run("HPTTL h FIELDS 3 f1994 f1996 f1999"), "*3 :-2 :-1 :9000");
+        assert_eq!(harness.run("HRANDFIELD h 5000").matches('f').count(), 1000);
+        assert_eq!(harness.run("HSETNX h f1998 w"), ":1");
+        assert_eq!(harness.run("HINCRBY h f1996 7"), ":7");
+        assert_eq!(harness.run("HPTTL h FIELDS 3 f1994 f1996 f1999"), "*3 :-2 :-1 :9000");
         // What is left of them goes with the key.
-        bench.now = bench.now.saturating_add(10_000);
-        bench.run("HDEL h f1998 f1996");
-        assert_eq!(bench.run("HGET h f1"), "$-1");
+        harness.now = harness.now.saturating_add(10_000);
+        harness.run("HDEL h f1998 f1996");
+        assert_eq!(harness.run("HGET h f1"), "$-1");
         assert_eq!(
-            (bench.effects.as_str(), &bench.events[..]),
+            (harness.effects.as_str(), &harness.events[..]),
             ("UNLINK h", &["hexpired", "del"][..])
         );
-        assert_eq!(bench.run("EXISTS h"), ":0");
+        assert_eq!(harness.run("EXISTS h"), ":0");
     }
 
     #[test]
     fn fields_with_a_deadline_in_the_past_count_as_expired() {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         for (line, events) in [
             ("HSETEX h EXAT 1 FIELDS 2 a 1 b 2", &["hset", "hexpire", "hexpired", "del"][..]),
             ("HGETEX h EXAT 1 FIELDS 3 a b nope", &["hexpired", "del"]),
             ("HEXPIREAT h 1 FIELDS 3 a b nope", &["hexpired", "del"]),
         ] {
-            bench.run("HSET h a 1 b 2");
-            bench.run(line);
-            assert_eq!((bench.expired_members, &bench.events[..]), (2, events), "{line}");
+            harness.run("HSET h a 1 b 2");
+            harness.run(line);
+            assert_eq!((harness.expired_members, &harness.events[..]), (2, events), "{line}");
         }
     }
 
     /// A copy that repeats a command has every field that it was not told of.
     #[test]
     fn fields_that_a_command_names_and_finds_due_are_told_of_first() {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         for number in 0..2000 {
-            bench.run(&format!("HSETEX h PX 100 FIELDS 1 f{number} 5"));
+            harness.run(&format!("HSETEX h PX 100 FIELDS 1 f{number} 5"));
         }
-        bench.run("HSETEX h PX 5000 FIELDS 1 live 5");
-        bench.now = bench.now.saturating_add(1000);
+        harness.run("HSETEX h PX 5000 FIELDS 1 live 5");
+        harness.now = harness.now.saturating_add(1000);
         for (command, reply, field) in [
             ("HINCRBY h f999 1", ":1", "f999"),
             ("HSETNX h f998 x", ":1", "f998"),
@@ -559,43 +559,43 @@ mod tests {
             ("HPERSIST h FIELDS 2 live f995", "*2 :1 :-2", "f995"),
             ("HSETEX h KEEPTTL FIELDS 1 f994 x", ":1", "f994"),
         ] {
-            assert_eq!(bench.run(command), reply, "{command}");
-            let told = bench.effects.split(';').next().unwrap_or_default();
+            assert_eq!(harness.run(command), reply, "{command}");
+            let told = harness.effects.split(';').next().unwrap_or_default();
             assert!(told.starts_with("HDEL h "), "{command}: {told}");
             assert!(told.split(' ').any(|word| word == field), "{command}: {told}");
-            assert_eq!(bench.events[0], "hexpired", "{command}");
+            assert_eq!(harness.events[0], "hexpired", "{command}");
         }
     }
 
     #[test]
     fn a_random_field_is_found_among_many_that_are_due() {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         for number in 0..5000 {
-            bench.run(&format!("HSETEX h PX 100 FIELDS 1 f{number} v"));
+            harness.run(&format!("HSETEX h PX 100 FIELDS 1 f{number} v"));
         }
-        bench.run("HSETEX h PX 5000 FIELDS 1 live v");
-        bench.now = bench.now.saturating_add(1000);
-        assert_eq!(bench.run("HRANDFIELD h"), "$4 live");
-        assert_eq!(bench.run("HRANDFIELD h -2"), "*2 $4 live $4 live");
-        bench.run("HPERSIST h FIELDS 1 live");
-        assert_eq!(bench.run("HRANDFIELD h"), "$4 live");
-        assert_eq!(bench.run("HRANDFIELD h -2"), "*2 $4 live $4 live");
+        harness.run("HSETEX h PX 5000 FIELDS 1 live v");
+        harness.now = harness.now.saturating_add(1000);
+        assert_eq!(harness.run("HRANDFIELD h"), "$4 live");
+        assert_eq!(harness.run("HRANDFIELD h -2"), "*2 $4 live $4 live");
+        harness.run("HPERSIST h FIELDS 1 live");
+        assert_eq!(harness.run("HRANDFIELD h"), "$4 live");
+        assert_eq!(harness.run("HRANDFIELD h -2"), "*2 $4 live $4 live");
     }
 
     #[test]
     fn for_one_field_that_is_due_nobody_walks_through_all() {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         for number in 0..3000 {
-            bench.run(&format!("HSET h f{number} v"));
+            harness.run(&format!("HSET h f{number} v"));
         }
-        bench.run("HSETEX h PX 100 FIELDS 1 due v");
-        bench.now = bench.now.saturating_add(1000);
-        bench.keyspace.suspend_expiry(true);
+        harness.run("HSETEX h PX 100 FIELDS 1 due v");
+        harness.now = harness.now.saturating_add(1000);
+        harness.keyspace.suspend_expiry(true);
         let fields = |reply: String| -> Vec<String> {
             reply.split(' ').filter(|word| word.starts_with('f')).map(str::to_owned).collect()
         };
-        let all = fields(bench.run("HKEYS h"));
-        let drawn = fields(bench.run("HRANDFIELD h 100"));
+        let all = fields(harness.run("HKEYS h"));
+        let drawn = fields(harness.run("HRANDFIELD h 100"));
         assert_eq!((all.len(), drawn.len()), (3000, 100));
         // A walk would have met them in order.
         let places = drawn.iter().map(|field| all.iter().position(|other| other == field));
@@ -604,14 +604,21 @@ mod tests {
 
     #[test]
     fn a_copy_that_only_follows_removes_nothing_of_itself() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[("HSET h a 1 b 2", ":2"), ("HPEXPIRE h 10 FIELDS 1 a", "*1 :1")]);
-        bench.now = bench.now.saturating_add(1000);
-        bench.keyspace.suspend_expiry(true);
-        bench.script(&[("HLEN h", ":1"), ("HGETALL h", "*2 $1 b $1 2"), ("HRANDFIELD h", "$1 b")]);
-        assert_eq!((bench.effects.as_str(), bench.events.len()), ("", 0));
-        bench.keyspace.suspend_expiry(false);
-        assert_eq!(bench.run("HLEN h"), ":1");
-        assert_eq!((bench.effects.as_str(), &bench.events[..]), ("HDEL h a", &["hexpired"][..]));
+        let mut harness = CommandHarness::new();
+        harness.script(&[("HSET h a 1 b 2", ":2"), ("HPEXPIRE h 10 FIELDS 1 a", "*1 :1")]);
+        harness.now = harness.now.saturating_add(1000);
+        harness.keyspace.suspend_expiry(true);
+        harness.script(&[
+            ("HLEN h", ":1"),
+            ("HGETALL h", "*2 $1 b $1 2"),
+            ("HRANDFIELD h", "$1 b"),
+        ]);
+        assert_eq!((harness.effects.as_str(), harness.events.len()), ("", 0));
+        harness.keyspace.suspend_expiry(false);
+        assert_eq!(harness.run("HLEN h"), ":1");
+        assert_eq!(
+            (harness.effects.as_str(), &harness.events[..]),
+            ("HDEL h a", &["hexpired"][..])
+        );
     }
 }

@@ -7,7 +7,7 @@ use larder_store::{EventClass, Text};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::table::{Command, Flags, Group, KeySpec};
 
 /// Registers.
@@ -618,22 +618,22 @@ mod tests {
 
     #[test]
     fn hostile_strings_are_refused() {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         let mut rng = larder_base::rng::Rng::new(5);
         for _ in 0..2000 {
             let mut text = header(SPARSE);
             for _ in 0..rng.below_usize(40) {
                 text.push(rng.next_u64().to_le_bytes()[0]);
             }
-            bench.raw(&[b"SET", b"h", &text]);
+            harness.raw(&[b"SET", b"h", &text]);
             for command in ["PFCOUNT h", "PFCOUNT h h", "PFADD h x y z", "PFMERGE g h"] {
-                bench.run(command);
+                harness.run(command);
             }
             for command in ["PFDEBUG DECODE h", "PFDEBUG GETREG h"] {
-                bench.run(command);
+                harness.run(command);
             }
         }
-        bench.raw(&[b"SET", b"h", &header(SPARSE)]);
-        assert_eq!(bench.run("PFCOUNT h"), "-INVALIDOBJ Corrupted HLL object detected");
+        harness.raw(&[b"SET", b"h", &header(SPARSE)]);
+        assert_eq!(harness.run("PFCOUNT h"), "-INVALIDOBJ Corrupted HLL object detected");
     }
 }

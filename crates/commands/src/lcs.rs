@@ -4,7 +4,7 @@ use larder_store::{Kind, Text};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::table::{Command, Flags, Group, KeySpec};
 
 /// LCS.

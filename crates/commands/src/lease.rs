@@ -8,7 +8,7 @@ use larder_store::{Deadline, EventClass, Text};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::deadline::Clock;
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::string::store;
 use crate::table::{Command, Flags, Group, KeySpec};
 

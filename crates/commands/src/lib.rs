@@ -12,8 +12,8 @@ pub mod digest;
 mod draws;
 pub mod dump;
 pub mod effects;
+pub mod error;
 pub mod expire;
-pub mod fault;
 pub mod generic;
 pub mod geo;
 pub mod hash;
@@ -39,7 +39,7 @@ pub use args::Args;
 pub use context::{Context, Outcome, Wait};
 pub use dump::dump_record;
 pub use effects::{Effects, deletion};
-pub use fault::CommandError;
+pub use error::CommandError;
 pub use table::{Access, Begin, Command, Find, Flags, Group, Handler, KeySpec, Run};
 
 /// All data commands.

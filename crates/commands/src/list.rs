@@ -7,7 +7,7 @@ use larder_store::{EventClass, Kind};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::pops::{self, Ends, taken};
 use crate::support::{bulk, index_in, positive, rank_range, timeout, wait};
 
@@ -449,8 +449,8 @@ mod tests {
 
     #[test]
     fn elements_go_in_and_out_at_both_ends() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("RPUSH l a b c", ":3"),
             ("LPUSH l z", ":4"),
             ("LRANGE l 0 -1", "*4 $1 z $1 a $1 b $1 c"),
@@ -461,15 +461,15 @@ mod tests {
             ("LPOP l 1", "*-1"),
             ("LPOP l -1", "-ERR value is out of range, must be positive"),
         ]);
-        bench.run("RPUSH l a");
-        bench.run("RPOP l");
-        assert_eq!(bench.events, ["rpop", "del"]);
+        harness.run("RPUSH l a");
+        harness.run("RPOP l");
+        assert_eq!(harness.events, ["rpop", "del"]);
     }
 
     #[test]
     fn edits_in_the_middle() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("RPUSH l a b a c a", ":5"),
             ("LPOS l a RANK -1", ":4"),
             ("LPOS l a COUNT 0", "*3 :0 :2 :4"),

@@ -10,8 +10,8 @@ use proptest::prelude::*;
 use crate::testing::CommandHarness;
 
 /// A command of byte arguments and the reply as it comes.
-fn run(bench: &mut CommandHarness, args: &[&[u8]]) -> String {
-    String::from_utf8_lossy(&bench.raw(args)).replace("\r\n", " ").trim_end().to_owned()
+fn run(harness: &mut CommandHarness, args: &[&[u8]]) -> String {
+    String::from_utf8_lossy(&harness.raw(args)).replace("\r\n", " ").trim_end().to_owned()
 }
 
 fn text(n: i64) -> Vec<u8> {
@@ -57,22 +57,22 @@ proptest! {
     fn strings_behave_as_bytes(
         steps in prop::collection::vec((0u8..12, -40i64..2000, any::<i16>(), prop::collection::vec(any::<u8>(), 0..30)), 1..120),
     ) {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         let mut model: Option<Vec<u8>> = None;
         for (what, n, m, bytes) in steps {
             let old = model.clone().unwrap_or_default();
             match what {
                 0 => {
-                    run(&mut bench, &[b"SET", b"k", &bytes]);
+                    run(&mut harness, &[b"SET", b"k", &bytes]);
                     model = Some(bytes);
                 }
                 1 => {
-                    run(&mut bench, &[b"SET", b"k", &text(n)]);
+                    run(&mut harness, &[b"SET", b"k", &text(n)]);
                     model = Some(text(n));
                 }
                 2 | 3 => {
                     let new = [old.as_slice(), &bytes].concat();
-                    prop_assert_eq!(run(&mut bench, &[b"APPEND", b"k", &bytes]), format!(":{}", new.len()));
+                    prop_assert_eq!(run(&mut harness, &[b"APPEND", b"k", &bytes]), format!(":{}", new.len()));
                     // Appending nothing to nothing still makes a key.
                     model = Some(new);
                 }
@@ -84,11 +84,11 @@ proptest! {
                         new[at..at + bytes.len()].copy_from_slice(&bytes);
                         model = Some(new.clone());
                     }
-                    let reply = run(&mut bench, &[b"SETRANGE", b"k", &text(at as i64), &bytes]);
+                    let reply = run(&mut harness, &[b"SETRANGE", b"k", &text(at as i64), &bytes]);
                     prop_assert_eq!(reply, format!(":{}", new.len()));
                 }
                 6 | 7 => {
-                    let reply = run(&mut bench, &[b"INCRBY", b"k", &text(n)]);
+                    let reply = run(&mut harness, &[b"INCRBY", b"k", &text(n)]);
                     let number = if model.is_none() { Some(0) } else {
                         std::str::from_utf8(&old).ok().and_then(|old| old.parse::<i64>().ok())
                             .filter(|number| text(*number) == old)
@@ -102,18 +102,18 @@ proptest! {
                     }
                 }
                 8 => {
-                    run(&mut bench, &[b"DEL", b"k"]);
+                    run(&mut harness, &[b"DEL", b"k"]);
                     model = None;
                 }
                 _ => {
                     let (start, end) = (n, i64::from(m) / 16);
-                    let reply = bench.raw(&[b"GETRANGE", b"k", &text(start), &text(end)]);
+                    let reply = harness.raw(&[b"GETRANGE", b"k", &text(start), &text(end)]);
                     prop_assert_eq!(reply, bulk(part(&old, start, end)));
                 }
             }
-            let reply = bench.raw(&[b"GET", b"k"]);
+            let reply = harness.raw(&[b"GET", b"k"]);
             prop_assert_eq!(reply, model.as_deref().map_or(b"$-1\r\n".to_vec(), bulk));
-            prop_assert_eq!(run(&mut bench, &[b"STRLEN", b"k"]), format!(":{}", model.as_ref().map_or(0, Vec::len)));
+            prop_assert_eq!(run(&mut harness, &[b"STRLEN", b"k"]), format!(":{}", model.as_ref().map_or(0, Vec::len)));
         }
     }
 
@@ -121,33 +121,33 @@ proptest! {
     fn bits_behave_as_bits(
         steps in prop::collection::vec((0u8..4, 0usize..900, 0usize..900, any::<bool>()), 1..60),
     ) {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         let mut model: Vec<u8> = Vec::new();
         for (what, a, b, on) in steps {
             let value: &[u8] = if on { b"1" } else { b"0" };
             let (from, to) = (a.min(b), a.max(b));
             match what {
                 0 | 1 => {
-                    let reply = run(&mut bench, &[b"SETBIT", b"k", &text(a as i64), value]);
+                    let reply = run(&mut harness, &[b"SETBIT", b"k", &text(a as i64), value]);
                     prop_assert_eq!(reply, format!(":{}", u8::from(bit(&model, a))));
                     set_bit(&mut model, a, on);
                 }
                 2 => {
                     let last = (to + 1).min(model.len() * 8);
                     let count = (from..last).filter(|at| bit(&model, *at)).count();
-                    let reply = run(&mut bench, &[b"BITCOUNT", b"k", &text(from as i64), &text(to as i64), b"BIT"]);
+                    let reply = run(&mut harness, &[b"BITCOUNT", b"k", &text(from as i64), &text(to as i64), b"BIT"]);
                     prop_assert_eq!(reply, format!(":{count}"));
                 }
                 _ => {
                     let last = (to + 1).min(model.len() * 8);
                     let found = (from..last).find(|at| bit(&model, *at) == on);
-                    let reply = run(&mut bench, &[b"BITPOS", b"k", value, &text(from as i64), &text(to as i64), b"BIT"]);
+                    let reply = run(&mut harness, &[b"BITPOS", b"k", value, &text(from as i64), &text(to as i64), b"BIT"]);
                     let none = if model.is_empty() && !on { 0 } else { -1 };
                     prop_assert_eq!(reply, format!(":{}", found.map_or(none, |at| at as i64)));
                 }
             }
         }
-        prop_assert_eq!(bench.raw(&[b"GETRANGE", b"k", b"0", b"-1"]), bulk(&model));
+        prop_assert_eq!(harness.raw(&[b"GETRANGE", b"k", b"0", b"-1"]), bulk(&model));
     }
 
     /// Numbers of any width at any place, with each way to overflow.
@@ -156,7 +156,7 @@ proptest! {
         steps in prop::collection::vec((0u8..3, 1usize..=64, 0usize..300, any::<i64>(), 0usize..3), 1..60),
         signed in any::<bool>(),
     ) {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         let mut model: Vec<u8> = Vec::new();
         for (what, width, at, number, overflow) in steps {
             let width = if signed { width } else { width.min(63) };
@@ -178,7 +178,7 @@ proptest! {
                 1 => args.extend([b"SET".as_slice(), &kind, &place, &shown]),
                 _ => args.extend([b"INCRBY".as_slice(), &kind, &place, &shown]),
             }
-            let reply = run(&mut bench, &args);
+            let reply = run(&mut harness, &args);
             let wrapped = |value: i128| {
                 let bits = value & ((1 << width) - 1);
                 if signed && bits >> (width - 1) & 1 == 1 { bits - (1 << width) } else { bits }
@@ -208,7 +208,7 @@ proptest! {
                 }
             }
             let expected = bulk(&model);
-            prop_assert_eq!(bench.raw(&[b"GETRANGE", b"k", b"0", b"-1"]), expected);
+            prop_assert_eq!(harness.raw(&[b"GETRANGE", b"k", b"0", b"-1"]), expected);
         }
     }
 
@@ -216,27 +216,27 @@ proptest! {
     /// the estimate is near the truth.
     #[test]
     fn hyperloglogs_count(elements in prop::collection::vec(0u32..100_000, 1..400), sparse_max in 0usize..3000) {
-        let mut bench = CommandHarness::new();
-        bench.settings.hll_sparse_max = sparse_max;
-        run(&mut bench, &[b"PFADD", b"dense"]);
-        run(&mut bench, &[b"PFDEBUG", b"TODENSE", b"dense"]);
+        let mut harness = CommandHarness::new();
+        harness.settings.hll_sparse_max = sparse_max;
+        run(&mut harness, &[b"PFADD", b"dense"]);
+        run(&mut harness, &[b"PFDEBUG", b"TODENSE", b"dense"]);
         let mut model = HashSet::new();
         for (at, element) in elements.iter().enumerate() {
             let name = text(i64::from(*element));
             let half: &[u8] = if at % 2 == 0 { b"even" } else { b"odd" };
             for key in [b"any".as_slice(), b"dense", half] {
-                run(&mut bench, &[b"PFADD", key, &name]);
+                run(&mut harness, &[b"PFADD", key, &name]);
             }
             model.insert(element);
         }
-        run(&mut bench, &[b"PFMERGE", b"both", b"even", b"odd"]);
-        let count = run(&mut bench, &[b"PFCOUNT", b"any"]);
+        run(&mut harness, &[b"PFMERGE", b"both", b"even", b"odd"]);
+        let count = run(&mut harness, &[b"PFCOUNT", b"any"]);
         for keys in [[b"dense".as_slice(), b"dense"], [b"both", b"both"], [b"even", b"odd"]] {
-            prop_assert_eq!(&run(&mut bench, &[b"PFCOUNT", keys[0], keys[1]]), &count);
+            prop_assert_eq!(&run(&mut harness, &[b"PFCOUNT", keys[0], keys[1]]), &count);
         }
         for key in [b"any".as_slice(), b"both"] {
-            let registers = bench.raw(&[b"PFDEBUG", b"GETREG", b"dense"]);
-            prop_assert_eq!(bench.raw(&[b"PFDEBUG", b"GETREG", key]), registers);
+            let registers = harness.raw(&[b"PFDEBUG", b"GETREG", b"dense"]);
+            prop_assert_eq!(harness.raw(&[b"PFDEBUG", b"GETREG", key]), registers);
         }
         let count: f64 = count.trim_start_matches(':').parse().unwrap();
         let error = (count - model.len() as f64).abs();
@@ -248,40 +248,40 @@ proptest! {
     fn keys_behave_as_a_map_with_deadlines(
         steps in prop::collection::vec((0u8..12, 0u8..6, 0u8..6, 1i64..40), 1..200),
     ) {
-        let mut bench = CommandHarness::new();
+        let mut harness = CommandHarness::new();
         let mut model: BTreeMap<Vec<u8>, (Vec<u8>, Option<i64>)> = BTreeMap::new();
         for (step, (what, a, b, ms)) in steps.into_iter().enumerate() {
-            bench.now.0 += i64::from(what % 3) * 5;
-            let now = bench.now.0;
+            harness.now.0 += i64::from(what % 3) * 5;
+            let now = harness.now.0;
             model.retain(|_, (_, when)| when.is_none_or(|when| when > now));
             let (from, to) = (vec![b'k', b'0' + a], vec![b'k', b'0' + b]);
             let value = text(step as i64);
             match what {
                 0 | 1 => {
-                    run(&mut bench, &[b"SET", &from, &value]);
+                    run(&mut harness, &[b"SET", &from, &value]);
                     model.insert(from.clone(), (value, None));
                 }
                 2 => {
-                    run(&mut bench, &[b"SET", &from, &value, b"PX", &text(ms)]);
+                    run(&mut harness, &[b"SET", &from, &value, b"PX", &text(ms)]);
                     model.insert(from.clone(), (value, Some(now + ms)));
                 }
                 3 => {
                     let kept = model.get(&from).and_then(|(_, when)| *when);
-                    run(&mut bench, &[b"SET", &from, &value, b"KEEPTTL"]);
+                    run(&mut harness, &[b"SET", &from, &value, b"KEEPTTL"]);
                     model.insert(from.clone(), (value, kept));
                 }
                 4 | 5 => {
-                    let reply = run(&mut bench, &[b"PEXPIRE", &from, &text(ms)]);
+                    let reply = run(&mut harness, &[b"PEXPIRE", &from, &text(ms)]);
                     prop_assert_eq!(reply, format!(":{}", u8::from(model.contains_key(&from))));
                     if let Some(entry) = model.get_mut(&from) { entry.1 = Some(now + ms); }
                 }
                 6 => {
                     let had = model.get(&from).is_some_and(|(_, when)| when.is_some());
-                    prop_assert_eq!(run(&mut bench, &[b"PERSIST", &from]), format!(":{}", u8::from(had)));
+                    prop_assert_eq!(run(&mut harness, &[b"PERSIST", &from]), format!(":{}", u8::from(had)));
                     if let Some(entry) = model.get_mut(&from) { entry.1 = None; }
                 }
                 7 => {
-                    let reply = run(&mut bench, &[b"RENAME", &from, &to]);
+                    let reply = run(&mut harness, &[b"RENAME", &from, &to]);
                     match model.remove(&from) {
                         Some(entry) => {
                             prop_assert_eq!(reply, "+OK");
@@ -292,16 +292,16 @@ proptest! {
                 }
                 8 if from != to => {
                     let done = model.contains_key(&from) && !model.contains_key(&to);
-                    prop_assert_eq!(run(&mut bench, &[b"COPY", &from, &to]), format!(":{}", u8::from(done)));
+                    prop_assert_eq!(run(&mut harness, &[b"COPY", &from, &to]), format!(":{}", u8::from(done)));
                     if done { model.insert(to.clone(), model[&from].clone()); }
                 }
                 9 => {
                     let gone = model.remove(&from).is_some();
-                    prop_assert_eq!(run(&mut bench, &[b"DEL", &from]), format!(":{}", u8::from(gone)));
+                    prop_assert_eq!(run(&mut harness, &[b"DEL", &from]), format!(":{}", u8::from(gone)));
                 }
                 10 => {
                     let entry = model.get(&from).cloned();
-                    let reply = bench.raw(&[b"GETEX", &from, b"PX", &text(ms)]);
+                    let reply = harness.raw(&[b"GETEX", &from, b"PX", &text(ms)]);
                     prop_assert_eq!(reply, entry.map_or(b"$-1\r\n".to_vec(), |(value, _)| bulk(&value)));
                     if let Some(entry) = model.get_mut(&from) { entry.1 = Some(now + ms); }
                 }
@@ -310,8 +310,8 @@ proptest! {
             for key in [from, to] {
                 let entry = model.get(&key);
                 let ttl = entry.map_or(-2, |(_, when)| when.map_or(-1, |when| when - now));
-                prop_assert_eq!(run(&mut bench, &[b"PTTL", &key]), format!(":{ttl}"));
-                let value = bench.raw(&[b"GET", &key]);
+                prop_assert_eq!(run(&mut harness, &[b"PTTL", &key]), format!(":{ttl}"));
+                let value = harness.raw(&[b"GET", &key]);
                 prop_assert_eq!(value, entry.map_or(b"$-1\r\n".to_vec(), |(value, _)| bulk(value)));
             }
         }

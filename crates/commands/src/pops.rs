@@ -8,7 +8,7 @@ use larder_store::{EventClass, Thresholds, Typed};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::support::{at_least_one, timeout, wait};
 
 /// A collection with two ends to take from.

@@ -9,7 +9,7 @@ use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::draws;
 use crate::effects::deletion;
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::support::{ScanOptions, bulk, positive, write_scan};
 
 mod combine;
@@ -211,8 +211,8 @@ mod tests {
 
     #[test]
     fn members_and_combinations() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("SADD s 1 2 3 3", ":3"),
             ("SADD t 2 3 4", ":3"),
             ("SINTER s t", "*2 $1 2 $1 3"),

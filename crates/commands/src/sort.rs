@@ -8,7 +8,7 @@ use larder_store::{Deadline, End, EventClass, Hash, Kind, List, Set, SortedSet, 
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
 
 const CATEGORIES: &[&str] = &["@set", "@sortedset", "@list", "@dangerous"];
@@ -342,14 +342,14 @@ mod tests {
 
     #[test]
     fn sorting() {
-        let mut bench = CommandHarness::new();
-        let mut view = bench.keyspace.view_all(&bench.settings, DbIndex(0), bench.now);
+        let mut harness = CommandHarness::new();
+        let mut view = harness.keyspace.view_all(&harness.settings, DbIndex(0), harness.now);
         let list = view.write_or_create::<List>(b"l").unwrap();
         for element in ["3", "1", "2"] {
-            list.push(element.as_bytes(), End::Back, &bench.settings.thresholds);
+            list.push(element.as_bytes(), End::Back, &harness.settings.thresholds);
         }
         drop(view);
-        bench.script(&[
+        harness.script(&[
             ("MSET w1 30 w2 20 w3 10 n1 one n2 two", "+OK"),
             ("SORT l", "*3 $1 1 $1 2 $1 3"),
             ("SORT l DESC LIMIT 0 2", "*2 $1 3 $1 2"),
@@ -374,30 +374,34 @@ mod tests {
 
     #[test]
     fn a_copy_stores_what_fields_held_here() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[("RPUSH l 1 2", ":2"), ("HSET h2 f old g 3", ":2"), ("HSET h1 f x", ":1")]);
-        bench.run("HPEXPIRE h2 10 FIELDS 1 f");
-        bench.now = bench.now.saturating_add(1000);
-        assert_eq!(bench.run("SORT l GET h*->g GET h*->f DESC STORE d"), ":4");
-        assert_eq!(bench.effects, "DEL d; RPUSH d 3   x");
-        bench.run("SORT l STORE d");
-        assert_eq!(bench.effects, "SORT l STORE d");
+        let mut harness = CommandHarness::new();
+        harness.script(&[
+            ("RPUSH l 1 2", ":2"),
+            ("HSET h2 f old g 3", ":2"),
+            ("HSET h1 f x", ":1"),
+        ]);
+        harness.run("HPEXPIRE h2 10 FIELDS 1 f");
+        harness.now = harness.now.saturating_add(1000);
+        assert_eq!(harness.run("SORT l GET h*->g GET h*->f DESC STORE d"), ":4");
+        assert_eq!(harness.effects, "DEL d; RPUSH d 3   x");
+        harness.run("SORT l STORE d");
+        assert_eq!(harness.effects, "SORT l STORE d");
     }
 
     #[test]
     fn a_copy_stores_members_of_equal_weight_in_the_same_order() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[("SADD s 1 2", ":2"), ("MSET w1 a w2 a", "+OK")]);
-        bench.run("SORT s BY w* ALPHA STORE d");
-        assert_eq!(bench.effects, "DEL d; RPUSH d 1 2");
-        bench.script(&[("RPUSH l 2 1", ":2"), ("ZADD z 1 2 2 1", ":2")]);
-        bench.run("SORT l BY w* ALPHA LIMIT 0 1 STORE d");
-        assert_eq!(bench.effects, "DEL d; RPUSH d 2");
-        bench.run("SORT z BY w* ALPHA STORE d");
-        assert_eq!(bench.effects, "DEL d; RPUSH d 2 1");
+        let mut harness = CommandHarness::new();
+        harness.script(&[("SADD s 1 2", ":2"), ("MSET w1 a w2 a", "+OK")]);
+        harness.run("SORT s BY w* ALPHA STORE d");
+        assert_eq!(harness.effects, "DEL d; RPUSH d 1 2");
+        harness.script(&[("RPUSH l 2 1", ":2"), ("ZADD z 1 2 2 1", ":2")]);
+        harness.run("SORT l BY w* ALPHA LIMIT 0 1 STORE d");
+        assert_eq!(harness.effects, "DEL d; RPUSH d 2");
+        harness.run("SORT z BY w* ALPHA STORE d");
+        assert_eq!(harness.effects, "DEL d; RPUSH d 2 1");
         for line in ["SORT s ALPHA STORE d", "SORT l BY nosort ALPHA STORE d"] {
-            bench.run(line);
-            assert_eq!(bench.effects, line);
+            harness.run(line);
+            assert_eq!(harness.effects, line);
         }
     }
 }

@@ -10,7 +10,7 @@ use larder_store::{EventClass, Text};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::draws;
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::pops::{self, Ends, taken};
 use crate::support::{ScanOptions, bulk, positive, write_scan};
 
@@ -424,16 +424,16 @@ mod tests {
 
     #[test]
     fn a_scan_shows_whole_scores_of_a_small_set_as_integers() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("ZADD z 1427559239369981952 a", ":1"),
             ("ZSCAN z 0", "*2 $1 0 *2 $1 a $19 1427559239369981952"),
             ("ZSCORE z a", "$21 1.427559239369982e+18"),
             ("ZADD z 4611686018427388928 a", ":0"),
             ("ZSCAN z 0", "*2 $1 0 *2 $1 a $22 4.6116860184273889e+18"),
         ]);
-        bench.settings.thresholds.zset_entries = 0;
-        bench.script(&[
+        harness.settings.thresholds.zset_entries = 0;
+        harness.script(&[
             ("ZADD y 1427559239369981952 a", ":1"),
             ("ZSCAN y 0", "*2 $1 0 *2 $1 a $21 1.427559239369982e+18"),
         ]);
@@ -441,8 +441,8 @@ mod tests {
 
     #[test]
     fn scores_are_written_under_conditions() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("ZADD z 1 a 2 b 3 c", ":3"),
             ("ZADD z GT CH 0 a 5 b", ":1"),
             ("ZADD z XX INCR 1 none", "$-1"),
@@ -464,8 +464,8 @@ mod tests {
 
     #[test]
     fn ranges_by_bytes_and_combinations() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("ZADD z 0 a 0 b 0 c", ":3"),
             ("ZRANGEBYLEX z [b +", "*2 $1 b $1 c"),
             ("ZRANGE z + (a BYLEX REV", "*2 $1 c $1 b"),

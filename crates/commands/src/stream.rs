@@ -18,7 +18,7 @@ pub use self::rows::COMMANDS;
 use self::trimming::Options;
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::support::bulk;
 
 const CLASS: EventClass = EventClass::Stream;

@@ -9,7 +9,7 @@ use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::deadline::Clock;
 use crate::effects::deletion;
-use crate::fault::CommandError;
+use crate::error::CommandError;
 
 const TOO_LONG: CommandError =
     CommandError::text("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
@@ -541,8 +541,8 @@ mod tests {
 
     #[test]
     fn set_and_its_options() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("SET a 1", "+OK"),
             ("SET a 2 NX", "$-1"),
             ("SET a 2 NX GET", "$1 1"),
@@ -561,12 +561,12 @@ mod tests {
             ("SET a 3 EXAT 1", "+OK"),
             ("GET a", "$-1"),
         ]);
-        assert_eq!(bench.run("SET a 1 PX 100"), "+OK");
-        assert_eq!(bench.events, ["set", "expire"]);
-        bench.now.0 += 99;
-        assert_eq!(bench.run("GET a"), "$1 1");
-        bench.now.0 += 1;
-        assert_eq!(bench.run("GET a"), "$-1");
+        assert_eq!(harness.run("SET a 1 PX 100"), "+OK");
+        assert_eq!(harness.events, ["set", "expire"]);
+        harness.now.0 += 99;
+        assert_eq!(harness.run("GET a"), "$1 1");
+        harness.now.0 += 1;
+        assert_eq!(harness.run("GET a"), "$-1");
     }
 
     #[test]
@@ -588,8 +588,8 @@ mod tests {
 
     #[test]
     fn parts() {
-        let mut bench = CommandHarness::new();
-        bench.script(&[
+        let mut harness = CommandHarness::new();
+        harness.script(&[
             ("APPEND a 12", ":2"),
             ("APPEND a 34", ":4"),
             ("GETRANGE a 0 -1", "$4 1234"),
@@ -605,8 +605,8 @@ mod tests {
             ("GET none", "$-1"),
         ]);
         let text = "-ERR string exceeds maximum allowed size (proto-max-bulk-len)";
-        assert_eq!(bench.run("SETRANGE a 9223372036854775807 y"), text);
-        assert_eq!(bench.run("SETRANGE a 536870912 y"), text);
+        assert_eq!(harness.run("SETRANGE a 9223372036854775807 y"), text);
+        assert_eq!(harness.run("SETRANGE a 536870912 y"), text);
     }
 
     #[test]

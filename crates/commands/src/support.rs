@@ -7,7 +7,7 @@ use larder_store::{Kind, Text};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome, Wait};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::table::{Command, Flags, Group, Handler, KeySpec};
 
 /// The rows of one family: what all of them share is said once.

@@ -4,7 +4,7 @@
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 
 /// The function behind a data command.
 pub type Handler =

@@ -110,7 +110,7 @@ impl CommandHarness {
         self.expired_members = context.keys.tally.expired_members;
         self.events = context
             .keys
-            .told
+            .events
             .changes
             .iter()
             .filter_map(|change| match change.what {

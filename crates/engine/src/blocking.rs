@@ -1,5 +1,5 @@
 //! Clients that wait for keys. Whoever makes a key ready serves those who wait for it, in the order in
-//! which they began to wait, by running their commands again; the replies go to their workers by letter.
+//! which they began to wait, by running their commands again; the replies go to their workers by message.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -274,7 +274,7 @@ impl Engine {
             waiter.worked.fetch_add(self.host.nanos().saturating_sub(begun), Ordering::Relaxed);
             self.host.answer(waiter, reply.to_vec());
         };
-        if !self.run_apart(entry, db, version, args, Some(key), now, counts, rng, answer, ready) {
+        if !self.run_waiter(entry, db, version, args, Some(key), now, counts, rng, answer, ready) {
             // Nothing for it after all: it waits on, in its old place.
             waiter.ended.store(false, Ordering::Release);
             return false;
@@ -301,7 +301,7 @@ impl Engine {
         let db = waiter.db;
         let args = Args::new(&slices);
         let unheard = &mut |_: &[u8]| {};
-        self.run_apart(entry, db, waiter.version, args, None, now, counts, rng, unheard, ready);
+        self.run_waiter(entry, db, waiter.version, args, None, now, counts, rng, unheard, ready);
         let mut served = std::mem::take(ready);
         self.serve_ready(&mut served, now, counts, rng);
         *ready = served;
@@ -310,7 +310,7 @@ impl Engine {
     /// Runs a data command outside of any connection, for the sake of a key if it waited; false if it would wait on. Its reply goes to `answer` before
     /// anybody is told what it changed: who gets it may cache that.
     #[expect(clippy::too_many_arguments, reason = "what a command needs comes from several owners")]
-    pub fn run_apart(
+    pub fn run_waiter(
         &self,
         entry: Entry,
         db: DbIndex,

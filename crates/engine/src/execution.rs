@@ -48,7 +48,7 @@ pub fn run(
     let before = record::changes(&context.keys);
     let own = matches!(recording, Recording::Alone | Recording::Within(_));
     context.keys.set_expiry_mode(match own {
-        true => dues(engine, command),
+        true => expiry_mode(engine, command),
         false => ExpiryMode::Keep,
     });
     let mut outcome = handler(context, request.args);
@@ -127,7 +127,7 @@ pub fn commit(
 /// What becomes of what is due when a command meets it. While writes are held back nothing changes, not even by looking at
 /// it, nor in a replica; but who writes into one begins with what it sees: nothing of what is due may live on in it.
 #[inline]
-pub fn dues(engine: &Engine, command: &Command) -> ExpiryMode {
+pub fn expiry_mode(engine: &Engine, command: &Command) -> ExpiryMode {
     let stands_still = engine.keyspace.is_passive() || engine.paused.load(Ordering::Relaxed);
     match stands_still && !command.flags.has(Flags::WRITE) {
         true => ExpiryMode::Hide,

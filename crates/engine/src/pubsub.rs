@@ -202,8 +202,8 @@ impl Engine {
         let mut count = 0;
         let [channels, patterns, _] = &pubsub.spaces;
         let mut send = |listeners: &[Address], message: Message| {
-            let mut circular = Broadcast::new(message);
-            listeners.iter().for_each(|at| circular.send(self, *at));
+            let mut broadcast = Broadcast::new(message);
+            listeners.iter().for_each(|at| broadcast.send(self, *at));
             count += listeners.len();
         };
         if let Some(listeners) = channels.get(channel) {
@@ -223,8 +223,8 @@ impl Engine {
         let pubsub = self.pubsub.read();
         let [_, _, shards] = &pubsub.spaces;
         let Some(listeners) = shards.get(channel) else { return 0 };
-        let mut circular = Broadcast::new(Message::Shard(channel.to_vec(), payload.to_vec()));
-        listeners.iter().for_each(|at| circular.send(self, *at));
+        let mut broadcast = Broadcast::new(Message::Shard(channel.to_vec(), payload.to_vec()));
+        listeners.iter().for_each(|at| broadcast.send(self, *at));
         listeners.len()
     }
 }

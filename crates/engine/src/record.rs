@@ -87,11 +87,11 @@ impl<'b> Unit<'b> {
     /// Adds what the view let go since the last call: a deletion for each key. Keys of another database than the
     /// selected one are recorded before the unit: what a command puts there (MOVE, COPY) comes after.
     pub fn add_gone(&mut self, view: &mut View<'_>) {
-        if view.told.gone.is_empty() {
+        if view.events.gone.is_empty() {
             return;
         }
         let here = view.db();
-        for gone in std::mem::take(&mut view.told.gone) {
+        for gone in std::mem::take(&mut view.events.gone) {
             if gone.db != here {
                 self.gone.push(gone);
                 continue;
@@ -249,10 +249,10 @@ impl<'b> Transaction<'b> {
 
 /// Records what a view let go and no command has recorded: a sweep, a read, a transaction that was given up.
 pub fn record_gone(log: EffectLog<'_>, view: &mut View<'_>) {
-    for gone in std::mem::take(&mut view.told.gone) {
+    for gone in std::mem::take(&mut view.events.gone) {
         log.record_gone(&gone);
     }
-    for gone in std::mem::take(&mut view.told.gone_members) {
+    for gone in std::mem::take(&mut view.events.gone_members) {
         let mut words: Vec<&[u8]> = vec![b"HDEL", &gone.key];
         words.extend(gone.members.iter().map(|name| &**name));
         let mut bytes = Vec::new();
@@ -310,7 +310,7 @@ pub fn record(
     ok: bool,
 ) {
     let changes = changes(&context.keys).saturating_sub(before);
-    if context.keys.told.gone.is_empty() && context.effects.is_plain() {
+    if context.keys.events.gone.is_empty() && context.effects.is_plain() {
         // Most writes: written once, where it is to lie.
         if ok && changes > 0 && repeats(request.entry.command) {
             let end = log.journal.append_request(context.keys.db(), request.args.all());

@@ -25,8 +25,8 @@ pub struct RegisteredCommand {
     pub runs_scripts: bool,
     /// What it does with its first key.
     pub access: Access,
-    /// GET, which may be answered at a glance.
-    pub glances: bool,
+    /// GET, which may be answered on the fast path.
+    pub has_fast_path: bool,
     /// EXEC, which is judged by what it would run.
     pub is_exec: bool,
     /// Its value is a collection, which lies apart from its record.
@@ -107,7 +107,7 @@ impl Registry {
             one_key,
             runs_scripts: command.group == Group::Scripting && !command.keys.is_empty(),
             access: command.keys.first().map(KeySpec::access).unwrap_or_default(),
-            glances: command.name == "get",
+            has_fast_path: command.name == "get",
             is_exec: command.name == "exec",
             collection,
             number,

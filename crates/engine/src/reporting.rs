@@ -28,31 +28,31 @@ pub struct Ready {
 pub fn publish_changes(engine: &Engine, view: &mut View<'_>, by: u64, ready: &mut Vec<Ready>) {
     report(engine, view, by, ready);
     view.release();
-    if !view.told.trash.is_empty() {
+    if !view.events.trash.is_empty() {
         // Big values must not hold up a loop turn.
-        engine.host.free(std::mem::take(&mut view.told.trash));
+        engine.host.free(std::mem::take(&mut view.events.trash));
     }
 }
 
 /// Hands on what a view has to report so far, and keeps its slots.
 #[inline]
 pub fn report(engine: &Engine, view: &mut View<'_>, by: u64, ready: &mut Vec<Ready>) {
-    if !view.told.is_nothing() {
+    if !view.events.is_nothing() {
         report_all(engine, view, by, ready);
     }
 }
 
 fn report_all(engine: &Engine, view: &mut View<'_>, by: u64, ready: &mut Vec<Ready>) {
-    if !view.told.gone.is_empty() || !view.told.gone_members.is_empty() {
+    if !view.events.gone.is_empty() || !view.events.gone_members.is_empty() {
         record::record_gone(engine.effect_log(), view);
     }
-    if !view.told.changes.is_empty() {
+    if !view.events.changes.is_empty() {
         let events = EventFlags(engine.events.load(Ordering::Relaxed));
         let tracks = !engine.tracking.is_idle();
         let mut changed: Vec<Box<[u8]>> = Vec::new();
         // Those whose last change was their end: it is nobody's own.
         let mut expired: HashSet<Box<[u8]>> = HashSet::new();
-        for change in std::mem::take(&mut view.told.changes) {
+        for change in std::mem::take(&mut view.events.changes) {
             match change.what {
                 What::Modified => {
                     let watched = engine.touch_watchers(change.db, &change.key);

@@ -460,7 +460,7 @@ enum Line<'b> {
     TooLong,
 }
 
-/// An ordinary request, whole, at the beginning of `buf`: up to nine arguments, none longer than a stranger's may be.
+/// An ordinary request, whole, at the beginning of `buf`: up to nine arguments, none longer than an unauthenticated client's may be.
 /// Puts their places behind those in `args`, `base` further on, and returns the bytes that it takes.
 ///
 /// `None`, and `args` as it was: whatever else stands there, errors included, is for [`RequestParser::next`] to say, which finds

@@ -39,18 +39,18 @@ impl Server {
     /// Whether a connection may stay: answers and drops it if not.
     pub fn admit(&self, stream: &Stream) -> Option<Admitted> {
         let config = self.config();
-        let stranger = self.protected.load(Ordering::Relaxed);
+        let unauthenticated = self.protected.load(Ordering::Relaxed);
         let refusal: Option<&[u8]> = if self.connected.open.load(Ordering::Acquire)
             >= self.maxclients.load(Ordering::Relaxed)
         {
             Some(b"-ERR max number of clients reached\r\n")
-        } else if stranger
-            && self.connected.strangers.load(Ordering::Relaxed)
+        } else if unauthenticated
+            && self.connected.unauthenticated.load(Ordering::Relaxed)
                 >= (self.maxclients.load(Ordering::Relaxed) / 4).max(1)
         {
             // Clients that never authenticate must not keep out those that do.
             Some(b"-ERR max number of unauthenticated clients reached\r\n")
-        } else if config.protected_mode && !stranger && !stream.peer().is_local() {
+        } else if config.protected_mode && !unauthenticated && !stream.peer().is_local() {
             Some(
                 b"-DENIED Larder is running in protected mode: no password is set, so only connections \
                   from this machine are accepted. Set requirepass, or protected-mode no.\r\n",
@@ -65,20 +65,20 @@ impl Server {
             return None;
         }
         self.connected.open.fetch_add(1, Ordering::AcqRel);
-        // Counted here, not where it is seated: a burst is admitted before the first of it has a seat.
-        self.connected.strangers.fetch_add(usize::from(stranger), Ordering::Relaxed);
-        Some(Admitted { id: self.next_client.fetch_add(1, Ordering::Relaxed), stranger })
+        // Counted here, not where it is given a slot: a burst is admitted before the first of it has a client slot.
+        self.connected.unauthenticated.fetch_add(usize::from(unauthenticated), Ordering::Relaxed);
+        Some(Admitted { id: self.next_client.fetch_add(1, Ordering::Relaxed), unauthenticated })
     }
 
     /// The client of a connection that may stay.
     pub fn client_of(&self, stream: Stream, admitted: Admitted, now: Millis) -> Client {
-        let Admitted { id, stranger } = admitted;
+        let Admitted { id, unauthenticated } = admitted;
         stream.set_keepalive(self.config().tcp_keepalive);
         // No password may be asked for any more since it was let in.
-        let known = !stranger || !self.protected.load(Ordering::Acquire);
+        let known = !unauthenticated || !self.protected.load(Ordering::Acquire);
         let mut client = Client::new(stream, id, known, now);
         client.log_in(self.users.default_user());
-        client.stranger = stranger;
+        client.unauthenticated = unauthenticated;
         client.shows_certificate = client.stream.is_tls();
         client
     }

@@ -61,7 +61,7 @@ impl Certificates {
 
     /// Reads the files anew when they have changed, and have stopped changing: a certificate and its key are seldom written
     /// at the same moment. Call it once a second.
-    pub fn look(&self, config: &Config, doors: &BoundListeners) {
+    pub fn look(&self, config: &Config, listeners: &BoundListeners) {
         // The thread that sets options holds this, too: the next look is soon enough.
         let Some(mut seen) = self.seen.try_lock() else { return };
         seen.waited += 1;
@@ -81,7 +81,7 @@ impl Certificates {
         match read(config) {
             Ok(tls) => {
                 if let Some(tls) = &tls {
-                    doors.set_tls(tls);
+                    listeners.set_tls(tls);
                 }
                 self.set(&mut seen, stamps, tls);
                 notice("The files of TLS have changed: new connections meet the new certificate");

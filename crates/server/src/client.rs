@@ -96,7 +96,7 @@ pub struct Admitted {
     /// Its number.
     pub id: u64,
     /// It has yet to show the password, and is counted as one of those.
-    pub stranger: bool,
+    pub unauthenticated: bool,
 }
 
 /// See the head of this file.
@@ -142,7 +142,7 @@ pub struct Client {
     /// Killed, or chosen to be closed for what it holds: see [`crate::worker::dismiss`].
     pub gone: bool,
     /// The client is counted among those who have yet to authenticate.
-    pub stranger: bool,
+    pub unauthenticated: bool,
     /// Wrong passwords that the client gave.
     pub wrong_passwords: u8,
     /// What the client did since it connected.
@@ -163,7 +163,7 @@ pub struct Client {
     pub version: Version,
     /// The client has given the password, or none is needed.
     pub authenticated: bool,
-    /// The client is a stranger whose certificate may say who it is; to be looked at before its first request.
+    /// The client is an unauthenticated client whose certificate may say who it is; to be looked at before its first request.
     pub shows_certificate: bool,
     /// The user that the client is logged in as; `None` = the server itself, which may do everything.
     pub user: Option<Arc<User>>,
@@ -210,7 +210,7 @@ pub struct Client {
     /// MONITOR.
     pub monitor: bool,
     /// What the client told of itself as a replica.
-    pub follower: Option<Box<ReplicaState>>,
+    pub replica_state: Option<Box<ReplicaState>>,
     /// The connection leaves the worker.
     pub departs: Option<Departure>,
     /// The client is a replica of this server.
@@ -259,7 +259,7 @@ impl Client {
             above_soft: None,
             accounted: 0,
             gone: false,
-            stranger: false,
+            unauthenticated: false,
             wrong_passwords: 0,
             totals: Totals::default(),
             interest: Interest::Arrivals,
@@ -293,7 +293,7 @@ impl Client {
             asking: false,
             wrote: false,
             monitor: false,
-            follower: None,
+            replica_state: None,
             departs: None,
             replica: false,
             primary: false,

@@ -96,7 +96,7 @@ pub fn swap(server: &Server, a: DbIndex, b: DbIndex, now: Millis, ready: &mut Ve
 fn forget_modified(server: &Server, view: &mut View<'_>) {
     let is_modified = |change: &mut Change| change.what == What::Modified;
     let gone: Vec<_> =
-        view.told.changes.extract_if(.., is_modified).map(|change| change.key).collect();
+        view.events.changes.extract_if(.., is_modified).map(|change| change.key).collect();
     if !gone.is_empty() && !server.tracking.is_idle() {
         server.tracking.changed(server, &gone, &HashSet::new(), 0);
     }
@@ -113,7 +113,7 @@ fn touch_watchers(server: &Server, db: DbIndex, known_as: DbIndex, now: Millis) 
     for key in watched {
         let mut view = server.keyspace.view_all(&server.settings, db, now);
         let there = view.contains(&key);
-        view.told.gone.iter_mut().for_each(|gone| gone.db = known_as);
+        view.events.gone.iter_mut().for_each(|gone| gone.db = known_as);
         if db != known_as {
             forget_modified(server, &mut view);
         }

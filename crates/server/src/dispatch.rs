@@ -34,7 +34,7 @@ use crate::users;
 use crate::worker::{Batch, ClientSlot};
 
 pub use gates::{LOADING, OUT_OF_MEMORY, log_fails, recognize};
-pub use larder_engine::execution::dues;
+pub use larder_engine::execution::expiry_mode;
 pub use larder_engine::reporting::{Ready, publish_changes, remember, report};
 pub use larder_engine::request::{memory_of, owned};
 
@@ -170,7 +170,7 @@ impl CommandRunner<'_> {
         true
     }
 
-    /// Runs an admitted command, whatever its kind, and keeps the books.
+    /// Runs an admitted command, whatever its kind, and keeps the statistics.
     fn execute(
         &mut self,
         client: &mut Client,
@@ -245,7 +245,7 @@ impl CommandRunner<'_> {
     ) -> Result<bool, Verdict> {
         let heard = client.heard;
         let mut session = Session {
-            turn: self,
+            runner: self,
             client,
             token,
             others,
@@ -294,11 +294,11 @@ impl CommandRunner<'_> {
             return;
         }
         let reply = client.out.get(start..).unwrap_or(&[]);
-        self.books().enter(client, &CompletedCommand { entry, args, nanos, failed, reply });
+        self.recorder().enter(client, &CompletedCommand { entry, args, nanos, failed, reply });
     }
 
     /// Where commands are entered that ran.
-    pub fn books(&mut self) -> CommandRecorder<'_> {
+    pub fn recorder(&mut self) -> CommandRecorder<'_> {
         let CommandRunner { server, stats, commands, now, .. } = self;
         CommandRecorder { server, stats, commands, now: *now }
     }

@@ -30,21 +30,21 @@ fn run(server: &Server, line: &str) -> Option<String> {
 }
 
 fn run_for(client: &mut Client, server: &Server, line: &str) -> bool {
-    with_turn(server, line, |turn, args| turn.run_exclusive(client, 0, args, &mut []))
+    with_runner(server, line, |runner, args| runner.run_exclusive(client, 0, args, &mut []))
 }
 
 /// Runs a line as a worker does that has read it; false if it was not to run.
 pub(crate) fn run_as_sent(client: &mut Client, server: &Server, line: &str) -> bool {
     loop {
-        let verdict = with_turn(server, line, |turn, args| {
+        let verdict = with_runner(server, line, |runner, args| {
             let entry = server.registry.find(args.at(0));
-            turn.run(client, 0, entry, args, None)
+            runner.run(client, 0, entry, args, None)
         });
         match verdict {
             Verdict::Done => return true,
             Verdict::NeedsExclusive => {
-                return with_turn(server, line, |turn, args| {
-                    turn.run_exclusive(client, 0, args, &mut [])
+                return with_runner(server, line, |runner, args| {
+                    runner.run_exclusive(client, 0, args, &mut [])
                 });
             }
             // It comes again in a later turn.
@@ -53,12 +53,12 @@ pub(crate) fn run_as_sent(client: &mut Client, server: &Server, line: &str) -> b
     }
 }
 
-fn with_turn<R>(
+fn with_runner<R>(
     server: &Server,
     line: &str,
     run: impl FnOnce(&mut CommandRunner<'_>, Args<'_>) -> R,
 ) -> R {
-    let mut turn = CommandRunner {
+    let mut runner = CommandRunner {
         server,
         worker: 0,
         now: now(),
@@ -71,7 +71,7 @@ fn with_turn<R>(
         batch: &Batch::empty(),
     };
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    run(&mut turn, Args::new(&words))
+    run(&mut runner, Args::new(&words))
 }
 
 /// A server with one worker that never runs: what its connections are to hear waits for it.
@@ -178,7 +178,7 @@ fn a_slot_reports_no_more_than_somebody_there_wants_to_know() {
         let at = server.keyspace.locate(key);
         let mut view = server.keyspace.view(&server.settings, DbIndex(0), &[at], now());
         view.modified(key);
-        !view.told.changes.is_empty()
+        !view.events.changes.is_empty()
     };
     let [mut watches, mut waits, mut leaves] = [0; 3].map(|_| client(now()));
     assert!(run_as_sent(&mut watches, &server, "WATCH here"));
@@ -363,9 +363,9 @@ fn a_walk_over_all_keys_stops_nobody() {
     let mut client = client(now());
     let mut ask = |line: &str| {
         client.out.clear();
-        let done = with_turn(&server, line, |turn, args| {
+        let done = with_runner(&server, line, |runner, args| {
             let entry = server.registry.find(args.at(0));
-            turn.run(&mut client, 0, entry, args, None)
+            runner.run(&mut client, 0, entry, args, None)
         });
         assert_eq!(done, Verdict::Done, "outside the exclusive section");
         String::from_utf8(client.out.clone()).unwrap()

@@ -47,7 +47,7 @@ impl Default for Evictions {
     }
 }
 
-/// The policies that evict, in the order of the books.
+/// The policies that evict, in the order of the statistics.
 const NAMED: [(EvictionPolicy, Policy, bool); POLICIES - 1] = [
     (EvictionPolicy::VolatileLru, Policy::LeastRecent, true),
     (EvictionPolicy::VolatileLfu, Policy::LeastFrequent, true),
@@ -114,8 +114,8 @@ impl Evictions {
 
     /// What was evicted, by the policies that evicted anything.
     pub fn by_policy(&self) -> Vec<Evicted> {
-        let books = NAMED.iter().zip(&self.by_policy);
-        let used = books.filter_map(|((policy, ..), book)| {
+        let recorder = NAMED.iter().zip(&self.by_policy);
+        let used = recorder.filter_map(|((policy, ..), book)| {
             let count = book.count.load(Ordering::Relaxed);
             (count > 0).then(|| Evicted {
                 policy: policy.name(),

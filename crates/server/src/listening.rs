@@ -36,8 +36,8 @@ impl BoundListeners {
     /// # Errors
     /// A text that says what could not be opened.
     pub fn open(config: &Config, tls: Option<&TlsConfig>) -> Result<BoundListeners, String> {
-        let doors = BoundListeners::default();
-        let mut inner = doors.inner.lock();
+        let listeners = BoundListeners::default();
+        let mut inner = listeners.inner.lock();
         open_tcp(&mut inner, config, tls)?;
         if let Some(path) = &config.unixsocket {
             let group = match config.unixsocketgroup.as_str() {
@@ -54,7 +54,7 @@ impl BoundListeners {
         }
         drop(inner);
         warn_of_backlog(config);
-        Ok(doors)
+        Ok(listeners)
     }
 
     /// Exchanges the TCP sockets for those that `config` asks for; if that fails, those of `old` are opened again.
@@ -70,17 +70,17 @@ impl BoundListeners {
         tls: Option<&TlsConfig>,
     ) -> Result<(), String> {
         let mut inner = self.inner.lock();
-        let old_tls = inner.0.iter().find_map(|door| door.listener.tls().cloned());
+        let old_tls = inner.0.iter().find_map(|bound| bound.listener.tls().cloned());
         // The old ones first: an address and "all addresses" exclude each other.
-        inner.0.retain(|door| !door.tcp);
+        inner.0.retain(|bound| !bound.tcp);
         let result = open_tcp(&mut inner, config, tls).and_then(|()| {
             let wanted = (config.port != 0 || config.tls_port != 0) && !config.bind.is_empty();
-            let listens = !wanted || inner.0.iter().any(|door| door.tcp);
+            let listens = !wanted || inner.0.iter().any(|bound| bound.tcp);
             listens.then_some(()).ok_or_else(|| "None of the addresses can be had".to_owned())
         });
         if let Err(reason) = &result {
             warning(reason);
-            inner.0.retain(|door| !door.tcp);
+            inner.0.retain(|bound| !bound.tcp);
             if let Err(reason) = open_tcp(&mut inner, old, old_tls.as_ref()) {
                 warning(&format!("The former addresses are lost, too: {reason}"));
             }
@@ -91,8 +91,8 @@ impl BoundListeners {
     /// Shows these certificates to those who connect from now on.
     pub fn set_tls(&self, tls: &TlsConfig) {
         let mut inner = self.inner.lock();
-        for door in inner.0.iter_mut().filter(|door| door.listener.tls().is_some()) {
-            door.listener.set_tls(tls.clone());
+        for bound in inner.0.iter_mut().filter(|bound| bound.listener.tls().is_some()) {
+            bound.listener.set_tls(tls.clone());
         }
     }
 
@@ -118,13 +118,13 @@ impl ListenersGuard<'_> {
 
     /// The one of this number, if it is still open.
     pub fn find(&self, number: u64) -> Option<&Listener> {
-        self.0.0.iter().find(|door| door.number == number).map(|door| &door.listener)
+        self.0.0.iter().find(|bound| bound.number == number).map(|bound| &bound.listener)
     }
 }
 
 fn add(inner: &mut (Vec<BoundListener>, u64), place: String, listener: Listener, tcp: bool) {
-    let (doors, next) = inner;
-    doors.push(BoundListener { number: *next, place, watched: false, listener, tcp });
+    let (listeners, next) = inner;
+    listeners.push(BoundListener { number: *next, place, watched: false, listener, tcp });
     *next += 1;
 }
 

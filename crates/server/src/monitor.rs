@@ -73,8 +73,8 @@ impl Monitors {
             quote(&mut line, &arg);
         }
         line.extend_from_slice(b"\r\n");
-        let mut circular = Broadcast::new(Message::Raw(line));
-        self.all.lock().iter().for_each(|at| circular.send(engine, *at));
+        let mut broadcast = Broadcast::new(Message::Raw(line));
+        self.all.lock().iter().for_each(|at| broadcast.send(engine, *at));
     }
 }
 

@@ -121,7 +121,7 @@ pub struct ConnectionCounts {
     /// Those that are open.
     pub open: AtomicUsize,
     /// Those that have yet to authenticate.
-    pub strangers: AtomicUsize,
+    pub unauthenticated: AtomicUsize,
     /// Those refused since the start or CONFIG RESETSTAT.
     pub rejected: AtomicU64,
 }
@@ -181,7 +181,7 @@ pub struct Server {
     /// What it shows to those who speak TLS.
     pub certificates: Certificates,
     /// Where the server listens; the first worker accepts.
-    pub doors: BoundListeners,
+    pub listeners: BoundListeners,
     /// `maxclients`, for whoever accepts.
     pub maxclients: AtomicUsize,
     /// The workers.
@@ -274,7 +274,7 @@ impl Server {
     pub fn new(
         config: Config,
         config_path: Option<PathBuf>,
-        doors: BoundListeners,
+        listeners: BoundListeners,
         workers: Vec<WorkerHandle>,
         memory: MemoryProbe,
         [k0, k1]: [u64; 2],
@@ -335,7 +335,7 @@ impl Server {
             config: RwLock::new(Arc::new(Config::default())),
             config_path,
             certificates: Certificates::default(),
-            doors,
+            listeners,
             oom_score: OomScore::default(),
         };
         server.configure(config);
@@ -533,7 +533,7 @@ impl Server {
     /// What the journal records from now on belongs to the present history. After every change of that, and only in
     /// the exclusive section.
     pub fn name_history(&self) {
-        let id = self.replication.state().lineage.id;
+        let id = self.replication.state().history.id;
         self.journal.name(id);
     }
 
@@ -608,15 +608,15 @@ impl Server {
         taken.map(|_| self.gate.durable())
     }
 
-    /// Puts a letter into the mailbox of the client's worker. Whoever wrote letters calls `wake_all` later,
+    /// Puts a message into the mailbox of the client's worker. Whoever wrote messages calls `wake_all` later,
     /// outside all slot locks.
-    pub fn post(&self, worker: usize, letter: WorkerMessage) {
+    pub fn post(&self, worker: usize, mail: WorkerMessage) {
         if let Some(handle) = self.workers.get(worker) {
-            handle.post(letter);
+            handle.post(mail);
         }
     }
 
-    /// Wakes every worker that has letters.
+    /// Wakes every worker that has messages.
     pub fn wake_all(&self) {
         for worker in self.workers.iter().filter(|worker| !worker.mailbox.is_empty()) {
             worker.mailbox.wake();

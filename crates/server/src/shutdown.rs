@@ -50,7 +50,7 @@ pub struct Shutdown {
 }
 
 struct Run {
-    wish: ShutdownOptions,
+    options: ShutdownOptions,
     /// It comes then, whoever lacks something.
     until: Millis,
     /// What replicas are to have.
@@ -118,43 +118,43 @@ pub enum Refused {
 ///
 /// # Errors
 /// Why the server goes on.
-pub fn ask(server: &Server, wish: ShutdownOptions, dirty: u64) -> Result<(), Refused> {
+pub fn ask(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Refused> {
     let ending = &server.shutdown;
     if server.stopping.load(Ordering::Acquire) {
         return Ok(());
     }
     if ending.is_wanted() {
-        return if wish.now { come(server, wish, dirty) } else { Ok(()) };
+        return if options.now { come(server, options, dirty) } else { Ok(()) };
     }
-    if !wish.now && server.cluster.is_on() && handover::begin(server) {
+    if !options.now && server.cluster.is_on() && handover::begin(server) {
         let (offset, until) = (server.journal.end(), now().saturating_add(HANDOVER_MS));
         let handover = Some(Handover { until, done: None });
-        *ending.run.lock() = Some(Run { wish, until, offset, handover, waiters: Vec::new() });
+        *ending.run.lock() = Some(Run { options, until, offset, handover, waiters: Vec::new() });
         return Ok(());
     }
-    wait_for_replicas(server, wish, Vec::new(), dirty)
+    wait_for_replicas(server, options, Vec::new(), dirty)
 }
 
 /// The end comes once the replicas have everything.
 fn wait_for_replicas(
     server: &Server,
-    wish: ShutdownOptions,
+    options: ShutdownOptions,
     waiters: Vec<Arc<Waiter>>,
     dirty: u64,
 ) -> Result<(), Refused> {
     let ending = &server.shutdown;
     let (offset, timeout_s) = (server.journal.end(), server.config().shutdown_timeout);
-    if wish.now || timeout_s == 0 || !server.replication.replicas.some_lag(offset) {
+    if options.now || timeout_s == 0 || !server.replication.replicas.some_lag(offset) {
         if !waiters.is_empty() {
             // They are told if nothing comes of it.
-            let run = Run { wish, until: now(), offset, handover: None, waiters };
+            let run = Run { options, until: now(), offset, handover: None, waiters };
             *ending.run.lock() = Some(run);
         }
-        return come(server, wish, dirty);
+        return come(server, options, dirty);
     }
     notice("Waiting for replicas before shutting down.");
     let until = now().saturating_add(i64::from(timeout_s) * 1000);
-    *ending.run.lock() = Some(Run { wish, until, offset, handover: None, waiters });
+    *ending.run.lock() = Some(Run { options, until, offset, handover: None, waiters });
     ending.underway.store(true, Ordering::Release);
     server.refresh_pause();
     server.replication.waits.ask(server, offset);
@@ -169,11 +169,11 @@ pub fn ask_by_signal(server: &Server, signal: i32) {
         _ => ("SIGTERM", &config.shutdown_on_sigterm),
     };
     notice(&format!("Received {name} scheduling shutdown..."));
-    let underway = server.shutdown.run.lock().as_ref().map(|run| run.wish);
-    let wish = match underway.filter(|_| signal == signal_hook::consts::SIGINT) {
-        Some(wish) => {
+    let underway = server.shutdown.run.lock().as_ref().map(|run| run.options);
+    let options = match underway.filter(|_| signal == signal_hook::consts::SIGINT) {
+        Some(options) => {
             notice("Asked once more: no replica is waited for any longer.");
-            ShutdownOptions { now: true, by_signal: true, ..wish }
+            ShutdownOptions { now: true, by_signal: true, ..options }
         }
         None => {
             ShutdownOptions { by_signal: true, ..ShutdownOptions::of(|word| words.contains(&word)) }
@@ -181,7 +181,7 @@ pub fn ask_by_signal(server: &Server, signal: i32) {
     };
     // Why it may not end is in the log.
     let _ = server.exclusively(|states| {
-        ask(server, wish, states.iter().map(|state| state.stats.dirty).sum())
+        ask(server, options, states.iter().map(|state| state.stats.dirty).sum())
     });
     server.journal.wake();
     server.wake_all();
@@ -194,7 +194,7 @@ pub fn tick(server: &Server) {
     }
     let is_due = || {
         let run = server.shutdown.run.lock();
-        let waited = run.as_ref().map(|run| (run.until, run.offset, run.wish));
+        let waited = run.as_ref().map(|run| (run.until, run.offset, run.options));
         waited.filter(|(until, offset, _)| {
             *until <= now() || !server.replication.replicas.some_lag(*offset)
         })
@@ -204,8 +204,8 @@ pub fn tick(server: &Server) {
     }
     server.exclusively(|states| {
         // It may have been called off meanwhile.
-        if let Some((.., wish)) = is_due() {
-            let _ = come(server, wish, states.iter().map(|state| state.stats.dirty).sum());
+        if let Some((.., options)) = is_due() {
+            let _ = come(server, options, states.iter().map(|state| state.stats.dirty).sum());
         }
     });
     server.wake_all();
@@ -229,7 +229,7 @@ fn hand_over(server: &Server) -> bool {
             // It may have been called off meanwhile.
             let Some(run) = server.shutdown.run.lock().take() else { return };
             let dirty = states.iter().map(|state| state.stats.dirty).sum();
-            let _ = wait_for_replicas(server, run.wish, run.waiters, dirty);
+            let _ = wait_for_replicas(server, run.options, run.waiters, dirty);
         });
         server.wake_all();
     }
@@ -248,13 +248,13 @@ pub fn abort(server: &Server) -> bool {
 
 /// The end. What is to be saved is saved before anything ends: a server that cannot save goes on rather than lose what
 /// it holds. While it loads there is nothing to save.
-fn come(server: &Server, wish: ShutdownOptions, dirty: u64) -> Result<(), Refused> {
+fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Refused> {
     tell_of_replicas(server);
-    let wanted = wish.save.unwrap_or(!server.config().save.is_empty());
+    let wanted = options.save.unwrap_or(!server.config().save.is_empty());
     let saves = wanted && !server.loading.load(Ordering::Acquire);
-    let prepared = match wish.force {
+    let prepared = match options.force {
         true => Ok(()),
-        false => prepare(server, wish, saves, dirty),
+        false => prepare(server, options, saves, dirty),
     };
     if let Err(reason) = prepared {
         warning(&reason.to_string());
@@ -264,17 +264,22 @@ fn come(server: &Server, wish: ShutdownOptions, dirty: u64) -> Result<(), Refuse
     }
     server.saves.ask_at_end(saves);
     // Replicas that were waited for are not waited for again: nothing was changed since.
-    let hurries = wish.now || server.shutdown.is_underway();
+    let hurries = options.now || server.shutdown.is_underway();
     server.replication.hurries.store(hurries, Ordering::Release);
     server.stop();
     Ok(())
 }
 
-fn prepare(server: &Server, wish: ShutdownOptions, saves: bool, dirty: u64) -> Result<(), Refused> {
+fn prepare(
+    server: &Server,
+    options: ShutdownOptions,
+    saves: bool,
+    dirty: u64,
+) -> Result<(), Refused> {
     let log = server.aof.status();
     // Its base is written, or will be as soon as the thread of the log hears of it.
     let is_coming = log.rewriting.is_some() || log.last_rewrite_ok;
-    if log.begins && is_coming && !wish.by_signal {
+    if log.begins && is_coming && !options.by_signal {
         return Err(Refused::LogBegins);
     }
     if saves {
@@ -294,14 +299,14 @@ fn tell_of_replicas(server: &Server) {
             in_sync += 1;
             continue;
         }
-        let follower = replica.follower.lock().clone();
+        let replica_state = replica.replica_state.lock().clone();
         notice(&format!(
             "Lagging replica {}:{} reported offset {} behind master, lag={}, state={}.",
-            replica.host(&follower),
-            follower.port,
-            offset.since(follower.acked),
-            follower.lag_s(now()),
-            follower.stage.name(),
+            replica.host(&replica_state),
+            replica_state.port,
+            offset.since(replica_state.acked),
+            replica_state.lag_s(now()),
+            replica_state.stage.name(),
         ));
     }
     if !all.is_empty() {
@@ -341,9 +346,9 @@ mod tests {
     #[test]
     fn a_second_interrupt_ends_the_wait_for_replicas() {
         let server = server_with(Config::default().set(&[(b"save", b"")]).expect("an option").0);
-        let mut follower = ReplicaState::new(now());
-        follower.stage = Stage::Online;
-        server.replication.replicas.add(Arc::new(Replica::new(client(now()), follower)));
+        let mut replica_state = ReplicaState::new(now());
+        replica_state.stage = Stage::Online;
+        server.replication.replicas.add(Arc::new(Replica::new(client(now()), replica_state)));
         server.set_journal(Mode::Own, Some(Offset(1000)));
         let stops = |signal| {
             ask_by_signal(&server, signal);

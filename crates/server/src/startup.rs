@@ -111,7 +111,7 @@ fn run(
     }
     drop(pid_file);
     notice("Larder is now ready to exit, bye bye...");
-    server.doors.close();
+    server.listeners.close();
     // The system takes all memory at once; giving back every record by itself would take seconds.
     std::mem::forget(server);
     Ok(())
@@ -144,7 +144,7 @@ fn open(
     let stamps = certificates::stamps(&config);
     let tls = certificates::read(&config);
     let tls = tls.map_err(|reason| format!("TLS cannot be offered: {reason}"))?;
-    let doors = BoundListeners::open(&config, tls.as_ref())?;
+    let listeners = BoundListeners::open(&config, tls.as_ref())?;
     let (mut reactors, mut workers) = (Vec::new(), Vec::new());
     for _ in 0..count {
         let reactor = Reactor::new().map_err(|error| format!("No event loop: {error}"))?;
@@ -152,7 +152,7 @@ fn open(
         reactors.push(reactor);
     }
     let seed = [random()?, random()?];
-    let server = Server::new(config, raw.path.clone(), doors, workers, memory, seed);
+    let server = Server::new(config, raw.path.clone(), listeners, workers, memory, seed);
     server.certificates.set(&mut server.certificates.hold(), stamps, tls);
     Ok((server.share(), reactors))
 }
@@ -216,10 +216,10 @@ fn keep_running(server: &Arc<Server>, signalled: &AtomicUsize) {
         rounds = rounds.wrapping_add(1);
         if rounds.is_multiple_of(10) {
             save::tick(server);
-            server.certificates.look(&server.config(), &server.doors);
+            server.certificates.look(&server.config(), &server.listeners);
         }
         replication::tick(server);
-        server.beat_apart();
+        server.sample_applier_rates();
         std::thread::sleep(ROUND);
         if server.stopping.load(Ordering::Acquire) {
             // A second signal, as a supervisor sends it after SHUTDOWN, asks for nothing more to be saved.
@@ -321,8 +321,8 @@ pub fn warn_unless_writable(dir: &str) {
 /// What an operator must know at once: where it listens, where data is, what is unsafe.
 fn announce(server: &Server) {
     let config = server.config();
-    for door in server.doors.all().iter_mut() {
-        notice(&format!("Listening on {}", door.place));
+    for bound in server.listeners.all().iter_mut() {
+        notice(&format!("Listening on {}", bound.place));
     }
     notice(&format!("{} workers, {} databases", server.workers.len(), config.databases_in_use()));
     if config.appendonly {

@@ -151,7 +151,7 @@ fn discard(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), Command
     if session.client.multi.take().is_none() {
         return Err(CommandError::text("ERR DISCARD without MULTI"));
     }
-    forget_watches(session.turn.server, session.client);
+    forget_watches(session.runner.server, session.client);
     session.reply().ok();
     Ok(())
 }
@@ -160,7 +160,7 @@ fn watch(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
     if session.client.multi.is_some() {
         return Err(CommandError::text("ERR WATCH inside MULTI is not allowed"));
     }
-    let server = session.turn.server;
+    let server = session.runner.server;
     let db = session.client.db;
     let flag = session.client.watch.get_or_insert_with(|| Arc::new(AtomicBool::new(false))).clone();
     for key in args.from(1) {
@@ -172,7 +172,7 @@ fn watch(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
         // A key that is due already is gone before it is watched: its end is told to others, not to us.
         let Some(mut view) = session.lock([(db, at)]) else { return Ok(()) };
         view.contains(key);
-        dispatch::publish_changes(server, &mut view, session.client.id, session.turn.ready);
+        dispatch::publish_changes(server, &mut view, session.client.id, session.runner.ready);
         let Some(mut view) = session.lock([(db, at)]) else { return Ok(()) };
         view.set_expiry_mode(ExpiryMode::Hide);
         let there = view.contains(key);
@@ -194,7 +194,7 @@ fn show(server: &Server, client: &Client, request: &Request<'_>) {
 }
 
 fn unwatch(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    forget_watches(session.turn.server, session.client);
+    forget_watches(session.runner.server, session.client);
     session.reply().ok();
     Ok(())
 }
@@ -204,7 +204,7 @@ fn exec(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandErr
         return Err(CommandError::text("ERR EXEC without MULTI"));
     };
     let flag = session.client.watch.clone();
-    let server = session.turn.server;
+    let server = session.runner.server;
     if multi.broken {
         forget_watches(server, session.client);
         return Err(CommandError::text(
@@ -229,7 +229,7 @@ fn exec(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandErr
 /// Data commands only; false if the transaction was not begun, since somebody holds its slots for long.
 fn run_locked(session: &mut Session<'_, '_, '_>, multi: &Multi, flag: Option<&AtomicBool>) -> bool {
     let words = words_of(multi);
-    let requests = resolve(session.turn.server, &words);
+    let requests = resolve(session.runner.server, &words);
     let Some(all) = run_queue(session, &requests, flag) else { return false };
     for (done, request) in all.iter().zip(&requests) {
         book(session, request.entry, request.args, done);
@@ -265,7 +265,7 @@ fn run_queue(
     requests: &[Request<'_>],
     flag: Option<&AtomicBool>,
 ) -> Option<Vec<Done>> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let db = session.client.db;
     let keys = requests.iter().flat_map(|request| &request.keys);
     let watched = session.client.watched.keys();
@@ -277,7 +277,7 @@ fn run_queue(
     let changed = has_changed(session.client, &mut view, flag);
     view.select(db);
     if changed {
-        dispatch::publish_changes(server, &mut view, session.client.id, session.turn.ready);
+        dispatch::publish_changes(server, &mut view, session.client.id, session.runner.ready);
         session.reply().null_array();
         return Some(Vec::new());
     }
@@ -289,18 +289,18 @@ fn run_queue(
     session.reply().array(requests.len());
     let mut unit = Unit::of(server.effect_log());
     let client = &mut *session.client;
-    let now = session.turn.now;
+    let now = session.runner.now;
     let check = |request| users::check_queued(server, client, request, now).err();
     let refusals: Vec<Option<CommandError>> = match client.is_limited {
         true => requests.iter().map(check).collect(),
         false => Vec::new(),
     };
     let (id, tracker) = (client.id, client.caches().cloned());
-    let mut context = context(server, client, view, session.turn.rng);
+    let mut context = context(server, client, view, session.runner.rng);
     let mut all = Vec::with_capacity(requests.len());
     for request in requests {
         let (begun, start) = (Ticks::now(), context.reply.len());
-        let ready = &mut *session.turn.ready;
+        let ready = &mut *session.runner.ready;
         let failed = match refusals.get(all.len()) {
             Some(Some(fault)) => {
                 context.reply.error_bytes(fault.as_bytes());
@@ -312,7 +312,7 @@ fn run_queue(
         all.push(Done { nanos, failed, reply: start..context.reply.len() });
     }
     unit.record(db);
-    let (stats, ready) = (&mut *session.turn.stats, &mut *session.turn.ready);
+    let (stats, ready) = (&mut *session.runner.stats, &mut *session.runner.ready);
     execution::commit(server, &mut context.keys, id, stats, ready);
     Some(all)
 }
@@ -354,7 +354,7 @@ fn book(session: &mut Session<'_, '_, '_>, entry: Entry, args: Args<'_>, done: &
     let client = &*session.client;
     let reply = client.out.get(done.reply.clone()).unwrap_or(&[]);
     let ran = CompletedCommand { entry, args, nanos: done.nanos, failed: done.failed, reply };
-    session.turn.books().enter(client, &ran);
+    session.runner.recorder().enter(client, &ran);
 }
 
 /// One data command of a transaction or a script; true if it answered an error.
@@ -377,11 +377,11 @@ pub fn run_queued(
 
 /// With control commands or such that touch undeclared keys: one by one, while nobody else runs.
 fn run_exclusive(session: &mut Session<'_, '_, '_>, multi: &Multi, flag: Option<&AtomicBool>) {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let db = session.client.db;
-    let mut view = server.keyspace.view_all(&server.settings, db, session.turn.now);
+    let mut view = server.keyspace.view_all(&server.settings, db, session.runner.now);
     let changed = has_changed(session.client, &mut view, flag);
-    dispatch::publish_changes(server, &mut view, session.client.id, session.turn.ready);
+    dispatch::publish_changes(server, &mut view, session.client.id, session.runner.ready);
     drop(view);
     if changed {
         session.reply().null_array();
@@ -395,7 +395,8 @@ fn run_exclusive(session: &mut Session<'_, '_, '_>, multi: &Multi, flag: Option<
         let (entry, args) = (request.entry, request.args);
         let (begun, start) = (Ticks::now(), session.client.out.len());
         let part = if requests.len() == 1 { Part::Whole } else { Part::OfTransaction };
-        let failed = match users::check_queued(server, session.client, request, session.turn.now) {
+        let failed = match users::check_queued(server, session.client, request, session.runner.now)
+        {
             Ok(()) => run_alone(session, request, part),
             Err(fault) => {
                 session.reply().error_bytes(fault.as_bytes());
@@ -429,23 +430,23 @@ pub enum Part {
 /// One command of a transaction or a script in the exclusive section, whatever its kind; true if it answered an error. Its effects
 /// go to the session's transaction.
 pub fn run_alone(session: &mut Session<'_, '_, '_>, request: &Request<'_>, part: Part) -> bool {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let (entry, start) = (request.entry, session.client.out.len());
     if let Run::Data(_) = entry.command.run {
         let client = &mut *session.client;
         let (id, tracker) = (client.id, client.caches().cloned());
-        let view = execution::view_for(server, client.db, request, session.turn.now);
-        let mut context = context(server, client, view, session.turn.rng);
+        let view = execution::view_for(server, client.db, request, session.runner.now);
+        let mut context = context(server, client, view, session.runner.rng);
         let mut unit = Unit::of(server.effect_log());
         if let Part::OfScript(copies) = part {
             (context.in_script, unit.copies) = (true, copies);
         }
-        let ready = &mut *session.turn.ready;
+        let ready = &mut *session.runner.ready;
         let failed = run_queued(server, &mut context, tracker.as_ref(), request, &mut unit, ready);
         if let Some(whole) = &mut session.transaction {
             whole.add(unit, context.keys.db());
         }
-        execution::commit(server, &mut context.keys, id, session.turn.stats, ready);
+        execution::commit(server, &mut context.keys, id, session.runner.stats, ready);
         return failed;
     }
     let db = session.client.db;

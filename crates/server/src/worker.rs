@@ -95,7 +95,7 @@ pub struct Worker {
     accept_again: Option<Instant>,
     rng: Rng,
     ready: Vec<Ready>,
-    letters: Vec<WorkerMessage>,
+    inbox: Vec<WorkerMessage>,
     now: Millis,
     batch: Batch,
     /// Connections to be written in this turn.
@@ -133,7 +133,7 @@ pub struct Worker {
     /// Connections that wait for slots which somebody holds for long.
     barred: Barred,
     /// Connections that wait at the commit gate.
-    awaiting_commit: gating::Gated,
+    awaiting_commit: gating::AwaitingCommit,
     placement: placement::Placement,
     /// It does not ask for the exclusive section before, for purposes of its own.
     put_off: Option<Instant>,
@@ -151,7 +151,7 @@ impl Worker {
             accept_again: None,
             rng: Rng::new(seed),
             ready: Vec::new(),
-            letters: Vec::new(),
+            inbox: Vec::new(),
             now: now(),
             batch: Batch::with_room(),
             dirty: Vec::new(),
@@ -174,7 +174,7 @@ impl Worker {
             share: 0,
             paused: Vec::new(),
             barred: Barred::default(),
-            awaiting_commit: gating::Gated::default(),
+            awaiting_commit: gating::AwaitingCommit::default(),
             placement: placement::Placement::default(),
             put_off: None,
         }
@@ -210,7 +210,7 @@ impl Worker {
             for event in &events {
                 self.on_event(&mut state, *event);
             }
-            self.take_letters(&mut state);
+            self.take_messages(&mut state);
             let again = std::mem::take(&mut self.again);
             self.on_again(&mut state, again);
             self.execute(&mut state);
@@ -224,8 +224,8 @@ impl Worker {
                 self.sweep(&mut state);
             }
             self.tell_waiting(&mut state);
-            // Own letters (a publisher that listens itself) belong to this turn.
-            self.take_letters(&mut state);
+            // Own messages (a publisher that listens itself) belong to this turn.
+            self.take_messages(&mut state);
             self.flush(&mut state);
             self.give_back();
             state.note_turn(Ticks::now().nanos_since(begun), commands);
@@ -253,13 +253,13 @@ impl Worker {
         }
     }
 
-    /// A burst of letters leaves no room behind that is never used again, nor any while keys must go for the memory.
+    /// A burst of messages leaves no room behind that is never used again, nor any while keys must go for the memory.
     fn give_back(&mut self) {
         const KEPT: usize = 16 * 1024;
         const KEPT_IN_NEED: usize = 64;
-        let room = self.letters.capacity();
+        let room = self.inbox.capacity();
         if room > KEPT || (room > KEPT_IN_NEED && self.server.is_out_of_memory()) {
-            self.letters = Vec::new();
+            self.inbox = Vec::new();
             if let Some(own) = self.server.workers.get(self.number) {
                 own.mailbox.shrink_to(0);
             }
@@ -323,10 +323,10 @@ impl Worker {
         if self.number > 0 {
             return Ok(());
         }
-        for door in self.server.doors.all().iter_mut().filter(|door| !door.watched) {
-            let token = Token(LISTENERS + door.number);
-            self.reactor.register(&door.listener, token, Interest::Read)?;
-            door.watched = true;
+        for bound in self.server.listeners.all().iter_mut().filter(|bound| !bound.watched) {
+            let token = Token(LISTENERS + bound.number);
+            self.reactor.register(&bound.listener, token, Interest::Read)?;
+            bound.watched = true;
         }
         Ok(())
     }
@@ -346,11 +346,11 @@ impl Worker {
 
     fn accept(&mut self, number: u64) {
         let server = Arc::clone(&self.server);
-        let mut doors = server.doors.all();
+        let mut listeners = server.listeners.all();
         // A bounded number a turn, so that a storm of connections leaves room for commands.
         for _ in 0..256 {
             // It may have been closed by CONFIG SET.
-            let Some(listener) = doors.find(number) else { return };
+            let Some(listener) = listeners.find(number) else { return };
             let stream = match listener.accept() {
                 Ok(stream) => stream,
                 Err(AcceptError::WouldBlock) => return,
@@ -364,9 +364,9 @@ impl Worker {
                     if !self.spare.turn_away(listener) {
                         // A listener that stays readable would keep the loop turning: look away.
                         crate::log::warning("No descriptors left to accept connections");
-                        for door in doors.iter_mut().filter(|door| door.watched) {
-                            self.reactor.deregister(&door.listener);
-                            door.watched = false;
+                        for bound in listeners.iter_mut().filter(|bound| bound.watched) {
+                            self.reactor.deregister(&bound.listener);
+                            bound.watched = false;
                         }
                         self.accept_again = Some(Instant::now() + ACCEPT_PAUSE);
                     }
@@ -404,20 +404,22 @@ impl Worker {
 
     /// Does what others have written. After everything was read that runs next: who has seen the reply of a change
     /// elsewhere must find its invalidation before the reply to what he sent then.
-    fn take_letters(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        let mut letters = std::mem::take(&mut self.letters);
+    fn take_messages(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        let mut inbox = std::mem::take(&mut self.inbox);
         if let Some(own) = self.server.workers.get(self.number) {
-            own.mailbox.drain(&mut letters);
+            own.mailbox.drain(&mut inbox);
         }
-        for letter in letters.drain(..) {
-            self.on_letter(state, letter);
+        for mail in inbox.drain(..) {
+            self.on_message(state, mail);
         }
-        self.letters = letters;
+        self.inbox = inbox;
     }
 
-    fn on_letter(&mut self, state: &mut MutexGuard<'_, WorkerState>, letter: WorkerMessage) {
-        match letter {
-            WorkerMessage::Accepted(stream, admitted) => self.seat(state, stream, admitted),
+    fn on_message(&mut self, state: &mut MutexGuard<'_, WorkerState>, mail: WorkerMessage) {
+        match mail {
+            WorkerMessage::Accepted(stream, admitted) => {
+                self.begin_serving(state, stream, admitted)
+            }
             WorkerMessage::Deliver(token, message, first) => {
                 self.deliver(state, token, &message, first)
             }
@@ -439,13 +441,13 @@ impl Worker {
                     }
                     if let Some(waiter) = client.waiting.take() {
                         self.timers.cancel(&waiter, token);
-                        let mut books = CommandRecorder {
+                        let mut recorder = CommandRecorder {
                             server: &self.server,
                             stats,
                             commands,
                             now: self.now,
                         };
-                        books.end_wait(client, &waiter, start);
+                        recorder.end_wait(client, &waiter, start);
                     }
                     self.dirty.push(token);
                     self.again.push(token);
@@ -459,7 +461,7 @@ impl Worker {
             WorkerMessage::Moved(token) => self.take_over(state, token),
             WorkerMessage::Attended(client) => {
                 state.stats.connections += 1;
-                let token = state.seat(client);
+                let token = state.add_client(client);
                 self.take_over(state, token);
             }
             WorkerMessage::Close(token) => self.close(state, token),
@@ -474,7 +476,7 @@ impl Worker {
             }
             WorkerMessage::BoundListeners => {
                 if let Some(handle) = self.server.workers.get(self.number) {
-                    handle.look_at_doors();
+                    handle.sync_listeners();
                 }
                 self.watch_listeners_or_later();
             }
@@ -489,7 +491,7 @@ impl Worker {
     }
 
     /// A connection that was let in is served from now on.
-    fn seat(
+    fn begin_serving(
         &mut self,
         state: &mut MutexGuard<'_, WorkerState>,
         stream: Stream,
@@ -498,7 +500,7 @@ impl Worker {
         state.stats.connections += 1;
         let client = self.server.client_of(stream, admitted, self.now);
         self.make_counts(state);
-        let token = state.seat(Box::new(client));
+        let token = state.add_client(Box::new(client));
         if let Some(client) = state.client(token)
             && self.reactor.register(&client.stream, Token(token), client.interest).is_err()
         {
@@ -552,8 +554,8 @@ impl Worker {
         if client.accounted > 0 {
             self.server.clients_memory.fetch_sub(client.accounted, Ordering::Relaxed);
         }
-        if client.stranger {
-            self.server.connected.strangers.fetch_sub(1, Ordering::Relaxed);
+        if client.unauthenticated {
+            self.server.connected.unauthenticated.fetch_sub(1, Ordering::Relaxed);
         }
         forget(&self.server, Address { worker: self.number, token }, &mut client);
         Some(client)

@@ -1,5 +1,5 @@
 //! What others write to a worker, and how they see it: its state and its mailbox, with bounds on what waits there. It
-//! does not know what the worker makes of its letters.
+//! does not know what the worker makes of its messages.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -15,12 +15,12 @@ use crate::client::{Admitted, Client};
 use crate::pubsub::Message;
 use crate::worker::WorkerState;
 
-/// A letter to a worker. However busy it is, few can wait for it: one of a connection that is accepted, served or
-/// closed, since each is marked when the letter is written; messages by their bytes; and one about doors.
+/// A message to a worker. However busy it is, few can wait for it: one of a connection that is accepted, served or
+/// closed, since each is marked when the message is written; messages by their bytes; and one about listeners.
 pub enum WorkerMessage {
     /// A fresh connection to serve.
     Accepted(Stream, Admitted),
-    /// A published message, an invalidation: to be encoded for the client's protocol. Whether no letter to this worker
+    /// A published message, an invalidation: to be encoded for the client's protocol. Whether no message to this worker
     /// had brought it before.
     Deliver(u64, Arc<Message>, bool),
     /// The reply of a command that had waited, and who waited if it was a key that ended the wait.
@@ -41,7 +41,7 @@ pub enum WorkerMessage {
 pub struct WorkerHandle {
     /// The worker's state; the lock order in ARCHITECTURE.md says who may lock it when.
     pub state: Mutex<WorkerState>,
-    /// Letters to the worker.
+    /// Messages to the worker.
     pub mailbox: Mailbox<WorkerMessage>,
     /// The number of its thread, once that runs.
     pub thread: OnceLock<Pid>,
@@ -51,14 +51,14 @@ pub struct WorkerHandle {
     held: AtomicUsize,
     /// Connections for which a message found no room.
     overrun: Mutex<HashSet<u64>>,
-    /// A letter about doors is on its way.
-    doors: AtomicBool,
+    /// A message about listeners is on its way.
+    listeners: AtomicBool,
     /// Thousandths of its time that the worker spent on work lately.
     pub share_worked: AtomicUsize,
 }
 
 impl WorkerHandle {
-    /// A worker without letters.
+    /// A worker without messages.
     pub fn new(mailbox: Mailbox<WorkerMessage>) -> WorkerHandle {
         WorkerHandle {
             state: Mutex::default(),
@@ -67,23 +67,23 @@ impl WorkerHandle {
             messages: AtomicUsize::new(0),
             held: AtomicUsize::new(0),
             overrun: Mutex::default(),
-            doors: AtomicBool::new(false),
+            listeners: AtomicBool::new(false),
             share_worked: AtomicUsize::new(0),
         }
     }
 
-    /// Puts a letter in.
-    pub fn post(&self, letter: WorkerMessage) {
-        if matches!(letter, WorkerMessage::BoundListeners)
-            && self.doors.swap(true, Ordering::AcqRel)
+    /// Puts a message in.
+    pub fn post(&self, mail: WorkerMessage) {
+        if matches!(mail, WorkerMessage::BoundListeners)
+            && self.listeners.swap(true, Ordering::AcqRel)
         {
             return;
         }
-        self.mailbox.push(letter);
+        self.mailbox.push(mail);
     }
 
     /// Puts in what one of its connections is to hear. A worker that is busy for long must not let what others tell its clients grow
-    /// without end: a client for which there is no room is closed, rather than served with a gap. Only the `first` letter with a
+    /// without end: a client for which there is no room is closed, rather than served with a gap. Only the `first` message with a
     /// message can find none: the others bring nothing new. False if it did.
     pub fn tell(&self, token: u64, message: Arc<Message>, first: bool) -> bool {
         let held = held_for(&message, first);
@@ -100,9 +100,9 @@ impl WorkerHandle {
         true
     }
 
-    /// The worker is about to look at the doors: whatever changes from now on is written of again.
-    pub fn look_at_doors(&self) {
-        self.doors.store(false, Ordering::Release);
+    /// The worker is about to look at the listeners: whatever changes from now on is written of again.
+    pub fn sync_listeners(&self) {
+        self.listeners.store(false, Ordering::Release);
     }
 
     /// A message left the mailbox, as `tell` put it in.
@@ -113,12 +113,13 @@ impl WorkerHandle {
 
     /// Takes out what waits here for one of its connections to hear, in its order.
     pub fn messages_for(&self, token: u64) -> Vec<Arc<Message>> {
-        let mut letters = Vec::new();
-        let is_for_it = |letter: &WorkerMessage| matches!(letter, WorkerMessage::Deliver(to, ..) if *to == token);
-        self.mailbox.drain_if(&mut letters, is_for_it);
-        let mut messages = Vec::with_capacity(letters.len());
-        for letter in letters {
-            if let WorkerMessage::Deliver(_, message, first) = letter {
+        let mut inbox = Vec::new();
+        let is_for_it =
+            |mail: &WorkerMessage| matches!(mail, WorkerMessage::Deliver(to, ..) if *to == token);
+        self.mailbox.drain_if(&mut inbox, is_for_it);
+        let mut messages = Vec::with_capacity(inbox.len());
+        for mail in inbox {
+            if let WorkerMessage::Deliver(_, message, first) = mail {
                 self.hand_over(&message, first);
                 messages.push(message);
             }
@@ -143,7 +144,7 @@ impl WorkerHandle {
     }
 }
 
-/// What a letter with a message adds to what a worker holds.
+/// What a message with a message adds to what a worker holds.
 fn held_for(message: &Message, first: bool) -> usize {
     if first { message.weight() } else { size_of::<WorkerMessage>() }
 }
@@ -167,18 +168,16 @@ mod tests {
             handle.tell(7, message(), true);
         }
         assert!(handle.has_much_to_tell());
-        let mut letters = Vec::new();
-        handle.mailbox.drain(&mut letters);
-        let last = letters.pop();
+        let mut inbox = Vec::new();
+        handle.mailbox.drain(&mut inbox);
+        let last = inbox.pop();
         assert!(
             matches!(last, Some(WorkerMessage::Overrun(7))),
             "told once, after what found room"
         );
-        assert_eq!(letters.len(), room - 1);
-        for letter in letters {
-            let WorkerMessage::Deliver(7, message, first) = letter else {
-                panic!("another letter")
-            };
+        assert_eq!(inbox.len(), room - 1);
+        for mail in inbox {
+            let WorkerMessage::Deliver(7, message, first) = mail else { panic!("another letter") };
             handle.hand_over(&message, first);
         }
         handle.forget_overrun(7);
@@ -187,12 +186,12 @@ mod tests {
     }
 
     #[test]
-    fn one_letter_about_doors_waits() {
+    fn one_message_about_listeners_waits() {
         let reactor = Reactor::new().unwrap();
         let handle = WorkerHandle::new(Mailbox::new(reactor.waker()));
         (0..5).for_each(|_| handle.post(WorkerMessage::BoundListeners));
         assert_eq!(handle.mailbox.len(), 1);
-        handle.look_at_doors();
+        handle.sync_listeners();
         handle.post(WorkerMessage::BoundListeners);
         assert_eq!(handle.mailbox.len(), 2);
     }
@@ -211,12 +210,12 @@ mod tests {
         }
         (0..20).for_each(|_| assert_eq!(server.publish(b"news", &vec![0; 1 << 20]), 1200));
         for worker in server.workers.iter() {
-            let mut letters = Vec::new();
-            worker.mailbox.drain(&mut letters);
-            assert_eq!(letters.len(), 20 * 600);
+            let mut inbox = Vec::new();
+            worker.mailbox.drain(&mut inbox);
+            assert_eq!(inbox.len(), 20 * 600);
             assert!(worker.has_much_to_tell());
-            for letter in letters {
-                let WorkerMessage::Deliver(_, message, first) = letter else {
+            for mail in inbox {
+                let WorkerMessage::Deliver(_, message, first) = mail else {
                     panic!("another letter")
                 };
                 worker.hand_over(&message, first);

@@ -7,7 +7,7 @@
 //! what it reports.
 
 mod changes;
-mod glance;
+mod fast_get;
 mod locking;
 mod payload;
 mod sweep;
@@ -22,7 +22,7 @@ use larder_base::time::Millis;
 use smallvec::SmallVec;
 
 pub use self::changes::{
-    Change, Deadline, EventClass, Gone, GoneMembers, Report, Tally, Told, What, WrongType,
+    Change, Deadline, EventClass, Events, Gone, GoneMembers, Report, Tally, What, WrongType,
 };
 pub use self::sweep::{SWEPT_TOGETHER, Stop};
 pub use self::walk::SLOT_BITS;
@@ -93,7 +93,7 @@ pub struct View<'k> {
     patience: Option<fn() -> Duration>,
     /// It has waited in vain.
     gave_up: bool,
-    dues: ExpiryMode,
+    expiry_mode: ExpiryMode,
     /// The command's keys, located already.
     hints: SmallVec<[Hint; 1]>,
     /// The hint that was right last.
@@ -105,7 +105,7 @@ pub struct View<'k> {
     /// Counts for the statistics.
     pub tally: Tally,
     /// What it leaves behind.
-    pub told: Told,
+    pub events: Events,
 }
 
 impl Keyspace {
@@ -184,13 +184,13 @@ impl<'k> View<'k> {
             strayed: false,
             patience: None,
             gave_up: false,
-            dues: if keyspace.is_passive() { ExpiryMode::Hide } else { ExpiryMode::Delete },
+            expiry_mode: if keyspace.is_passive() { ExpiryMode::Hide } else { ExpiryMode::Delete },
             hints: SmallVec::new(),
             hinted: Cell::new(0),
             no_touch: false,
             offered: None,
             tally: Tally::default(),
-            told: Told::default(),
+            events: Events::default(),
         }
     }
 
@@ -230,7 +230,7 @@ impl<'k> View<'k> {
     /// time if it keeps what is due.
     #[inline]
     pub fn gone_by(&self) -> Millis {
-        match self.dues {
+        match self.expiry_mode {
             ExpiryMode::Keep => Millis(i64::MIN),
             ExpiryMode::Delete | ExpiryMode::Hide => self.now,
         }
@@ -238,17 +238,17 @@ impl<'k> View<'k> {
 
     /// Whether it repeats what was judged elsewhere: by a primary, or before it was written to the append-only file.
     pub fn repeats(&self) -> bool {
-        self.dues == ExpiryMode::Keep
+        self.expiry_mode == ExpiryMode::Keep
     }
 
     /// Whether it deletes what is due.
     pub fn deletes_due(&self) -> bool {
-        self.dues == ExpiryMode::Delete
+        self.expiry_mode == ExpiryMode::Delete
     }
 
     /// Says what is to become of what is due; of itself a view deletes, or hides if its keyspace is passive.
-    pub fn set_expiry_mode(&mut self, dues: ExpiryMode) {
-        self.dues = dues;
+    pub fn set_expiry_mode(&mut self, expiry_mode: ExpiryMode) {
+        self.expiry_mode = expiry_mode;
     }
 
     /// What the command's client asks of it: whether its reads leave no trace, and a long text among its arguments that may
@@ -443,9 +443,12 @@ impl<'k> View<'k> {
             return None;
         } else if self.guards.last().is_some_and(|last| last.1 > slot) {
             // Two that wait for each other would wait for ever.
-            debug_assert!(self.told.is_nothing(), "changes are told while their slots are locked");
+            debug_assert!(
+                self.events.is_nothing(),
+                "changes are told while their slots are locked"
+            );
             self.guards.clear();
-        } else if self.keyspace.is_explored() && self.told.is_nothing() {
+        } else if self.keyspace.is_explored() && self.events.is_nothing() {
             // A thread that explores may need what lies behind.
             self.guards.clear();
         }
@@ -461,7 +464,7 @@ impl<'k> View<'k> {
         let place = data.table.find(at.hash, key)?;
         let spot = Spot { guard, place, hash: at.hash };
         if data.volatile > 0 && is_due(data.table.at(spot.place), self.gone_by()) {
-            if self.dues == ExpiryMode::Delete {
+            if self.expiry_mode == ExpiryMode::Delete {
                 self.expire(spot, key);
             }
             return None;
@@ -601,7 +604,7 @@ impl<'k> View<'k> {
         if let Payload::Boxed(value) = record.as_ref().payload()
             && value.free_cost() > FREE_COST_MAX
         {
-            self.told.trash.push(record);
+            self.events.trash.push(record);
         }
     }
 
@@ -713,9 +716,9 @@ mod tests {
         view.set_string(b"key:5", b"gone", Deadline::At(Millis(2000)));
         drop(view);
         // What is due is hidden where it must not go, as on a replica.
-        for (dues, expired) in [(ExpiryMode::Hide, 0), (ExpiryMode::Delete, 1)] {
+        for (expiry_mode, expired) in [(ExpiryMode::Hide, 0), (ExpiryMode::Delete, 1)] {
             let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(3000));
-            view.set_expiry_mode(dues);
+            view.set_expiry_mode(expiry_mode);
             let records = view.read_all(&keys);
             for (at, (key, record)) in keys.iter().zip(records).enumerate() {
                 assert_eq!(record.is_some(), at != 0 && at != 5, "{at}");

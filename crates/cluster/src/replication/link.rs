@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use larder_base::time::Millis;
 use thiserror::Error;
 
-use super::lineage::{Offset, Position, ReplicationId};
+use super::history::{Offset, Position, ReplicationId};
 use super::snapshot_feed::{Fed, SnapshotFeed};
 
 /// How a link introduces itself.

@@ -1,15 +1,15 @@
-//! Replication over PSYNC: the replica's side of a link, the primary's side of one, and the lineage of
+//! Replication over PSYNC: the replica's side of a link, the primary's side of one, and the history of
 //! histories that decides between a partial and a full resynchronisation.
 //!
 //! The stream itself (commands in RESP) is opaque here: a byte has a number, its offset, and nothing else.
 //! Protocol: the PSYNC2 handshake as Redis 7 and Valkey 8 speak it.
 
-mod follower;
-mod lineage;
+mod history;
 mod link;
+mod replica_state;
 mod snapshot_feed;
 
-pub use follower::{Answer, Capabilities, Decision, ReplicaState, Stage, SyncRequest};
-pub use lineage::{Offset, Position, ReplicationHistory, ReplicationId};
+pub use history::{Offset, Position, ReplicationHistory, ReplicationId};
 pub use link::{Link, LinkConfig, LinkError, Output, Phase};
+pub use replica_state::{Answer, Capabilities, Decision, ReplicaState, Stage, SyncRequest};
 pub use snapshot_feed::{Fed, SnapshotFeed};

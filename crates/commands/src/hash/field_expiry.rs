@@ -8,8 +8,8 @@ use super::{expire_fields, expire_named};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::deadline::Clock;
+use crate::error::CommandError;
 use crate::expire::Conditions;
-use crate::fault::CommandError;
 use crate::support::bulk;
 
 const FIELD_COUNT: CommandError = CommandError::text(

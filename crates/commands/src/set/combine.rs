@@ -7,7 +7,7 @@ use larder_store::{Deadline, EventClass, RecordRef, Text, Thresholds, Value};
 use super::show;
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::support::{at_least_one, bulk};
 
 /// How sets are combined.

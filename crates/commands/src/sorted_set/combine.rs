@@ -11,7 +11,7 @@ use super::pair;
 use super::ranges::store;
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::support::bulk;
 
 /// How operands are combined.

@@ -9,7 +9,7 @@ use larder_store::{Deadline, EventClass, Value};
 use super::pair;
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::support::{bulk, rank_range};
 
 /// By what a range is given.

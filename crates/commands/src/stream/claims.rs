@@ -8,7 +8,7 @@ use super::{CLASS, ids, write_entry, write_id};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::effects::Effects;
-use crate::fault::CommandError;
+use crate::error::CommandError;
 
 // ---- XPENDING ----
 

@@ -7,7 +7,7 @@ use super::rows::XGROUP;
 use super::{changed, ids};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 use crate::table::{Command, Run};
 
 const KEY_NEEDED: CommandError = CommandError::text(

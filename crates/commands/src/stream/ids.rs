@@ -3,7 +3,7 @@
 use larder_base::number;
 use larder_store::value::stream::StreamId;
 
-use crate::fault::CommandError;
+use crate::error::CommandError;
 
 /// Longer texts are no ids, whatever they say.
 const TEXT_BYTES_MAX: usize = 127;

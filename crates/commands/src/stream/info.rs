@@ -8,7 +8,7 @@ use super::rows::XINFO;
 use super::{write_entries, write_entry, write_id};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 
 pub(super) fn xinfo(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     subcommand(ctx, args, "xinfo", XINFO)

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use super::{CLASS, ids, write_entries, write_entry, write_id};
 use crate::args::Args;
 use crate::context::{Context, Outcome, Wait};
-use crate::fault::CommandError;
+use crate::error::CommandError;
 
 const STREAM_GONE: CommandError = CommandError::text("UNBLOCKED the stream key no longer exists");
 const GROUP_GONE: CommandError =

@@ -4,8 +4,8 @@ use crate::testing::CommandHarness;
 
 #[test]
 fn entries_come_and_go() {
-    let mut bench = CommandHarness::new();
-    bench.script(&[
+    let mut harness = CommandHarness::new();
+    harness.script(&[
         ("XADD s 5-1 a b", "$3 5-1"),
         ("XADD s 5-* c d", "$3 5-2"),
         (
@@ -32,7 +32,7 @@ fn entries_come_and_go() {
 
 #[test]
 fn replicas_get_resolved_ids_and_exact_bounds() {
-    let mut bench = CommandHarness::new();
+    let mut harness = CommandHarness::new();
     let cases = [
         ("XADD s * a b", "XADD s 1700000000000-0 a b"),
         ("XADD s 1700000000000-* a b", "XADD s 1700000000000-1 a b"),
@@ -68,15 +68,15 @@ fn replicas_get_resolved_ids_and_exact_bounds() {
         ("XGROUP DESTROY s g", "XGROUP DESTROY s g"),
     ];
     for (command, effects) in cases {
-        bench.run(command);
-        assert_eq!(bench.effects, effects, "{command}");
+        harness.run(command);
+        assert_eq!(harness.effects, effects, "{command}");
     }
 }
 
 #[test]
 fn a_blocked_reader_keeps_the_id_that_it_resolved() {
-    let mut bench = CommandHarness::new();
-    bench.script(&[
+    let mut harness = CommandHarness::new();
+    harness.script(&[
         ("XADD s 5 a b", "$3 5-0"),
         ("XREAD BLOCK 0 STREAMS s $", "(waits for s with XREAD BLOCK 0 STREAMS s 5-0)"),
         ("XREAD BLOCK 0 STREAMS s none 5 0", "(waits for s none)"),
@@ -93,8 +93,8 @@ fn a_blocked_reader_keeps_the_id_that_it_resolved() {
         ),
     ]);
     // The key changed, so the command runs again.
-    bench.ready = Some(b"s".to_vec());
-    bench.script(&[
+    harness.ready = Some(b"s".to_vec());
+    harness.script(&[
         ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "(waits for s until it goes)"),
         (
             "XREADGROUP GROUP gone c BLOCK 0 STREAMS s >",
@@ -108,11 +108,11 @@ fn a_blocked_reader_keeps_the_id_that_it_resolved() {
 
 #[test]
 fn pending_entries_are_claimed_by_another_consumer() {
-    let mut bench = CommandHarness::new();
+    let mut harness = CommandHarness::new();
     for ms in 1..=4 {
-        bench.run(&format!("XADD s {ms} a {ms}"));
+        harness.run(&format!("XADD s {ms} a {ms}"));
     }
-    bench.script(&[
+    harness.script(&[
         ("XGROUP CREATE s g 0", "+OK"),
         (
             "XREADGROUP GROUP g c COUNT 3 STREAMS s >",
@@ -120,8 +120,8 @@ fn pending_entries_are_claimed_by_another_consumer() {
         ),
         ("XPENDING s g", "*4 :3 $3 1-0 $3 3-0 *1 *2 $1 c $1 3"),
     ]);
-    bench.now.0 += 50;
-    bench.script(&[
+    harness.now.0 += 50;
+    harness.script(&[
         ("XCLAIM s g d 100 1 2", "*0"),
         ("XCLAIM s g d 50 1 4", "*1 *2 $3 1-0 *2 $1 a $1 1"),
         ("XDEL s 2", ":1"),

@@ -5,7 +5,7 @@ use larder_store::value::stream::{Bound, Stream, StreamId};
 
 use super::ids;
 use crate::args::Args;
-use crate::fault::CommandError;
+use crate::error::CommandError;
 
 /// A bound with the place of its argument.
 #[derive(Clone, Copy, Debug)]

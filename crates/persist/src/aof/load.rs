@@ -25,7 +25,7 @@ pub trait Repeat {
     /// Why it is refused.
     fn command(&mut self, args: &[Vec<u8>]) -> Result<(), String>;
 
-    /// The log is cut behind this: a transaction that has begun is forgotten.
+    /// The AOF is cut behind this: a transaction that has begun is forgotten.
     fn give_up_transaction(&mut self);
 
     /// So much of a file was read.

@@ -1,4 +1,4 @@
-//! The log itself: commands as clients send them, with lines of notes (`#TS:` of Redis 7, and `#CRC:` of our own,
+//! The AOF itself: commands as clients send them, with lines of notes (`#TS:` of Redis 7, and `#CRC:` of our own,
 //! which Redis skips) between them. The reader tells a torn end from damage in the middle, and up to
 //! which byte everything is whole.
 //!
@@ -7,7 +7,7 @@
 //! took from bytes that were damaged. As the very first line it says instead what all sums of the file begin
 //! with, a random number: whoever can write values cannot forge a note.
 //!
-//! `#REPL:<history> <offset>` says where in which replication history the log is at this line. The commands behind
+//! `#REPL:<history> <offset>` says where in which replication history the AOF is at this line. The commands behind
 //! it are bytes of that history, one after the other, up to the next such note.
 
 use std::io::{self, BufRead, ErrorKind};
@@ -17,7 +17,7 @@ use larder_base::number;
 use crate::crc64::Crc64;
 use crate::limits::{COMMAND_ARGS_MAX, LINE_BYTES_MAX, TEXT_BYTES_MAX, TRUST_BYTES};
 
-/// What the log says next.
+/// What the AOF says next.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Item {
     /// A command and the byte where it begins.
@@ -34,7 +34,7 @@ pub enum Item {
         /// So many bytes of the file were on disk for certain when it was written.
         lasting: u64,
     },
-    /// The log is at this place of a history.
+    /// The AOF is at this place of a history.
     Place(Place),
     /// Another note.
     Note(Vec<u8>),
@@ -49,16 +49,16 @@ pub struct Place {
     pub offset: u64,
 }
 
-/// Why the log breaks.
+/// Why the AOF breaks.
 #[derive(Debug, thiserror::Error)]
 pub enum LogReason {
     /// The source failed.
     #[error("read error: {0}")]
     Io(#[from] io::Error),
-    /// The log ends in the middle of a command or line: cutting the tail mends it.
+    /// The AOF ends in the middle of a command or line: cutting the tail mends it.
     #[error("Unexpected end of file reading the append only file")]
     Torn,
-    /// The log ends within a transaction: cutting the tail mends it.
+    /// The AOF ends within a transaction: cutting the tail mends it.
     #[error("Unexpected end of file reading the append only file, within a transaction")]
     OpenTransaction,
     /// The end was never forced to disk, and parts of it are missing: cutting the tail mends it.
@@ -89,7 +89,7 @@ impl LogReason {
     }
 }
 
-/// Where and why the log breaks.
+/// Where and why the AOF breaks.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason} at byte {offset}; whole up to byte {whole}")]
 pub struct LogError {
@@ -121,7 +121,7 @@ pub struct LogReader<R> {
     crc: Crc64,
     /// What sums begin with.
     seed: Crc64,
-    /// The first byte of the log.
+    /// The first byte of the AOF.
     start: u64,
     /// Where the bytes that `crc` sums up begin.
     crc_since: u64,
@@ -190,7 +190,7 @@ impl<R: BufRead> LogReader<R> {
     /// The next item; `None` at a clean end.
     ///
     /// # Errors
-    /// If the log breaks here. Nothing can be read after that.
+    /// If the AOF breaks here. Nothing can be read after that.
     pub fn next_item(&mut self) -> Result<Option<Item>, LogError> {
         let begin = self.offset;
         let before = self.crc;
@@ -373,7 +373,7 @@ pub fn timestamp_line(seconds: i64) -> Vec<u8> {
     line
 }
 
-/// The note that the log is at this place of a history. Redis skips it, from 7.0 on.
+/// The note that the AOF is at this place of a history. Redis skips it, from 7.0 on.
 pub fn place_line(history: &str, offset: u64) -> Vec<u8> {
     [b"#REPL:", history.as_bytes(), b" ", number::decimal(offset).as_bytes(), b"\r\n"].concat()
 }

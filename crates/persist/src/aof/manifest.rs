@@ -9,7 +9,7 @@ use larder_base::number;
 use crate::crc64::Crc64;
 use crate::limits::{LINE_BYTES_MAX, MANIFEST_BYTES_MAX};
 
-/// What a file of the log is.
+/// What a file of the AOF is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {
     /// Everything up to a moment.
@@ -30,7 +30,7 @@ impl FileKind {
     }
 }
 
-/// One file of the log.
+/// One file of the AOF.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogFile {
     /// Its name, without a directory.
@@ -54,7 +54,7 @@ impl LogFile {
     }
 }
 
-/// Which files make up the log.
+/// Which files make up the AOF.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     /// Everything up to the last rewrite.

@@ -1,7 +1,7 @@
 //! Reads a log before it is loaded and says up to which byte it may be: what follows was never promised to anybody.
 //! It tells three things apart: an end that is missing, an end that a power cut left with holes (sectors
 //! that were written but not yet forced to disk read as zeros, in any choice), and damage. Only the last is a
-//! reason to refuse the log. It knows no file and no command.
+//! reason to refuse the AOF. It knows no file and no command.
 
 use std::io::{self, BufRead, Seek, SeekFrom};
 
@@ -24,7 +24,7 @@ pub struct Scan {
     pub seed: Crc64,
     /// Notes with right checksums.
     pub verified: u64,
-    /// The last of them ends here; the log's first byte, if there is none.
+    /// The last of them ends here; the AOF's first byte, if there is none.
     pub verified_to: u64,
     /// Commands before the end; some of what is to be cut may be counted.
     pub commands: u64,

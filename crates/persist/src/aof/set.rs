@@ -109,7 +109,7 @@ pub fn read_manifest<D: Disk>(disk: &D, prefix: &str) -> Result<Option<Manifest>
 }
 
 impl<D: Disk> LogSet<D> {
-    /// The log that is in the folder, if there is one. A file that bears the bare name is a log of the time
+    /// The AOF that is in the folder, if there is one. A file that bears the bare name is a log of the time
     /// before manifests, and becomes the base. `seed`: notes of checksums are to be written.
     ///
     /// # Errors
@@ -356,7 +356,7 @@ impl<D: Disk> LogSet<D> {
         self.next_file(mark, true, first)
     }
 
-    /// The same with an increment that the manifest does not name until its base is there: the log begins anew.
+    /// The same with an increment that the manifest does not name until its base is there: the AOF begins anew.
     ///
     /// # Errors
     /// As the disk has them; nothing has changed then.
@@ -425,7 +425,7 @@ impl<D: Disk> LogSet<D> {
     /// Everything else becomes history.
     ///
     /// # Errors
-    /// As the disk has them; the log is what it was, then.
+    /// As the disk has them; the AOF is what it was, then.
     pub fn install_base(&mut self, temporary: &str, rdb: bool, from: u64) -> io::Result<()> {
         let unlisted = self.current.as_ref().filter(|current| !current.listed);
         let unlisted = unlisted.map(|current| current.file.clone());

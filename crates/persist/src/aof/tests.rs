@@ -1,4 +1,4 @@
-//! The log's reader, the manifest and `check` against what was written, cut and damaged.
+//! The AOF's reader, the manifest and `check` against what was written, cut and damaged.
 
 use proptest::prelude::*;
 

@@ -179,7 +179,7 @@ impl Life {
         if self.disk.is_powerless() { Err(End::Disk) } else { Ok(()) }
     }
 
-    /// Hands over what the log lacks and does something, mending until it works.
+    /// Hands over what the AOF lacks and does something, mending until it works.
     fn until_it_works(
         &mut self,
         set: &mut LogSet<SimulatedDisk>,
@@ -283,7 +283,7 @@ struct Rewrite {
     from: u64,
 }
 
-/// Starts, as a server does; returns the log and the number of the last command.
+/// Starts, as a server does; returns the AOF and the number of the last command.
 fn start(
     disk: &SimulatedDisk,
     notes: Option<u64>,

@@ -21,7 +21,7 @@ use larder_net::{
 use larder_protocol::reply::Reply;
 
 use super::conf_file::ConfFile;
-use super::moves::{self, Moves, Told};
+use super::moves::{self, Events, Moves};
 use super::{Request, report, slot_import, slots};
 use crate::blocking::Waiter;
 use crate::config::{self, Config, EndpointType};
@@ -314,8 +314,8 @@ impl Bus {
     fn go_on_with_moves(&mut self) {
         for told in self.moves.go_on(&Arc::clone(&self.server)) {
             match told {
-                Told::Ready(command, waiter) => self.command(command, Waiting::Client(waiter)),
-                Told::Late(waiter) => self.answer(&waiter, Err(moves::NO_REPLICAS.to_owned())),
+                Events::Ready(command, waiter) => self.command(command, Waiting::Client(waiter)),
+                Events::Late(waiter) => self.answer(&waiter, Err(moves::NO_REPLICAS.to_owned())),
             }
         }
     }

@@ -23,11 +23,13 @@ pub fn begin(server: &Server) -> bool {
         && table.state == ClusterState::Ok
         && !table.own_slots.is_empty();
     let mut replicas = server.replication.replicas.all();
-    replicas.retain(|replica| replica.follower.lock().stage == Stage::Online && !replica.is_gone());
+    replicas.retain(|replica| {
+        replica.replica_state.lock().stage == Stage::Online && !replica.is_gone()
+    });
     let Some(server) = server.myself().filter(|_| serves && !replicas.is_empty()) else {
         return false;
     };
-    replicas.sort_by_key(|replica| std::cmp::Reverse(replica.follower.lock().acked));
+    replicas.sort_by_key(|replica| std::cmp::Reverse(replica.replica_state.lock().acked));
     let thread = std::thread::Builder::new().name("handover".to_owned());
     let started = thread.spawn(move || {
         if !replicas.iter().any(|replica| ask(&server, replica)) {
@@ -40,8 +42,8 @@ pub fn begin(server: &Server) -> bool {
 }
 
 fn ask(server: &Server, replica: &Arc<Replica>) -> bool {
-    let follower = replica.follower.lock().clone();
-    let (host, port) = (replica.host(&follower), follower.port);
+    let replica_state = replica.replica_state.lock().clone();
+    let (host, port) = (replica.host(&replica_state), replica_state.port);
     let config = server.config();
     let password = config.primaryauth.reveal();
     let auth = (!password.is_empty()).then(|| {

@@ -142,7 +142,7 @@ fn delete_unchanged<'m, 'w>(
     db: DbIndex,
     arrived: &[&'m Moving<'w>],
 ) -> Vec<&'m Moving<'w>> {
-    let mut apart = server.applier_state.lock();
+    let mut applier_state = server.applier_state.lock();
     let (mut ready, mut rng, mut out) = (Vec::new(), Rng::new(1), Vec::new());
     let places: Vec<_> = arrived.iter().map(|one| server.keyspace.locate(one.key)).collect();
     let view = server.keyspace.view(&server.settings, db, &places, now());
@@ -153,7 +153,7 @@ fn delete_unchanged<'m, 'w>(
     for one in unchanged {
         delete(server, &mut context, one.key);
     }
-    execution::commit(server, &mut context.keys, 0, &mut apart.stats, &mut ready);
+    execution::commit(server, &mut context.keys, 0, &mut applier_state.stats, &mut ready);
     changed
 }
 
@@ -165,7 +165,7 @@ fn move_locked(
     peer: &mut Peer,
     moving: &[&Moving<'_>],
 ) -> Result<(), PeerError> {
-    let mut apart = server.applier_state.lock();
+    let mut applier_state = server.applier_state.lock();
     let (mut ready, mut rng, mut out) = (Vec::new(), Rng::new(1), Vec::new());
     let places: Vec<_> = moving.iter().map(|one| server.keyspace.locate(one.key)).collect();
     let view = server.keyspace.view(&server.settings, db, &places, now());
@@ -182,7 +182,7 @@ fn move_locked(
         delete(server, &mut context, one.key);
         Ok(())
     });
-    execution::commit(server, &mut context.keys, 0, &mut apart.stats, &mut ready);
+    execution::commit(server, &mut context.keys, 0, &mut applier_state.stats, &mut ready);
     result
 }
 

@@ -31,7 +31,7 @@ pub struct Move {
 }
 
 /// What becomes of one.
-pub enum Told {
+pub enum Events {
     /// It is to be done now.
     Ready(Command, Arc<Waiter>),
     /// It is not done.
@@ -50,7 +50,7 @@ impl Moves {
     }
 
     /// Tells the replicas what they do not know yet, and returns those of which they all know, or did not confirm in time.
-    pub fn go_on(&mut self, server: &Server) -> Vec<Told> {
+    pub fn go_on(&mut self, server: &Server) -> Vec<Events> {
         let mut ended = Vec::new();
         for mut one in std::mem::take(&mut self.0) {
             // The offset must not grow while a failover by hand waits for a replica to reach it.
@@ -60,12 +60,12 @@ impl Moves {
             let replicas = &server.replication.replicas;
             let is_known = |(offset, count)| count == 0 || replicas.have(offset) >= count;
             if one.told.is_some_and(is_known) {
-                ended.push(Told::Ready(Command::SetSlot(one.slot, one.change), one.waiter));
+                ended.push(Events::Ready(Command::SetSlot(one.slot, one.change), one.waiter));
             } else if one.until <= Instant::now() {
                 if one.told.is_some() {
                     take_back(server, one.slot);
                 }
-                ended.push(Told::Late(one.waiter));
+                ended.push(Events::Late(one.waiter));
             } else {
                 self.0.push(one);
             }
@@ -79,16 +79,16 @@ impl Moves {
 /// understand. One that still takes its copy reads the stream behind it.
 fn listeners(server: &Server, first_version: u32) -> Option<usize> {
     let all = server.replication.replicas.all();
-    let followers = all.iter().filter(|replica| !replica.is_gone());
-    let followers: Vec<(Stage, u32)> = followers
+    let replica_states = all.iter().filter(|replica| !replica.is_gone());
+    let replica_states: Vec<(Stage, u32)> = replica_states
         .map(|replica| {
-            let follower = replica.follower.lock();
-            (follower.stage, follower.version)
+            let replica_state = replica.replica_state.lock();
+            (replica_state.stage, replica_state.version)
         })
         .collect();
-    let understand = followers.iter().all(|(_, version)| *version >= first_version);
-    let online = followers.iter().filter(|(stage, _)| *stage == Stage::Online).count();
-    (!followers.is_empty() && understand).then_some(online)
+    let understand = replica_states.iter().all(|(_, version)| *version >= first_version);
+    let online = replica_states.iter().filter(|(stage, _)| *stage == Stage::Online).count();
+    (!replica_states.is_empty() && understand).then_some(online)
 }
 
 /// Puts it into the stream; where, and for how many.
@@ -114,10 +114,10 @@ pub fn put_into_stream(server: &Server, bytes: &[u8], first_version: u32) -> (Of
         return (Offset(0), 0);
     }
     // So that it does not fall into another's transaction.
-    let apart = server.applier_state.lock();
+    let applier_state = server.applier_state.lock();
     let end = server.journal.append_stream_only(bytes);
     server.replication.waits.ask(server, end);
-    drop(apart);
+    drop(applier_state);
     server.journal.wake();
     (end, count)
 }

@@ -73,20 +73,20 @@ impl From<Unfit> for End {
 }
 
 /// Slots and the node that is to have them.
-pub type Wish = (SlotSet, NodeId);
+pub type SlotMove = (SlotSet, NodeId);
 
 /// Begins to move slots away, or none of them.
 ///
 /// # Errors
 /// Why not, in Valkey's words.
-pub fn begin(server: &Arc<Server>, wishes: Vec<Wish>) -> Result<(), CommandError> {
+pub fn begin(server: &Arc<Server>, slot_moves: Vec<SlotMove>) -> Result<(), CommandError> {
     let table = server.cluster.table();
     let Some(me) = table.myself().map(|node| node.id) else { return Ok(()) };
     let fail = |text: String| Err(CommandError::new(format!("ERR {text}")));
     if table.role != Role::Primary {
         return fail("Slot migration can only be used on primary nodes.".to_owned());
     }
-    for (slots, target) in &wishes {
+    for (slots, target) in &slot_moves {
         let own = slots.iter().filter(|slot| table.is_own(*slot)).count();
         match own {
             0 => return fail("Slots are not served by this node.".to_owned()),
@@ -114,7 +114,7 @@ pub fn begin(server: &Arc<Server>, wishes: Vec<Wish>) -> Result<(), CommandError
         .check_no_open_slots()
         .map_err(|error| CommandError::new(format!("ERR {error}")))?;
     let mut rng = Rng::new(getrandom::u64().unwrap_or_else(|_| now().0.cast_unsigned()));
-    for (slots, target) in wishes {
+    for (slots, target) in slot_moves {
         let about = SlotImport { name: NodeId::random(&mut rng), source: me, slots };
         let job = Arc::new(SlotJob::new(about, target, true));
         server

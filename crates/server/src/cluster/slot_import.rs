@@ -267,10 +267,10 @@ impl<'s> Import<'s> {
         self.wait_for_pause()?;
         let begun = Ticks::now();
         let (mut ready, mut out) = (Vec::new(), Vec::new());
-        let mut apart = server.applier_state.lock();
+        let mut applier_state = server.applier_state.lock();
         if entry.command.flags.has(Flags::DENYOOM)
             && server.is_out_of_memory()
-            && !server.make_room(now(), &mut self.rng, &mut apart.stats, &mut ready)
+            && !server.make_room(now(), &mut self.rng, &mut applier_state.stats, &mut ready)
         {
             return End::because("OOM command not allowed when used memory > 'maxmemory'.");
         }
@@ -278,12 +278,17 @@ impl<'s> Import<'s> {
         let view = server.keyspace.view(&self.settings, self.db, &places, now());
         let mut context = migrate::context(server, view, &mut self.rng, &mut out);
         let outcome = execution::run(server, &mut context, &request, Recording::Received);
-        execution::commit(server, &mut context.keys, 0, &mut apart.stats, &mut ready);
+        execution::commit(server, &mut context.keys, 0, &mut applier_state.stats, &mut ready);
         drop(context);
         let nanos = Ticks::now().nanos_since(begun);
-        apart.count(entry.number(args), nanos, outcome.is_err(), server.latency.is_tracking());
+        applier_state.count(
+            entry.number(args),
+            nanos,
+            outcome.is_err(),
+            server.latency.is_tracking(),
+        );
         if !ready.is_empty() {
-            server.serve_ready(&mut ready, now(), &mut apart.stats, &mut self.rng);
+            server.serve_ready(&mut ready, now(), &mut applier_state.stats, &mut self.rng);
         }
         outcome.map(|_| ()).map_err(|fault| {
             let reason = String::from_utf8_lossy(fault.as_bytes()).into_owned();

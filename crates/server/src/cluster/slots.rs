@@ -72,9 +72,9 @@ fn delete_in(
         if keys.is_empty() || server.replication.is_replica() {
             return;
         }
-        // With the state of the thread apart, so that no snapshot is cut between the change and its record, nor does the slot come
+        // With the state of the applier, so that no snapshot is cut between the change and its record, nor does the slot come
         // back meanwhile.
-        let mut apart = server.applier_state.lock();
+        let mut applier_state = server.applier_state.lock();
         if !may_go(&server.cluster.table(), slot) {
             return;
         }
@@ -82,9 +82,9 @@ fn delete_in(
         let keys = keys.iter().map(Vec::as_slice);
         let words: Vec<&[u8]> = std::iter::once(&b"UNLINK"[..]).chain(keys).collect();
         let Some(entry) = server.registry.find_recorded(b"unlink") else { return };
-        let (args, stats) = (Args::new(&words), &mut apart.stats);
+        let (args, stats) = (Args::new(&words), &mut applier_state.stats);
         let unheard = &mut |_: &[u8]| {};
-        server.run_apart(
+        server.run_waiter(
             entry,
             db,
             Version::Resp2,
@@ -103,8 +103,8 @@ fn delete_in(
 pub fn delete_all(server: &Server) {
     server.exclusively(|states| {
         let removed = crate::databases::flush_all(server, now(), false);
-        if let Some(apart) = states.last_mut() {
-            apart.stats.dirty += removed;
+        if let Some(applier_state) = states.last_mut() {
+            applier_state.stats.dirty += removed;
         }
     });
 }
@@ -126,7 +126,9 @@ pub fn reroute(server: &Server, states: &mut Others<'_>, table: Arc<RoutingTable
     }
     server.cluster.install(table);
     for state in states.iter_mut() {
-        for client in state.clients.iter_mut().filter_map(|seat| seat.client.as_deref_mut()) {
+        for client in
+            state.clients.iter_mut().filter_map(|client_slot| client_slot.client.as_deref_mut())
+        {
             redirect_waiting(server, client);
             // What it wrote may not have reached the new primary.
             client.overflown |= client.wrote && server.replication.is_replica();

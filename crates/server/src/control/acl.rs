@@ -136,7 +136,7 @@ const SUBCOMMANDS: &[Command] = &[
 ];
 
 fn acl(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     match named(args, SUBCOMMANDS) {
         "cat" => return categories(session, args),
         "deluser" => return delete(session, args),
@@ -180,7 +180,7 @@ fn categories(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
                 let name = String::from_utf8_lossy(name);
                 return Err(CommandError::new(format!("ERR Unknown category '{name}'")));
             };
-            let is_here = |id: &CommandId| id.0 < session.turn.server.registry.numbers();
+            let is_here = |id: &CommandId| id.0 < session.runner.server.registry.numbers();
             let members = catalog().members(category).filter(is_here);
             members.map(|id| catalog().name(id).as_bytes()).collect()
         }
@@ -190,7 +190,7 @@ fn categories(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
 }
 
 fn set(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let mut all = Users::clone(&server.users.all());
     let defaults = users::defaults(&server.config());
     all.set(catalog(), defaults, args.at(2), args.from(3)).map_err(|error| match error {
@@ -216,7 +216,7 @@ fn delete(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
     if args.from(2).contains(&larder_acl::DEFAULT) {
         return Err(CommandError::text("ERR The 'default' user cannot be removed"));
     }
-    let mut all = Users::clone(&session.turn.server.users.all());
+    let mut all = Users::clone(&session.runner.server.users.all());
     let deleted = args.from(2).iter().filter(|name| all.remove(name)).count();
     if deleted > 0 {
         users::enact(session, all);
@@ -226,7 +226,7 @@ fn delete(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
 }
 
 fn user(session: &mut Session<'_, '_, '_>, args: Args<'_>) {
-    let users = session.turn.server.users.all();
+    let users = session.runner.server.users.all();
     let mut reply = session.reply();
     let Some(user) = users.find(args.at(2)) else { return reply.null() };
     let limited = user.root().describe_databases().is_some();
@@ -262,7 +262,7 @@ fn selector(reply: &mut Reply<'_>, selector: &larder_acl::Selector) {
 }
 
 fn dry_run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let text = |at: usize| String::from_utf8_lossy(args.at(at)).into_owned();
     let users = server.users.all();
     let Some(user) = users.find(args.at(2)) else {
@@ -311,7 +311,7 @@ fn password(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
 }
 
 fn log(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let (server, now) = (session.turn.server, session.turn.now);
+    let (server, now) = (session.runner.server, session.runner.now);
     let count = match args.get(2) {
         _ if args.len() > 3 => return Err(bad_subcommand(args)),
         Some(word) if word.eq_ignore_ascii_case(b"RESET") => {
@@ -363,7 +363,7 @@ fn file(server: &Server) -> Result<String, CommandError> {
 }
 
 fn load(session: &mut Session<'_, '_, '_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let path = file(server)?;
     let default = server.users.default_user();
     let loaded = users::read(&server.config(), &path, &default);
@@ -377,7 +377,7 @@ fn load(session: &mut Session<'_, '_, '_>) -> Result<(), CommandError> {
 }
 
 fn save(session: &mut Session<'_, '_, '_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let path = file(server)?;
     users::save(server, &path).map_err(|error| {
         crate::log::warning(&format!("ACL SAVE could not write {path}: {error}"));

@@ -221,7 +221,7 @@ fn client(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
             session.reply().integer(id);
         }
         "info" => {
-            let line = session.client.describe(session.turn.now) + "\n";
+            let line = session.client.describe(session.runner.now) + "\n";
             session.reply().verbatim(line.as_bytes());
         }
         "getname" => {
@@ -243,7 +243,7 @@ fn client(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
         }
         "pause" => pause(session, args)?,
         "unpause" => {
-            let server = session.turn.server;
+            let server = session.runner.server;
             server.set_pause(None);
             // The clients that it held back go on at once.
             server.workers.iter().for_each(|worker| worker.mailbox.wake());
@@ -315,12 +315,14 @@ fn set_info(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
 fn list(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let filter = Filter::for_list(args)?;
     check_users(session, &filter)?;
-    let now = session.turn.now;
+    let now = session.runner.now;
     let own = Some(&*session.client).filter(|_| !filter.skip_me);
     let others = session.others.iter().flat_map(|others| others.iter());
-    let others = others.flat_map(|state| &state.clients).filter_map(|seat| seat.client.as_deref());
+    let others = others
+        .flat_map(|state| &state.clients)
+        .filter_map(|client_slot| client_slot.client.as_deref());
     let others = others.filter(|client| !client.gone);
-    let (replicas, primary) = links(session.turn.server);
+    let (replicas, primary) = links(session.runner.server);
     let links = replicas.iter().map(|replica| &replica.client).chain(primary.as_deref());
     let mut chosen: Vec<&Client> = own
         .into_iter()
@@ -339,7 +341,7 @@ fn list(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
 }
 
 fn check_users(session: &Session<'_, '_, '_>, filter: &Filter<'_>) -> Result<(), CommandError> {
-    let users = session.turn.server.users.all();
+    let users = session.runner.server.users.all();
     filter.check_users(|name| users.find(name).is_some())
 }
 
@@ -352,22 +354,23 @@ fn kill(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
     let old_form = args.len() == 3;
     let filter = if old_form { Filter::address(args.at(2)) } else { Filter::for_kill(args)? };
     check_users(session, &filter)?;
-    let now = session.turn.now;
+    let now = session.runner.now;
     let mut killed = 0;
     if let Some(others) = &mut session.others {
         for (worker, state) in others.iter_mut().enumerate() {
-            for (at, seat) in state.clients.iter_mut().enumerate() {
-                let generation = seat.generation();
-                if let Some(client) = seat.client.as_mut().filter(|c| !c.gone && filter.has(c, now))
+            for (at, client_slot) in state.clients.iter_mut().enumerate() {
+                let generation = client_slot.generation();
+                if let Some(client) =
+                    client_slot.client.as_mut().filter(|c| !c.gone && filter.has(c, now))
                 {
                     let token = u64::from(generation) << 32 | at as u64;
-                    worker::dismiss(session.turn.server, Address { worker, token }, client);
+                    worker::dismiss(session.runner.server, Address { worker, token }, client);
                     killed += 1;
                 }
             }
         }
     }
-    let (replicas, primary) = links(session.turn.server);
+    let (replicas, primary) = links(session.runner.server);
     for replica in replicas.iter().filter(|replica| filter.has(&replica.client, now)) {
         replica.close();
         killed += 1;
@@ -407,13 +410,13 @@ fn pause(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
     if wanted < 0 {
         return Err(CommandError::text("ERR timeout is negative"));
     }
-    let server = session.turn.server;
-    let mut until = session.turn.now.saturating_add(wanted);
+    let server = session.runner.server;
+    let mut until = session.runner.now.saturating_add(wanted);
     let mut mode = only_writes;
     let before = *server.pause.lock();
     // A pause that lasts longer, or holds more back, is not weakened by another.
     if let Some((running, weaker)) = before
-        && running > session.turn.now
+        && running > session.runner.now
     {
         until = until.max(running);
         mode = mode && weaker;
@@ -426,14 +429,14 @@ fn pause(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
 /// Where the connection of a number is.
 fn address_of(session: &Session<'_, '_, '_>, id: i64) -> Option<Address> {
     if to_i64(session.client.id) == id {
-        return Some(Address { worker: session.turn.worker, token: session.token });
+        return Some(Address { worker: session.runner.worker, token: session.token });
     }
     for (worker, state) in session.others.iter().flat_map(|others| others.iter()).enumerate() {
-        for (at, seat) in state.clients.iter().enumerate() {
-            if seat.client.as_ref().is_some_and(|client| to_i64(client.id) == id) {
+        for (at, client_slot) in state.clients.iter().enumerate() {
+            if client_slot.client.as_ref().is_some_and(|client| to_i64(client.id) == id) {
                 return Some(Address {
                     worker,
-                    token: u64::from(seat.generation()) << 32 | at as u64,
+                    token: u64::from(client_slot.generation()) << 32 | at as u64,
                 });
             }
         }
@@ -490,7 +493,7 @@ fn wishes(session: &Session<'_, '_, '_>, args: Args<'_>) -> Result<Wishes, Comma
 
 fn tracking(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let wishes = wishes(session, args)?;
-    let server = session.turn.server;
+    let server = session.runner.server;
     if args.is(2, "OFF") {
         if let Some(tracker) = session.client.tracker.take() {
             server.tracking.end(&tracker);
@@ -536,7 +539,7 @@ fn tracking(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
     }
     let old = session.client.tracker.as_ref().map_or(&[][..], |old| old.prefixes.all());
     let prefixes = merged(wishes.broadcast, wishes.prefixes, old)?;
-    let owner = Address { worker: session.turn.worker, token: session.token };
+    let owner = Address { worker: session.runner.worker, token: session.token };
     let id = session.client.id;
     let to = wishes.redirect.map_or(owner, |(_, at)| at);
     let way = Way { to, but_by: wishes.noloop.then_some(id) };
@@ -711,11 +714,13 @@ fn unblock(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
         }
     };
     let wanted = args.i64(2)?;
-    let server = session.turn.server;
+    let server = session.runner.server;
     let mut count = 0;
     if let Some(others) = &session.others {
-        for client in
-            others.iter().flat_map(|state| &state.clients).filter_map(|seat| seat.client.as_ref())
+        for client in others
+            .iter()
+            .flat_map(|state| &state.clients)
+            .filter_map(|client_slot| client_slot.client.as_ref())
         {
             let Some(waiter) = &client.waiting else { continue };
             if i64::try_from(client.id).is_ok_and(|id| id == wanted) && waiter.end() {

@@ -46,7 +46,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             ..OWN
         },
         |session, _| {
-            if !session.turn.server.cluster.is_on() {
+            if !session.runner.server.cluster.is_on() {
                 return Err(DISABLED);
             }
             session.client.asking = true;
@@ -69,7 +69,7 @@ pub const COMMANDS: &[ControlCommand] = &[
 ];
 
 fn reads_here(session: &mut Session<'_, '_, '_>, on: bool) -> Result<(), CommandError> {
-    if !session.client.redirects && !session.turn.server.cluster.is_on() {
+    if !session.client.redirects && !session.runner.server.cluster.is_on() {
         return Err(DISABLED);
     }
     session.client.reads_here = on;
@@ -78,7 +78,7 @@ fn reads_here(session: &mut Session<'_, '_, '_>, on: bool) -> Result<(), Command
 }
 
 fn cluster(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     if !server.cluster.is_on() {
         return Err(DISABLED);
     }
@@ -135,7 +135,7 @@ fn keys_in_slot(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(),
     let (slot, count) = (args.i64(2)?, args.i64(3)?);
     let slot = u16::try_from(slot).ok().and_then(Slot::new).ok_or_else(bad)?;
     let count = usize::try_from(count).map_err(|_| bad())?;
-    let keys = session.turn.server.keyspace.keys_in_slot(session.client.db, slot, count);
+    let keys = session.runner.server.keyspace.keys_in_slot(session.client.db, slot, count);
     let mut reply = session.reply();
     reply.array(keys.len());
     keys.iter().for_each(|key| reply.bulk(key));

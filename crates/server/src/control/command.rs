@@ -82,7 +82,7 @@ const COMMAND: &[Command] = &[
 ];
 
 fn command(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let registry = &session.turn.server.registry;
+    let registry = &session.runner.server.registry;
     let mut all: Vec<&'static Command> = registry.iter().map(|entry| entry.command).collect();
     all.sort_by_key(|command| command.name);
     if args.len() == 1 {
@@ -179,7 +179,7 @@ fn getkeys(
     with_flags: bool,
 ) -> Result<(), CommandError> {
     const INVALID: CommandError = CommandError::text("ERR Invalid arguments specified for command");
-    let Some(entry) = session.turn.server.registry.find(args.at(2)) else {
+    let Some(entry) = session.runner.server.registry.find(args.at(2)) else {
         return Err(CommandError::text("ERR Invalid command specified"));
     };
     let inner = Args::new(args.from(2));

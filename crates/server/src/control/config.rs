@@ -74,7 +74,7 @@ pub fn config(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
 }
 
 fn get(session: &mut Session<'_, '_, '_>, args: Args<'_>) {
-    let found = session.turn.server.config().get(args.from(2));
+    let found = session.runner.server.config().get(args.from(2));
     let mut reply = session.reply();
     reply.map(found.len());
     for (name, value) in found {
@@ -100,7 +100,7 @@ fn set(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
             _ => None,
         })
         .collect();
-    let server = session.turn.server;
+    let server = session.runner.server;
     let loads = server.loading.load(Ordering::Relaxed);
     // A log begins with the data that there is, in the folder where the server lives.
     let settled = |name: &[u8]| {
@@ -231,7 +231,7 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
     let moved = names.iter().find(|name| ["port", "bind", "tls-port"].contains(name));
     if let Some(name) = moved {
         let fresh = server.config();
-        if server.doors.reopen(&old, &fresh, tls.as_ref()).is_err() {
+        if server.listeners.reopen(&old, &fresh, tls.as_ref()).is_err() {
             server.configure((*old).clone());
             let _ = server.oom_score.apply(&old);
             let reason = match *name {
@@ -243,7 +243,7 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
         }
         server.post(0, WorkerMessage::BoundListeners);
     } else if let Some(tls) = &tls {
-        server.doors.set_tls(tls);
+        server.listeners.set_tls(tls);
     }
     if of_tls.or(of_listeners).is_some() {
         server.certificates.set(&mut seen, stamps, tls);
@@ -262,7 +262,7 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
 
 /// CONFIG REWRITE; `everything`: options that have their default are written, too.
 pub fn rewrite(session: &mut Session<'_, '_, '_>, everything: bool) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let Some(path) = &server.config_path else {
         return Err(CommandError::text("ERR The server is running without a config file"));
     };

@@ -124,14 +124,14 @@ fn authenticate(
     user: &[u8],
     password: &[u8],
 ) -> Result<(), CommandError> {
-    let (server, now) = (session.turn.server, session.turn.now);
+    let (server, now) = (session.runner.server, session.runner.now);
     if let Some(user) = server.users.log_in(user, password) {
         session.client.authenticated = true;
         session.client.log_in(user);
         return Ok(());
     }
     users::note_wrong_password(server, session.client, command, user, now);
-    session.turn.stats.refused_passwords += 1;
+    session.runner.stats.refused_passwords += 1;
     session.client.wrong_passwords = session.client.wrong_passwords.saturating_add(1);
     if session.client.wrong_passwords >= larder_base::limits::WRONG_PASSWORDS_MAX {
         session.client.closing = true;
@@ -141,7 +141,7 @@ fn authenticate(
 
 fn auth(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     match args.len() {
-        2 if session.turn.server.users.default_user().needs_no_password() => {
+        2 if session.runner.server.users.default_user().needs_no_password() => {
             return Err(CommandError::text(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
@@ -225,9 +225,9 @@ fn hello(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
     }
     session.client.version = version;
     let id = session.client.id;
-    let mode = if session.turn.server.cluster.is_on() { "cluster" } else { "standalone" };
-    let follows = session.turn.server.replication.is_replica();
-    let config = session.turn.server.config();
+    let mode = if session.runner.server.cluster.is_on() { "cluster" } else { "standalone" };
+    let follows = session.runner.server.replication.is_replica();
+    let config = session.runner.server.config();
     let zone = &config.availability_zone;
     let mut reply = session.reply();
     reply.map(if zone.is_empty() { 7 } else { 8 });
@@ -253,7 +253,7 @@ fn hello(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
 
 fn select(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let index = args.i32(1)?;
-    let server = session.turn.server;
+    let server = session.runner.server;
     let count = server.keyspace.databases();
     if server.cluster.is_on() && count == 1 && index != 0 {
         return Err(CommandError::text("ERR SELECT is not allowed in cluster mode"));
@@ -273,8 +273,8 @@ fn quit(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandErr
 }
 
 fn reset(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
-    let who = Address { worker: session.turn.worker, token: session.token };
+    let server = session.runner.server;
+    let who = Address { worker: session.runner.worker, token: session.token };
     session.client.multi = None;
     transactions::forget_watches(server, session.client);
     let mut pubsub = server.pubsub.write();
@@ -306,7 +306,7 @@ fn reset(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandEr
     let user = server.users.default_user();
     client.authenticated = users::is_open(&user);
     client.log_in(user);
-    client.unknown_since = session.turn.now;
+    client.unknown_since = session.runner.now;
     session.reply().simple("RESET");
     Ok(())
 }

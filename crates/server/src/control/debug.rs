@@ -130,7 +130,7 @@ const PROBES: &[Row] = &[
         1,
         |session, args| {
             let may_call = args.i64(2)? != 0;
-            session.turn.server.switches.scripts_probe.store(may_call, Ordering::Relaxed);
+            session.runner.server.switches.scripts_probe.store(may_call, Ordering::Relaxed);
             session.reply().ok();
             Ok(())
         },
@@ -173,7 +173,7 @@ const PROBES: &[Row] = &[
 
 /// `enable-debug-command`: DEBUG can stop a server, so it must be asked for.
 fn allowed(session: &Session<'_, '_, '_>) -> Result<(), CommandError> {
-    let fine = match session.turn.server.config().enable_debug_command {
+    let fine = match session.runner.server.config().enable_debug_command {
         Permission::Yes => true,
         Permission::Local => session.client.stream.peer().is_local(),
         Permission::No => false,
@@ -208,14 +208,14 @@ fn debug(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
 
 /// The selected database, in the exclusive section.
 fn view<'s>(session: &Session<'s, '_, '_>) -> View<'s> {
-    let server = session.turn.server;
-    server.keyspace.view_all(&server.settings, session.client.db, session.turn.now)
+    let server = session.runner.server;
+    server.keyspace.view_all(&server.settings, session.client.db, session.runner.now)
 }
 
 fn digest(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let keyspace = &session.turn.server.keyspace;
+    let keyspace = &session.runner.server.keyspace;
     let mut digest = Digest::default();
-    let now = session.turn.now;
+    let now = session.runner.now;
     let mut view = view(session);
     for db in (0..keyspace.databases()).filter_map(|db| u8::try_from(db).ok()) {
         if keyspace.len(DbIndex(db)) > 0 {
@@ -230,7 +230,7 @@ fn digest(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandE
 }
 
 fn digest_values(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let now = session.turn.now;
+    let now = session.runner.now;
     let mut view = view(session);
     let digests: Vec<Digest> = args
         .from(2)
@@ -258,8 +258,8 @@ fn object(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
     if args.len() == 4 && !args.is(3, "FAST") {
         return Err(CommandError::SYNTAX);
     }
-    let server = session.turn.server;
-    let now = session.turn.now;
+    let server = session.runner.server;
+    let now = session.runner.now;
     let mut view = view(session);
     // What is due shows as well, as long as it is there.
     view.set_expiry_mode(ExpiryMode::Keep);
@@ -311,7 +311,7 @@ fn reload(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
         }
     }
     let dirty = super::persistence::modifications(session);
-    save::reload(session.turn.server, dirty, saves, empties).map_err(|error| {
+    save::reload(session.runner.server, dirty, saves, empties).map_err(|error| {
         crate::log::warning(&format!("DEBUG RELOAD failed: {error}"));
         CommandError::text("ERR Error trying to load the RDB dump, check server logs.")
     })?;
@@ -320,7 +320,7 @@ fn reload(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
 }
 
 fn load_aof(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let entry = server.registry.find(args.at(0)).filter(|_| session.others.is_none());
     let Some(entry) = entry else {
         return Err(CommandError::text("ERR Command not allowed inside a transaction"));
@@ -331,7 +331,7 @@ fn load_aof(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
 }
 
 fn fault(session: &mut Session<'_, '_, '_>, fault: Fault) -> Result<(), CommandError> {
-    let cluster = &session.turn.server.cluster;
+    let cluster = &session.runner.server.cluster;
     if !cluster.is_on() {
         return Err(CommandError::text(
             "ERR Debug option only available for cluster mode enabled setup!",
@@ -353,7 +353,7 @@ fn cut_links(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
 
 fn pause_cron(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let paused = args.i64(2)? != 0;
-    session.turn.server.switches.ticks_paused.store(paused, Ordering::Relaxed);
+    session.runner.server.switches.ticks_paused.store(paused, Ordering::Relaxed);
     session.reply().ok();
     Ok(())
 }
@@ -367,7 +367,7 @@ fn populate(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
         Some(_) => usize::try_from(natural(4)?).unwrap_or(usize::MAX),
         None => 0,
     };
-    let server = session.turn.server;
+    let server = session.runner.server;
     if size > server.settings.text_max {
         return Err(CommandError::OUT_OF_RANGE);
     }
@@ -387,7 +387,7 @@ fn populate(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
                 view.signal(&key, EventClass::String, "set");
             }
         }
-        dispatch::publish_changes(server, &mut view, session.client.id, session.turn.ready);
+        dispatch::publish_changes(server, &mut view, session.client.id, session.runner.ready);
         from = from.saturating_add(PART);
     }
     session.reply().ok();
@@ -465,13 +465,13 @@ fn set_active_expire(
     session: &mut Session<'_, '_, '_>,
     args: Args<'_>,
 ) -> Result<(), CommandError> {
-    session.turn.server.switches.sweeps.store(args.i64(2)? != 0, Ordering::Relaxed);
+    session.runner.server.switches.sweeps.store(args.i64(2)? != 0, Ordering::Relaxed);
     session.reply().ok();
     Ok(())
 }
 
 fn skip_checksums(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let (settings, skip_checksums) = (&session.turn.server.settings, args.i64(2)? != 0);
+    let (settings, skip_checksums) = (&session.runner.server.settings, args.i64(2)? != 0);
     settings.set(&Settings { skip_checksums, ..(**settings).clone() });
     session.reply().ok();
     Ok(())
@@ -496,7 +496,7 @@ fn sleep(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
 }
 
 fn match_letters(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let len = usize::try_from(args.i64(2)?).map_err(|_| CommandError::NOT_POSITIVE)?;
     if len > server.settings.text_max {
         return Err(CommandError::OUT_OF_RANGE);

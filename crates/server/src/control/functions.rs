@@ -126,7 +126,7 @@ const FUNCTION: &[Command] = &[
 ];
 
 fn call(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let found = session.turn.server.functions.find(args.at(1));
+    let found = session.runner.server.functions.find(args.at(1));
     let (library, function) = found.ok_or(CommandError::text("ERR Function not found"))?;
     let count =
         parse_i64(args.at(2)).ok_or(CommandError::text("ERR Bad number of keys provided"))?;
@@ -135,7 +135,7 @@ fn call(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
 }
 
 fn function(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     match named(args, FUNCTION) {
         "flush" if args.len() > 3 => return Err(bad_subcommand(args)),
         "restore" if args.len() > 4 => return Err(bad_subcommand(args)),
@@ -174,10 +174,10 @@ fn function(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
 }
 
 fn change(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     server.replication.admit(false, true)?;
     let name = server.functions.change(args)?;
-    session.turn.stats.dirty += 1;
+    session.runner.stats.dirty += 1;
     let db = session.client.db;
     if let Some(transaction) = &mut session.transaction {
         transaction.make_way(Flags::WRITE, db, true);

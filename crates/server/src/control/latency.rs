@@ -78,7 +78,7 @@ const LATENCY: &[Command] = &[
 ];
 
 fn latency(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     match named(args, LATENCY) {
         "reset" => session.reply().count(server.latency.reset(args.from(2))),
         "histogram" => histogram(session, args),
@@ -93,7 +93,7 @@ fn latency(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
                     "ERR No samples available for event '{name}'"
                 )));
             };
-            let text = graph(name, &event, session.turn.now.0 / 1000);
+            let text = graph(name, &event, session.runner.now.0 / 1000);
             session.reply().verbatim(text.as_bytes());
         }
         "history" => {
@@ -113,12 +113,12 @@ fn latency(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
 }
 
 fn find(session: &Session<'_, '_, '_>, wanted: &[u8]) -> Option<(&'static str, Event)> {
-    let events = session.turn.server.latency.events();
+    let events = session.runner.server.latency.events();
     events.into_iter().find(|(name, _)| wanted.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 fn latest(session: &mut Session<'_, '_, '_>) {
-    let events = session.turn.server.latency.events();
+    let events = session.runner.server.latency.events();
     let mut reply = session.reply();
     reply.array(events.len());
     for (name, event) in events {
@@ -223,7 +223,7 @@ fn age(seconds: i64) -> String {
 }
 
 fn diagnosis(session: &Session<'_, '_, '_>) -> String {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let events = server.latency.events();
     if !server.latency.is_on() && events.is_empty() {
         return "Delays are not watched. CONFIG SET latency-monitor-threshold <milliseconds> lets the \

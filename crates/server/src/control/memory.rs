@@ -77,11 +77,11 @@ fn memory(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
             session.reply().verbatim(text.as_bytes());
         }
         "malloc-stats" => {
-            let text = (session.turn.server.memory.report)();
+            let text = (session.runner.server.memory.report)();
             session.reply().verbatim(text.as_bytes());
         }
         "purge" => {
-            (session.turn.server.memory.purge)();
+            (session.runner.server.memory.purge)();
             session.reply().ok();
         }
         _ => stats(session),
@@ -248,12 +248,12 @@ fn usage(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
         }
         _ => return Err(CommandError::SYNTAX),
     }
-    let server = session.turn.server;
+    let server = session.runner.server;
     let db = session.client.db;
     let at = server.keyspace.locate(args.at(2));
     let Some(mut view) = session.lock([(db, at)]) else { return Ok(()) };
     let usage = view.record(args.at(2)).map(|record| record.memory_usage());
-    crate::dispatch::publish_changes(server, &mut view, session.client.id, session.turn.ready);
+    crate::dispatch::publish_changes(server, &mut view, session.client.id, session.runner.ready);
     match usage {
         Some(bytes) => session.reply().count(bytes + TABLE_BYTES_PER_KEY),
         None => session.reply().null(),

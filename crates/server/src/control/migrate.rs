@@ -38,7 +38,7 @@ fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
     if session.in_exec {
         return Err(CommandError::text("ERR MIGRATE is not allowed in transactions"));
     }
-    let server = session.turn.server;
+    let server = session.runner.server;
     let Some(entry) = server.registry.find(args.at(0)) else { return Ok(()) };
     let db = session.client.db;
     let Some(shared) = server.myself() else { return Ok(()) };

@@ -42,7 +42,7 @@ use crate::server::{Server, now};
 /// The surroundings of one control command.
 pub struct Session<'s, 'w, 'g> {
     /// The worker's part.
-    pub turn: &'s mut CommandRunner<'w>,
+    pub runner: &'s mut CommandRunner<'w>,
     /// The client that asks.
     pub client: &'s mut Client,
     /// The client's token on this worker.
@@ -74,8 +74,8 @@ impl<'w> Session<'_, 'w, '_> {
     where
         'w: 'v,
     {
-        let server: &'w Server = self.turn.server;
-        let mut view = server.keyspace.view_none(&server.settings, self.client.db, self.turn.now);
+        let server: &'w Server = self.runner.server;
+        let mut view = server.keyspace.view_none(&server.settings, self.client.db, self.runner.now);
         // Within a transaction there is no way back, and no script that could hold them.
         if self.others.is_none() && !self.in_exec {
             view.limit_wait(dispatch::patience);
@@ -86,7 +86,7 @@ impl<'w> Session<'_, 'w, '_> {
             self.verdict = Verdict::Barred;
             return None;
         }
-        self.turn.now = view.keep_time(now);
+        self.runner.now = view.keep_time(now);
         Some(view)
     }
 
@@ -96,7 +96,7 @@ impl<'w> Session<'_, 'w, '_> {
         if self.client.subscription_count() == 0 {
             return;
         }
-        let Some(worker) = self.turn.server.workers.get(self.turn.worker) else { return };
+        let Some(worker) = self.runner.server.workers.get(self.runner.worker) else { return };
         for message in worker.messages_for(self.token) {
             self.client.push_message(&message);
         }
@@ -222,7 +222,7 @@ pub fn run(
         if !sub.fits(args.len()) {
             return Err(CommandError::arity(&format!("{}|{}", command.name, sub.name)));
         }
-        let is_off = command.name == "cluster" && !session.turn.server.cluster.is_on();
+        let is_off = command.name == "cluster" && !session.runner.server.cluster.is_on();
         if sub.name == "help" && !is_off {
             help(session, command);
             return Ok(());
@@ -239,7 +239,7 @@ fn waiter(
     deadline: Option<Millis>,
 ) -> Arc<Waiter> {
     let waiter = Arc::new(Waiter {
-        address: Address { worker: session.turn.worker, token: session.token },
+        address: Address { worker: session.runner.worker, token: session.token },
         entry,
         args: dispatch::owned(args),
         db: session.client.db,

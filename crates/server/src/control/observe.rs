@@ -112,7 +112,7 @@ fn slowlog(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
         ("get", 4..) => return Err(super::bad_subcommand(args)),
         _ => 10,
     };
-    let [slow, ..] = &session.turn.server.logs;
+    let [slow, ..] = &session.runner.server.logs;
     answer(session, slow, what, count);
     Ok(())
 }
@@ -120,7 +120,7 @@ fn slowlog(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
 fn commandlog(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let what = named(args, COMMANDLOG);
     let (count, kind) = if what == "get" { (count(args)?, 3) } else { (0, 2) };
-    let [slow, requests, replies] = &session.turn.server.logs;
+    let [slow, requests, replies] = &session.runner.server.logs;
     let log = if args.is(kind, "SLOW") {
         slow
     } else if args.is(kind, "LARGE-REQUEST") {
@@ -178,9 +178,9 @@ fn monitor(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), Command
         // Redis ignores it, and does not answer.
         return Ok(());
     }
-    let who = Address { worker: session.turn.worker, token: session.token };
+    let who = Address { worker: session.runner.worker, token: session.token };
     session.client.monitor = true;
-    session.turn.server.monitors.add(who);
+    session.runner.server.monitors.add(who);
     session.reply().ok();
     Ok(())
 }

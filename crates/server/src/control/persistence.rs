@@ -57,14 +57,14 @@ pub const COMMANDS: &[ControlCommand] = &[
 /// Modifications so far. Complete only in the exclusive section.
 pub fn modifications(session: &Session<'_, '_, '_>) -> u64 {
     let others = session.others.iter().flat_map(|others| others.iter());
-    session.turn.stats.dirty + others.map(|state| state.stats.dirty).sum::<u64>()
+    session.runner.stats.dirty + others.map(|state| state.stats.dirty).sum::<u64>()
 }
 
 fn bgsave(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     if args.len() > 2 || (args.len() == 2 && !args.is(1, "SCHEDULE")) {
         return Err(CommandError::SYNTAX);
     }
-    let saves = &session.turn.server.saves;
+    let saves = &session.runner.server.saves;
     if session.in_exec && !saves.is_running() {
         // A save of this moment would have half of the transaction.
         saves.schedule();
@@ -72,7 +72,7 @@ fn bgsave(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
         return Ok(());
     }
     let dirty = modifications(session);
-    save::begin(session.turn.server, dirty).map_err(|error| match error {
+    save::begin(session.runner.server, dirty).map_err(|error| match error {
         save::SaveError::Busy => CommandError::text("ERR Background save already in progress"),
         other => CommandError::new(format!("ERR {other}")),
     })?;
@@ -81,7 +81,7 @@ fn bgsave(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
 }
 
 fn bgrewriteaof(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     if !server.aof.ask_rewrite(server) {
         return Err(CommandError::text(
             "ERR Background append only file rewriting already in progress",
@@ -97,7 +97,7 @@ fn bgrewriteaof(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), Co
 
 fn save_command(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     let dirty = modifications(session);
-    let server = session.turn.server;
+    let server = session.runner.server;
     save::save_now(server, dirty).map_err(|error| match error {
         save::SaveError::Busy => CommandError::text("ERR Background save already in progress"),
         other => {
@@ -111,7 +111,7 @@ fn save_command(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), Co
 }
 
 fn lastsave(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let at = session.turn.server.saves.last().at_s;
+    let at = session.runner.server.saves.last().at_s;
     session.reply().integer(at);
     Ok(())
 }

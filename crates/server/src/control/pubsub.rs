@@ -217,7 +217,7 @@ fn subscribe(
     space: Space,
     word: &str,
 ) -> Result<(), CommandError> {
-    let who = Address { worker: session.turn.worker, token: session.token };
+    let who = Address { worker: session.runner.worker, token: session.token };
     for name in args.from(1) {
         let fresh = session
             .client
@@ -225,7 +225,7 @@ fn subscribe(
             .get_mut(space as usize)
             .is_some_and(|names| names.insert(name));
         if fresh {
-            session.turn.server.pubsub.write().subscribe(space, name, who);
+            session.runner.server.pubsub.write().subscribe(space, name, who);
         }
         let count = told_count(session, space);
         let mut reply = session.reply();
@@ -243,7 +243,7 @@ fn unsubscribe(
     space: Space,
     word: &str,
 ) -> Result<(), CommandError> {
-    let who = Address { worker: session.turn.worker, token: session.token };
+    let who = Address { worker: session.runner.worker, token: session.token };
     let names: Vec<Vec<u8>> = if args.len() > 1 {
         args.from(1).iter().map(|name| name.to_vec()).collect()
     } else {
@@ -268,7 +268,7 @@ fn unsubscribe(
     }
     let listened = session.client.subscriptions.get(space as usize);
     for name in names.iter().filter(|name| listened.is_some_and(|all| all.contains(name))) {
-        session.turn.server.pubsub.write().unsubscribe(space, name, who);
+        session.runner.server.pubsub.write().unsubscribe(space, name, who);
     }
     // Nothing more comes. EXEC did so before it began its reply.
     if !session.in_exec {
@@ -294,7 +294,7 @@ fn publish(
     args: Args<'_>,
     sharded: bool,
 ) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let tell = if sharded { Engine::publish_shard } else { Engine::publish };
     // The log has no messages: where nobody follows, nobody would take them from the journal. And a replica's journal has only
     // what its primary sends.
@@ -335,7 +335,7 @@ fn pubsub(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
     if row.name.ends_with("channels") && args.len() > 3 {
         return Err(bad_subcommand(args));
     }
-    let server = session.turn.server;
+    let server = session.runner.server;
     let registry = server.pubsub.read();
     match row.name {
         "channels" | "shardchannels" => {

@@ -38,7 +38,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             ..BASE
         },
         |session, _| {
-            let server = session.turn.server;
+            let server = session.runner.server;
             show::role(server, &mut session.reply());
             Ok(())
         },
@@ -115,7 +115,7 @@ pub const COMMANDS: &[ControlCommand] = &[
 ];
 
 fn replica_of(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let replication = &server.replication;
     if server.cluster.is_on() {
         return Err(CommandError::text("ERR REPLICAOF not allowed in cluster mode."));
@@ -161,7 +161,7 @@ fn replica_of(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
 }
 
 fn failover_command(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    if session.turn.server.cluster.is_on() {
+    if session.runner.server.cluster.is_on() {
         return Err(CommandError::text(
             "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
         ));
@@ -193,21 +193,21 @@ fn failover_command(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result
             return Err(CommandError::SYNTAX);
         }
     }
-    let server = session.turn.server;
+    let server = session.runner.server;
     if abort {
         if args.len() > 2 {
             return Err(CommandError::SYNTAX);
         }
         failover::abort(server)?;
     } else {
-        failover::begin(server, Wanted { target, force, timeout_ms }, session.turn.now)?;
+        failover::begin(server, Wanted { target, force, timeout_ms }, session.runner.now)?;
     }
     session.reply().ok();
     Ok(())
 }
 
 fn psync(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let replication = &server.replication;
     let request = if args.is(0, "SYNC") || args.len() == 1 {
         SyncRequest::OLD
@@ -225,7 +225,7 @@ fn psync(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
         if !replication.is_replica() {
             return Err(CommandError::text("ERR PSYNC FAILOVER can't be sent to a master."));
         }
-        let id = replication.state().lineage.id;
+        let id = replication.state().history.id;
         if request.position.is_none_or(|position| position.id != id) {
             return Err(CommandError::text("ERR PSYNC FAILOVER replid must match my replid."));
         }
@@ -243,7 +243,7 @@ fn psync(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
     }
     let client = &mut *session.client;
     // Acknowledgements come on this connection, and nothing is answered any more.
-    client.follower.get_or_insert_with(|| Box::new(ReplicaState::new(session.turn.now)));
+    client.replica_state.get_or_insert_with(|| Box::new(ReplicaState::new(session.runner.now)));
     if let Some(shared) = server.myself() {
         client.departs = Some(Box::new(move |client| feeding::take_over(&shared, client, request)));
     }
@@ -251,9 +251,10 @@ fn psync(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
 }
 
 fn replconf(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let now = session.turn.now;
-    let follower = session.client.follower.get_or_insert_with(|| Box::new(ReplicaState::new(now)));
-    match follower.replconf(now, args.from(1)) {
+    let now = session.runner.now;
+    let replica_state =
+        session.client.replica_state.get_or_insert_with(|| Box::new(ReplicaState::new(now)));
+    match replica_state.replconf(now, args.from(1)) {
         Ok(Answer::Ok) => session.reply().ok(),
         Ok(Answer::Silence) => {}
         Err(text) => return Err(CommandError::new(text)),
@@ -262,7 +263,7 @@ fn replconf(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
 }
 
 fn wait(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    if session.turn.server.replication.is_replica() {
+    if session.runner.server.replication.is_replica() {
         return Err(CommandError::text(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a \
              replica is configured to be writable (which is not the default) writes to replicas are just \
@@ -285,7 +286,7 @@ fn wait_aof(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
     let replicas = usize::try_from(args.i64(2)?)
         .map_err(|_| CommandError::text("ERR value is out of range, must be positive"))?;
     let timeout = timeout_of(args, 3)?;
-    let server = session.turn.server;
+    let server = session.runner.server;
     if server.replication.is_replica() {
         return Err(CommandError::text(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are \
@@ -314,7 +315,7 @@ fn timeout_of(args: Args<'_>, at: usize) -> Result<i64, CommandError> {
 }
 
 fn begin_wait(session: &mut Session<'_, '_, '_>, args: Args<'_>, wish: AckCondition, timeout: i64) {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let offset = session.client.last_write_end;
     let got = waiting::measure(server, offset, wish);
     // In the exclusive section it is part of a transaction, which waits for nothing.
@@ -323,7 +324,7 @@ fn begin_wait(session: &mut Session<'_, '_, '_>, args: Args<'_>, wish: AckCondit
         waiting::answer(&mut session.reply(), wish, got);
         return;
     };
-    let deadline = (timeout > 0).then(|| session.turn.now.saturating_add(timeout));
+    let deadline = (timeout > 0).then(|| session.runner.now.saturating_add(timeout));
     let waiter = super::waiter(session, entry, args, deadline);
     let waits = &server.replication.waits;
     waits.add(waiter, offset, wish);

@@ -179,14 +179,14 @@ thread_local! {
 fn eval(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let keys = count_keys(args)?;
     let script =
-        session.turn.server.scripts.known.eval(args.at(1)).map_err(|error| fault(&error))?;
+        session.runner.server.scripts.known.eval(args.at(1)).map_err(|error| fault(&error))?;
     run(session, args, &Code::Script(script), keys)
 }
 
 fn eval_known(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let digest = ScriptDigest::parse(args.at(1)).ok_or(NO_SCRIPT)?;
     let keys = count_keys(args)?;
-    let script = session.turn.server.scripts.known.find(&digest).ok_or(NO_SCRIPT)?;
+    let script = session.runner.server.scripts.known.find(&digest).ok_or(NO_SCRIPT)?;
     run(session, args, &Code::Script(script), keys)
 }
 
@@ -254,7 +254,7 @@ pub fn run(
     code: &Code,
     keys: usize,
 ) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let is_alone = session.others.is_some();
     let extent = code.reach().extent(|call| extent_of(&server.registry, call));
     if !is_alone && extent == Extent::Everything {
@@ -273,7 +273,7 @@ pub fn run(
         session.verdict = Verdict::Barred;
         return Ok(());
     }
-    let (mut said, mut rng) = (SAID.take(), Rng::new(session.turn.rng.next_u64()));
+    let (mut said, mut rng) = (SAID.take(), Rng::new(session.runner.rng.next_u64()));
     let locked = match is_alone {
         true => None,
         false => match Locked::slots_of(session, keys, &mut said, &mut rng) {
@@ -348,7 +348,7 @@ fn check(
     is_read_only: bool,
     keys: &[&[u8]],
 ) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     if flags.has(ScriptFlags::COMPATIBLE) {
         return server.replication.admit(true, false);
     }
@@ -374,7 +374,7 @@ fn check(
 }
 
 fn script(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     match named(args, SCRIPT) {
         "load" => {
             let script = server.scripts.known.load(args.at(2)).map_err(|error| fault(&error))?;

@@ -154,7 +154,7 @@ pub const COMMANDS: &[ControlCommand] = &[
 ];
 
 fn dbsize(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let count = session.turn.server.keyspace.visible_len(session.client.db).0;
+    let count = session.runner.server.keyspace.visible_len(session.client.db).0;
     session.reply().count(count);
     Ok(())
 }
@@ -163,15 +163,15 @@ fn flush(session: &mut Session<'_, '_, '_>, args: Args<'_>, all: bool) -> Result
     if args.len() > 2 || (args.len() == 2 && !args.is(1, "ASYNC") && !args.is(1, "SYNC")) {
         return Err(CommandError::SYNTAX);
     }
-    let server = session.turn.server;
+    let server = session.runner.server;
     // As Redis with lazyfree-lazy-user-flush yes, the default of Valkey 8.
     let at_once = args.is(1, "SYNC");
     let count = if all { server.keyspace.databases() } else { 1 };
     for number in 0..count {
         let db = if all { DbIndex(u8::try_from(number).unwrap_or(0)) } else { session.client.db };
-        session.turn.stats.dirty += databases::flush(server, db, session.turn.now, at_once);
+        session.runner.stats.dirty += databases::flush(server, db, session.runner.now, at_once);
         // Consumers of a stream that went hear of it.
-        session.turn.ready.extend(server.blocked.waited_for(db));
+        session.runner.ready.extend(server.blocked.waited_for(db));
     }
     databases::tell_flushed(server);
     // First of all: the file names the place in the history that its data is.
@@ -194,14 +194,14 @@ fn flush(session: &mut Session<'_, '_, '_>, args: Args<'_>, all: bool) -> Result
 
 /// Saves at once if that can be: a transaction must be over before, and others that take snapshots leave room.
 fn save_flushed(session: &mut Session<'_, '_, '_>) {
-    let (server, dirty) = (session.turn.server, super::persistence::modifications(session));
+    let (server, dirty) = (session.runner.server, super::persistence::modifications(session));
     if session.in_exec || matches!(save::save_now(server, dirty), Err(SaveError::Busy)) {
         server.saves.schedule();
     }
 }
 
 fn swapdb(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     if server.cluster.is_on() {
         return Err(CommandError::text("ERR SWAPDB is not allowed in cluster mode"));
     }
@@ -215,8 +215,8 @@ fn swapdb(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
         index.map(DbIndex).ok_or(CommandError::text("ERR DB index is out of range"))
     };
     let (a, b) = (index(a)?, index(b)?);
-    databases::swap(server, a, b, session.turn.now, session.turn.ready);
-    session.turn.stats.dirty += 1;
+    databases::swap(server, a, b, session.runner.now, session.runner.ready);
+    session.runner.stats.dirty += 1;
     record::record_request(server.effect_log(), session.client.db, args);
     session.reply().ok();
     Ok(())
@@ -242,7 +242,7 @@ fn shutdown(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
     if !known || (abort && others) || (asked("SAVE") && asked("NOSAVE")) {
         return Err(CommandError::SYNTAX);
     }
-    let (server, dirty) = (session.turn.server, super::persistence::modifications(session));
+    let (server, dirty) = (session.runner.server, super::persistence::modifications(session));
     if abort {
         if !shutdown::abort(server) {
             return Err(CommandError::text("ERR No shutdown in progress."));

@@ -146,13 +146,13 @@ impl CommandRunner<'_> {
             && stats.evicted + stats.expired > gone
             && let Some(own) = server.workers.get(self.worker)
         {
-            let mut letters = Vec::new();
+            let mut inbox = Vec::new();
             own.mailbox.drain_if(
-                &mut letters,
-                |letter| matches!(letter, WorkerMessage::Deliver(to, ..) if *to == token),
+                &mut inbox,
+                |mail| matches!(mail, WorkerMessage::Deliver(to, ..) if *to == token),
             );
-            for letter in letters {
-                if let WorkerMessage::Deliver(_, message, first) = letter {
+            for mail in inbox {
+                if let WorkerMessage::Deliver(_, message, first) = mail {
                     own.hand_over(&message, first);
                     client.push_message(&message);
                 }

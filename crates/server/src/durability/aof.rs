@@ -43,7 +43,7 @@ const SYNC_AFTER: Duration = Duration::from_millis(500);
 /// As many bytes are forced to disk sooner: until then the journal keeps them, and what it keeps pushes the data out
 /// of the caches.
 const SYNC_BYTES: u64 = 4 << 20;
-/// Bytes that the log may lag behind before commands are held back.
+/// Bytes that the AOF may lag behind before commands are held back.
 pub const LAG_BYTES_MAX: u64 = 64 << 20;
 /// How long it waits before it tries again to begin a log.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -60,7 +60,7 @@ struct AckCondition {
     reloads: Vec<Arc<Waiter>>,
 }
 
-/// How the log stands; INFO shows it.
+/// How the AOF stands; INFO shows it.
 #[derive(Clone, Debug)]
 pub struct Status {
     /// It is written, or begins to be.
@@ -142,7 +142,7 @@ impl Aof {
             if status.on != on {
                 // A new log needs what happens from now on.
                 (status.on, status.begins) = (on, on);
-                // A rewrite of the log that ends is not wanted any more.
+                // A rewrite of the AOF that ends is not wanted any more.
                 status.scheduled &= on;
                 status.again &= on;
             }
@@ -152,7 +152,7 @@ impl Aof {
         server.replication.waits.check(server);
     }
 
-    /// The journal begins anew: what is on disk is of other bytes, and the log must begin anew, too.
+    /// The journal begins anew: what is on disk is of other bytes, and the AOF must begin anew, too.
     pub fn begin_anew(&self) {
         self.note(|status| status.begins = status.on);
     }
@@ -188,7 +188,7 @@ impl Aof {
         true
     }
 
-    /// DEBUG LOADAOF: the data is forgotten and read back from the log; the client is answered then.
+    /// DEBUG LOADAOF: the data is forgotten and read back from the AOF; the client is answered then.
     pub fn ask_reload(&self, server: &Server, waiter: Arc<Waiter>) {
         self.wish.lock().reloads.push(waiter);
         self.ring(server);
@@ -225,7 +225,7 @@ pub struct Started {
     pub before: u64,
 }
 
-/// The folder of the log.
+/// The folder of the AOF.
 fn folder(config: &Config) -> Result<FolderDisk, String> {
     for (option, name) in
         [("appendfilename", &config.appendfilename), ("appenddirname", &config.appenddirname)]
@@ -247,7 +247,7 @@ pub fn check(config: &Config) -> Result<(), String> {
     manifest.map(drop).map_err(|error| error.to_string())
 }
 
-/// Opens the folder of the log, and its files if there are any. Only for who owns them: what was left unfinished goes.
+/// Opens the folder of the AOF, and its files if there are any. Only for who owns them: what was left unfinished goes.
 ///
 /// # Errors
 /// Why it cannot be used.
@@ -265,7 +265,7 @@ pub fn notes(config: &Config) -> Option<u64> {
     config.aof_checksum_enabled.then_some(random)
 }
 
-/// Starts the thread, with the log that the start has loaded or made, if there is one.
+/// Starts the thread, with the AOF that the start has loaded or made, if there is one.
 ///
 /// # Errors
 /// If there is no thread to be had.
@@ -318,7 +318,7 @@ fn renew_promise(server: &Server, begins: bool, rewrites: bool) -> Promise {
 enum Trouble {
     /// The disk fails.
     Disk(io::Error),
-    /// The journal began anew: so must the log.
+    /// The journal began anew: so must the AOF.
     Lost,
 }
 
@@ -428,7 +428,7 @@ impl Writer {
         let Some(log) = &mut self.log else { return Ok(()) };
         log.drain(&server, config, None)?;
         if log.gap && server.journal.records_effects() {
-            // Replicas count the keep-alives that are not in the log. (What a replica passed over, it may be sent again.)
+            // Replicas count the keep-alives that are not in the AOF. (What a replica passed over, it may be sent again.)
             log.note_rest(&server)?;
         }
         let Some(since) = log.unsynced else {
@@ -477,7 +477,7 @@ impl Writer {
             return Ok(());
         }
         self.failed = None;
-        // Nothing was promised while the log began anew, and writes are accepted from here on.
+        // Nothing was promised while the AOF began anew, and writes are accepted from here on.
         renew_promise(&server, begins, self.rewrite.is_some());
         server.gate.set_failure(None);
         notice("AOF write error looks solved, the server can write again.");
@@ -538,14 +538,14 @@ impl Writer {
         }
     }
 
-    /// The log could not be begun: says so, for nothing is kept before it is.
+    /// The AOF could not be begun: says so, for nothing is kept before it is.
     fn begin_later(&mut self, reason: &str) {
         warning(&format!("The append-only file cannot be begun, it is tried again: {reason}"));
         self.not_before = Instant::now() + AGAIN;
         rewrite::note_failure(&self.server);
     }
 
-    /// The journal began anew, as a replica's does after a full copy: the log begins anew with it.
+    /// The journal began anew, as a replica's does after a full copy: the AOF begins anew with it.
     fn begin_again(&mut self) {
         notice("The journal began anew: the append-only file does, too");
         self.cancel();
@@ -573,8 +573,8 @@ impl Writer {
         }
         let made = server.exclusively(|states| {
             // What output depends on may be places in a journal that is no more. The base will have all of it.
-            let seats = states.iter_mut().flat_map(|state| &mut state.clients);
-            seats.filter_map(|seat| seat.client.as_mut()).for_each(|client| {
+            let client_slots = states.iter_mut().flat_map(|state| &mut state.clients);
+            client_slots.filter_map(|client_slot| client_slot.client.as_mut()).for_each(|client| {
                 client.depends = Depends::default();
             });
             if !server.journal.is_active() {
@@ -620,7 +620,7 @@ impl Writer {
         }
     }
 
-    /// Ends the log: everything is on disk afterwards, if the disk works. `wanted`: it is to go on after a restart.
+    /// Ends the AOF: everything is on disk afterwards, if the disk works. `wanted`: it is to go on after a restart.
     fn close(&mut self, wanted: bool, ended: bool) {
         if ended || self.rewrite.as_ref().is_some_and(|rewrite| rewrite.is_of_log()) {
             self.cancel();
@@ -671,7 +671,7 @@ impl Writer {
         });
     }
 
-    /// Says how the log stands: by what is wanted now, which may have changed within this round.
+    /// Says how the AOF stands: by what is wanted now, which may have changed within this round.
     fn note_state(&self) {
         let wish = self.server.aof.wish.lock();
         let on = wish.on && !wish.ended;
@@ -729,7 +729,7 @@ impl Writer {
                 return;
             }
             Some(log) if log.set.is_crowded() => {
-                // The log itself goes on: the disk is not to blame any more, perhaps.
+                // The AOF itself goes on: the disk is not to blame any more, perhaps.
                 warning(
                     "Can't rewrite the append-only file: thousands of rewrites have failed. \
                      CONFIG SET appendonly no, and then yes, begins it anew",

@@ -18,7 +18,7 @@ use larder_store::DbIndex;
 use parking_lot::MutexGuard;
 
 use super::aof::{Started, notes, open, reason_of, select};
-use super::apply::{Apart, Applier, ApplyError};
+use super::apply::{Applier, ApplierGuard, ApplyError};
 use super::cut::Cut;
 use super::files::FolderDisk;
 use super::journal::{Mode, OutOfReach, Reader};
@@ -34,7 +34,7 @@ use crate::server::{Server, now};
 /// Commands repeated before others get to look at the data.
 const TURN: u64 = 256;
 
-/// Loads the log, or begins the first one.
+/// Loads the AOF, or begins the first one.
 ///
 /// # Errors
 /// Why the server must not start: which file breaks, where and why.
@@ -71,25 +71,25 @@ fn load(
 }
 
 /// Empties the databases and repeats the files of a log, which the journal knows already, with everybody waiting.
-/// `apart` is the state of that name: only in the exclusive section.
+/// Only in the exclusive section.
 ///
 /// # Errors
 /// Which file breaks, where and why; there is no data then.
 pub(super) fn reload(
     server: &Server,
     set: &LogSet<FolderDisk>,
-    apart: &mut Apart<'_>,
+    applier_state: &mut ApplierGuard<'_>,
 ) -> Result<Loaded, String> {
     databases::flush_all(server, now(), false);
-    let counted = (apart.stats, std::mem::take(&mut apart.commands));
+    let counted = (applier_state.stats, std::mem::take(&mut applier_state.commands));
     let config = server.config();
-    let loaded = repeat_files(server, &config, set, Applier::alone(server), apart, false);
+    let loaded = repeat_files(server, &config, set, Applier::alone(server), applier_state, false);
     if loaded.is_err() {
         // Part of the data is worse than none.
         databases::flush_all(server, now(), false);
     }
     // These changes were counted when they were made.
-    (apart.stats, apart.commands) = counted;
+    (applier_state.stats, applier_state.commands) = counted;
     loaded.map(|(loaded, _)| loaded)
 }
 
@@ -99,7 +99,7 @@ fn repeat_files(
     config: &Config,
     set: &LogSet<FolderDisk>,
     applier: Applier<'_>,
-    apart: &mut Apart<'_>,
+    applier_state: &mut ApplierGuard<'_>,
     shares: bool,
 ) -> Result<(Loaded, DbIndex), String> {
     let begun = Instant::now();
@@ -111,7 +111,7 @@ fn repeat_files(
     }
     server.load_progress.begin(total);
     let mut repeater =
-        Repeater { server, applier, apart, shares, since_turn: 0, told: begun, places };
+        Repeater { server, applier, applier_state, shares, since_turn: 0, told: begun, places };
     let loaded = repeat_all(set, config.aof_load_truncated, &mut repeater);
     let database = repeater.applier.database();
     let loaded = loaded.map_err(|error| format!("{}/{error}", config.appenddirname))?;
@@ -126,7 +126,7 @@ fn repeat_files(
     Ok((loaded, database))
 }
 
-/// From here on what happens is recorded, in the history of this name. It goes on where the log is, if that is known.
+/// From here on what happens is recorded, in the history of this name. It goes on where the AOF is, if that is known.
 fn join(
     server: &Server,
     place: Option<&Place>,
@@ -146,7 +146,7 @@ fn join(
             server.journal.forget_database();
         }
         let reader = server.journal.join(server.journal.end());
-        let id = server.replication.state().lineage.id;
+        let id = server.replication.state().history.id;
         reader.map(|reader| (reader, id)).map_err(|OutOfReach| "the journal ended".to_owned())
     })
 }
@@ -234,7 +234,7 @@ fn first(server: &Server, config: &Config, disk: FolderDisk) -> Result<Started, 
 struct Repeater<'s, 'a, 'g> {
     server: &'s Server,
     applier: Applier<'s>,
-    apart: &'a mut Apart<'g>,
+    applier_state: &'a mut ApplierGuard<'g>,
     shares: bool,
     since_turn: u64,
     told: Instant,
@@ -247,7 +247,8 @@ impl Repeat for Repeater<'_, '_, '_> {
         notice(&format!("Reading RDB base file on AOF loading: {name}"));
         let server = self.server;
         let load = || rdb_file::load(server, source, Due::Keep);
-        let loaded = if self.shares { MutexGuard::unlocked(self.apart, load) } else { load() }?;
+        let loaded =
+            if self.shares { MutexGuard::unlocked(self.applier_state, load) } else { load() }?;
         Ok(loaded.bytes)
     }
 
@@ -256,11 +257,11 @@ impl Repeat for Repeater<'_, '_, '_> {
         if self.since_turn >= TURN {
             self.since_turn = 0;
             if self.shares {
-                MutexGuard::bump(self.apart);
+                MutexGuard::bump(self.applier_state);
             }
         }
         let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-        match self.applier.apply(self.apart, Args::new(&words), &[]) {
+        match self.applier.apply(self.applier_state, Args::new(&words), &[]) {
             Ok(_) => Ok(()),
             Err(ApplyError::Failed { name, reason }) => {
                 // Redis goes on as well: an error then was an error when it was first run.

@@ -1,4 +1,4 @@
-//! The thread of the log, step by step, on a server without workers.
+//! The thread of the AOF, step by step, on a server without workers.
 
 use std::path::PathBuf;
 use std::sync::mpsc::RecvTimeoutError::Timeout;
@@ -29,15 +29,15 @@ fn nobody_waits_for_a_place_in_a_journal_that_is_no_more() {
     let server = Arc::new(server_with(config.clone()));
     let mut client = client(crate::server::now());
     client.depends = Depends { seen: Offset(1 << 40), wrote: Offset(1 << 40) };
-    let mut seat = ClientSlot::default();
-    seat.client = Some(Box::new(client));
-    server.applier_state.lock().clients.push(seat);
+    let mut client_slot = ClientSlot::default();
+    client_slot.client = Some(Box::new(client));
+    server.applier_state.lock().clients.push(client_slot);
     let mut writer = writer(&server);
     writer.begin();
     writer.complete();
     server.gate.promise(Promise::All);
-    let apart = server.applier_state.lock();
-    let client = apart.clients[0].client.as_ref().expect("the same");
+    let applier_state = server.applier_state.lock();
+    let client = applier_state.clients[0].client.as_ref().expect("the same");
     assert!(server.gate.is_open(client.depends, now()));
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
 }
@@ -223,7 +223,7 @@ fn nothing_of_a_journal_that_began_anew_counts_as_on_disk_before_its_base() {
     writer.complete();
     writer.note_state();
     assert_eq!(server.durable(), Some(Offset(1000)));
-    // A full copy, of which the thread of the log has yet to hear.
+    // A full copy, of which the thread of the AOF has yet to hear.
     server.set_journal(Mode::Follows, Some(Offset(10)));
     assert_eq!(server.durable(), None);
     writer.note_state();
@@ -261,7 +261,7 @@ fn what_is_refused_for_want_of_room_is_refused_while_the_log_waits_for_snapshots
 fn nothing_is_refused_for_a_log_that_is_turned_off() {
     let server = Arc::new(server());
     let mut writer = writer(&server);
-    // The disk failed, and then the log could not begin anew.
+    // The disk failed, and then the AOF could not begin anew.
     server.gate.set_failure(Some("No space left on device".to_owned()));
     writer.close(false, false);
     assert!(!server.gate.is_failing());

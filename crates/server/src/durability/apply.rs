@@ -98,7 +98,7 @@ enum Slots {
 }
 
 /// A state that is held while requests are repeated.
-pub type Apart<'g> = MutexGuard<'g, WorkerState>;
+pub type ApplierGuard<'g> = MutexGuard<'g, WorkerState>;
 
 impl<'s> Applier<'s> {
     /// One that begins in this database, outside of any transaction.
@@ -137,7 +137,7 @@ impl<'s> Applier<'s> {
     /// Why it cannot be repeated. Only what `Failed` is recorded nevertheless: it has its place in the stream.
     pub fn apply(
         &mut self,
-        apart: &mut Apart<'_>,
+        applier_state: &mut ApplierGuard<'_>,
         args: Args<'_>,
         raw: &[u8],
     ) -> Result<Applied, ApplyError> {
@@ -161,7 +161,7 @@ impl<'s> Applier<'s> {
             ("multi", Some(_)) => return Err(ApplyError::Misplaced(name)),
             ("exec", _) => {
                 let queue = self.queue.take().ok_or(ApplyError::Misplaced(name))?;
-                self.run_transaction(apart, queue, raw)?;
+                self.run_transaction(applier_state, queue, raw)?;
             }
             ("select", queue) => {
                 self.db = selected.ok_or(ApplyError::Arguments(name))?;
@@ -180,7 +180,7 @@ impl<'s> Applier<'s> {
                 self.record_stream_only(raw);
                 return Ok(Applied::Ping);
             }
-            (_, None) => self.run(apart, entry, args, raw)?,
+            (_, None) => self.run(applier_state, entry, args, raw)?,
         }
         Ok(Applied::Done)
     }
@@ -217,7 +217,7 @@ impl<'s> Applier<'s> {
     /// One request outside of transactions.
     fn run(
         &mut self,
-        apart: &mut Apart<'_>,
+        applier_state: &mut ApplierGuard<'_>,
         entry: Entry,
         args: Args<'_>,
         raw: &[u8],
@@ -236,29 +236,32 @@ impl<'s> Applier<'s> {
                 }
                 result
             };
-            let result =
-                if changes { self.exclusively(apart, change) } else { change(self, apart) };
-            self.serve(apart);
+            let result = if changes {
+                self.exclusively(applier_state, change)
+            } else {
+                change(self, applier_state)
+            };
+            self.serve(applier_state);
             return result;
         }
         if entry.command.flags.has(Flags::WHOLE_KEYSPACE) {
             let request = [(db, Request::resolve(&server.keyspace, entry, args, None))];
-            let result = self.exclusively(apart, |this, state| {
+            let result = self.exclusively(applier_state, |this, state| {
                 this.repeat(state, Slots::All, &request, Some(raw))
             });
-            self.serve(apart);
+            self.serve(applier_state);
             return result;
         }
         let request = [(db, Request::resolve(&server.keyspace, entry, args, None))];
-        let result = self.repeat(apart, Slots::Declared, &request, Some(raw));
-        self.serve(apart);
+        let result = self.repeat(applier_state, Slots::Declared, &request, Some(raw));
+        self.serve(applier_state);
         result
     }
 
     /// A whole transaction, of which nobody sees a part.
     fn run_transaction(
         &mut self,
-        apart: &mut Apart<'_>,
+        applier_state: &mut ApplierGuard<'_>,
         mut queue: Queue,
         raw: &[u8],
     ) -> Result<(), ApplyError> {
@@ -288,7 +291,7 @@ impl<'s> Applier<'s> {
             requests.push((*db, Request::resolve(&server.keyspace, entry, args, None)));
         }
         let result = if needs_all {
-            self.exclusively(apart, |this, state| {
+            self.exclusively(applier_state, |this, state| {
                 let mut result = Ok(());
                 for part in &requests {
                     let (db, Request { entry, args, .. }) = part;
@@ -305,13 +308,13 @@ impl<'s> Applier<'s> {
                 result
             })
         } else {
-            self.repeat(apart, Slots::Declared, &requests, Some(&queue.raw))
+            self.repeat(applier_state, Slots::Declared, &requests, Some(&queue.raw))
         };
         if let Err(ApplyError::Outdated) = result {
             // As if it had never begun.
             self.db = queue.begun;
         }
-        self.serve(apart);
+        self.serve(applier_state);
         result
     }
 
@@ -456,15 +459,15 @@ impl<'s> Applier<'s> {
     /// have become a primary, or follow another one.
     fn exclusively(
         &mut self,
-        apart: &mut Apart<'_>,
+        applier_state: &mut ApplierGuard<'_>,
         change: impl FnOnce(&mut Self, &mut WorkerState) -> Result<(), ApplyError>,
     ) -> Result<(), ApplyError> {
         if self.alone {
-            return change(self, apart);
+            return change(self, applier_state);
         }
         let server = self.server;
         let mut own = WorkerState::default();
-        let result = MutexGuard::unlocked(apart, || {
+        let result = MutexGuard::unlocked(applier_state, || {
             server.exclusively(|_| {
                 let wanted = server.replication.state().generation;
                 if self.generation.is_some_and(|generation| generation != wanted) {
@@ -473,7 +476,7 @@ impl<'s> Applier<'s> {
                 change(self, &mut own)
             })
         });
-        apart.add_counts(&own);
+        applier_state.add_counts(&own);
         result
     }
 }

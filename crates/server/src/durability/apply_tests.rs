@@ -29,7 +29,7 @@ pub(crate) fn server_with(config: Config) -> Server {
 /// Repeats these lines; returns what each was, and the bytes that it was in the stream.
 pub(crate) fn play(server: &Server, lines: &[&str]) -> (Vec<Result<Applied, String>>, Vec<u8>) {
     let mut applier = Applier::new(server, DbIndex(0));
-    let mut apart = server.applier_state.lock();
+    let mut applier_state = server.applier_state.lock();
     let mut stream = Vec::new();
     let mut results = Vec::new();
     for line in lines {
@@ -37,7 +37,7 @@ pub(crate) fn play(server: &Server, lines: &[&str]) -> (Vec<Result<Applied, Stri
         let mut raw = Vec::new();
         encode_command(&mut raw, &words);
         stream.extend_from_slice(&raw);
-        let result = applier.apply(&mut apart, Args::new(&words), &raw);
+        let result = applier.apply(&mut applier_state, Args::new(&words), &raw);
         results.push(result.map_err(|error| error.to_string()));
     }
     (results, stream)
@@ -97,11 +97,11 @@ fn a_transaction_that_is_given_up_selects_nothing() {
     let server = server();
     server.set_journal(Mode::Follows, Some(Offset(0)));
     let mut applier = Applier::new(&server, DbIndex(2));
-    let mut apart = server.applier_state.lock();
+    let mut applier_state = server.applier_state.lock();
     let mut play = |applier: &mut Applier<'_>, words: &[&[u8]]| {
         let mut raw = Vec::new();
         encode_command(&mut raw, words);
-        applier.apply(&mut apart, Args::new(words), &raw).expect("repeated");
+        applier.apply(&mut applier_state, Args::new(words), &raw).expect("repeated");
     };
     play(&mut applier, &[b"MULTI"]);
     play(&mut applier, &[b"SELECT", b"7"]);
@@ -110,7 +110,7 @@ fn a_transaction_that_is_given_up_selects_nothing() {
     // The next link begins before the transaction: there the stream was in the database before it.
     assert!(!applier.is_in_transaction());
     play(&mut applier, &[b"SET", b"b", b"2"]);
-    drop(apart);
+    drop(applier_state);
     assert_eq!(text(&server, 7, "b"), None);
     assert_eq!(text(&server, 2, "b").as_deref(), Some("2"));
     assert_eq!(server.journal.database(), Some(DbIndex(2)));
@@ -282,16 +282,16 @@ fn what_comes_over_an_old_link_flushes_nothing() {
     let mut applier = Applier::new(&server, DbIndex(0));
     applier.serve_link(server.replication.state().generation);
     server.replication.state().generation += 1;
-    let mut apart = server.applier_state.lock();
+    let mut applier_state = server.applier_state.lock();
     let mut play = |line: &str| {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        applier.apply(&mut apart, Args::new(&words), b"raw")
+        applier.apply(&mut applier_state, Args::new(&words), b"raw")
     };
     assert!(matches!(play("FLUSHALL"), Err(ApplyError::Outdated)));
     assert!(matches!(play("MOVE a 1"), Err(ApplyError::Outdated)));
     assert!(["MULTI", "SELECT 3", "SWAPDB 0 1"].iter().all(|line| play(line).is_ok()));
     assert!(matches!(play("EXEC"), Err(ApplyError::Outdated)));
-    drop(apart);
+    drop(applier_state);
     assert_eq!(applier.database(), DbIndex(0), "as before the transaction");
     assert_eq!(text(&server, 0, "a").as_deref(), Some("1"));
     assert_eq!(recorded(&server), stream);

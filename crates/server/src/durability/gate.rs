@@ -38,15 +38,15 @@ pub struct CommitGate {
     durable: AtomicU64,
     /// From this moment on `Second` means `All`: what is not on disk may be a second old.
     late_ms: AtomicI64,
-    /// The log cannot be written.
+    /// The AOF cannot be written.
     failing: AtomicBool,
-    /// Why the log cannot be written, while it cannot.
+    /// Why the AOF cannot be written, while it cannot.
     reason: Mutex<String>,
     /// Changes whenever the gate may have opened.
     turns: AtomicU32,
     /// Connections whose output waits.
     waiting: AtomicU32,
-    /// Up to where the log has taken the journal; `u64::MAX`: there is no log.
+    /// Up to where the AOF has taken the journal; `u64::MAX`: there is no log.
     taken: AtomicU64,
 }
 
@@ -91,19 +91,19 @@ impl CommitGate {
         Offset(self.durable.load(Ordering::SeqCst))
     }
 
-    /// Up to where the log has taken the journal: what is beyond is in memory alone. `None`: there is no log.
+    /// Up to where the AOF has taken the journal: what is beyond is in memory alone. `None`: there is no log.
     pub fn taken(&self) -> Option<Offset> {
         let taken = self.taken.load(Ordering::Relaxed);
         (taken != u64::MAX).then_some(Offset(taken))
     }
 
-    /// Whether the log cannot be written: no more changes are accepted.
+    /// Whether the AOF cannot be written: no more changes are accepted.
     #[inline]
     pub fn is_failing(&self) -> bool {
         self.failing.load(Ordering::Acquire)
     }
 
-    /// Why the log cannot be written.
+    /// Why the AOF cannot be written.
     pub fn reason(&self) -> String {
         self.reason.lock().clone()
     }
@@ -148,7 +148,7 @@ impl CommitGate {
         self.waiting() > 0
     }
 
-    /// The log has taken the journal up to here; `None`: there is no log.
+    /// The AOF has taken the journal up to here; `None`: there is no log.
     pub fn set_taken(&self, taken: Option<Offset>) {
         self.taken.store(taken.map_or(u64::MAX, |offset| offset.0), Ordering::Relaxed);
     }
@@ -158,7 +158,7 @@ impl CommitGate {
         self.late_ms.store(moment.0, Ordering::Release);
     }
 
-    /// The log cannot be written, for this reason; `None`: it can.
+    /// The AOF cannot be written, for this reason; `None`: it can.
     pub fn set_failure(&self, reason: Option<String>) {
         let failing = reason.is_some();
         *self.reason.lock() = reason.unwrap_or_default();

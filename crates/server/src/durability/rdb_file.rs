@@ -460,7 +460,7 @@ fn remove_keys(server: &Server, note: &[u8]) {
             let mut view = keyspace.view_slots(&server.settings, db, &[slot], now());
             view.remove_where(slot, |key| gone.contains(&KeyFingerprint::of(key)));
             view.release();
-            server.background.free(std::mem::take(&mut view.told.trash));
+            server.background.free(std::mem::take(&mut view.events.trash));
         }
     }
 }

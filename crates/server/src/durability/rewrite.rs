@@ -26,7 +26,7 @@ use crate::thread_priority::{self, Share};
 const FAILURES_FREE: u64 = 3;
 /// The longest time between two of them then.
 const PAUSE_MAX: Duration = Duration::from_hours(1);
-/// The same while the log has no base: until it has one, a start would find nothing of what is acknowledged.
+/// The same while the AOF has no base: until it has one, a start would find nothing of what is acknowledged.
 const PAUSE_WITHOUT_BASE: Duration = Duration::from_secs(10);
 
 /// A rewrite that runs.
@@ -47,7 +47,7 @@ struct State {
     result: Mutex<Option<Result<u64, SaveError>>>,
 }
 
-/// Whether a rewrite is to begin: one was asked for, or the log has grown.
+/// Whether a rewrite is to begin: one was asked for, or the AOF has grown.
 pub(super) fn is_due(server: &Server) -> bool {
     // One after the other on the disk, as with Redis. And while copies for replicas take all lanes, an attempt would
     // only stop everybody for a moment.
@@ -149,7 +149,7 @@ pub(super) fn alone(server: &Arc<Server>) -> Option<Rewrite> {
     spawn(server, snapshot, u64::MAX, Some(set))
 }
 
-/// Writes the base beside the log, and forces it to disk.
+/// Writes the base beside the AOF, and forces it to disk.
 fn base(
     server: &Server,
     config: &Config,
@@ -203,7 +203,7 @@ impl<W: io::Write> io::Write for Counted<W> {
 }
 
 impl Rewrite {
-    /// Whether it is for the log that is written, not one by itself.
+    /// Whether it is for the AOF that is written, not one by itself.
     pub(super) fn is_of_log(&self) -> bool {
         self.alone.is_none()
     }
@@ -224,7 +224,7 @@ impl Rewrite {
         server.aof.note(|status| status.rewriting = None);
     }
 
-    /// Makes what was written the base of the log. Returns why it cannot, unless the next attempt is known to do better.
+    /// Makes what was written the base of the AOF. Returns why it cannot, unless the next attempt is known to do better.
     pub(super) fn finish(mut self, server: &Server, log: Option<&mut Log>) -> Option<String> {
         let result = self.state.result.lock().take()?;
         let again = matches!(result, Err(SaveError::Write(WriteError::FieldDeadlines(_))));

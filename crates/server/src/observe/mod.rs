@@ -7,7 +7,7 @@ pub mod lists;
 pub mod memory;
 pub mod metrics;
 mod paused;
-pub mod pulse;
+pub mod recent_rates;
 pub mod snapshot;
 pub mod snapshot_memory;
 pub mod turns;
@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::control::Session;
-use crate::observe::pulse::Activity;
+use crate::observe::recent_rates::Activity;
 use crate::server::Server;
 use crate::stats::CommandStats;
 
@@ -40,25 +40,25 @@ impl Server {
         memory.of_rewrite.watch(self.aof.is_rewriting(self), bytes);
     }
 
-    /// Notes the recent past of replication, in the state apart; to be called ten times a second, with no lock held.
-    pub fn beat_apart(&self) {
+    /// Notes the recent past of replication, in the applier's state; to be called ten times a second, with no lock held.
+    pub fn sample_applier_rates(&self) {
         /// The applier of a stream lets others in between. A beat that is left out does no harm: rates heed the time.
         const PATIENCE: Duration = Duration::from_millis(20);
-        let Some(mut apart) = self.applier_state.try_lock_for(PATIENCE) else { return };
+        let Some(mut applier_state) = self.applier_state.try_lock_for(PATIENCE) else { return };
         let counts = &self.replication.counts;
         let [received, sent] =
             [&counts.received, &counts.sent].map(|count| count.load(Ordering::Relaxed));
-        let commands = apart.stats.commands;
+        let commands = applier_state.stats.commands;
         let counts = Activity { commands, received, sent, ..Activity::default() };
-        apart.pulse.beat(Instant::now(), counts, [0; 2]);
+        applier_state.recent_rates.beat(Instant::now(), counts, [0; 2]);
     }
 }
 
 /// CONFIG RESETSTAT: counts begin anew; what is there now stays.
 pub fn reset(session: &mut Session<'_, '_, '_>) {
-    session.turn.stats.reset();
-    session.turn.commands.fill(CommandStats::default());
-    let server = session.turn.server;
+    session.runner.stats.reset();
+    session.runner.commands.fill(CommandStats::default());
+    let server = session.runner.server;
     server.errors.lock().clear();
     server.connected.rejected.store(0, Ordering::Relaxed);
     server.replication.reset_counts();
@@ -69,6 +69,6 @@ pub fn reset(session: &mut Session<'_, '_, '_>) {
     for state in session.others.iter_mut().flat_map(|others| others.iter_mut()) {
         state.stats.reset();
         state.commands.fill(CommandStats::default());
-        state.pulse.reset();
+        state.recent_rates.reset();
     }
 }

@@ -11,7 +11,7 @@ use larder_store::DbIndex;
 use crate::client::Client;
 use crate::config::{Config, machine};
 use crate::control::Session;
-use crate::observe::pulse::Activity;
+use crate::observe::recent_rates::Activity;
 use crate::server::{AllocatorFigures, Server};
 use crate::stats::{CommandStats, Stats};
 
@@ -126,12 +126,12 @@ impl<'s> Snapshot<'s> {
     /// Gathers everything; statistics by command only `with_commands`, since all wait while their histograms are
     /// added up. Complete only in the exclusive section.
     pub fn take<'w: 's>(session: &Session<'_, 'w, '_>, with_commands: bool) -> Snapshot<'s> {
-        let server = session.turn.server;
+        let server = session.runner.server;
         // What nobody needs any more is not shown as used.
         server.journal.trim();
         // Before anything is gathered: what that takes is gone again when the caller reads of it.
         let used = server.note_memory();
-        let mut stats = *session.turn.stats;
+        let mut stats = *session.runner.stats;
         let commands = if with_commands { commands(session) } else { Vec::new() };
         let mut rates = Activity::default();
         let mut largest_turn = [0; 2];
@@ -139,20 +139,22 @@ impl<'s> Snapshot<'s> {
         clients.count(session.client);
         for state in session.others.iter().flat_map(|others| others.iter()) {
             stats.add(&state.stats);
-            let seated = state.clients.iter().filter_map(|seat| seat.client.as_deref());
-            seated.filter(|client| !client.gone).for_each(|client| clients.count(client));
-            rates = rates.join(state.pulse.rates(), |sum, one| sum + one);
-            let turn = [state.pulse.turn_nanos_max, state.pulse.turn_commands_max];
+            let present =
+                state.clients.iter().filter_map(|client_slot| client_slot.client.as_deref());
+            present.filter(|client| !client.gone).for_each(|client| clients.count(client));
+            rates = rates.join(state.recent_rates.rates(), |sum, one| sum + one);
+            let turn = [state.recent_rates.turn_nanos_max, state.recent_rates.turn_commands_max];
             for (most, one) in largest_turn.iter_mut().zip(turn) {
                 *most = (*most).max(one);
             }
-            for (most, one) in clients.largest.iter_mut().zip(state.pulse.largest()) {
+            for (most, one) in clients.largest.iter_mut().zip(state.recent_rates.largest()) {
                 *most = (*most).max(one);
             }
         }
-        // The state apart is the last.
-        let apart = session.others.iter().find_map(|others| others.last());
-        let replicated = apart.map_or(Activity::default(), |apart| apart.pulse.rates());
+        // The applier's state is the last.
+        let applier_state = session.others.iter().find_map(|others| others.last());
+        let replicated = applier_state
+            .map_or(Activity::default(), |applier_state| applier_state.recent_rates.rates());
         let databases: Vec<_> = (0..server.keyspace.databases())
             .map(|number| (number, DbIndex(u8::try_from(number).unwrap_or(0))))
             .map(|(number, db)| {
@@ -163,7 +165,7 @@ impl<'s> Snapshot<'s> {
             .collect();
         let memory = memory(server, used, &databases, clients.bytes);
         let options = server.config();
-        let now = session.turn.now;
+        let now = session.runner.now;
         Snapshot {
             server,
             options,
@@ -215,7 +217,7 @@ impl Clients {
 }
 
 fn commands(session: &Session<'_, '_, '_>) -> Vec<CommandStats> {
-    let mut sums = session.turn.commands.clone();
+    let mut sums = session.runner.commands.clone();
     for state in session.others.iter().flat_map(|others| others.iter()) {
         for (sum, one) in sums.iter_mut().zip(&state.commands) {
             sum.add(one);

@@ -145,9 +145,9 @@ pub fn refused(server: &Server) {
 
 fn stage_of(server: &Server, target: &Primary) -> Option<Stage> {
     server.replication.replicas.all().iter().find_map(|replica| {
-        let follower = replica.follower.lock();
-        let same = replica.host(&follower) == target.host && follower.port == target.port;
-        same.then_some(follower.stage)
+        let replica_state = replica.replica_state.lock();
+        let same = replica.host(&replica_state) == target.host && replica_state.port == target.port;
+        same.then_some(replica_state.stage)
     })
 }
 
@@ -155,10 +155,11 @@ fn stage_of(server: &Server, target: &Primary) -> Option<Stage> {
 fn caught_up(server: &Server, target: Option<&Primary>) -> Option<Primary> {
     let end = server.journal.end();
     server.replication.replicas.all().iter().find_map(|replica| {
-        let follower = replica.follower.lock();
-        let place = Primary { host: replica.host(&follower), port: follower.port };
+        let replica_state = replica.replica_state.lock();
+        let place = Primary { host: replica.host(&replica_state), port: replica_state.port };
         let fits = target.is_none_or(|target| *target == place);
-        (fits && follower.stage == Stage::Online && follower.acked >= end).then_some(place)
+        (fits && replica_state.stage == Stage::Online && replica_state.acked >= end)
+            .then_some(place)
     })
 }
 

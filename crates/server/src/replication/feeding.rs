@@ -69,16 +69,16 @@ impl From<OutOfReach> for End {
 
 /// Takes a connection over that asked to follow; it has left its worker.
 pub fn take_over(server: &Arc<Server>, mut client: Client, request: SyncRequest) {
-    let mut follower =
-        client.follower.take().map_or_else(|| ReplicaState::new(now()), |told| *told);
-    follower.stage = Stage::Waiting;
+    let mut replica_state =
+        client.replica_state.take().map_or_else(|| ReplicaState::new(now()), |told| *told);
+    replica_state.stage = Stage::Waiting;
     client.replica = true;
     let input = std::mem::take(&mut client.input).into_bytes();
     let before = std::mem::take(&mut client.out).split_off(client.sent);
     if server.config().repl_disable_tcp_nodelay {
         client.stream.set_nodelay(false);
     }
-    let replica = Arc::new(Replica::new(client, follower));
+    let replica = Arc::new(Replica::new(client, replica_state));
     server.replication.replicas.add(Arc::clone(&replica));
     let hearing = {
         let (server, replica) = (Arc::clone(server), Arc::clone(&replica));
@@ -130,7 +130,7 @@ struct ReplicaSender<'s> {
 impl<'s> ReplicaSender<'s> {
     fn new(server: &'s Arc<Server>, replica: &'s Replica) -> ReplicaSender<'s> {
         let finder = || memmem::Finder::new(b"\r\n$10\r\nHPEXPIREAT\r\n");
-        let field_ttl = may_lack_field_ttl(&replica.follower.lock()).then(finder);
+        let field_ttl = may_lack_field_ttl(&replica.replica_state.lock()).then(finder);
         ReplicaSender { server, replica, lag: Lag::default(), moved: Instant::now(), field_ttl }
     }
 
@@ -154,11 +154,11 @@ impl<'s> ReplicaSender<'s> {
                 None => self.full_sync(request)?,
             },
         };
-        let mut follower = self.replica.follower.lock();
-        follower.stage = Stage::Online;
+        let mut replica_state = self.replica.replica_state.lock();
+        replica_state.stage = Stage::Online;
         // It counts as near from now on.
-        follower.acked_at = now();
-        drop(follower);
+        replica_state.acked_at = now();
+        drop(replica_state);
         // While it received a copy it had nothing to say.
         self.replica.note_heard(now());
         self.server.replication.refresh(&self.server.config());
@@ -168,9 +168,9 @@ impl<'s> ReplicaSender<'s> {
     /// A reader from where the replica stands, if it can go on from there.
     fn continued(&mut self, request: &SyncRequest) -> Result<Option<Reader>, End> {
         let server = self.server;
-        let follower = self.replica.follower.lock().clone();
+        let replica_state = self.replica.replica_state.lock().clone();
         let joined = server.exclusively(|_| {
-            let lineage = server.replication.state().lineage;
+            let history = server.replication.state().history;
             let journal = &server.journal;
             if !may_follow(server) {
                 // A moment later it might, and would send everything for nothing: the replica shall ask again.
@@ -179,9 +179,9 @@ impl<'s> ReplicaSender<'s> {
             if !journal.is_active() {
                 return Ok(None);
             }
-            Ok(match follower.decide(request, &lineage, journal.first(), journal.end()) {
+            Ok(match replica_state.decide(request, &history, journal.first(), journal.end()) {
                 Decision::Continue { from, line } => {
-                    changes::note_from_now(server, follower.is_larder);
+                    changes::note_from_now(server, replica_state.is_larder);
                     journal.join(from).ok().map(|reader| (reader, from, line))
                 }
                 Decision::Full => None,
@@ -202,14 +202,14 @@ impl<'s> ReplicaSender<'s> {
     /// Sends all data as of a moment; returns a reader of what happens since.
     fn full_sync(&mut self, request: &SyncRequest) -> Result<Reader, End> {
         let server = self.server;
-        let follower = self.replica.follower.lock().clone();
+        let replica_state = self.replica.replica_state.lock().clone();
         let recipe = Recipe {
-            version: version_for(server, &follower),
-            diskless: follower.capabilities.eof && server.config().repl_diskless_sync,
-            without_data: follower.without_data,
+            version: version_for(server, &replica_state),
+            diskless: replica_state.capabilities.eof && server.config().repl_diskless_sync,
+            without_data: replica_state.without_data,
         };
         self.look_for_field_ttl(|_| recipe.version == Version::REDIS_FIELD_TTL);
-        let waiting = sharing::wait(server, recipe, follower.is_larder);
+        let waiting = sharing::wait(server, recipe, replica_state.is_larder);
         let Ticket { position, reader, pieces } = self.wait_for_copy(&waiting)?;
         server.replication.counts.full.fetch_add(1, Ordering::Relaxed);
         if request.position.is_some() {
@@ -225,7 +225,7 @@ impl<'s> ReplicaSender<'s> {
         }
         notice(&format!("Synchronization with replica {peer} succeeded"));
         drop(waiting);
-        if follower.snapshot_only {
+        if replica_state.snapshot_only {
             return Err(End::Done);
         }
         if recipe.diskless && !request.old {
@@ -267,7 +267,7 @@ impl<'s> ReplicaSender<'s> {
                 Some(Piece::Bytes(bytes)) => self.send(&bytes, Some(reader))?,
                 Some(Piece::End) => {
                     // Until then it is at the pace of the copy that it waits.
-                    self.replica.follower.lock().stage = Stage::Sending;
+                    self.replica.replica_state.lock().stage = Stage::Sending;
                     return self.send(&mark, Some(reader));
                 }
                 Some(Piece::Failed(reason)) => return Err(End::Snapshot(reason)),
@@ -290,7 +290,7 @@ impl<'s> ReplicaSender<'s> {
                 self.send(b"\n", Some(reader))?;
             }
         };
-        self.replica.follower.lock().stage = Stage::Sending;
+        self.replica.replica_state.lock().stage = Stage::Sending;
         let io_failed = |error: io::Error| End::Snapshot(error.to_string());
         let mut file = File::open(&path.0).map_err(io_failed)?;
         let length = file.metadata().map_err(io_failed)?.len();
@@ -415,8 +415,11 @@ impl<'s> ReplicaSender<'s> {
         }
         let most = i64::from(config.repl_timeout) * 1000;
         let (stage, old) = {
-            let follower = self.replica.follower.lock();
-            (follower.stage, !follower.capabilities.psync2 && follower.acked == Offset(0))
+            let replica_state = self.replica.replica_state.lock();
+            (
+                replica_state.stage,
+                !replica_state.capabilities.psync2 && replica_state.acked == Offset(0),
+            )
         };
         let heard = self.replica.heard();
         let silent = stage == Stage::Online && !old && moment.since(heard) > most;
@@ -461,9 +464,9 @@ fn failed(server: &Server, error: &SaveError) -> End {
 }
 
 /// The version that a replica can read.
-fn version_for(server: &Server, follower: &ReplicaState) -> Version {
-    match follower.version {
-        _ if follower.is_larder => Version::REDIS_FIELD_TTL,
+fn version_for(server: &Server, replica_state: &ReplicaState) -> Version {
+    match replica_state.version {
+        _ if replica_state.is_larder => Version::REDIS_FIELD_TTL,
         // A build of a branch, of whatever age: what every Valkey reads.
         0x00ff_ffff => Version::Redis(11),
         0x0009_0000.. => Version::VALKEY_FIELD_TTL,
@@ -476,8 +479,8 @@ fn version_for(server: &Server, follower: &ReplicaState) -> Version {
 
 /// Whether a replica may be one that has no TTLs of hash fields: Redis before 7.4, which does not say its version, or
 /// Valkey before 9.
-fn may_lack_field_ttl(follower: &ReplicaState) -> bool {
-    !follower.is_larder && follower.version < 0x0009_0000
+fn may_lack_field_ttl(replica_state: &ReplicaState) -> bool {
+    !replica_state.is_larder && replica_state.version < 0x0009_0000
 }
 
 /// What ends a snapshot of unknown length.
@@ -580,16 +583,16 @@ fn take(server: &Server, replica: &Replica, words: &[&[u8]], now: Millis) -> boo
     if !name.eq_ignore_ascii_case(b"REPLCONF") {
         return false;
     }
-    let mut follower = replica.follower.lock();
-    if follower.replconf(now, rest).is_err() {
+    let mut replica_state = replica.replica_state.lock();
+    if replica_state.replconf(now, rest).is_err() {
         return false;
     }
     // No replica has what there is not yet.
     let end = server.journal.end();
-    follower.acked = follower.acked.min(end);
-    follower.durable = follower.durable.map(|durable| durable.min(end));
+    replica_state.acked = replica_state.acked.min(end);
+    replica_state.durable = replica_state.durable.map(|durable| durable.min(end));
     let acknowledges = rest.first().is_some_and(|word| word.eq_ignore_ascii_case(b"ACK"));
-    drop(follower);
+    drop(replica_state);
     if acknowledges {
         replica.acknowledged.store(true, Ordering::Release);
     }

@@ -78,7 +78,7 @@ impl LinkState {
 /// What may change; see [`Replication::state`].
 pub struct State {
     /// The history that the journal holds.
-    pub lineage: ReplicationHistory,
+    pub history: ReplicationHistory,
     /// The data is a point of that history: whoever holds the same point may continue.
     pub synced: bool,
     /// The server that is followed; `None`: this is a primary.
@@ -130,7 +130,7 @@ impl Point {
 pub fn point(server: &Server) -> Option<Point> {
     let (id, synced) = {
         let state = server.replication.state();
-        (state.lineage.id, state.synced)
+        (state.history.id, state.synced)
     };
     if !synced || !server.replication.kept.load(Ordering::Acquire) {
         return None;
@@ -196,7 +196,7 @@ pub struct Replication {
 impl Default for Replication {
     fn default() -> Replication {
         let state = State {
-            lineage: ReplicationHistory::new(fresh_id()),
+            history: ReplicationHistory::new(fresh_id()),
             synced: true,
             primary: None,
             generation: 0,
@@ -261,7 +261,7 @@ impl Replication {
     /// The journal begins to record: what was changed before is in no history that anybody could continue.
     pub fn begin_history(&self) {
         let mut state = self.state.lock();
-        state.lineage.replace(fresh_id());
+        state.history.replace(fresh_id());
         state.synced = true;
     }
 
@@ -480,9 +480,12 @@ mod tests {
     fn nothing_is_said_to_replicas_behind_the_last_save() {
         let config = Config::default().set(&[(b"shutdown-timeout", b"0")]).expect("an option").0;
         let server = server_with(config);
-        let mut follower = ReplicaState::new(now());
-        follower.stage = larder_cluster::replication::Stage::Online;
-        server.replication.replicas.add(Arc::new(replicas::Replica::new(client(now()), follower)));
+        let mut replica_state = ReplicaState::new(now());
+        replica_state.stage = larder_cluster::replication::Stage::Online;
+        server
+            .replication
+            .replicas
+            .add(Arc::new(replicas::Replica::new(client(now()), replica_state)));
         server.set_journal(Mode::Own, Some(Offset(1000)));
         server.stop();
         ping(&server);

@@ -261,7 +261,7 @@ impl<'s, 'a> Session<'s, 'a> {
             }
             state.peer = Some(Arc::clone(&peer));
             state.link = LinkState::Handshake;
-            let position = Position { id: state.lineage.id, offset: server.journal.end() };
+            let position = Position { id: state.history.id, offset: server.journal.end() };
             (state.synced.then_some(position), state.asks_failover)
         };
         let password = config.primaryauth.reveal();
@@ -434,7 +434,7 @@ impl<'s, 'a> Session<'s, 'a> {
         let limits =
             RequestLimits { max_bulk, max_args: usize::MAX >> 2, ..RequestLimits::default() };
         let (mut ranges, mut used) = (Vec::new(), 0);
-        let mut apart = server.applier_state.lock();
+        let mut applier_state = server.applier_state.lock();
         let mut result = Ok(());
         self.held_back = false;
         loop {
@@ -464,7 +464,7 @@ impl<'s, 'a> Session<'s, 'a> {
                 server.journal.append_stream_only(raw);
                 Ok(Applied::Ping)
             } else {
-                let applied = self.applier.apply(&mut apart, Args::new(&words), raw);
+                let applied = self.applier.apply(&mut applier_state, Args::new(&words), raw);
                 if !server.monitors.is_idle() {
                     self.show(Args::new(&words));
                 }
@@ -488,7 +488,7 @@ impl<'s, 'a> Session<'s, 'a> {
             }
             used += consumed;
         }
-        drop(apart);
+        drop(applier_state);
         self.input.drain(..used);
         // One huge command must not hold memory for as long as the link lives.
         self.input.shrink_to(INPUT_KEPT_BYTES);

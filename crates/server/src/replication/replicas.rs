@@ -16,7 +16,7 @@ pub struct Replica {
     /// Its connection, as it was when it asked to follow.
     pub client: Client,
     /// What it told of itself, and how far it is.
-    pub follower: Mutex<ReplicaState>,
+    pub replica_state: Mutex<ReplicaState>,
     /// The end of what was sent to it.
     sent: AtomicU64,
     /// It acknowledged something since its snapshot was sent.
@@ -27,10 +27,10 @@ pub struct Replica {
 
 impl Replica {
     /// One that has just asked.
-    pub fn new(client: Client, follower: ReplicaState) -> Replica {
+    pub fn new(client: Client, replica_state: ReplicaState) -> Replica {
         Replica {
             client,
-            follower: Mutex::new(follower),
+            replica_state: Mutex::new(replica_state),
             sent: AtomicU64::new(0),
             acknowledged: AtomicBool::new(false),
             gone: AtomicBool::new(false),
@@ -72,15 +72,15 @@ impl Replica {
     /// Whether it follows the stream and does not have all of it. What was only sent may be lost when the connection
     /// ends; but one that acknowledges nothing tells no more.
     pub fn lags(&self, end: Offset) -> bool {
-        let follower = self.follower.lock();
-        let is_silent = !follower.capabilities.psync2 && follower.acked == Offset(0);
-        let has = if is_silent { self.sent() } else { follower.acked };
-        follower.stage == Stage::Online && has < end
+        let replica_state = self.replica_state.lock();
+        let is_silent = !replica_state.capabilities.psync2 && replica_state.acked == Offset(0);
+        let has = if is_silent { self.sent() } else { replica_state.acked };
+        replica_state.stage == Stage::Online && has < end
     }
 
     /// The address under which others reach it, as far as it told.
-    pub fn host(&self, follower: &ReplicaState) -> String {
-        follower.address.clone().unwrap_or_else(|| match self.client.stream.peer() {
+    pub fn host(&self, replica_state: &ReplicaState) -> String {
+        replica_state.address.clone().unwrap_or_else(|| match self.client.stream.peer() {
             larder_net::PeerAddr::Tcp(address) => address.ip().to_canonical().to_string(),
             larder_net::PeerAddr::Unix(path) => path.clone(),
         })
@@ -134,15 +134,16 @@ impl Replicas {
     /// Ends the links of those who do not follow yet: a copy that nobody takes any more is given up.
     pub fn close_copied(&self) {
         let all = self.all();
-        let copied = all.iter().filter(|replica| replica.follower.lock().stage != Stage::Online);
+        let copied =
+            all.iter().filter(|replica| replica.replica_state.lock().stage != Stage::Online);
         copied.for_each(|replica| replica.close());
     }
 
     fn count(&self, wanted: impl Fn(&ReplicaState) -> bool) -> usize {
         let all = self.all();
         let chosen = all.iter().filter(|replica| {
-            let follower = replica.follower.lock();
-            !replica.is_gone() && follower.stage == Stage::Online && wanted(&follower)
+            let replica_state = replica.replica_state.lock();
+            !replica.is_gone() && replica_state.stage == Stage::Online && wanted(&replica_state)
         });
         chosen.count()
     }
@@ -152,17 +153,17 @@ impl Replicas {
         if self.is_empty() {
             return 0;
         }
-        self.count(|follower| follower.lag_s(now) <= i64::from(seconds))
+        self.count(|replica_state| replica_state.lag_s(now) <= i64::from(seconds))
     }
 
     /// How many have applied everything up to here.
     pub fn have(&self, offset: Offset) -> usize {
-        self.count(|follower| follower.acked >= offset)
+        self.count(|replica_state| replica_state.acked >= offset)
     }
 
     /// How many have everything up to here on their disks.
     pub fn have_on_disk(&self, offset: Offset) -> usize {
-        self.count(|follower| follower.durable.is_some_and(|durable| durable >= offset))
+        self.count(|replica_state| replica_state.durable.is_some_and(|durable| durable >= offset))
     }
 
     /// Whether some follow the stream and do not have all of it.

@@ -57,9 +57,9 @@ pub fn lead(server: &Server) {
         }
         was_synced = state.synced;
         if was_synced {
-            state.lineage.promote(fresh_id(), server.journal.end());
+            state.history.promote(fresh_id(), server.journal.end());
         } else {
-            state.lineage.replace(fresh_id());
+            state.history.replace(fresh_id());
         }
         state.synced = true;
     }
@@ -81,9 +81,9 @@ pub fn resume(server: &Server, point: Point) {
     server.set_journal(if follows { Mode::Follows } else { Mode::Own }, Some(offset));
     {
         let mut state = server.replication.state();
-        state.lineage.replace(id);
+        state.history.replace(id);
         if !follows {
-            state.lineage.promote(fresh_id(), offset);
+            state.history.promote(fresh_id(), offset);
         }
         state.synced = true;
     }
@@ -116,16 +116,16 @@ pub fn disown(server: &Server, others: &mut Others<'_>) {
 
 /// The data is no point of the history any more: a log that begins with it must not say so, or a start would go on from there.
 pub fn leave_history(server: &Server) {
-    server.replication.state().lineage.replace(fresh_id());
+    server.replication.state().history.replace(fresh_id());
     server.name_history();
 }
 
 /// The primary gave the history another name, or goes on under the known one.
 pub fn rename(server: &Server, id: ReplicationId) {
     let mut state = server.replication.state();
-    if state.lineage.id != id {
+    if state.history.id != id {
         let end = server.journal.end();
-        state.lineage.continue_as(id, end);
+        state.history.continue_as(id, end);
         drop(state);
         server.name_history();
         server.replication.replicas.close_all();
@@ -151,7 +151,7 @@ fn dismiss_waiting(server: &Server, others: &mut Others<'_>) {
     for client in others
         .iter_mut()
         .flat_map(|state| state.clients.iter_mut())
-        .filter_map(|seat| seat.client.as_deref_mut())
+        .filter_map(|client_slot| client_slot.client.as_deref_mut())
     {
         let waits = |waiter: &&Arc<Waiter>| waiter.entry.command.flags.has(Flags::BLOCKING);
         if let Some(waiter) = client.waiting.as_ref().filter(waits).filter(|waiter| waiter.end()) {

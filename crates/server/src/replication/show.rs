@@ -30,10 +30,10 @@ pub fn role(server: &Server, reply: &mut Reply<'_>) {
         .all()
         .iter()
         .filter_map(|replica| {
-            let follower = replica.follower.lock();
-            (follower.stage == Stage::Online).then(|| {
-                let host = replica.host(&follower);
-                [host, follower.port.to_string(), follower.acked.to_string()]
+            let replica_state = replica.replica_state.lock();
+            (replica_state.stage == Stage::Online).then(|| {
+                let host = replica.host(&replica_state);
+                [host, replica_state.port.to_string(), replica_state.acked.to_string()]
             })
         })
         .collect();
@@ -68,21 +68,21 @@ pub fn lines(snapshot: &Snapshot<'_>) -> Vec<(String, String)> {
         put("min_slaves_good_slaves", near.to_string());
     }
     for (at, replica) in all.iter().enumerate() {
-        let follower = replica.follower.lock();
+        let replica_state = replica.replica_state.lock();
         put(
             &format!("slave{at}"),
             format!(
                 "ip={},port={},state={},offset={},lag={},type={}",
-                replica.host(&follower),
-                follower.port,
-                follower.stage.name(),
-                follower.acked,
-                follower.lag_s(snapshot.now),
-                if follower.snapshot_only { "rdb-only" } else { "replica" },
+                replica.host(&replica_state),
+                replica_state.port,
+                replica_state.stage.name(),
+                replica_state.acked,
+                replica_state.lag_s(snapshot.now),
+                if replica_state.snapshot_only { "rdb-only" } else { "replica" },
             ),
         );
     }
-    let waiting = all.iter().filter(|replica| replica.follower.lock().stage == Stage::Waiting);
+    let waiting = all.iter().filter(|replica| replica.replica_state.lock().stage == Stage::Waiting);
     put("replicas_waiting_psync", waiting.count().to_string());
     history(server, replication, snapshot, &mut put);
     lines
@@ -94,14 +94,14 @@ fn history(
     snapshot: &Snapshot<'_>,
     put: &mut impl FnMut(&str, String),
 ) {
-    let lineage = replication.state().lineage;
+    let history = replication.state().history;
     let (first, end) = (server.journal.first(), server.journal.end());
     let kept = replication.kept.load(std::sync::atomic::Ordering::Acquire);
     put("master_failover_state", replication.failover.name().to_owned());
-    put("master_replid", lineage.id.to_string());
-    put("master_replid2", lineage.previous.to_string());
+    put("master_replid", history.id.to_string());
+    put("master_replid2", history.previous.to_string());
     put("master_repl_offset", end.to_string());
-    put("second_repl_offset", lineage.fork.map_or("-1".to_owned(), |fork| fork.to_string()));
+    put("second_repl_offset", history.fork.map_or("-1".to_owned(), |fork| fork.to_string()));
     put("repl_backlog_active", u8::from(kept).to_string());
     put("repl_backlog_size", snapshot.options.repl_backlog_size.to_string());
     // Redis counts bytes from 1.

@@ -30,7 +30,7 @@ pub enum AckCondition {
 struct Pending {
     waiter: Arc<Waiter>,
     offset: Offset,
-    wish: AckCondition,
+    condition: AckCondition,
 }
 
 /// Those who wait.
@@ -52,9 +52,9 @@ const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 
 impl Waits {
     /// A client begins to wait.
-    pub fn add(&self, waiter: Arc<Waiter>, offset: Offset, wish: AckCondition) {
+    pub fn add(&self, waiter: Arc<Waiter>, offset: Offset, condition: AckCondition) {
         let mut list = self.list.lock();
-        list.push(Pending { waiter, offset, wish });
+        list.push(Pending { waiter, offset, condition });
         self.count.store(list.len(), Ordering::Release);
     }
 
@@ -76,7 +76,7 @@ impl Waits {
         self.asked.store(0, Ordering::Release);
     }
 
-    /// Answers those whose wish is fulfilled, and forgets those who went away.
+    /// Answers those whose condition is fulfilled, and forgets those who went away.
     pub fn check(&self, server: &Server) {
         if self.count.load(Ordering::Acquire) == 0 {
             return;
@@ -87,9 +87,10 @@ impl Waits {
             if pending.waiter.ended.load(Ordering::Acquire) {
                 return false;
             }
-            let got = measure(server, pending.offset, pending.wish);
-            let lost = matches!(pending.wish, AckCondition::OnDisk { here: true, .. }) && !logs;
-            if !(lost || is_enough(pending.wish, got)) || !pending.waiter.end() {
+            let got = measure(server, pending.offset, pending.condition);
+            let lost =
+                matches!(pending.condition, AckCondition::OnDisk { here: true, .. }) && !logs;
+            if !(lost || is_enough(pending.condition, got)) || !pending.waiter.end() {
                 return true;
             }
             let mut out = Vec::new();
@@ -97,12 +98,11 @@ impl Waits {
             if lost {
                 reply.error_bytes(NO_LOG.as_bytes());
             } else {
-                answer(&mut reply, pending.wish, got);
+                answer(&mut reply, pending.condition, got);
             }
             let address = pending.waiter.address;
-            let letter =
-                WorkerMessage::Served(address.token, out, Some(Arc::clone(&pending.waiter)));
-            server.post(address.worker, letter);
+            let mail = WorkerMessage::Served(address.token, out, Some(Arc::clone(&pending.waiter)));
+            server.post(address.worker, mail);
             false
         });
         self.count.store(list.len(), Ordering::Release);
@@ -119,15 +119,15 @@ impl Waits {
         let pending = list.swap_remove(at);
         self.count.store(list.len(), Ordering::Release);
         drop(list);
-        answer(reply, pending.wish, measure(server, pending.offset, pending.wish));
+        answer(reply, pending.condition, measure(server, pending.offset, pending.condition));
         true
     }
 }
 
 /// How many have it now: own disk, replicas.
-pub fn measure(server: &Server, offset: Offset, wish: AckCondition) -> (bool, usize) {
+pub fn measure(server: &Server, offset: Offset, condition: AckCondition) -> (bool, usize) {
     let replicas = &server.replication.replicas;
-    match wish {
+    match condition {
         AckCondition::Applied(_) => (false, replicas.have(offset)),
         AckCondition::OnDisk { .. } => {
             let here = server.durable().is_some_and(|durable| durable >= offset);
@@ -137,16 +137,16 @@ pub fn measure(server: &Server, offset: Offset, wish: AckCondition) -> (bool, us
 }
 
 /// Whether that is what was wished for.
-pub fn is_enough(wish: AckCondition, (on_disk, count): (bool, usize)) -> bool {
-    match wish {
+pub fn is_enough(condition: AckCondition, (on_disk, count): (bool, usize)) -> bool {
+    match condition {
         AckCondition::Applied(wanted) => count >= wanted,
         AckCondition::OnDisk { here, replicas } => (on_disk || !here) && count >= replicas,
     }
 }
 
 /// The reply.
-pub fn answer(reply: &mut Reply<'_>, wish: AckCondition, (on_disk, count): (bool, usize)) {
-    match wish {
+pub fn answer(reply: &mut Reply<'_>, condition: AckCondition, (on_disk, count): (bool, usize)) {
+    match condition {
         AckCondition::Applied(_) => reply.count(count),
         AckCondition::OnDisk { .. } => {
             reply.array(2);

@@ -20,16 +20,16 @@ use crate::worker_messages::WorkerMessage;
 /// Lets these users hold from now on. Connections of a user who is no more are closed, and those that listen to a channel which
 /// their user may not hear any more; a command that waits for keys which its user may not use any more ends with an error. Only in the exclusive section.
 pub fn enact(session: &mut Session<'_, '_, '_>, users: Users) {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let users = Arc::new(users);
     server.users.set(Arc::clone(&users));
     let open = super::is_open(users.default_user());
     server.protected.store(!open, Ordering::Release);
     if let Some(others) = &mut session.others {
         for (worker, state) in others.iter_mut().enumerate() {
-            for (at, seat) in state.clients.iter_mut().enumerate() {
-                let token = u64::from(seat.generation()) << 32 | at as u64;
-                let Some(client) = seat.client.as_mut().filter(|client| !client.gone) else {
+            for (at, client_slot) in state.clients.iter_mut().enumerate() {
+                let token = u64::from(client_slot.generation()) << 32 | at as u64;
+                let Some(client) = client_slot.client.as_mut().filter(|client| !client.gone) else {
                     continue;
                 };
                 if refresh(server, &users, client) {
@@ -55,7 +55,7 @@ pub fn enact(session: &mut Session<'_, '_, '_>, users: Users) {
 
 /// Gives the default user the password of the configuration, since CONFIG SET changed that.
 pub fn set_default_password(session: &mut Session<'_, '_, '_>, config: &Config) {
-    let users = Users::clone(&session.turn.server.users.all());
+    let users = Users::clone(&session.runner.server.users.all());
     enact(session, super::with_default_password(users, config));
 }
 

@@ -308,7 +308,7 @@ impl Batch {
             auth_required: !client.authenticated,
             ..RequestLimits::default()
         };
-        // The next request of a stranger is judged by what this one makes of him.
+        // The next request of an unauthenticated client is judged by what this one makes of it.
         let (limit, bytes) = if client.authenticated { (REQUESTS_MAX, BYTES_MIN) } else { (1, 0) };
         let until = self.requests.len() + limit;
         while self.requests.len() < until || piece.used < bytes {
@@ -456,7 +456,7 @@ impl Batch {
     #[inline]
     pub fn is_get(&self, request: usize) -> bool {
         self.requests.get(request).is_some_and(|parsed| {
-            parsed.count == 2 && parsed.entry.is_some_and(|entry| entry.glances)
+            parsed.count == 2 && parsed.entry.is_some_and(|entry| entry.has_fast_path)
         })
     }
 

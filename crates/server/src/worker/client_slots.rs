@@ -2,7 +2,7 @@
 //! no socket events.
 
 use crate::client::Client;
-use crate::observe::pulse::RecentRates;
+use crate::observe::recent_rates::RecentRates;
 use crate::stats::{CommandStats, Stats};
 
 /// The state that the exclusive section may see; everything else of a worker is its thread's own.
@@ -17,7 +17,7 @@ pub struct WorkerState {
     /// Counters per command, by the registry's numbers.
     pub commands: Vec<CommandStats>,
     /// The recent past.
-    pub pulse: RecentRates,
+    pub recent_rates: RecentRates,
 }
 
 /// One position of the connection table.
@@ -39,12 +39,12 @@ impl WorkerState {
     /// A turn of the event loop is over. `commands`: how many had run before it.
     #[inline]
     pub(super) fn note_turn(&mut self, nanos: u64, commands: u64) {
-        let WorkerState { stats, pulse, .. } = self;
+        let WorkerState { stats, recent_rates, .. } = self;
         stats.turns += 1;
         stats.turn_nanos += nanos;
-        pulse.turn_nanos_max = pulse.turn_nanos_max.max(nanos);
+        recent_rates.turn_nanos_max = recent_rates.turn_nanos_max.max(nanos);
         let commands = stats.commands.saturating_sub(commands);
-        pulse.turn_commands_max = pulse.turn_commands_max.max(commands);
+        recent_rates.turn_commands_max = recent_rates.turn_commands_max.max(commands);
     }
 
     /// Counts a command that was repeated, not sent by a client.
@@ -69,21 +69,22 @@ impl WorkerState {
         }
     }
 
-    pub(super) fn seat(&mut self, client: Box<Client>) -> u64 {
+    pub(super) fn add_client(&mut self, client: Box<Client>) -> u64 {
         let at = self.free.pop().unwrap_or_else(|| {
             self.clients.push(ClientSlot::default());
             self.clients.len() - 1
         });
-        let Some(seat) = self.clients.get_mut(at) else { return 0 };
-        seat.generation = seat.generation.wrapping_add(1) & 0x7fff_ffff;
-        seat.client = Some(client);
-        u64::from(seat.generation) << 32 | at as u64
+        let Some(client_slot) = self.clients.get_mut(at) else { return 0 };
+        client_slot.generation = client_slot.generation.wrapping_add(1) & 0x7fff_ffff;
+        client_slot.client = Some(client);
+        u64::from(client_slot.generation) << 32 | at as u64
     }
 
     fn index(&self, token: u64) -> Option<usize> {
         let at = usize::try_from(token & u64::from(u32::MAX)).ok()?;
-        let seat = self.clients.get(at)?;
-        (u64::from(seat.generation) == token >> 32 && seat.client.is_some()).then_some(at)
+        let client_slot = self.clients.get(at)?;
+        (u64::from(client_slot.generation) == token >> 32 && client_slot.client.is_some())
+            .then_some(at)
     }
 
     /// The connection with this token, unless it is gone.
@@ -98,8 +99,8 @@ impl WorkerState {
 
     pub(super) fn put_back(&mut self, token: u64, client: Box<Client>) {
         let at = usize::try_from(token & u64::from(u32::MAX)).unwrap_or(usize::MAX);
-        if let Some(seat) = self.clients.get_mut(at) {
-            seat.client = Some(client);
+        if let Some(client_slot) = self.clients.get_mut(at) {
+            client_slot.client = Some(client);
         }
     }
 
@@ -111,27 +112,27 @@ impl WorkerState {
 
     /// All connections, with their tokens.
     pub(super) fn with_tokens(&self) -> impl Iterator<Item = (u64, &Client)> {
-        self.clients.iter().enumerate().filter_map(|(at, seat)| {
-            let client = seat.client.as_deref()?;
-            Some((u64::from(seat.generation) << 32 | at as u64, client))
+        self.clients.iter().enumerate().filter_map(|(at, client_slot)| {
+            let client = client_slot.client.as_deref()?;
+            Some((u64::from(client_slot.generation) << 32 | at as u64, client))
         })
     }
 
     /// The tokens of every `step`th position from `first` on.
     pub(super) fn tokens_from(&self, first: usize, step: usize) -> Vec<u64> {
-        let seats = self.clients.iter().enumerate().skip(first).step_by(step);
-        let taken = seats.filter(|(_, seat)| seat.client.is_some());
-        taken.map(|(at, seat)| u64::from(seat.generation) << 32 | at as u64).collect()
+        let client_slots = self.clients.iter().enumerate().skip(first).step_by(step);
+        let taken = client_slots.filter(|(_, client_slot)| client_slot.client.is_some());
+        taken.map(|(at, client_slot)| u64::from(client_slot.generation) << 32 | at as u64).collect()
     }
 }
 
 /// The connection with this token, borrowed apart from the counters.
 #[inline]
-pub(super) fn find(seats: &mut [ClientSlot], token: u64) -> Option<&mut Client> {
+pub(super) fn find(client_slots: &mut [ClientSlot], token: u64) -> Option<&mut Client> {
     let at = usize::try_from(token & u64::from(u32::MAX)).ok()?;
-    let seat = seats.get_mut(at)?;
-    if u64::from(seat.generation) != token >> 32 {
+    let client_slot = client_slots.get_mut(at)?;
+    if u64::from(client_slot.generation) != token >> 32 {
         return None;
     }
-    seat.client.as_deref_mut()
+    client_slot.client.as_deref_mut()
 }

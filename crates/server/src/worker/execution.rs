@@ -157,8 +157,8 @@ impl Worker {
             client.behind = !client.takes_replies(&self.server.unread);
             if !client.behind {
                 client.pending = true;
-                let turn = if ran { &mut self.again } else { &mut self.first };
-                turn.push(token);
+                let queue = if ran { &mut self.again } else { &mut self.first };
+                queue.push(token);
             }
         }
     }
@@ -190,7 +190,7 @@ impl Worker {
         }
         let (before, begun) = (self.server.journal.end(), self.clock);
         let WorkerState { stats, commands, clients, .. } = &mut **state;
-        let mut turn = CommandRunner {
+        let mut runner = CommandRunner {
             server: &self.server,
             worker: self.number,
             now: self.now,
@@ -202,9 +202,9 @@ impl Worker {
             neighbours: clients,
             batch,
         };
-        let verdict = turn.run(&mut client, token, parsed.entry, args, parsed.at);
+        let verdict = runner.run(&mut client, token, parsed.entry, args, parsed.at);
         // It may have waited for its keys: the next one comes no earlier.
-        let ran_at = turn.now;
+        let ran_at = runner.now;
         self.now = self.now.max(ran_at);
         match verdict {
             Verdict::Done => {}
@@ -251,7 +251,7 @@ impl Worker {
                 self.take_time();
                 // First evict clients above `maxmemory-clients`, so that this command no longer sees them.
                 self.limits.evict(&server, others);
-                let mut turn = CommandRunner {
+                let mut runner = CommandRunner {
                     server: &server,
                     worker: self.number,
                     now: self.now,
@@ -265,7 +265,7 @@ impl Worker {
                 };
                 // The client that was told of its end must not see it do anything more.
                 if !client.closing {
-                    ran = turn.run_exclusive(&mut client, token, args, others);
+                    ran = runner.run_exclusive(&mut client, token, args, others);
                 }
                 let Some(own) = others.get_mut(self.number) else { return };
                 own.stats.add(&stats);

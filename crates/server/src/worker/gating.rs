@@ -13,7 +13,7 @@ use crate::server::Server;
 
 /// The waiting ones of a worker.
 #[derive(Default)]
-pub(super) struct Gated {
+pub(super) struct AwaitingCommit {
     tokens: Vec<u64>,
     /// How often the gate had turned when they were looked at.
     turns: u32,

@@ -1,4 +1,4 @@
-//! What a connection may hold: input, output, memory of all together, and how long a stranger may stay. Each
+//! What a connection may hold: input, output, memory of all together, and how long an unauthenticated client may stay. Each
 //! worker keeps the configured figures, so that nothing is looked up while nobody is near a limit. It
 //! knows no command.
 
@@ -138,8 +138,8 @@ impl Limits {
         let Some(limit) = self.clients.filter(|_| self.clients_exceed(server)) else { return };
         let (mut total, mut held) = (0, Vec::new());
         for (worker, state) in states.iter().enumerate() {
-            for (at, seat) in state.clients.iter().enumerate() {
-                let Some(client) = &seat.client else { continue };
+            for (at, client_slot) in state.clients.iter().enumerate() {
+                let Some(client) = &client_slot.client else { continue };
                 total += client.accounted;
                 if !client.no_evict {
                     held.push((client.accounted, worker, at));
@@ -153,9 +153,9 @@ impl Limits {
         {
             total -= bytes;
             let Some(state) = states.get_mut(worker) else { continue };
-            let Some(seat) = state.clients.get_mut(at) else { continue };
-            let generation = seat.generation();
-            if let Some(client) = &mut seat.client {
+            let Some(client_slot) = state.clients.get_mut(at) else { continue };
+            let generation = client_slot.generation();
+            if let Some(client) = &mut client_slot.client {
                 let token = u64::from(generation) << 32 | at as u64;
                 super::dismiss(server, Address { worker, token }, client);
                 state.stats.evicted_clients += 1;
@@ -163,7 +163,7 @@ impl Limits {
         }
     }
 
-    /// Whether a connection has been idle, or a stranger, for too long.
+    /// Whether a connection has been idle, or an unauthenticated client, for too long.
     pub fn overstays(&self, client: &Client, now: Millis) -> bool {
         if !client.authenticated && now.since(client.unknown_since) > UNAUTHENTICATED_MS_MAX {
             return true;
@@ -188,18 +188,20 @@ impl Worker {
     /// Takes over a changed configuration, at the beginning of a turn.
     pub(super) fn refresh_limits(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         if self.limits.refresh(&self.server) && self.limits.clients.is_some() {
-            for client in state.clients.iter_mut().filter_map(|seat| seat.client.as_mut()) {
+            for client in
+                state.clients.iter_mut().filter_map(|client_slot| client_slot.client.as_mut())
+            {
                 account(&self.server, client);
             }
         }
     }
 
-    /// A stranger who has authenticated is none any more.
+    /// Stops counting a client as unauthenticated once it has logged in.
     #[inline]
     pub(super) fn greet(&self, client: &mut Client) {
-        if client.stranger && client.authenticated {
-            client.stranger = false;
-            self.server.connected.strangers.fetch_sub(1, Ordering::Relaxed);
+        if client.unauthenticated && client.authenticated {
+            client.unauthenticated = false;
+            self.server.connected.unauthenticated.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
@@ -227,9 +229,9 @@ impl Worker {
     /// those above a soft limit.
     pub(super) fn close_overdue(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         const SHARES: usize = 10;
-        let strangers = self.server.protected.load(Ordering::Relaxed);
+        let unauthenticated = self.server.protected.load(Ordering::Relaxed);
         let encrypted = self.server.certificates.are_shown();
-        if self.limits.idle_ms > 0 || strangers || encrypted {
+        if self.limits.idle_ms > 0 || unauthenticated || encrypted {
             self.share = (self.share + 1) % SHARES;
             for token in state.tokens_from(self.share, SHARES) {
                 if state.client(token).is_some_and(|c| self.limits.overstays(c, self.now)) {
@@ -257,8 +259,8 @@ pub fn enact(server: &Server, states: &mut [MutexGuard<'_, WorkerState>]) {
     if limits.clients.is_none() {
         return;
     }
-    let seats = states.iter_mut().flat_map(|state| state.clients.iter_mut());
-    for client in seats.filter_map(|seat| seat.client.as_mut()) {
+    let client_slots = states.iter_mut().flat_map(|state| state.clients.iter_mut());
+    for client in client_slots.filter_map(|client_slot| client_slot.client.as_mut()) {
         account(server, client);
     }
     limits.evict(server, states);
@@ -320,7 +322,7 @@ mod tests {
         let (server, states) = (server_with(config), Mutex::new(WorkerState::default()));
         let mut all = [states.lock()];
         let client = |bytes| Client { out: vec![0; bytes], ..client() };
-        let others = [1_000_000, 2_000_000].map(|bytes| all[0].seat(Box::new(client(bytes))));
+        let others = [1_000_000, 2_000_000].map(|bytes| all[0].add_client(Box::new(client(bytes))));
         let mut asking = client(4_000_000);
         account(&server, &mut asking);
         let gone = |all: &mut [MutexGuard<'_, WorkerState>; 1], tokens: &[u64]| {
@@ -328,7 +330,7 @@ mod tests {
             tokens.iter().map(|token| all[0].client(*token).unwrap().gone).collect::<Vec<_>>()
         };
         assert_eq!(gone(&mut all, &others), [false, false]);
-        let asking = all[0].seat(Box::new(asking));
+        let asking = all[0].add_client(Box::new(asking));
         assert_eq!(gone(&mut all, &[others[0], others[1], asking]), [false, false, true]);
     }
 

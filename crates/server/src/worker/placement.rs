@@ -258,16 +258,17 @@ impl Worker {
             }
         }
         let Some(state) = states.get_mut(to) else { return };
-        let new = Address { worker: to, token: state.seat(client) };
+        let new = Address { worker: to, token: state.add_client(client) };
         if let Some(client) = state.client(new.token) {
             readdress(server, client, Address { worker: self.number, token }, new);
         }
         server.post(to, WorkerMessage::Moved(new.token));
         let mut answers = Vec::new();
-        let is_for_it = |letter: &WorkerMessage| matches!(letter, WorkerMessage::Served(at, ..) if *at == token);
+        let is_for_it =
+            |mail: &WorkerMessage| matches!(mail, WorkerMessage::Served(at, ..) if *at == token);
         own.mailbox.drain_if(&mut answers, is_for_it);
-        for letter in answers {
-            if let WorkerMessage::Served(_, bytes, waiter) = letter {
+        for mail in answers {
+            if let WorkerMessage::Served(_, bytes, waiter) = mail {
                 server.post(to, WorkerMessage::Served(new.token, bytes, waiter));
             }
         }
@@ -300,7 +301,7 @@ fn shares(server: &Server) -> impl Iterator<Item = usize> {
 /// Counts for each connection what it ran since the last beat; how many ran anything.
 fn note_activity(state: &mut WorkerState) -> usize {
     let mut active = 0;
-    for client in state.clients.iter_mut().filter_map(|seat| seat.client.as_mut()) {
+    for client in state.clients.iter_mut().filter_map(|client_slot| client_slot.client.as_mut()) {
         let recent = client.totals.commands - client.counted;
         // What did not change is not written: most connections are idle.
         if recent != client.recent {

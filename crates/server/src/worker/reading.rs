@@ -57,7 +57,7 @@ impl Worker {
     /// Reads a connection once; `ended`: the end of its stream is known to come.
     fn read(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64, ended: bool) {
         if self.batch.is_full() {
-            self.take_letters(state);
+            self.take_messages(state);
             self.execute(state);
         }
         let WorkerState { clients, stats, .. } = &mut **state;

@@ -184,7 +184,7 @@ impl Worker {
                 self.sweeper.owed.get_or_insert(pass.from);
             }
             pass.stop = view.sweep(&pass.due, from);
-            self.sweeper.go_on_with(db, std::mem::take(&mut view.told.unfinished));
+            self.sweeper.go_on_with(db, std::mem::take(&mut view.events.unfinished));
             if let Some(stop) = pass.stop {
                 pass.slot = stop.slot;
                 pass.next.clear();
@@ -211,7 +211,7 @@ impl Worker {
                 return;
             }
             view.sweep_members(&key);
-            self.sweeper.go_on_with(db, std::mem::take(&mut view.told.unfinished));
+            self.sweeper.go_on_with(db, std::mem::take(&mut view.events.unfinished));
             state.stats.expired += view.tally.expired;
             state.stats.expired_members += view.tally.expired_members;
             dispatch::publish_changes(&server, &mut view, 0, &mut self.ready);

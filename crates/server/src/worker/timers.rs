@@ -12,7 +12,7 @@ use parking_lot::MutexGuard;
 use super::{Worker, WorkerState, client_slots};
 use crate::blocking::Waiter;
 use crate::dispatch;
-use crate::observe::pulse::Activity;
+use crate::observe::recent_rates::Activity;
 use crate::recorder::CommandRecorder;
 use crate::stats::Stats;
 
@@ -80,7 +80,7 @@ impl Worker {
             if !client.waiting.as_ref().is_some_and(is_due) {
                 continue;
             }
-            // A thread that ended the wait before has sent a letter.
+            // A thread that ended the wait before has sent a message.
             if let Some(waiter) = client.waiting.take_if(|waiter| waiter.end()) {
                 self.server.blocked.remove(&waiter);
                 let start = client.out.len();
@@ -88,9 +88,9 @@ impl Worker {
                 if !self.server.replication.waits.give_up(&self.server, &waiter, &mut reply) {
                     reply.null_array();
                 }
-                let mut books =
+                let mut recorder =
                     CommandRecorder { server: &self.server, stats, commands, now: self.now };
-                books.end_wait(client, &waiter, start);
+                recorder.end_wait(client, &waiter, start);
                 self.dirty.push(token);
                 self.again.push(token);
             } else {
@@ -151,14 +151,14 @@ impl Worker {
     /// Notes the recent past, for those who ask.
     fn beat(&self, state: &mut MutexGuard<'_, WorkerState>) {
         let mut buffers = [0; 2];
-        for client in state.clients.iter().filter_map(|seat| seat.client.as_deref()) {
+        for client in state.clients.iter().filter_map(|client_slot| client_slot.client.as_deref()) {
             let [input, output] = &mut buffers;
             *input = (*input).max(client.input.len());
             *output = (*output).max(client.out.len());
         }
         let Stats { commands, bytes_in, bytes_out, turns, turn_nanos, .. } = state.stats;
         let counts = Activity { commands, received: bytes_in, sent: bytes_out, turns, turn_nanos };
-        state.pulse.beat(Instant::now(), counts, buffers);
+        state.recent_rates.beat(Instant::now(), counts, buffers);
         if self.number == 0 {
             self.server.evictions.watch(self.server.is_out_of_memory(), Instant::now());
             self.server.note_memory();
@@ -183,20 +183,20 @@ mod tests {
         let socket = std::env::temp_dir().join(format!("larder-watch-{}", std::process::id()));
         let mut config = Config::default();
         (config.port, config.unixsocket) = (0, Some(socket.display().to_string()));
-        server.doors = BoundListeners::open(&config, None).unwrap();
+        server.listeners = BoundListeners::open(&config, None).unwrap();
         let server = Arc::new(server);
         let mut worker = Worker::new(Arc::clone(&server), 0, Reactor::new().unwrap(), 1);
         let states = Mutex::new(WorkerState::default());
-        let is_watched = || server.doors.all().iter_mut().all(|door| door.watched);
+        let is_watched = || server.listeners.all().iter_mut().all(|bound| bound.watched);
         // The system refuses to watch twice what it watches already.
-        for door in server.doors.all().iter_mut() {
-            worker.reactor.register(&door.listener, Token(0), Interest::Read).unwrap();
+        for bound in server.listeners.all().iter_mut() {
+            worker.reactor.register(&bound.listener, Token(0), Interest::Read).unwrap();
         }
         worker.accept_again = Some(Instant::now());
         worker.tick(&mut states.lock());
         assert!(!is_watched());
-        for door in server.doors.all().iter_mut() {
-            worker.reactor.deregister(&door.listener);
+        for bound in server.listeners.all().iter_mut() {
+            worker.reactor.deregister(&bound.listener);
         }
         std::thread::sleep(super::super::ACCEPT_PAUSE);
         worker.tick(&mut states.lock());

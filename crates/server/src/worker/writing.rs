@@ -205,7 +205,7 @@ mod tests {
         let mut client = Client::new(stream, 1, true, Millis(0));
         client.subscriptions[0].insert(b"news");
         client.overflown = overflown;
-        let token = state.seat(Box::new(client));
+        let token = state.add_client(Box::new(client));
         let message = Message::Channel(b"news".to_vec(), vec![b'x'; 100_000]);
         (0..times).for_each(|_| worker.deliver(&mut state, token, &message, true));
         (state.client(token).is_some(), reader.read(&mut [0; 1000]).unwrap_or(0))

@@ -127,9 +127,9 @@ static NOTHING: Report = Report {
 /// A report that takes one word while there is nothing in it, as for nearly every command. Whoever borrows it to change it makes
 /// room for it.
 #[derive(Debug, Default)]
-pub struct Told(Option<Box<Report>>);
+pub struct Events(Option<Box<Report>>);
 
-impl Told {
+impl Events {
     /// Whether nothing was ever put into it.
     #[inline]
     pub fn is_nothing(&self) -> bool {
@@ -137,7 +137,7 @@ impl Told {
     }
 }
 
-impl Deref for Told {
+impl Deref for Events {
     type Target = Report;
 
     #[inline]
@@ -146,7 +146,7 @@ impl Deref for Told {
     }
 }
 
-impl DerefMut for Told {
+impl DerefMut for Events {
     fn deref_mut(&mut self) -> &mut Report {
         self.0.get_or_insert_default()
     }
@@ -233,6 +233,6 @@ impl View<'_> {
 
     #[cold]
     pub(super) fn report(&mut self, key: &[u8], what: What) {
-        self.told.changes.push(Change { db: self.db, key: key.into(), what });
+        self.events.changes.push(Change { db: self.db, key: key.into(), what });
     }
 }

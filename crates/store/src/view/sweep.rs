@@ -53,7 +53,7 @@ impl View<'_> {
     /// `from`: where the step before stopped in the first slot. Returns where this one stopped, having looked
     /// at no slot beyond; `None` when the slots are done.
     pub fn sweep(&mut self, due: &Due, from: Option<Stop>) -> Option<Stop> {
-        if self.dues != ExpiryMode::Delete {
+        if self.expiry_mode != ExpiryMode::Delete {
             return None;
         }
         for (_, _, data) in &self.guards {
@@ -179,7 +179,7 @@ impl View<'_> {
 
     /// Goes on with a hash that had more due fields than a visit takes. Its slot is locked; it may be gone by now.
     pub fn sweep_members(&mut self, key: &[u8]) {
-        if self.dues == ExpiryMode::Delete {
+        if self.expiry_mode == ExpiryMode::Delete {
             self.expire_members(key);
         }
     }
@@ -217,7 +217,11 @@ impl View<'_> {
         if removed > 0 {
             self.tally.expired_members += removed as u64;
             if journaled {
-                self.told.gone_members.push(GoneMembers { db: self.db, key: key.into(), members });
+                self.events.gone_members.push(GoneMembers {
+                    db: self.db,
+                    key: key.into(),
+                    members,
+                });
             }
             self.signal(key, EventClass::Hash, "hexpired");
             if self.remove_if_empty(key) {
@@ -225,7 +229,7 @@ impl View<'_> {
             }
         }
         if left && removed > 0 {
-            self.told.unfinished.push(key.into());
+            self.events.unfinished.push(key.into());
         }
         self.note_members(key);
     }
@@ -371,8 +375,8 @@ mod tests {
                 stop = view.sweep(&due, stop);
                 self.expired += view.tally.expired;
                 self.members += view.tally.expired_members;
-                self.changes.append(&mut view.told.changes);
-                self.gone += view.told.gone.len();
+                self.changes.append(&mut view.events.changes);
+                self.gone += view.events.gone.len();
                 drop(view);
                 self.steps += slots.len();
                 slot = stop.map_or(last + 1, |stop| stop.slot);
@@ -560,7 +564,7 @@ mod tests {
             view.sweep_members(b"half");
             bench.members += view.tally.expired_members;
             visits += 1;
-            if view.told.unfinished.is_empty() {
+            if view.events.unfinished.is_empty() {
                 break;
             }
             assert_eq!(view.tally.expired_members, 32);

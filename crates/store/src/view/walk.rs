@@ -123,9 +123,9 @@ impl View<'_> {
             .filter(|key| unwanted(key))
             .map(<[u8]>::to_vec)
             .collect();
-        let dues = std::mem::replace(&mut self.dues, ExpiryMode::Keep);
+        let expiry_mode = std::mem::replace(&mut self.expiry_mode, ExpiryMode::Keep);
         let removed = keys.iter().filter(|key| self.remove(key)).count();
-        self.dues = dues;
+        self.expiry_mode = expiry_mode;
         removed
     }
 

@@ -246,7 +246,7 @@ impl View<'_> {
     /// Notes that a key went of itself, if there are copies of the data; `lazily` = these free its value off the hot path.
     pub(super) fn tell_gone(&mut self, key: &[u8], lazily: bool) {
         if self.keyspace.journaled() {
-            self.told.gone.push(Gone { db: self.db, key: key.into(), lazily });
+            self.events.gone.push(Gone { db: self.db, key: key.into(), lazily });
         }
     }
 

@@ -100,7 +100,7 @@ impl<'b> Cursor<'b> {
 }
 
 fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     if !server.cluster.is_on() {
         return Err(DISABLED);
     }
@@ -129,7 +129,8 @@ fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
 
     let (mut found, mut keys) = (0usize, Vec::new());
     let mut list = Reply::new(&mut keys, session.client.version);
-    let mut view = server.keyspace.view_none(&server.settings, session.client.db, session.turn.now);
+    let mut view =
+        server.keyspace.view_none(&server.settings, session.client.db, session.runner.now);
     // What is due is not shown. It goes when a command meets it that tells the replicas.
     view.set_expiry_mode(ExpiryMode::Hide);
     view.roam();

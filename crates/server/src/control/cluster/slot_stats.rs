@@ -15,7 +15,7 @@ const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "networ
 /// # Errors
 /// What is wrong with it, in Valkey's words.
 pub(super) fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     let table = server.cluster.table();
     let shown = if server.slot_stats.is_on() { METRICS.len() } else { 1 };
     let own = |slot: &Slot| table.is_own(*slot) || table.is_copied(*slot);

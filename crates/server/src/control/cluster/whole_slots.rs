@@ -6,7 +6,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_commands::{Args, CommandError};
 use larder_protocol::reply::Reply;
 
-use crate::cluster::slot_export::{self, Wish};
+use crate::cluster::slot_export::{self, SlotMove};
 use crate::cluster::{slot_import, slot_words, slots};
 use crate::control::{self, Session};
 use crate::worker_messages::WorkerMessage;
@@ -20,12 +20,12 @@ pub(super) fn run(
     name: &str,
     args: Args<'_>,
 ) -> Result<bool, CommandError> {
-    let server = session.turn.server;
+    let server = session.runner.server;
     match name {
         "migrateslots" => {
-            let wishes = wishes_of(args)?;
+            let slot_moves = slot_moves_of(args)?;
             if let Some(shared) = server.myself() {
-                slot_export::begin(&shared, wishes)?;
+                slot_export::begin(&shared, slot_moves)?;
             }
             session.reply().ok();
         }
@@ -43,8 +43,8 @@ pub(super) fn run(
     Ok(true)
 }
 
-fn wishes_of(args: Args<'_>) -> Result<Vec<Wish>, CommandError> {
-    let mut wishes: Vec<Wish> = Vec::new();
+fn slot_moves_of(args: Args<'_>) -> Result<Vec<SlotMove>, CommandError> {
+    let mut slot_moves: Vec<SlotMove> = Vec::new();
     let mut at = 2;
     while at < args.len() {
         if !args.is(at, "SLOTSRANGE") {
@@ -58,13 +58,13 @@ fn wishes_of(args: Args<'_>) -> Result<Vec<Wish>, CommandError> {
         let node = NodeId::parse(name).ok_or_else(|| {
             CommandError::new(format!("ERR Invalid node name: {}", String::from_utf8_lossy(name)))
         })?;
-        if wishes.iter().any(|(others, _)| slots.iter().any(|slot| others.contains(slot))) {
+        if slot_moves.iter().any(|(others, _)| slots.iter().any(|slot| others.contains(slot))) {
             return Err(CommandError::text("ERR Slot ranges in migrations overlap"));
         }
-        wishes.push((slots, node));
+        slot_moves.push((slots, node));
         at = next + 2;
     }
-    Ok(wishes)
+    Ok(slot_moves)
 }
 
 /// Deletes all keys of a slot. The client waits for the thread that does it, whether it says ASYNC or SYNC: nobody else does.
@@ -79,7 +79,7 @@ fn flush_slot(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
     if session.in_exec || session.transaction.is_some() || session.postponed.is_some() {
         return Err(CommandError::text("ERR FLUSHSLOT is not allowed in transactions"));
     }
-    let server = session.turn.server;
+    let server = session.runner.server;
     let (Some(entry), Some(shared)) = (server.registry.find(args.at(0)), server.myself()) else {
         return Ok(());
     };
@@ -103,12 +103,12 @@ fn sync_slots(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
         ["ACK", "SNAPSHOT-EOF", "REQUEST-PAUSE", "PAUSED", "REQUEST-FAILOVER", "FAILOVER-GRANTED"];
     if args.is(2, "ESTABLISH") {
         let import = slot_words::import_of(args)?;
-        let cluster = &session.turn.server.cluster;
+        let cluster = &session.runner.server.cluster;
         cluster.check_import(&import).map_err(|error| CommandError::new(format!("ERR {error}")))?;
         if session.in_exec || session.transaction.is_some() || session.postponed.is_some() {
             return Err(CommandError::text("ERR Slots cannot be brought within a transaction"));
         }
-        if let Some(shared) = session.turn.server.myself() {
+        if let Some(shared) = session.runner.server.myself() {
             let take = move |client| slot_import::take_over(&shared, client, import);
             session.client.departs = Some(Box::new(take));
         }

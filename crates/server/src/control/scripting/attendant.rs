@@ -56,8 +56,8 @@ impl Attendant {
         if begun < self.next {
             return;
         }
-        let (server, own) = (session.turn.server, session.turn.worker);
-        let batch = session.turn.batch;
+        let (server, own) = (session.runner.server, session.runner.worker);
+        let batch = session.runner.batch;
         let counter = |worker| Counter {
             server,
             worker,
@@ -72,7 +72,7 @@ impl Attendant {
                 }
                 accepts = true;
             }
-            None => counter(own).serve_all(session.turn.neighbours),
+            None => counter(own).serve_all(session.runner.neighbours),
         }
         if accepts || self.is_held_up(server) {
             // Another worker serves new connections as ever.
@@ -81,11 +81,11 @@ impl Attendant {
             self.accept(server, is_free.then_some((own + 1) % width));
         }
         if let Some(handle) = server.workers.get(own) {
-            let mut letters = Vec::new();
-            let is_new = |letter: &WorkerMessage| matches!(letter, WorkerMessage::Accepted(..));
-            handle.mailbox.drain_if(&mut letters, is_new);
-            for letter in letters {
-                if let WorkerMessage::Accepted(stream, admitted) = letter {
+            let mut inbox = Vec::new();
+            let is_new = |mail: &WorkerMessage| matches!(mail, WorkerMessage::Accepted(..));
+            handle.mailbox.drain_if(&mut inbox, is_new);
+            for mail in inbox {
+                if let WorkerMessage::Accepted(stream, admitted) = mail {
                     self.arrived.push(server.client_of(stream, admitted, now()));
                 }
             }
@@ -107,8 +107,8 @@ impl Attendant {
     }
 
     fn accept(&mut self, server: &Server, to: Option<usize>) {
-        for door in server.doors.all().iter_mut() {
-            while let Ok(stream) = door.listener.accept() {
+        for bound in server.listeners.all().iter_mut() {
+            while let Ok(stream) = bound.listener.accept() {
                 let Some(admitted) = server.admit(&stream) else { continue };
                 match to {
                     Some(worker) => server.post(worker, WorkerMessage::Accepted(stream, admitted)),
@@ -152,10 +152,10 @@ struct Counter<'s> {
 }
 
 impl Counter<'_> {
-    fn serve_all(&self, seats: &mut [ClientSlot]) {
-        for (at, seat) in seats.iter_mut().enumerate() {
-            let token = u64::from(seat.generation()) << 32 | at as u64;
-            if let Some(client) = &mut seat.client {
+    fn serve_all(&self, client_slots: &mut [ClientSlot]) {
+        for (at, client_slot) in client_slots.iter_mut().enumerate() {
+            let token = u64::from(client_slot.generation()) << 32 | at as u64;
+            if let Some(client) = &mut client_slot.client {
                 self.serve(client, token);
             }
         }
@@ -297,7 +297,7 @@ impl Counter<'_> {
                 .map_err(|_| CommandError::text(shutdown::REFUSAL));
         }
         let (mut stats, mut ready, mut clock) = (Stats::default(), Vec::new(), Ticks::now());
-        let mut turn = CommandRunner {
+        let mut runner = CommandRunner {
             server: self.server,
             worker: self.worker,
             now: now(),
@@ -310,7 +310,7 @@ impl Counter<'_> {
             batch: &Batch::empty(),
         };
         let mut session = Session {
-            turn: &mut turn,
+            runner: &mut runner,
             client,
             token,
             others: None,

@@ -48,7 +48,7 @@ impl<'c> Locked<'c> {
         said: &'c mut Vec<u8>,
         rng: &'c mut Rng,
     ) -> Option<Self> {
-        let server: &'w Server = session.turn.server;
+        let server: &'w Server = session.runner.server;
         let settings: &'w Settings = &server.settings;
         let db = session.client.db;
         let mut view = session.lock(keys.iter().map(|key| (db, server.keyspace.locate(key))))?;
@@ -80,22 +80,22 @@ impl<'c> Locked<'c> {
         context.reply.truncate(0);
         context.keys.begin_command(request.keys.iter().map(|key| (key.name, key.at)));
         let tracker = session.client.caches().cloned();
-        let (server, ready) = (session.turn.server, &mut *session.turn.ready);
+        let (server, ready) = (session.runner.server, &mut *session.runner.ready);
         transactions::run_queued(server, context, tracker.as_ref(), request, unit, ready)
     }
 
     /// What was done goes to the journal as one, and to all who are to hear of it.
     fn end(self, session: &mut Session<'_, '_, '_>, is_cut_off: bool) {
         let Locked { mut context, unit } = self;
-        let server = session.turn.server;
+        let server = session.runner.server;
         if !is_cut_off {
             unit.record(context.keys.db());
         }
         for message in session.postponed.take().into_iter().flatten() {
             server.journal.append_stream_only(&message);
         }
-        let (id, ready) = (session.client.id, &mut *session.turn.ready);
-        execution::commit(server, &mut context.keys, id, session.turn.stats, ready);
+        let (id, ready) = (session.client.id, &mut *session.runner.ready);
+        execution::commit(server, &mut context.keys, id, session.runner.stats, ready);
     }
 }
 
@@ -135,7 +135,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         what: (&'h Code, Args<'h>),
         is_read_only: bool,
     ) -> Self {
-        let server = session.turn.server;
+        let server = session.runner.server;
         let flags = what.0.flags();
         let is_own = locked.is_none() && session.transaction.is_none();
         if is_own {
@@ -166,12 +166,12 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
     /// The script is over: what it did goes to the journal as one, and to all who are to hear of it.
     pub(super) fn end(self) {
         let session = self.session;
-        let server = session.turn.server;
+        let server = session.runner.server;
         // The client that ended the server in the middle of a script wants nothing of it.
         let is_cut_off = self.slow.is_some() && dispatch::is_stopping(server);
         if let Some(slow) = self.slow {
             server.scripts.slow.remove(&slow.script);
-            slow.attendant.end(server, session.turn.worker);
+            slow.attendant.end(server, session.runner.worker);
         }
         if let Some(locked) = self.locked {
             locked.end(session, is_cut_off);
@@ -186,7 +186,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
 
     /// Finds a command that scripts may run, with the keys that it names.
     fn admit<'b>(&mut self, args: Args<'b>) -> Result<Request<'b>, CommandError> {
-        let server = self.session.turn.server;
+        let server = self.session.runner.server;
         let entry = server.registry.find(args.at(0));
         let entry = entry.ok_or(CommandError::text(refusal::UNKNOWN_COMMAND))?;
         let command = entry.command;
@@ -205,7 +205,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         }
         let at = entry.one_key.then(|| server.keyspace.locate(args.at(1)));
         let request = Request::resolve(&server.keyspace, entry, args, at);
-        let now = self.session.turn.now;
+        let now = self.session.runner.now;
         users::check_script_call(server, self.session.client, &request, now)?;
         if flags.has(Flags::WRITE) && self.is_read_only {
             return Err(CommandError::text(refusal::WRITE_IN_READ_ONLY));
@@ -218,7 +218,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let at_hard_times = sub.map_or(command.flags, |sub| sub.flags);
         let admitted = match goes_on {
             true => Ok(()),
-            false => self.session.turn.check_times(self.session.client, entry, at_hard_times),
+            false => self.session.runner.check_times(self.session.client, entry, at_hard_times),
         };
         admitted.map_err(|fault| match fault.as_bytes().starts_with(b"MASTERDOWN ") {
             true => STALE,
@@ -232,23 +232,23 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
     /// A call that was not allowed counts as refused, and the error as answered.
     #[cold]
     fn count_refusal(&mut self, args: Args<'_>, fault: &CommandError) {
-        let turn = &mut *self.session.turn;
-        let entry = turn.server.registry.find(args.at(0));
-        if let Some(stats) = entry.and_then(|entry| turn.commands.get_mut(entry.number(args))) {
+        let runner = &mut *self.session.runner;
+        let entry = runner.server.registry.find(args.at(0));
+        if let Some(stats) = entry.and_then(|entry| runner.commands.get_mut(entry.number(args))) {
             stats.rejected += 1;
         }
-        turn.stats.errors += 1;
-        turn.server.count_error(&String::from_utf8_lossy(fault.as_bytes()));
+        runner.stats.errors += 1;
+        runner.server.count_error(&String::from_utf8_lossy(fault.as_bytes()));
     }
 
     /// In a cluster: whether the keys are here, and in the slot of the others.
     fn check_slots(&mut self, request: &Request<'_>) -> Result<(), CommandError> {
-        let (server, client) = (self.session.turn.server, &*self.session.client);
+        let (server, client) = (self.session.runner.server, &*self.session.client);
         if !server.cluster.is_on() {
             return Ok(());
         }
         let judged =
-            cluster::judge::of_request(server, client, request, self.session.turn.now, true);
+            cluster::judge::of_request(server, client, request, self.session.runner.now, true);
         judged.map_err(|_| NOT_LOCAL)?;
         for key in request.keys.iter().filter(|_| self.keeps_to_slot) {
             if *self.slot.get_or_insert(key.at.slot) != key.at.slot {
@@ -261,7 +261,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
     /// The script takes long: lets others know, and serves those whom it holds up.
     #[cold]
     fn be_slow(&mut self) -> Option<Interruption> {
-        let server = self.session.turn.server;
+        let server = self.session.runner.server;
         let slow = self.slow.get_or_insert_with(|| {
             let (code, args) = self.what;
             let function = match code {
@@ -302,7 +302,7 @@ fn enter(
 ) {
     let nanos = Ticks::now().nanos_since(begun);
     let ran = CompletedCommand { entry: request.entry, args: request.args, nanos, failed, reply };
-    session.turn.books().enter(session.client, &ran);
+    session.runner.recorder().enter(session.client, &ran);
 }
 
 impl Host for ScriptHost<'_, '_, '_, '_, '_> {
@@ -342,7 +342,7 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
     }
 
     fn may_run(&mut self, args: &[&[u8]]) -> Option<bool> {
-        let (server, client) = (self.session.turn.server, &*self.session.client);
+        let (server, client) = (self.session.runner.server, &*self.session.client);
         let entry = server.registry.find(args.first()?)?;
         if !entry.command.fits(args.len()) {
             return None;

@@ -1,4 +1,4 @@
-//! The log as it is written: what of the journal the files were handed, with the notes between, and how much of it is on
+//! The AOF as it is written: what of the journal the files were handed, with the notes between, and how much of it is on
 //! disk. When that is done, and what happens where it fails, the thread decides.
 
 use std::io;
@@ -20,7 +20,7 @@ const LATE_AFTER_MS: i64 = 900;
 /// Bytes of the journal taken at once.
 const TAKE_BYTES: usize = 4 << 20;
 
-/// The log that is written, and how far it is.
+/// The AOF that is written, and how far it is.
 pub struct Log {
     pub set: LogSet<FolderDisk>,
     pub(super) reader: Reader,
@@ -120,7 +120,7 @@ impl Log {
         Ok(())
     }
 
-    /// Says where in which history the log is, unless the last note and what follows it do: a replica that starts from
+    /// Says where in which history the AOF is, unless the last note and what follows it do: a replica that starts from
     /// it goes on from there, and those who follow a primary may, too.
     fn note_place(&mut self, marks: &Marks) -> io::Result<()> {
         let Some(id) = marks.name_at(self.position) else { return Ok(()) };
@@ -196,7 +196,7 @@ impl Log {
     }
 }
 
-/// The bytes of a part that the log is to have, each with the offset where it ends, up to an offset. Where it is to have
+/// The bytes of a part that the AOF is to have, each with the offset where it ends, up to an offset. Where it is to have
 /// none, they are empty; none crosses a place where the history is named anew.
 fn pieces<'p>(part: &'p Part, marks: &'p Marks, to: Offset) -> Vec<(&'p [u8], Offset)> {
     let (mut at, end) = (part.start, part.end().min(to));

@@ -1,4 +1,4 @@
-//! DEBUG LOADAOF: the log is forced to disk, the data forgotten, and read back from the files as a start would. It
+//! DEBUG LOADAOF: the AOF is forced to disk, the data forgotten, and read back from the files as a start would. It
 //! happens in the exclusive section, on the thread that owns the files.
 
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::server::{Server, now};
 use crate::worker_messages::WorkerMessage;
 
 impl Writer {
-    /// Reads the data back, if somebody asked for it. While a rewrite runs they wait: the log may have no base yet.
+    /// Reads the data back, if somebody asked for it. While a rewrite runs they wait: the AOF may have no base yet.
     pub(super) fn reload(&mut self) {
         if self.rewrite.is_some() || self.reloads.is_empty() {
             return;
@@ -38,7 +38,7 @@ impl Writer {
         server.wake_all();
     }
 
-    /// Returns whether the data is not what it was: no log is written, or the end of the log was missing.
+    /// Returns whether the data is not what it was: no log is written, or the end of the AOF was missing.
     pub(super) fn read_back(
         &mut self,
         server: &Server,
@@ -68,8 +68,8 @@ impl Writer {
                 &opened
             }
         };
-        let apart = states.last_mut().ok_or("no state")?;
-        let loaded = aof_load::reload(server, set, apart);
+        let applier_state = states.last_mut().ok_or("no state")?;
+        let loaded = aof_load::reload(server, set, applier_state);
         if loaded.is_err() || self.unread {
             // No client is served, and nothing takes the place of what is on disk, until it was read or a copy came.
             server.loading.store(loaded.is_err(), Ordering::Release);
@@ -91,14 +91,14 @@ impl Writer {
 
 /// Those who wait for keys find them now.
 fn serve_waiting(server: &Server, states: &mut Others<'_>) {
-    let Some(apart) = states.last_mut() else { return };
+    let Some(applier_state) = states.last_mut() else { return };
     if server.journal.is_active() && !server.journal.records_effects() {
         return;
     }
     let databases = (0..server.keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
     let mut ready = databases.flat_map(|db| server.blocked.waited_for(DbIndex(db))).collect();
     let mut rng = Rng::new(now().0.cast_unsigned());
-    server.serve_ready(&mut ready, now(), &mut apart.stats, &mut rng);
+    server.serve_ready(&mut ready, now(), &mut applier_state.stats, &mut rng);
 }
 
 fn answer(server: &Server, waiter: Arc<Waiter>, fine: bool) {

@@ -31,9 +31,12 @@ impl ReplicaSender<'_> {
     /// returns a reader of what happens since.
     pub(super) fn changes(&mut self, request: &SyncRequest) -> Result<Option<Reader>, End> {
         let server = self.server;
-        let follower = self.replica.follower.lock().clone();
+        let replica_state = self.replica.replica_state.lock().clone();
         let Some(position) = request.position else { return Ok(None) };
-        if !follower.is_larder || !follower.capabilities.eof || follower.snapshot_only {
+        if !replica_state.is_larder
+            || !replica_state.capabilities.eof
+            || replica_state.snapshot_only
+        {
             return Ok(None);
         }
         let Some(gathered) = server.changed.gather(position.offset) else { return Ok(None) };
@@ -60,9 +63,9 @@ impl ReplicaSender<'_> {
         gathered: Gathered,
     ) -> Option<(Cut, HashSet<KeyFingerprint>, ReplicationId)> {
         let server = self.server;
-        let lineage = server.replication.state().lineage;
+        let history = server.replication.state().history;
         let writes = server.journal.records_effects() && may_follow(server);
-        if !writes || !lineage.can_continue(from, Offset(0), server.journal.end()) {
+        if !writes || !history.can_continue(from, Offset(0), server.journal.end()) {
             return None;
         }
         let tags = server.changed.complete(gathered)?;
@@ -70,7 +73,7 @@ impl ReplicaSender<'_> {
         let keys: usize = dbs.map(|db| server.keyspace.len(DbIndex(db))).sum();
         // With most of them changed, all of them are simpler.
         let few = tags.len() <= keys / 2;
-        few.then(|| cut(server).ok()).flatten().map(|taken| (taken, tags, lineage.id))
+        few.then(|| cut(server).ok()).flatten().map(|taken| (taken, tags, history.id))
     }
 
     fn send_changes(
@@ -82,10 +85,10 @@ impl ReplicaSender<'_> {
         reader: &Reader,
     ) -> Result<(), End> {
         let (server, config) = (self.server, self.server.config());
-        let follower = {
-            let mut follower = self.replica.follower.lock();
-            follower.stage = Stage::Sending;
-            follower.clone()
+        let replica_state = {
+            let mut replica_state = self.replica.replica_state.lock();
+            replica_state.stage = Stage::Sending;
+            replica_state.clone()
         };
         let peer = self.replica.client.stream.peer();
         let (count, offset) = (tags.len(), position.offset);
@@ -96,7 +99,7 @@ impl ReplicaSender<'_> {
         let line = format!("+CHANGES {} {offset}\r\n", position.id);
         self.send(&[line.as_bytes(), b"$EOF:", &mark, b"\r\n"].concat(), Some(reader))?;
         let options = rdb::Options {
-            version: version_for(server, &follower),
+            version: version_for(server, &replica_state),
             compress: config.rdbcompression,
             checksum: config.rdbchecksum,
         };

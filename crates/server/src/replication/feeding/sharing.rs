@@ -72,19 +72,19 @@ pub(super) struct Ticket {
 }
 
 /// A replica that waits.
-struct ClientSlot {
+struct SyncRequest {
     number: u64,
     recipe: Recipe,
     is_larder: bool,
     since: Instant,
-    door: SyncSender<Ticket>,
+    answer: SyncSender<Ticket>,
     gone: Arc<AtomicBool>,
 }
 
 /// All who wait. Its lock is a leaf.
 #[derive(Default)]
 pub struct Gathering {
-    seats: Mutex<Vec<ClientSlot>>,
+    requests: Mutex<Vec<SyncRequest>>,
     copies: AtomicUsize,
     numbers: AtomicU64,
 }
@@ -102,7 +102,12 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         self.gone.store(true, Ordering::Release);
         let number = self.number;
-        self.server.replication.gathering.seats.lock().retain(|seat| seat.number != number);
+        self.server
+            .replication
+            .gathering
+            .requests
+            .lock()
+            .retain(|request| request.number != number);
     }
 }
 
@@ -113,29 +118,29 @@ impl Gathering {
     }
 
     /// Those whose copy is to begin now; they wait no longer.
-    fn take_due(&self, config: &Config, now: Instant) -> Vec<ClientSlot> {
-        let mut seats = self.seats.lock();
-        let Some(first) = seats.first() else { return Vec::new() };
+    fn take_due(&self, config: &Config, now: Instant) -> Vec<SyncRequest> {
+        let mut requests = self.requests.lock();
+        let Some(first) = requests.first() else { return Vec::new() };
         let (recipe, since) = (first.recipe, first.since);
-        let is_along = |seat: &ClientSlot| seat.recipe == recipe;
-        let count = seats.iter().filter(|seat| is_along(seat)).count();
+        let is_along = |request: &SyncRequest| request.recipe == recipe;
+        let count = requests.iter().filter(|request| is_along(request)).count();
         let most = config.repl_diskless_sync_max_replicas;
         let delay = Duration::from_secs(config.repl_diskless_sync_delay.into());
         let is_full = most > 0 && count >= most as usize;
         if recipe.diskless && !is_full && now.saturating_duration_since(since) < delay {
             return Vec::new();
         }
-        let (due, rest) = seats.drain(..).partition(is_along);
-        *seats = rest;
+        let (due, rest) = requests.drain(..).partition(is_along);
+        *requests = rest;
         due
     }
 
     /// There was no room for their copy: they wait on, before all others.
-    fn put_back(&self, mut due: Vec<ClientSlot>) {
-        let mut seats = self.seats.lock();
-        due.retain(|seat| !seat.gone.load(Ordering::Acquire));
-        due.append(&mut seats);
-        *seats = due;
+    fn put_back(&self, mut due: Vec<SyncRequest>) {
+        let mut requests = self.requests.lock();
+        due.retain(|request| !request.gone.load(Ordering::Acquire));
+        due.append(&mut requests);
+        *requests = due;
     }
 }
 
@@ -143,15 +148,15 @@ impl Gathering {
 pub(super) fn wait(server: &Server, recipe: Recipe, is_larder: bool) -> Waiting<'_> {
     let gathering = &server.replication.gathering;
     let number = gathering.numbers.fetch_add(1, Ordering::Relaxed);
-    let (door, tickets) = sync_channel(1);
+    let (answer, tickets) = sync_channel(1);
     let gone = Arc::new(AtomicBool::new(false));
     let (since, theirs) = (Instant::now(), Arc::clone(&gone));
-    gathering.seats.lock().push(ClientSlot {
+    gathering.requests.lock().push(SyncRequest {
         number,
         recipe,
         is_larder,
         since,
-        door,
+        answer,
         gone: theirs,
     });
     Waiting { server, number, gone, tickets }
@@ -161,14 +166,14 @@ pub(super) fn wait(server: &Server, recipe: Recipe, is_larder: bool) -> Waiting<
 pub(super) fn begin_due(server: &Arc<Server>) {
     let gathering = &server.replication.gathering;
     let due = gathering.take_due(&server.config(), Instant::now());
-    let Some(recipe) = due.first().map(|seat| seat.recipe) else { return };
+    let Some(recipe) = due.first().map(|request| request.recipe) else { return };
     let made = server.exclusively(|_| {
         if !may_follow(server) {
             return None;
         }
         keep_history(server);
-        changes::note_from_now(server, due.iter().any(|seat| seat.is_larder));
-        let id = server.replication.state().lineage.id;
+        changes::note_from_now(server, due.iter().any(|request| request.is_larder));
+        let id = server.replication.state().history.id;
         let taken = cut(server).ok()?;
         // A reader each, from the same moment on.
         let readers = due.iter().map(|_| server.journal.join(taken.offset).ok()).collect();
@@ -180,13 +185,13 @@ pub(super) fn begin_due(server: &Arc<Server>) {
     drop(reader);
     let position = Position { id, offset };
     let mut takers = Vec::new();
-    for (seat, reader) in due.into_iter().zip(readers) {
+    for (request, reader) in due.into_iter().zip(readers) {
         let (sink, pieces) = sync_channel(AHEAD);
         // A replica that has none, or is gone, finds out by itself.
         if let Some(reader) = reader
-            && seat.door.send(Ticket { position, reader, pieces }).is_ok()
+            && request.answer.send(Ticket { position, reader, pieces }).is_ok()
         {
-            takers.push(Taker { sink, gone: seat.gone });
+            takers.push(Taker { sink, gone: request.gone });
         }
     }
     let copy = Copy {
@@ -362,18 +367,18 @@ mod tests {
         Recipe { version: Version::DEFAULT, diskless: true, without_data: false };
     const BY_FILE: Recipe = Recipe { diskless: false, ..DISKLESS };
 
-    fn seat(gathering: &Gathering, recipe: Recipe, since: Instant) -> Arc<AtomicBool> {
+    fn request(gathering: &Gathering, recipe: Recipe, since: Instant) -> Arc<AtomicBool> {
         let gone = Arc::new(AtomicBool::new(false));
         let number = gathering.numbers.fetch_add(1, Ordering::Relaxed);
-        let (door, _) = sync_channel(1);
+        let (answer, _) = sync_channel(1);
         let theirs = Arc::clone(&gone);
-        let seat = ClientSlot { number, recipe, is_larder: false, since, door, gone: theirs };
-        gathering.seats.lock().push(seat);
+        let request = SyncRequest { number, recipe, is_larder: false, since, answer, gone: theirs };
+        gathering.requests.lock().push(request);
         gone
     }
 
-    fn numbers(seats: &[ClientSlot]) -> Vec<u64> {
-        seats.iter().map(|seat| seat.number).collect()
+    fn numbers(requests: &[SyncRequest]) -> Vec<u64> {
+        requests.iter().map(|request| request.number).collect()
     }
 
     #[test]
@@ -388,23 +393,23 @@ mod tests {
         let (gathering, begun) = (Gathering::default(), Instant::now());
         let second = Duration::from_secs(1);
         assert!(gathering.take_due(&set("0", "0"), begun).is_empty());
-        seat(&gathering, DISKLESS, begun);
-        seat(&gathering, BY_FILE, begun + second);
-        let gone = seat(&gathering, DISKLESS, begun + 2 * second);
+        request(&gathering, DISKLESS, begun);
+        request(&gathering, BY_FILE, begun + second);
+        let gone = request(&gathering, DISKLESS, begun + 2 * second);
         let config = set("5", "3");
         assert!(gathering.take_due(&config, begun + 4 * second).is_empty());
         let due = gathering.take_due(&config, begun + 5 * second);
         assert_eq!(numbers(&due), [0, 2]);
         gone.store(true, Ordering::Release);
         gathering.put_back(due);
-        assert_eq!(numbers(&gathering.seats.lock()), [0, 1], "who is gone does not come back");
+        assert_eq!(numbers(&gathering.requests.lock()), [0, 1], "who is gone does not come back");
         assert_eq!(numbers(&gathering.take_due(&config, begun + 5 * second)), [0]);
         let due = gathering.take_due(&config, begun + second);
         assert_eq!(numbers(&due), [1], "a file is not waited with");
         // As many as are wanted are waited for no longer.
-        seat(&gathering, DISKLESS, begun);
+        request(&gathering, DISKLESS, begun);
         assert!(gathering.take_due(&set("5", "2"), begun).is_empty());
-        seat(&gathering, DISKLESS, begun);
+        request(&gathering, DISKLESS, begun);
         assert_eq!(gathering.take_due(&set("5", "2"), begun).len(), 2);
     }
 

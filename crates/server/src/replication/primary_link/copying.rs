@@ -211,7 +211,7 @@ impl<'s> Session<'s, '_> {
             let same = {
                 let state = server.replication.state();
                 let id = copying.position.map(|position| position.id);
-                state.synced && id == Some(state.lineage.id)
+                state.synced && id == Some(state.history.id)
             };
             let flag = if same { &server.loading_beside } else { &server.loading };
             flag.store(true, Ordering::Release);
@@ -326,7 +326,7 @@ impl<'s> Session<'s, '_> {
         server.journal.append_raw(database, &[]);
         {
             let mut state = server.replication.state();
-            state.lineage.replace(id);
+            state.history.replace(id);
             state.synced = true;
         }
         server.name_history();
@@ -393,7 +393,7 @@ mod tests {
         let primary = Primary { host: "127.0.0.1".to_owned(), port };
         let server = server();
         server.set_journal(Mode::Follows, Some(Offset(100)));
-        let before = server.replication.state().lineage.id;
+        let before = server.replication.state().history.id;
         let mut applier = Applier::new(&server, DbIndex(0));
         let generation = server.replication.state().generation;
         let mut session = Session::new(&server, &primary, generation, &mut applier);

@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn rates_are_means_and_buffers_are_forgotten() {
-        let mut pulse = RecentRates::default();
+        let mut recent_rates = RecentRates::default();
         let begin = Instant::now();
         for beat in 0..200u32 {
             let at = begin + Duration::from_millis(100) * beat;
@@ -122,17 +122,17 @@ mod tests {
                 turns: beat,
                 turn_nanos: beat * 100,
             };
-            pulse.beat(at, counts, [buffer, 5]);
+            recent_rates.beat(at, counts, [buffer, 5]);
             if beat == 40 {
-                assert_eq!(pulse.largest(), [1000, 5]);
+                assert_eq!(recent_rates.largest(), [1000, 5]);
             }
         }
         let rates =
             Activity { commands: 500, received: 10_000, sent: 0, turns: 10, turn_nanos: 1000 };
-        assert_eq!(pulse.rates(), rates);
-        assert_eq!(pulse.largest(), [10, 5]);
-        pulse.beat(begin + Duration::from_secs(30), Activity::default(), [0, 0]);
-        pulse.reset();
-        assert_eq!(pulse.rates(), Activity::default());
+        assert_eq!(recent_rates.rates(), rates);
+        assert_eq!(recent_rates.largest(), [10, 5]);
+        recent_rates.beat(begin + Duration::from_secs(30), Activity::default(), [0, 0]);
+        recent_rates.reset();
+        assert_eq!(recent_rates.rates(), Activity::default());
     }
 }

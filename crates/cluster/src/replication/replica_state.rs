@@ -4,7 +4,7 @@
 use larder_base::number;
 use larder_base::time::Millis;
 
-use super::lineage::{Offset, Position, ReplicationHistory, ReplicationId};
+use super::history::{Offset, Position, ReplicationHistory, ReplicationId};
 
 /// What a replica can do (`REPLCONF capa`). Unknown words are ignored, as Redis does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -227,14 +227,14 @@ impl ReplicaState {
     pub fn decide(
         &self,
         request: &SyncRequest,
-        lineage: &ReplicationHistory,
+        history: &ReplicationHistory,
         first: Offset,
         end: Offset,
     ) -> Decision {
         match request.position {
-            Some(position) if lineage.can_continue(position, first, end) => {
+            Some(position) if history.can_continue(position, first, end) => {
                 let line = if self.capabilities.psync2 {
-                    format!("+CONTINUE {}\r\n", lineage.id)
+                    format!("+CONTINUE {}\r\n", history.id)
                 } else {
                     "+CONTINUE\r\n".to_owned()
                 };
@@ -280,15 +280,15 @@ mod tests {
     use super::*;
 
     fn told(words: &[&str]) -> (ReplicaState, Result<Answer, String>) {
-        let mut follower = ReplicaState::new(Millis(5));
+        let mut replica_state = ReplicaState::new(Millis(5));
         let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        let answer = follower.replconf(Millis(9_000), &args);
-        (follower, answer)
+        let answer = replica_state.replconf(Millis(9_000), &args);
+        (replica_state, answer)
     }
 
     #[test]
     fn it_learns_what_a_replica_tells() {
-        let (follower, answer) = told(&[
+        let (replica_state, answer) = told(&[
             "capa",
             "eof",
             "CAPA",
@@ -299,22 +299,22 @@ mod tests {
             "7000",
         ]);
         assert_eq!(answer, Ok(Answer::Ok));
-        assert_eq!(follower.capabilities, Capabilities { eof: true, psync2: true });
-        assert_eq!(follower.port, 7000);
+        assert_eq!(replica_state.capabilities, Capabilities { eof: true, psync2: true });
+        assert_eq!(replica_state.port, 7000);
         assert_eq!(told(&["version", "8.1.240"]).0.version, 0x0008_01f0);
         assert!(told(&["larder", "1"]).0.is_larder);
     }
 
     #[test]
     fn acknowledgements_are_silent_and_never_go_back() {
-        let (mut follower, answer) = told(&["ACK", "50", "FACK", "40"]);
+        let (mut replica_state, answer) = told(&["ACK", "50", "FACK", "40"]);
         assert_eq!(answer, Ok(Answer::Silence));
-        assert_eq!((follower.acked, follower.durable), (Offset(50), Some(Offset(40))));
-        assert_eq!(follower.lag_s(Millis(11_500)), 0);
-        follower.stage = Stage::Online;
-        assert_eq!(follower.lag_s(Millis(11_500)), 2);
-        follower.replconf(Millis(9_001), &[b"ack", b"30"]).expect("fine");
-        assert_eq!(follower.acked, Offset(50));
+        assert_eq!((replica_state.acked, replica_state.durable), (Offset(50), Some(Offset(40))));
+        assert_eq!(replica_state.lag_s(Millis(11_500)), 0);
+        replica_state.stage = Stage::Online;
+        assert_eq!(replica_state.lag_s(Millis(11_500)), 2);
+        replica_state.replconf(Millis(9_001), &[b"ack", b"30"]).expect("fine");
+        assert_eq!(replica_state.acked, Offset(50));
     }
 
     #[test]
@@ -342,19 +342,20 @@ mod tests {
 
     #[test]
     fn the_answer_names_the_history_to_those_who_understand() {
-        let lineage = ReplicationHistory::new(ReplicationId::from_bits([1; 20]));
-        let position = Some(Position { id: lineage.id, offset: Offset(5) });
+        let history = ReplicationHistory::new(ReplicationId::from_bits([1; 20]));
+        let position = Some(Position { id: history.id, offset: Offset(5) });
         let request = SyncRequest { position, failover: false, old: false };
-        let mut follower = ReplicaState::new(Millis(0));
-        let decide =
-            |follower: &ReplicaState| follower.decide(&request, &lineage, Offset(0), Offset(9));
+        let mut replica_state = ReplicaState::new(Millis(0));
+        let decide = |replica_state: &ReplicaState| {
+            replica_state.decide(&request, &history, Offset(0), Offset(9))
+        };
         assert_eq!(
-            decide(&follower),
+            decide(&replica_state),
             Decision::Continue { from: Offset(5), line: "+CONTINUE\r\n".to_owned() }
         );
-        follower.capabilities.psync2 = true;
-        let line = format!("+CONTINUE {}\r\n", lineage.id);
-        assert_eq!(decide(&follower), Decision::Continue { from: Offset(5), line });
-        assert_eq!(follower.decide(&request, &lineage, Offset(6), Offset(9)), Decision::Full);
+        replica_state.capabilities.psync2 = true;
+        let line = format!("+CONTINUE {}\r\n", history.id);
+        assert_eq!(decide(&replica_state), Decision::Continue { from: Offset(5), line });
+        assert_eq!(replica_state.decide(&request, &history, Offset(6), Offset(9)), Decision::Full);
     }
 }

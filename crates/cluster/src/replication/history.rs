@@ -127,7 +127,7 @@ impl ReplicationHistory {
         *self = ReplicationHistory::new(id);
     }
 
-    /// Whether a node of this lineage, which still holds the bytes from `first` (an offset) up to `end`, can
+    /// Whether a node of this history, which still holds the bytes from `first` (an offset) up to `end`, can
     /// go on from where a replica stands that asks for the byte after `asked.offset`.
     ///
     /// As Redis: the id is the present one, or the previous one up to the fork.
@@ -166,10 +166,10 @@ mod tests {
 
     #[test]
     fn a_promoted_node_continues_the_old_history_up_to_the_fork_only() {
-        let mut lineage = ReplicationHistory::new(id(1));
-        lineage.promote(id(2), Offset(100));
+        let mut history = ReplicationHistory::new(id(1));
+        history.promote(id(2), Offset(100));
         let ask = |id, offset| {
-            lineage.can_continue(Position { id, offset: Offset(offset) }, Offset(50), Offset(300))
+            history.can_continue(Position { id, offset: Offset(offset) }, Offset(50), Offset(300))
         };
         assert!(ask(id(1), 100), "it holds exactly what the old primary had sent");
         assert!(!ask(id(1), 101), "it has a byte of the old history that nobody else has");
@@ -182,19 +182,19 @@ mod tests {
 
     #[test]
     fn nothing_continues_from_no_history() {
-        let lineage = ReplicationHistory::new(id(1));
+        let history = ReplicationHistory::new(id(1));
         let asked = Position { id: ReplicationId::NONE, offset: Offset(0) };
-        assert!(!lineage.can_continue(asked, Offset(0), Offset(10)));
+        assert!(!history.can_continue(asked, Offset(0), Offset(10)));
     }
 
     #[test]
     fn a_renamed_history_forks_and_a_replaced_one_forgets() {
-        let mut lineage = ReplicationHistory::new(id(1));
-        lineage.continue_as(id(1), Offset(5));
-        assert_eq!(lineage, ReplicationHistory::new(id(1)));
-        lineage.continue_as(id(2), Offset(5));
-        assert_eq!((lineage.previous, lineage.fork), (id(1), Some(Offset(6))));
-        lineage.replace(id(3));
-        assert_eq!(lineage, ReplicationHistory::new(id(3)));
+        let mut history = ReplicationHistory::new(id(1));
+        history.continue_as(id(1), Offset(5));
+        assert_eq!(history, ReplicationHistory::new(id(1)));
+        history.continue_as(id(2), Offset(5));
+        assert_eq!((history.previous, history.fork), (id(1), Some(Offset(6))));
+        history.replace(id(3));
+        assert_eq!(history, ReplicationHistory::new(id(3)));
     }
 }

@@ -1,4 +1,4 @@
-//! A glance at one string: a read of it without a view, for the one question that a cache is asked most. It answers only
+//! The fast path to one string: a read of it without a view, for the one question that a cache is asked most. It answers only
 //! where there is nothing to say beside the value; every other case is a view's.
 
 use larder_base::time::Millis;
