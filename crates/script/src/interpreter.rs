@@ -305,7 +305,7 @@ fn error_text(vm: &Vm, raise: Raise) -> (Vec<u8>, Cause) {
             match vm.heap.get(table, vm.session.fields.name(Field::Err)) {
                 Value::Str(message) => (vm.heap.strings.bytes(message).to_vec(), cause),
                 // Here redis-server 7.0.15 dies.
-                _ => (text("ERR the error is a table without a text in 'err'"), cause),
+                _ => (text("ERR unknown error"), cause),
             }
         }
         Raise::Error(value) => {

@@ -32,9 +32,7 @@ impl Refusal {
     fn fault(&self) -> CommandError {
         let object = String::from_utf8_lossy(&self.object);
         match self.denial {
-            Denial::Database => {
-                CommandError::text("NOPERM this user has no permissions to access the database")
-            }
+            Denial::Database => CommandError::text("NOPERM No permissions to access database"),
             Denial::Command => CommandError::new(format!(
                 "NOPERM this user has no permissions to run the '{object}' command"
             )),
@@ -65,7 +63,7 @@ impl Refusal {
     pub(super) fn fault_in_wait(&self, user: &User) -> CommandError {
         let object = String::from_utf8_lossy(&self.object);
         match self.denial {
-            Denial::Database => CommandError::text("NOPERM No permissions to access the database"),
+            Denial::Database => CommandError::text("NOPERM No permissions to access database"),
             Denial::Command => CommandError::new(format!(
                 "NOPERM User {} has no permissions to run the '{object}' command",
                 String::from_utf8_lossy(user.name())
@@ -78,7 +76,7 @@ impl Refusal {
     /// The error that a script gets.
     fn fault_in_script(&self) -> CommandError {
         CommandError::text(match self.denial {
-            Denial::Database => "ERR The user executing the script can't access the database",
+            Denial::Database => "ERR ACL failure in script: No permissions to access database",
             Denial::Command => {
                 "ERR The user executing the script can't run this command or subcommand"
             }
@@ -95,7 +93,7 @@ impl Refusal {
     /// The answer of ACL DRYRUN.
     pub fn explain(&self) -> Vec<u8> {
         let (head, tail): (&[u8], &[u8]) = match self.denial {
-            Denial::Database => (b"access the '", b"' database"),
+            Denial::Database => (b"access database ", b""),
             Denial::Command => (b"run the '", b"' command"),
             Denial::Key(_) => (b"access the '", b"' key"),
             Denial::Channel(_) => (b"access the '", b"' channel"),
@@ -184,14 +182,19 @@ pub fn judge(user: &User, request: &Request<'_>, db: DbIndex) -> Result<(), Refu
     }
     let needs = Needs::of(request, db);
     user.judge(&needs.call(request.entry, request.args)).map_err(|denial| {
+        let command =
+            || super::catalog().name(CommandId(request.entry.number(request.args))).into();
         let object = match denial {
-            Denial::Database => match needs.databases.iter().max() {
-                Some(number) => number.to_string().into_bytes(),
-                None => b"*".to_vec(),
-            },
-            Denial::Command => {
-                super::catalog().name(CommandId(request.entry.number(request.args))).into()
+            Denial::Database => {
+                let is_denied = |number: &&u32| {
+                    let databases = Databases::These(std::slice::from_ref(number));
+                    user.judge(&Call { databases, ..needs.call(request.entry, request.args) })
+                        .is_err()
+                };
+                let denied = needs.databases.iter().find(is_denied);
+                denied.map_or_else(command, |number| number.to_string().into_bytes())
             }
+            Denial::Command => command(),
             Denial::Key(at) => needs.keys.get(at).map_or(&b""[..], |key| key.name).to_vec(),
             Denial::Channel(at) => needs.channels.get(at).map_or(&b""[..], |of| of.name).to_vec(),
         };
@@ -239,8 +242,13 @@ impl<'b> Needs<'b> {
         };
         let is_pattern = command.name == "psubscribe";
         let flags = command.flags;
-        let touches_data =
-            !keys.is_empty() || flags.has(Flags::READONLY) || flags.has(Flags::WRITE);
+        let is_cluster =
+            |subs: &[&str]| command.name == "cluster" && subs.iter().any(|sub| args.is(1, sub));
+        let touches_data = !keys.is_empty()
+            || flags.has(Flags::READONLY)
+            || flags.has(Flags::WRITE)
+            || command.name == "clusterscan"
+            || is_cluster(&["GETKEYSINSLOT", "COUNTKEYSINSLOT"]);
         let mut databases = named_databases(command.name, args);
         if touches_data && !matches!(command.name, "flushall" | "swapdb") {
             databases.push(u32::from(db.0));
@@ -249,7 +257,9 @@ impl<'b> Needs<'b> {
             keys,
             channels: names.iter().map(|name| ChannelUse { name, is_pattern }).collect(),
             databases,
-            all_databases: command.name == "flushall",
+            // A slot has keys in each of them.
+            all_databases: command.name == "flushall"
+                || is_cluster(&["FLUSHSLOT", "MIGRATESLOTS", "CANCELSLOTMIGRATIONS", "SYNCSLOTS"]),
         }
     }
 

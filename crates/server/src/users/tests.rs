@@ -251,13 +251,25 @@ fn databases_are_judged_where_the_request_goes() {
         ("SWAPDB 1 2", false),
         ("FLUSHDB", true),
         ("FLUSHALL", false),
+        ("CLUSTER FLUSHSLOT 1", false),
+        ("CLUSTER MIGRATESLOTS SLOTSRANGE 1 1 NODE id", false),
+        ("CLUSTER CANCELSLOTMIGRATIONS", false),
+        ("CLUSTER SYNCSLOTS ESTABLISH", false),
+        ("CLUSTER GETKEYSINSLOT 1 1", true),
         ("PING", true),
     ] {
         assert_eq!(refused("db=0,1", line), !allowed, "{line}");
         assert!(!refused("alldbs", line), "{line}");
     }
-    for (line, allowed) in [("GET k", false), ("DBSIZE", false), ("PING", true), ("SELECT 1", true)]
-    {
+    for (line, allowed) in [
+        ("GET k", false),
+        ("DBSIZE", false),
+        ("CLUSTER GETKEYSINSLOT 1 1", false),
+        ("CLUSTER COUNTKEYSINSLOT 1", false),
+        ("CLUSTERSCAN 0", false),
+        ("PING", true),
+        ("SELECT 1", true),
+    ] {
         assert_eq!(refused("db=1", line), !allowed, "{line}");
     }
 }
