@@ -326,6 +326,8 @@ fn a_certificate_may_name_its_user() {
     assert_eq!(ask("client", &["acl", "whoami"]), "client");
     assert!(ask("client", &["get", "foreign"]).starts_with("NOPERM"));
     assert!(ask("nobody", &["acl", "whoami"]).starts_with("NOAUTH"));
+    let refusal = ask("client", &["acl", "log", "1"]);
+    assert!(refusal.contains("tls-cert") && refusal.contains("nobody"), "{refusal}");
     assert_eq!(ask("client", &["acl", "setuser", "client", "off"]), "OK");
     assert!(ask("client", &["acl", "whoami"]).starts_with("NOAUTH"));
 }
@@ -374,4 +376,26 @@ fn who_does_not_begin_to_speak_tls_is_closed_in_time() {
     assert!(told.is_empty() || told.starts_with(&[0x15]), "an alert of TLS at most: {told:?}");
     assert!(begun.elapsed().as_secs() >= 9, "{:?}", begun.elapsed());
     assert_eq!(encrypted.server.ask("PUBSUB NUMSUB news")[1], "1", "who is silent later may be");
+}
+
+#[test]
+fn info_tells_which_certificates_are_in_force_and_for_how_long() {
+    let encrypted = Encrypted::start("tls-info", &[]);
+    let info = encrypted.ask(&["info", "tls"]);
+    for name in ["server", "ca"] {
+        let file = encrypted.folder.path(&format!("{name}.crt"));
+        let openssl = |args: &[&str]| {
+            let mut openssl = Command::new("openssl");
+            openssl.args(["x509", "-noout", "-in"]).arg(&file).args(args).output().unwrap()
+        };
+        let field = |field: &str| {
+            let head = format!("tls_{name}_cert_{field}:");
+            info.lines().find_map(|line| line.strip_prefix(&head)).unwrap()
+        };
+        assert_eq!(text(&openssl(&["-serial"])), format!("serial={}", field("serial")));
+        let left: u64 = field("expires_in_seconds").parse().unwrap();
+        let lasts = |seconds: u64| openssl(&["-checkend", &seconds.to_string()]).status.success();
+        assert!(lasts(left - 600) && !lasts(left + 600), "{info}");
+    }
+    assert!(info.contains("tls_client_cert_serial:none"), "{info}");
 }

@@ -16,4 +16,7 @@ pub use mailbox::Mailbox;
 pub use outcome::{ReadOutcome, WriteOutcome};
 pub use reactor::{Event, Interest, Reactor, Token, Wait, Waker};
 pub use stream::{PeerAddr, Stream, Until};
-pub use tls::{CertificateField, ClientCertificates, KeyFile, SessionLimits, TlsConfig, TlsFiles};
+pub use tls::{
+    CertificateExpiry, CertificateField, ClientCertificates, Expiries, KeyFile, SessionLimits,
+    TlsConfig, TlsFiles,
+};

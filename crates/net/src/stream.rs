@@ -151,8 +151,8 @@ impl Stream {
     }
 
     /// What the certificate that the peer has shown says there; nothing if it has shown none.
-    pub fn certificate_names(&self, field: CertificateField) -> Vec<String> {
-        self.tls.as_ref().map(|tls| tls.lock().names(field)).unwrap_or_default()
+    pub fn certificate_names(&self, field: CertificateField) -> Option<Vec<String>> {
+        self.tls.as_ref()?.lock().names(field)
     }
 
     /// Whether what it carries is encrypted.

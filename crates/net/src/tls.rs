@@ -18,8 +18,8 @@ use rustls::{AlertDescription, ClientConnection, Connection, ServerConnection};
 use crate::outcome::{ReadOutcome, WriteOutcome};
 use crate::socket;
 
-pub use certificate::CertificateField;
-pub use files::{ClientCertificates, KeyFile, TlsConfig, TlsFiles};
+pub use certificate::{CertificateExpiry, CertificateField};
+pub use files::{ClientCertificates, Expiries, KeyFile, TlsConfig, TlsFiles};
 pub use sessions::SessionLimits;
 
 /// Bytes taken from a socket at once: a record of the greatest size.
@@ -72,9 +72,9 @@ impl TlsState {
     }
 
     /// What the certificate that the peer has shown says there; nothing if it has shown none.
-    pub(crate) fn names(&self, field: CertificateField) -> Vec<String> {
+    pub(crate) fn names(&self, field: CertificateField) -> Option<Vec<String>> {
         let shown = self.connection.peer_certificates().and_then(<[_]>::first);
-        shown.map(|shown| certificate::names(shown, field)).unwrap_or_default()
+        shown.map(|shown| certificate::names(shown, field))
     }
 
     pub(crate) fn is_handshaking(&self) -> bool {

@@ -29,6 +29,28 @@ pub fn names(certificate: &CertificateDer<'_>, field: CertificateField) -> Vec<S
     found.unwrap_or_default().into_iter().filter(is_plain).collect()
 }
 
+/// Which certificate it is, and when it ends.
+#[derive(Clone, Debug)]
+pub struct CertificateExpiry {
+    /// Its serial number, as OpenSSL prints it.
+    pub serial: String,
+    /// Its last valid moment.
+    pub until: SystemTime,
+}
+
+impl CertificateExpiry {
+    pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<CertificateExpiry> {
+        let fields = Fields::of(certificate).ok()?;
+        let digits = match fields.serial.value() {
+            // A leading zero only says that the number is positive.
+            [0, rest @ ..] if !rest.is_empty() => rest,
+            all => all,
+        };
+        let serial = digits.iter().map(|byte| format!("{byte:02X}")).collect();
+        Some(CertificateExpiry { serial, until: fields.times().ok()?.1.to_system_time() })
+    }
+}
+
 /// Whether it holds now.
 ///
 /// # Errors
@@ -48,8 +70,9 @@ pub fn check_time(certificate: &CertificateDer<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// The signed part of a certificate (RFC 5280, TBSCertificate), from the validity on.
+/// The signed part of a certificate (RFC 5280, TBSCertificate).
 struct Fields<'c> {
+    serial: AnyRef<'c>,
     validity: AnyRef<'c>,
     subject: AnyRef<'c>,
     /// The key, and whatever follows.
@@ -63,11 +86,12 @@ impl<'c> Fields<'c> {
         let mut fields = parts(signed)?.into_iter().peekable();
         // The version is left out in those of version 1.
         let _ = fields.next_if(|field| field.tag() != Tag::Integer);
-        // Behind the number, the kind of signature and the issuer.
-        let mut fields = fields.skip(3);
+        let serial = fields.next().ok_or(der::ErrorKind::Failed)?;
+        // Behind the kind of signature and the issuer.
+        let mut fields = fields.skip(2);
         let mut next = || fields.next().ok_or(der::ErrorKind::Failed);
         let (validity, subject) = (next()?, next()?);
-        Ok(Fields { validity, subject, rest: fields.collect() })
+        Ok(Fields { serial, validity, subject, rest: fields.collect() })
     }
 
     fn times(&self) -> der::Result<(DateTime, DateTime)> {

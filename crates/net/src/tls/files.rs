@@ -15,7 +15,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoClientAuth, NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
-use super::certificate::check_time;
+use super::certificate::{CertificateExpiry, check_time};
 use super::ciphers;
 use super::sessions::{SessionCache, SessionLimits};
 use super::trust::OfAuthorities;
@@ -105,6 +105,24 @@ struct Sides {
     clients: Option<Arc<ServerConfig>>,
     servers: Option<Arc<ServerConfig>>,
     connect: Option<Arc<ClientConfig>>,
+    expiries: Expiries,
+}
+
+/// When the certificates in force end.
+#[derive(Clone, Debug, Default)]
+pub struct Expiries {
+    /// The one shown to clients.
+    pub own: Option<CertificateExpiry>,
+    /// The one shown to other servers, if that is another.
+    pub towards_servers: Option<CertificateExpiry>,
+    /// The authority that ends first.
+    pub authority: Option<CertificateExpiry>,
+}
+
+/// The trusted authorities.
+struct Authorities {
+    roots: RootCertStore,
+    first_to_end: Option<CertificateExpiry>,
 }
 
 impl TlsConfig {
@@ -114,15 +132,20 @@ impl TlsConfig {
     /// A text that names the file and what is wrong with it.
     pub fn read(files: &TlsFiles) -> Result<TlsConfig, String> {
         let provider = Arc::new(ciphers::provider(&files.ciphers, &files.suites)?);
-        let roots = match files.links || files.clients != ClientCertificates::Ignored {
-            true => Some(Arc::new(authorities_of_servers(files)?)),
-            false => None,
+        let (roots, authority) = match files.links || files.clients != ClientCertificates::Ignored {
+            true => {
+                let found = authorities_of_servers(files)?;
+                (Some(Arc::new(found.roots)), found.first_to_end)
+            }
+            false => (None, None),
         };
         let own = Identity::read(&files.own)?;
         let accepting = |clients| accept(files, &provider, roots.clone(), clients, &own);
         let mut sides = Sides { clients: Some(accepting(files.clients)?), ..Sides::default() };
+        sides.expiries = Expiries { own: own.expiry(), towards_servers: None, authority };
         if let Some(roots) = roots.clone().filter(|_| files.links) {
             let other = files.towards_servers.as_ref().map(Identity::read).transpose()?;
+            sides.expiries.towards_servers = other.as_ref().and_then(Identity::expiry);
             let shown = Some(other.as_ref().unwrap_or(&own));
             sides.servers = Some(accepting(ClientCertificates::Required)?);
             sides.connect = Some(connect(&files.protocols, &provider, roots, shown)?);
@@ -139,13 +162,18 @@ impl TlsConfig {
         let provider = Arc::new(ciphers::provider("", "")?);
         let (file, folder) =
             if trusted.is_dir() { (None, Some(trusted)) } else { (Some(trusted), None) };
-        let roots = authorities(file, folder)?;
+        let roots = authorities(file, folder)?.roots;
         if roots.is_empty() {
             return Err(about(trusted, "there is no authority in it"));
         }
         let shown = shown.map(Identity::read).transpose()?;
         let connect = Some(connect("", &provider, Arc::new(roots), shown.as_ref())?);
         Ok(TlsConfig(Arc::new(Sides { connect, ..Sides::default() })))
+    }
+
+    /// When its certificates end.
+    pub fn expiries(&self) -> &Expiries {
+        &self.0.expiries
     }
 
     /// For clients that connect.
@@ -183,6 +211,10 @@ impl Identity<'_> {
             check_time(first).map_err(|error| about(&files.certificate, error))?;
         }
         Ok(Identity { files, chain, key: key(files)? })
+    }
+
+    fn expiry(&self) -> Option<CertificateExpiry> {
+        CertificateExpiry::of(self.chain.first()?)
     }
 
     fn refused(&self, error: impl Display) -> String {
@@ -292,21 +324,22 @@ fn key(files: &KeyFile) -> Result<PrivateKeyDer<'static>, String> {
     })
 }
 
-fn authorities_of_servers(files: &TlsFiles) -> Result<RootCertStore, String> {
-    let roots = authorities(files.authorities.as_deref(), files.authorities_dir.as_deref())?;
-    if roots.is_empty() {
+fn authorities_of_servers(files: &TlsFiles) -> Result<Authorities, String> {
+    let found = authorities(files.authorities.as_deref(), files.authorities_dir.as_deref())?;
+    if found.roots.is_empty() {
         return Err("Others have to show certificates (tls-auth-clients, tls-replication, tls-cluster), but neither \
                     tls-ca-cert-file nor tls-ca-cert-dir gives an authority to judge them by"
             .to_owned());
     }
-    Ok(roots)
+    Ok(found)
 }
 
 /// Those of a file and of all files in a folder.
-fn authorities(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
+fn authorities(file: Option<&Path>, folder: Option<&Path>) -> Result<Authorities, String> {
+    let (mut roots, mut ends) = (RootCertStore::empty(), Vec::new());
     if let Some(path) = file {
         for certificate in certificates(path)? {
+            ends.extend(CertificateExpiry::of(&certificate));
             roots.add(certificate).map_err(|error| about(path, error))?;
         }
     }
@@ -316,8 +349,9 @@ fn authorities(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCertSto
             let path = entry.map_err(|error| about(folder, error))?.path();
             // Such a folder holds lists of revoked certificates and notes, too, and each file a second time as a link.
             let Ok(found) = certificates(&path) else { continue };
+            ends.extend(found.iter().filter_map(CertificateExpiry::of));
             roots.add_parsable_certificates(found);
         }
     }
-    Ok(roots)
+    Ok(Authorities { roots, first_to_end: ends.into_iter().min_by_key(|end| end.until) })
 }

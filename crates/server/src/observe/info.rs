@@ -177,6 +177,7 @@ pub const SECTIONS: &[Section] = &[
     each("Latencystats", Shown::WithAll, lists::latency_stats),
     fixed("Cluster", metrics::CLUSTER),
     each("Keyspace", Shown::Usually, lists::keyspace),
+    each("TLS", Shown::WithAll, lists::certificates),
     each("Eviction", Shown::WithAll, lists::evictions),
     Section { name: "Debug", shown: Shown::Alone, rows: Rows::Fixed(turns::DEBUG) },
 ];

@@ -1,11 +1,30 @@
 //! The sections of INFO that have a line for each of what there is: commands, errors, databases.
 
+use std::time::SystemTime;
+
 use larder_store::DbIndex;
 
 use crate::observe::snapshot::Snapshot;
 use crate::stats::CommandStats;
 
 type Lines = Vec<(String, String)>;
+
+/// The certificates in force, under Valkey's names: a monitor can warn before one ends.
+pub fn certificates(snapshot: &Snapshot<'_>) -> Lines {
+    let tls = snapshot.server.certificates.current();
+    let all = tls.map(|tls| tls.expiries().clone()).unwrap_or_default();
+    let mut lines = Lines::new();
+    for (name, expiry) in
+        [("server", all.own), ("client", all.towards_servers), ("ca", all.authority)]
+    {
+        let left = expiry.as_ref().and_then(|end| end.until.duration_since(SystemTime::now()).ok());
+        let serial = expiry.map_or_else(|| "none".to_owned(), |expiry| expiry.serial);
+        lines.push((format!("tls_{name}_cert_serial"), serial));
+        let seconds = left.unwrap_or_default().as_secs();
+        lines.push((format!("tls_{name}_cert_expires_in_seconds"), seconds.to_string()));
+    }
+    lines
+}
 
 /// Commands that ran or were refused.
 pub fn command_stats(snapshot: &Snapshot<'_>) -> Lines {

@@ -529,6 +529,9 @@ pub const STATS: &[Metric] = &[
     Metric::counter("acl_access_denied_channel", "Channels that a user may not touch.", |s| {
         Count(s.server.users.log.count("channel"))
     }),
+    Metric::counter("acl_access_denied_tls_cert", "Certificates that named no user.", |s| {
+        Count(s.server.users.log.count("tls-cert"))
+    }),
     Metric::counter("acl_access_denied_db", "Databases that a user may not touch.", |s| {
         Count(s.server.users.log.count("database"))
     }),

@@ -2,10 +2,11 @@
 
 use larder_net::CertificateField;
 
+use super::log::Entry;
 use crate::client::Client;
 use crate::config::TlsUser;
 use crate::log::verbose;
-use crate::server::Server;
+use crate::server::{Server, now};
 
 /// Logs a client in whose handshake is over, if its certificate names a user who may. Others begin as anybody does.
 #[cold]
@@ -16,15 +17,30 @@ pub fn log_in_by_certificate(server: &Server, client: &mut Client) {
         TlsUser::CommonName => CertificateField::CommonName,
         TlsUser::Uri => CertificateField::Uri,
     };
-    let names = client.stream.certificate_names(field);
+    let Some(names) = client.stream.certificate_names(field) else { return };
     let users = server.users.all();
-    let known = names.iter().find_map(|name| users.find(name.as_bytes()));
-    match known.filter(|user| user.is_enabled()) {
+    let known = names
+        .iter()
+        .filter_map(|name| users.find(name.as_bytes()))
+        .find(|user| user.is_enabled())
+        .cloned();
+    drop(users);
+    match known {
         Some(user) => {
             client.authenticated = true;
-            client.log_in(user.clone());
+            client.log_in(user);
         }
         None => {
+            let entry = Entry {
+                count: 1,
+                reason: "tls-cert",
+                context: "toplevel",
+                object: Vec::new(),
+                username: names.first().cloned().unwrap_or_default().into_bytes(),
+                at: now(),
+                client: client.describe(now()),
+            };
+            server.users.log.add(entry, server.config().acllog_max_len);
             let peer = client.stream.peer();
             verbose(&format!("The certificate of the client at {peer} names no user: {names:?}"));
         }

@@ -17,7 +17,7 @@ const TEXT_BYTES_MAX: usize = 1024;
 pub struct Entry {
     /// How often it happened.
     pub count: i64,
-    /// `auth`, `command`, `key`, `channel` or `database`.
+    /// `auth`, `command`, `key`, `channel`, `database` or `tls-cert`.
     pub reason: &'static str,
     /// `toplevel` or `multi`.
     pub context: &'static str,
@@ -41,7 +41,7 @@ pub struct AclLog {
 }
 
 /// What INFO counts; wrong passwords each worker counts itself.
-const REASONS: [&str; 4] = ["command", "key", "channel", "database"];
+const REASONS: [&str; 5] = ["command", "key", "channel", "database", "tls-cert"];
 
 impl AclLog {
     /// Adds a refusal; at most `len_max` entries are kept.
