@@ -1,5 +1,6 @@
 //! `cargo xtask package`: a Debian package and an archive of the program with its man page, completions and sample configuration,
-//! and their checksums. All texts come from the program itself and from `packaging`; nothing is installed here.
+//! their checksums, and the folder from which a container image is built.
+//! All texts come from the program itself and from `packaging`; nothing is installed here.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -48,7 +49,7 @@ struct Program {
     version: String,
 }
 
-/// Builds both: for this machine, for `--target TRIPLE`, or with `--program PATH`, which is there.
+/// Builds all: for this machine, for `--target TRIPLE`, or with `--program PATH`, which is there.
 pub fn run(args: &[String]) -> Result<()> {
     let path = match args {
         [] => build(&format!("{}-unknown-linux-gnu", std::env::consts::ARCH))?,
@@ -72,7 +73,11 @@ pub fn run(args: &[String]) -> Result<()> {
         let size = fs::metadata(target.join(&file))?.len();
         println!("{}  {:.1} MB", target.join(&file).display(), size as f64 / 1e6);
     }
-    Ok(())
+    if libc_needed(&fs::read(&program.path)?).is_some() {
+        println!("no container image: the program is not linked statically");
+        return Ok(());
+    }
+    image(&program, &target.join("image"))
 }
 
 /// Linked statically, so that it runs on any Linux: else it would want a glibc as new as the one of the machine that built it.
@@ -144,22 +149,11 @@ fn debian(program: &Program, target: &Path) -> Result<String> {
         put(&staged, place, program.printed(args)?.as_bytes(), 0o644)?;
     }
     run_program(Command::new("gzip").arg("-9n").arg(staged.join("usr/share/man/man1/larder.1")))?;
-    let configuration = staged.join("etc/larder/larder.conf");
-    let sample = fs::read_to_string(&configuration)?;
-    let packaged = sample.replace("\n#dir .\n", "\ndir /var/lib/larder\n");
-    if packaged == sample {
-        bail!("the sample configuration has no line for the data's folder");
-    }
-    fs::write(&configuration, packaged)?;
+    configure(program, &staged, &["dir /var/lib/larder"])?;
     let own = root().join("packaging");
     let unit = fs::read(own.join("larder.service"))?;
     put(&staged, "usr/lib/systemd/system/larder.service", &unit, 0o644)?;
-    let mut licences = b"Larder is under either of these licences, as you like.\n\n".to_vec();
-    for name in ["LICENSE-MIT", "LICENSE-APACHE"] {
-        licences.extend(fs::read(root().join(name))?);
-        licences.push(b'\n');
-    }
-    put(&staged, "usr/share/doc/larder/copyright", &licences, 0o644)?;
+    licences(&staged)?;
     for script in ["postinst", "prerm", "postrm"] {
         let text = fs::read(own.join("debian").join(script))?;
         put(&staged, &format!("DEBIAN/{script}"), &text, 0o755)?;
@@ -171,6 +165,39 @@ fn debian(program: &Program, target: &Path) -> Result<String> {
     dpkg.args(["--root-owner-group", "--build"]).arg(&staged).arg(target.join(&name));
     run_program(&mut dpkg)?;
     Ok(name)
+}
+
+/// Writes the sample configuration with these lines in force.
+fn configure(program: &Program, staged: &Path, lines: &[&str]) -> Result<()> {
+    let sample = program.printed(&["sample-config"])?;
+    let mut all: Vec<&str> = sample.lines().collect();
+    for line in lines {
+        let head = format!("#{} ", line.split(' ').next().unwrap_or_default());
+        let place = all.iter_mut().find(|known| known.starts_with(&head));
+        *place.with_context(|| format!("the sample configuration has no line {head}"))? = line;
+    }
+    put(staged, "etc/larder/larder.conf", (all.join("\n") + "\n").as_bytes(), 0o644).map(drop)
+}
+
+/// All that `packaging/Containerfile` copies.
+fn image(program: &Program, staged: &Path) -> Result<()> {
+    program.put(staged, "usr/bin/larder")?;
+    // A container is reached from outside only. Protected mode still refuses clients until there is a password.
+    configure(program, staged, &["dir /data", "bind * -::*"])?;
+    licences(staged)?;
+    fs::create_dir(staged.join("data"))?;
+    let file = fs::read(root().join("packaging/Containerfile"))?;
+    println!("{}", put(staged, "Containerfile", &file, 0o644)?.display());
+    Ok(())
+}
+
+fn licences(staged: &Path) -> Result<()> {
+    let mut text = b"Larder is under either of these licences, as you like.\n\n".to_vec();
+    for name in ["LICENSE-MIT", "LICENSE-APACHE"] {
+        text.extend(fs::read(root().join(name))?);
+        text.push(b'\n');
+    }
+    put(staged, "usr/share/doc/larder/copyright", &text, 0o644).map(drop)
 }
 
 fn control(program: &Program) -> Result<String> {
