@@ -38,6 +38,7 @@ pub fn run() -> Result<()> {
     }
     begin("tidy");
     crate::tidy::run()?;
+    crate::lint_scripts::run()?;
     dependencies()?;
     let mut fuzz_targets = fuzz_targets()?;
     begin("conformance");

@@ -3,6 +3,7 @@
 mod check;
 mod ci;
 mod foreign;
+mod lint_scripts;
 mod measure;
 mod package;
 mod process;
@@ -22,6 +23,7 @@ use measure::{compare, failover, hit_ratio, memory, overcommit, resync, saving, 
 const USAGE: &str = "\
 cargo xtask ci                                        the everyday gate
 cargo xtask tidy                                      heads, lengths, unsafe, crate edges, circles
+cargo xtask lint-scripts                              ruff, mypy and eslint
 cargo xtask conformance [--subject PATH] [FAMILY ...] scripts played against Larder and redis-server
 cargo xtask propagation [--subject PATH] [FAMILY ...] the same scripts: what is repeated to replicas, line by line
 cargo xtask differential [--subject PATH] [--commands N | --seconds T] [--seed S] [--workers W] [--tiny]
@@ -45,7 +47,7 @@ cargo xtask compare [--subject PATH] [--peer PATH] [--quick] [--workloads A,B] [
       [--connections N] [--workers N] [--peer-workers N] [--with OPTIONS] [--peer-with OPTIONS] [--replica] [--peer-replica]
       [--runs N] [--seconds T] [--keys N]  speed beside a peer
 cargo xtask installed                                 installed as the README says: does it serve, and count its memory rightly?
-cargo xtask package [--target TRIPLE | --program PATH]  a Debian package, an archive and their checksums, in target/package
+cargo xtask package [--target TRIPLE | --program PATH]  a Debian package, an archive and the files of a container image, in target/package
 cargo xtask targets [TARGET ...]                       does it compile for 64-bit Arm Linux and macOS?
 cargo xtask failover [--subject PATH] [--peer PROGRAM] [--trials N] [--events kill,stop,planned,pause]
       how long a cluster of six takes no writes
@@ -71,6 +73,7 @@ fn main() -> Result<()> {
         Some("propagation") => propagation::run(args.get(1..).unwrap_or(&[])),
         Some("bad-input") => bad_input::run(args.get(1..).unwrap_or(&[])),
         Some("tidy") => tidy::run(),
+        Some("lint-scripts") => lint_scripts::run(),
         Some("clients") => clients::run(args.get(1..).unwrap_or(&[])),
         Some("cities") => cities::run(args.get(1..).unwrap_or(&[])),
         Some("hit-ratio") => hit_ratio::run(args.get(1..).unwrap_or(&[])),

@@ -65,7 +65,7 @@ def types(protocol):
     expect(r.setbit("b", 7, 1), 0)
     expect(r.bitcount("b"), 1)
     expect(r.bitfield("b").set("u8", 8, 255).incrby("u8", 8, 1).execute(), [0, 0])
-    expect(sorted(r.scan_iter("?", count=2)), sorted(key for key in r.keys() if len(key) == 1))
+    expect(sorted(r.scan_iter("?", count=2)), sorted(key for key in r.keys("*") if len(key) == 1))
     expect(r.type("z"), "zset")
     expect(r.object("encoding", "set"), "listpack")
     expect(r.info("keyspace")["db0"]["keys"], r.dbsize())
