@@ -113,7 +113,7 @@ impl CommandRunner<'_> {
             if crate::control::announces_writes(self.server, args) {
                 flags = flags.or(Flags::WRITE);
             }
-            crate::transactions::queue(client, args, flags);
+            crate::transactions::queue(self.server, client, args, flags);
             if !wanted {
                 client.out.truncate(start);
             }

@@ -88,7 +88,7 @@ pub fn runs_at_once(name: &str) -> bool {
 }
 
 /// Queues a request of a command with these flags.
-pub fn queue(client: &mut Client, args: Args<'_>, flags: Flags) {
+pub fn queue(server: &Server, client: &mut Client, args: Args<'_>, flags: Flags) {
     if let Some(multi) = &mut client.multi {
         multi.needs_memory |= flags.has(Flags::DENYOOM);
         multi.writes |= flags.has(Flags::WRITE);
@@ -97,6 +97,8 @@ pub fn queue(client: &mut Client, args: Args<'_>, flags: Flags) {
         multi.needs_fresh |= !flags.has(Flags::STALE);
         if args.is(0, "SELECT") {
             let number = args.i64(1).ok().and_then(|number| u8::try_from(number).ok());
+            // One that fails leaves the database as it is.
+            let number = number.filter(|number| usize::from(*number) < server.keyspace.databases());
             multi.selected = number.map(DbIndex).or(multi.selected);
         }
         multi.bytes += dispatch::memory_of(args.all());

@@ -4,9 +4,8 @@
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::routing::{ClusterState, DownReason, Role, RoutingNode, RoutingTable};
-use larder_commands::{Args, CommandError, Flags};
-use larder_engine::registry::Entry;
-use larder_store::ExpiryMode;
+use larder_commands::{CommandError, Flags};
+use larder_store::{DbIndex, ExpiryMode};
 use smallvec::SmallVec;
 
 use crate::blocking::Waiter;
@@ -76,8 +75,13 @@ pub fn of_writing_script(server: &Server, client: &Client, key: &[u8]) -> Result
 }
 
 /// What a request, or a transaction as a whole, wants.
+#[derive(Default)]
 struct Wanted<'b> {
-    slots: SmallVec<[(Slot, &'b [u8]); 4]>,
+    slots: SmallVec<[(Slot, DbIndex, &'b [u8]); 4]>,
+    /// The database of the next command.
+    db: DbIndex,
+    /// It puts a key into another database, from where one of that name may have left already.
+    crosses_databases: bool,
     writes: bool,
     /// It is about shard channels, which have slots as keys have.
     channels: bool,
@@ -88,17 +92,32 @@ struct Wanted<'b> {
 }
 
 impl<'b> Wanted<'b> {
-    fn add(&mut self, entry: Entry, args: Args<'b>, keys: &[crate::request::Key<'b>]) {
-        let command = entry.command;
+    fn add(&mut self, server: &Server, request: &'b Request<'_>) {
+        let (command, args, keys, db) =
+            (request.entry.command, request.args, &request.keys, self.db);
         self.writes |= command.flags.has(Flags::WRITE);
         self.asks |= command.flags.has(Flags::ASKING);
         self.migrates |= command.name == "migrate";
-        let located = keys.iter().filter_map(|key| Some((Slot::new(key.at.slot)?, key.name)));
+        let located = keys.iter().filter_map(|key| Some((Slot::new(key.at.slot)?, db, key.name)));
         self.slots.extend(located);
         let channels = match command.name {
+            "select" => {
+                let number = args.i64(1).ok().and_then(|number| u8::try_from(number).ok());
+                let is_there = |number: &u8| usize::from(*number) < server.keyspace.databases();
+                self.db = number.filter(is_there).map_or(db, DbIndex);
+                return;
+            }
+            "move" | "copy" => {
+                let names_other = |at| {
+                    args.is(at, "DB") && args.i64(at + 1).is_ok_and(|to| to != i64::from(db.0))
+                };
+                self.crosses_databases |=
+                    command.name == "move" || (3..args.len()).any(names_other);
+                return;
+            }
             "clusterscan" => {
                 self.lists = true;
-                self.slots.push((Slot::of_key(args.at(1)), args.at(1)));
+                self.slots.push((Slot::of_key(args.at(1)), db, args.at(1)));
                 return;
             }
             "ssubscribe" | "sunsubscribe" => args.from(1),
@@ -106,7 +125,7 @@ impl<'b> Wanted<'b> {
             _ => return,
         };
         self.channels = true;
-        self.slots.extend(channels.iter().map(|channel| (Slot::of_key(channel), *channel)));
+        self.slots.extend(channels.iter().map(|channel| (Slot::of_key(channel), db, *channel)));
     }
 }
 
@@ -121,22 +140,18 @@ fn look_closer(
     let multi = client.multi.as_ref().filter(|_| request.entry.is_exec);
     let words = multi.map(transactions::words_of).unwrap_or_default();
     let queued = transactions::resolve(server, &words);
-    let mut wanted = Wanted {
-        slots: SmallVec::new(),
-        writes: false,
-        channels: false,
-        lists: false,
-        asks: client.asking,
-        migrates: false,
-    };
-    wanted.add(request.entry, request.args, &request.keys);
+    // A request that is queued will run where the transaction has selected by then.
+    let selected = client.multi.as_ref().and_then(|multi| multi.selected);
+    let db = selected.filter(|_| !request.entry.is_exec).unwrap_or(client.db);
+    let mut wanted = Wanted { db, asks: client.asking, ..Wanted::default() };
+    wanted.add(server, request);
     for queued in &queued {
-        wanted.add(queued.entry, queued.args, &queued.keys);
+        wanted.add(server, queued);
     }
-    let Some((slot, _)) = wanted.slots.first().copied() else { return Ok(Verdict::Served) };
+    let Some((slot, ..)) = wanted.slots.first().copied() else { return Ok(Verdict::Served) };
     let table = server.cluster.table();
     let owner = table.owner(slot).ok_or(UNSERVED)?;
-    if wanted.slots.iter().any(|(other, _)| *other != slot) {
+    if wanted.slots.iter().any(|(other, ..)| *other != slot) {
         return Err(CROSS_SLOT);
     }
     check_state(server, &table, &wanted, now)?;
@@ -154,6 +169,9 @@ fn look_closer(
         return Ok(Verdict::Served);
     }
     if is_moving && !wanted.channels {
+        if wanted.crosses_databases {
+            return Err(TRY_AGAIN);
+        }
         if !alone {
             return Ok(Verdict::Alone);
         }
@@ -206,7 +224,11 @@ fn check_state(
 fn count_missing(server: &Server, client: &Client, wanted: &Wanted<'_>, now: Millis) -> usize {
     let mut view = server.keyspace.view_all(&server.settings, client.db, now);
     view.set_expiry_mode(ExpiryMode::Hide);
-    wanted.slots.iter().filter(|(_, key)| !view.contains(key)).count()
+    let missing = wanted.slots.iter().filter(|(_, db, key)| {
+        view.select(*db);
+        !view.contains(key)
+    });
+    missing.count()
 }
 
 /// Whether a fault says where to go, or that the cluster does not serve: a transaction that meets it is over, and answered
