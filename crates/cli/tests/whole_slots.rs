@@ -32,6 +32,8 @@ fn node(folder: &Folder, port: u16) -> Server {
         "yes",
         "--cluster-node-timeout",
         "5000",
+        "--cluster-databases",
+        "2",
         "--appendonly",
         "yes",
         "--repl-diskless-sync-delay",
@@ -327,4 +329,59 @@ fn a_scan_of_the_cluster_finds_all_keys_while_slots_move() {
         assert_eq!(follower.ask("{06S}", &line), format!("ERR {reason}"), "{line}");
     }
     drop(nodes);
+}
+
+#[test]
+fn the_word_of_valkey_cli_moves_slots() {
+    let folder = Folder::new("whole-cli");
+    let first = free_ports(2);
+    let _nodes = join(&folder, first, 2);
+    let line = format!("CLUSTER MIGRATESLOTS \"SLOTSRANGE\\x00\" 1 1 NODE {}", id_of(first + 1));
+    assert_eq!(ask(first, &line), "OK");
+    assert_eq!(wait_for_end(first).0, "success");
+}
+
+#[test]
+fn keys_of_a_moving_slot_are_looked_for_in_their_own_database() {
+    let folder = Folder::new("whole-databases");
+    let first = free_ports(2);
+    let _nodes = join(&folder, first, 2);
+    assert_eq!(ask(first, "SET b 1"), "OK");
+    let (mut early, mut late) = (Client::to(first), Client::to(first));
+    for line in ["MULTI", "SELECT 1", "SELECT 9"] {
+        assert_eq!(early.ask(line), late.ask(line));
+    }
+    assert_eq!(early.ask("INCR b"), ["QUEUED"]);
+    assert_eq!(ask(first, &format!("CLUSTER SETSLOT 3300 MIGRATING {}", id_of(first + 1))), "OK");
+    assert!(early.ask("EXEC")[0].starts_with("ASK 3300"));
+    assert!(late.ask("INCR b")[0].starts_with("ASK 3300"));
+    for line in ["MOVE b 1", "COPY b b DB 1"] {
+        assert!(ask(first, line).starts_with("TRYAGAIN"), "{line}");
+    }
+}
+
+#[test]
+fn a_safe_shutdown_needs_a_replica_that_takes_the_slots() {
+    let folder = Folder::new("whole-safe");
+    let first = free_ports(3);
+    let mut nodes = join(&folder, first, 3);
+    let replica = first + 2;
+    let follow = || {
+        assert_eq!(ask(replica, &format!("CLUSTER REPLICATE {}", id_of(first))), "OK");
+        until("it has the key", || ask(replica, "DBSIZE") == "1");
+        until("it is online", || ask(first, "INFO replication").contains("state=online"));
+        until("the voter knows", || ask(first + 1, "CLUSTER NODES").contains("slave"));
+    };
+    assert_eq!(ask(first, "SET b 1"), "OK");
+    follow();
+    assert_eq!(ask(replica, "CLUSTER REPLICATE NO ONE"), "OK");
+    assert!(ask(replica, "ROLE").starts_with("master"));
+    assert_eq!(ask(replica, "DBSIZE"), "0");
+    until("it has left", || ask(first, "INFO replication").contains("connected_slaves:0"));
+    assert!(ask(first, "SHUTDOWN SAFE").starts_with("ERR Errors trying to SHUTDOWN"));
+    follow();
+    assert_eq!(ask(first, "CONFIG SET shutdown-on-sigterm \"safe now failover\""), "OK");
+    nodes[0].signal("-TERM");
+    assert_eq!(nodes[0].ended(), Some(0));
+    assert_eq!(ask(replica, "GET b"), "1");
 }

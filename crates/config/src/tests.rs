@@ -58,7 +58,8 @@ fn lines_become_values() {
 #[test]
 fn what_nodes_write_down_of_each_other_is_checked() {
     for (line, reason) in [
-        ("cluster-announce-ip '10.0.0.1 x'", "must be an address"),
+        ("cluster-announce-ip '10.0.0.1 x'", "invalid character"),
+        ("cluster-announce-ip cache-0.cache-headless.production.svc.cluster.local", "too long"),
         ("cluster-announce-hostname ?.com", "alphanumeric characters, hyphens or dots"),
         ("cluster-announce-client-ipv4 banana", "Invalid IPv4 address"),
         ("cluster-announce-client-ipv6 1.2.3.4", "Invalid IPv6 address"),

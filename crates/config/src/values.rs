@@ -431,8 +431,10 @@ fn announced(what: Announced, word: &str) -> Result<String, Reason> {
         Announced::Host if !word.chars().all(is_host) => {
             "Hostnames may only contain alphanumeric characters, hyphens or dots"
         }
-        Announced::Address if !word.chars().all(|letter| is_host(letter) || letter == ':') => {
-            "argument must be an address"
+        Announced::Address
+            if !word.chars().all(|letter| is_host(letter) || ":_".contains(letter)) =>
+        {
+            "argument contains an invalid character for an address"
         }
         // The field in messages of the cluster bus holds no more.
         Announced::Address if word.len() > 45 => {

@@ -80,6 +80,12 @@ impl Blocked {
         self.queues.lock().len()
     }
 
+    /// How many of them a consumer of a group waits for.
+    pub fn keys_of_consumers(&self) -> usize {
+        let queues = self.queues.lock();
+        queues.values().filter(|queue| queue.iter().any(|waiter| waiter.group.is_some())).count()
+    }
+
     /// Adds a waiter to the queues of its keys.
     pub fn add(&self, waiter: &Arc<Waiter>) {
         let mut queues = self.queues.lock();

@@ -97,12 +97,23 @@ pub struct Switches {
     pub ticks_paused: AtomicBool,
     /// Scripts may call DEBUG and CLIENT (DEBUG SET-DISABLE-DENY-SCRIPTS).
     pub scripts_probe: AtomicBool,
+    /// Moves of whole slots stop before the source holds writes back (DEBUG SLOTMIGRATION).
+    pub holds_exports: AtomicBool,
+    /// They stop before the target claims the slots.
+    pub holds_imports: AtomicBool,
 }
 
 impl Default for Switches {
     fn default() -> Switches {
-        let [ticks_paused, scripts_probe] = [false, false].map(AtomicBool::new);
-        Switches { sweeps: AtomicBool::new(true), ticks_paused, scripts_probe }
+        let [ticks_paused, scripts_probe, holds_exports, holds_imports] =
+            [false; 4].map(AtomicBool::new);
+        Switches {
+            sweeps: AtomicBool::new(true),
+            ticks_paused,
+            scripts_probe,
+            holds_exports,
+            holds_imports,
+        }
     }
 }
 

@@ -26,6 +26,10 @@ pub struct ShutdownOptions {
     now: bool,
     /// End even if the data cannot be saved.
     force: bool,
+    /// Do not end as the owner of slots.
+    safe: bool,
+    /// Hand slots over even with `now`.
+    failover: bool,
     /// No client can be told to ask again: a log that is being begun is waited for.
     by_signal: bool,
 }
@@ -38,7 +42,14 @@ impl ShutdownOptions {
             (_, true) => Some(false),
             _ => None,
         };
-        ShutdownOptions { save, now: said("now"), force: said("force"), by_signal: false }
+        ShutdownOptions {
+            save,
+            now: said("now"),
+            force: said("force"),
+            safe: said("safe"),
+            failover: said("failover"),
+            by_signal: false,
+        }
     }
 }
 
@@ -110,6 +121,9 @@ pub enum Refused {
     /// A start would not find the log that is configured.
     #[error("Writing initial AOF, can't exit")]
     LogBegins,
+    /// SAFE, and no replica has taken over.
+    #[error("This node owns slots that no replica has taken over, can't exit safely")]
+    OwnsSlots,
 }
 
 /// Asks for the end: it comes at once, or is underway afterwards, since replicas lack something. One that is underway
@@ -126,7 +140,7 @@ pub fn ask(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), 
     if ending.is_wanted() {
         return if options.now { come(server, options, dirty) } else { Ok(()) };
     }
-    if !options.now && server.cluster.is_on() && handover::begin(server) {
+    if (options.failover || !options.now) && server.cluster.is_on() && handover::begin(server) {
         let (offset, until) = (server.journal.end(), now().saturating_add(HANDOVER_MS));
         let handover = Some(Handover { until, done: None });
         *ending.run.lock() = Some(Run { options, until, offset, handover, waiters: Vec::new() });
@@ -254,6 +268,9 @@ fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Ref
     let saves = wanted && !server.loading.load(Ordering::Acquire);
     let prepared = match options.force {
         true => Ok(()),
+        false if options.safe && !server.cluster.table().own_slots.is_empty() => {
+            Err(Refused::OwnsSlots)
+        }
         false => prepare(server, options, saves, dirty),
     };
     if let Err(reason) = prepared {

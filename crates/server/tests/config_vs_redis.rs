@@ -209,8 +209,8 @@ fn names_defaults_and_errors_agree() {
             Ok((new, _)) => ("OK".to_owned(), Some(new)),
             Err(error) => (error.to_string(), None),
         };
-        // Our eviction policies and log levels are more; nothing else in an answer may differ.
-        if ours != theirs {
+        // Valkey's ways to shut down are named, too; nothing else in an answer may differ.
+        if ours.replace(", safe, failover", "") != theirs {
             faults.push(format!("{pairs:?}\n  redis {theirs}\n  here  {ours}"));
         } else if let Some(new) = shown {
             let (name, _) = pairs[0];

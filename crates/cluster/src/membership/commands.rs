@@ -30,6 +30,13 @@ impl Core {
             Command::FlushSlots => self.flush_slots(),
             Command::SetSlot(number, change) => self.set_slot(number, &change),
             Command::Replicate(id) => self.replicate(&id),
+            Command::Detach => {
+                if self.members.me.is_replica() {
+                    self.become_empty_primary();
+                    self.broadcast_pong();
+                }
+                ok()
+            }
             Command::Failover(kind) => self.start_manual_failover(kind).and_then(|()| ok()),
             Command::Forget(id) => self.forget_node(&id),
             Command::Reset { hard } => self.reset(hard),
@@ -166,10 +173,22 @@ impl Core {
     }
 
     fn reset(&mut self, hard: bool) -> Reply {
-        let was_replica = self.members.me.is_replica();
-        if !was_replica && !self.data.slots_with_keys.is_empty() {
+        if !self.members.me.is_replica() && !self.data.slots_with_keys.is_empty() {
             return fail("CLUSTER RESET can't be called with master nodes containing keys");
         }
+        self.become_empty_primary();
+        for key in self.members.other_keys() {
+            self.remove_node(key);
+        }
+        self.close_unknown_links();
+        if hard {
+            self.forget_identity();
+        }
+        ok()
+    }
+
+    fn become_empty_primary(&mut self) {
+        let was_replica = self.members.me.is_replica();
         self.end_manual_failover();
         self.election = None;
         self.begin_following();
@@ -183,16 +202,8 @@ impl Core {
         self.members.migrating.clear();
         self.members.importing.clear();
         self.imports.clear();
-        for key in self.members.other_keys() {
-            self.remove_node(key);
-        }
-        self.close_unknown_links();
-        if hard {
-            self.forget_identity();
-        }
         self.save_now();
         self.topology_changed();
-        ok()
     }
 
     /// A hard reset: new id, and all epochs are forgotten.

@@ -158,6 +158,7 @@ impl Core {
             Event::PrimaryImports(about) => self.primary_imports(about),
             Event::PrimaryEndsImport { name, complete } => self.primary_ends_import(name, complete),
             Event::ImportDropped(name) => self.import_dropped(name),
+            Event::ResetStats => self.stats = Stats::default(),
             Event::Fault(fault) => self.begin_fault(&fault),
             Event::Command { ticket, command } => {
                 let result = self.execute(command);

@@ -81,6 +81,8 @@ pub enum Event {
     ImportDropped(NodeId),
     /// A test wants something to go wrong.
     Fault(Fault),
+    /// CONFIG RESETSTAT.
+    ResetStats,
     /// An operator's command.
     Command {
         /// Comes back in [`Action::Reply`](super::Action::Reply).
@@ -130,6 +132,8 @@ pub enum Command {
     SetSlot(u16, SlotChange),
     /// `REPLICATE node-id`.
     Replicate(String),
+    /// `REPLICATE NO ONE`: a replica becomes a primary without slots or data.
+    Detach,
     /// `FAILOVER [FORCE|TAKEOVER]`.
     Failover(FailoverKind),
     /// `FORGET node-id`.

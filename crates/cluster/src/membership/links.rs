@@ -11,8 +11,8 @@ use rustc_hash::FxBuildHasher;
 use super::action::{Action, Frame, Lane, LogLevel};
 use super::core::Core;
 use super::event::{Fault, LinkId};
-use super::node::NodeKey;
-use crate::bus::{self, Body, ExtensionSet, FrameReader, Kind, Message, SenderState};
+use super::node::{Node, NodeKey};
+use crate::bus::{self, Body, Decoded, ExtensionSet, FrameReader, Kind, Message, SenderState};
 
 /// Most inbound links whose sender is not known. Each may hold a frame of a megabyte.
 const UNKNOWN_LINKS_MAX: usize = 256;
@@ -199,6 +199,13 @@ impl Core {
         }
     }
 
+    /// The other end of a link, for the log.
+    fn peer_of(&self, id: LinkId) -> String {
+        let link = self.links.get(id);
+        let node = link.and_then(|link| self.members.get(link.node?)).map(Node::title);
+        node.or_else(|| Some(link?.addresses?.0.to_string())).unwrap_or_default()
+    }
+
     pub(super) fn link_received(&mut self, id: LinkId, bytes: Vec<u8>) {
         let Some(link) = self.links.get_mut(id) else { return };
         // The reader is taken out, since a message may close the link.
@@ -207,12 +214,22 @@ impl Core {
         while self.links.get(id).is_some() {
             match reader.next(self.sender_state(id)) {
                 Ok(Some(frame)) => match bus::decode(frame) {
-                    Ok(message) => self.receive(id, message),
-                    Err(malformed) => self.log(LogLevel::Warning, malformed.to_string()),
+                    Ok(message) => {
+                        if let Decoded::Light(body) | Decoded::Full(Message { body, .. }) = &message
+                        {
+                            self.stats.bytes_received.count(kind_of(body), frame);
+                        }
+                        self.receive(id, message);
+                    }
+                    Err(malformed) => {
+                        self.log(LogLevel::Warning, format!("{}: {malformed}", self.peer_of(id)));
+                    }
                 },
                 Ok(None) => break,
                 Err(bad) => {
-                    self.log(LogLevel::Warning, format!("Closing a cluster bus link: {bad}"));
+                    let line =
+                        format!("Closing the cluster bus link with {}: {bad}", self.peer_of(id));
+                    self.log(LogLevel::Warning, line);
                     self.close_link(id);
                 }
             }
@@ -245,6 +262,7 @@ impl Core {
     /// Sends an encoded frame on a link.
     pub(super) fn send_frame(&mut self, link: LinkId, kind: Kind, bytes: Arc<[u8]>) {
         self.stats.count_sent(kind);
+        self.stats.bytes_sent.count(kind, &bytes);
         let lane = match kind {
             Kind::Publish | Kind::PublishShard => Lane::Messages,
             Kind::Ping

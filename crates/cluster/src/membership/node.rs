@@ -136,10 +136,10 @@ impl Node {
         }
     }
 
-    /// As logs name it: the id, and the name for people behind it.
+    /// As logs name it: the id, and behind it the name for people or the address.
     pub fn title(&self) -> String {
         match &*self.about.nodename {
-            "" => self.id.to_string(),
+            "" => format!("{} ({}:{})", self.id, self.host.as_str(), self.port),
             name => format!("{} ({name})", self.id),
         }
     }

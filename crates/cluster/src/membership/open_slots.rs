@@ -45,7 +45,11 @@ impl Core {
                 return fail(format!("I'm already the owner of hash slot {number}"));
             }
             SlotChange::Migrating(id) | SlotChange::Importing(id) => {
-                self.target(id, "I don't know about node")?
+                match self.target(id, "I don't know about node")? {
+                    // Clients would be sent here again and again.
+                    node if node == me => return fail("Target node is myself"),
+                    node => node,
+                }
             }
             SlotChange::Stable => return Ok((slot, None)),
             SlotChange::Node(id) => {

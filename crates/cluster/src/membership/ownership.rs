@@ -101,6 +101,13 @@ impl Core {
             if left == 0 {
                 self.log_empty(claimant);
             }
+            if let Some(slot) = lost.iter().find(|slot| self.data.slots_with_keys.contains(*slot)) {
+                let (slot, more) = (slot.get(), lost.len() - 1);
+                let line = format!(
+                    "Deleting keys in dirty slot {slot} and {more} more: another node owns them"
+                );
+                self.log(LogLevel::Notice, line);
+            }
             self.push(Action::DeleteSlots(lost));
         }
         self.leave_replica_chain();

@@ -204,6 +204,20 @@ impl Core {
         let total: u64 = self.stats.received().map(|(_, count)| count).sum();
         line("cluster_stats_messages_received", &total);
         line("total_cluster_links_buffer_limit_exceeded", &self.stats.links_over_limit);
+        // The rest are fields of Valkey 9.
+        for (name, all) in [("nodes", true), ("voting_nodes", false)] {
+            let nodes = self.members.others().filter(|node| all || node.is_voter());
+            let suspected = nodes.clone().filter(|node| node.health == Health::Suspected);
+            line(&format!("cluster_{name}_pfail"), &suspected.count());
+            line(&format!("cluster_{name}_fail"), &nodes.filter(|node| node.is_failed()).count());
+        }
+        for (way, bytes) in
+            [("sent", self.stats.bytes_sent), ("received", self.stats.bytes_received)]
+        {
+            line(&format!("cluster_stats_bytes_{way}"), &bytes.all);
+            line(&format!("cluster_stats_pubsub_bytes_{way}"), &bytes.pubsub);
+            line(&format!("cluster_stats_module_bytes_{way}"), &bytes.module);
+        }
         out
     }
 

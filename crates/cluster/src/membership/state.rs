@@ -189,6 +189,17 @@ impl Core {
             let word = if state == ClusterState::Ok { "ok" } else { "fail" };
             self.log(LogLevel::Warning, format!("Cluster state changed: {word}"));
         }
+        // The other reasons have lines of their own.
+        let why = match state {
+            ClusterState::Down(DownReason::Minority) => {
+                "This node may be in a minority partition; it waits for most primaries to answer"
+            }
+            ClusterState::Down(DownReason::SlotsUncovered) if assigned > 0 => {
+                "At least one hash slot is not served by any available node"
+            }
+            ClusterState::Down(_) | ClusterState::Ok => return,
+        };
+        self.log(LogLevel::Warning, format!("The cluster is down. {why}."));
     }
 
     /// At the start: a primary of slots without any data may have lost it. Its replicas would lose it too if they copied

@@ -8,6 +8,28 @@ pub(super) struct Stats {
     received: [u64; Kind::ALL.len()],
     /// Links that were closed because the peer read too slowly.
     pub links_over_limit: u64,
+    pub bytes_sent: Traffic,
+    pub bytes_received: Traffic,
+}
+
+/// Bytes of frames in one direction.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Traffic {
+    pub all: u64,
+    pub pubsub: u64,
+    pub module: u64,
+}
+
+impl Traffic {
+    pub fn count(&mut self, kind: Kind, frame: &[u8]) {
+        let bytes = frame.len() as u64;
+        self.all += bytes;
+        if matches!(kind, Kind::Publish | Kind::PublishShard) {
+            self.pubsub += bytes;
+        } else if kind == Kind::Module {
+            self.module += bytes;
+        }
+    }
 }
 
 impl Stats {

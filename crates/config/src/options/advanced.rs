@@ -6,7 +6,7 @@ use super::{INT, Kind, Row};
 const SYSLOG: &str = "there is no system log: lines go to the standard output or to 'logfile'";
 const CPULIST: &str = "threads are not bound to cores";
 const PANIC: &str = "a failure is reported in the log and the process ends";
-const SIGNALS: &[&str] = &["default", "save", "nosave", "now", "force"];
+const SIGNALS: &[&str] = &["default", "save", "nosave", "now", "force", "safe", "failover"];
 
 pub(super) static ROWS: &[Row] = &[
     Row::new(

@@ -52,6 +52,13 @@ pub struct Connections {
 }
 
 impl Connections {
+    /// How many are kept now.
+    pub fn count(&self) -> usize {
+        let mut idle = self.idle.lock();
+        idle.retain(|(_, since)| since.elapsed() < KEPT);
+        idle.len()
+    }
+
     fn take(&self, server: &Server, wanted: &Wanted) -> Result<Peer, PeerError> {
         let kept = {
             let mut idle = self.idle.lock();

@@ -92,7 +92,8 @@ pub struct Cluster {
     /// The core wants to know when this offset is applied.
     awaited_offset: AtomicU64,
     /// Connections to the servers that keys were moved to.
-    migrations: Connections,
+    /// Kept for MIGRATE.
+    pub migrations: Connections,
     /// Slots that move whole.
     pub slot_jobs: SlotJobs,
     /// Bytes that wait to be sent, by link, where there are any.

@@ -250,6 +250,7 @@ impl<'s> Export<'s> {
             job.note_left(behind);
             match job.stage() {
                 Stage::Replicating if self.wants.pause => job.enter(Stage::WaitingToPause),
+                Stage::WaitingToPause if server.switches.holds_exports.load(Ordering::Relaxed) => {}
                 Stage::WaitingToPause if self.is_near(behind, &parts) => {
                     paused_at = Some(self.hold_writes());
                     job.enter(Stage::Paused);

@@ -156,7 +156,8 @@ impl<'s> Import<'s> {
         loop {
             self.obey_all(&input)?;
             input.clear();
-            if self.job.stage() == Stage::Granted {
+            let is_held = self.server.switches.holds_imports.load(Ordering::Relaxed);
+            if self.job.stage() == Stage::Granted && !is_held {
                 return self.claim();
             }
             self.check()?;

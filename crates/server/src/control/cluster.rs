@@ -168,7 +168,15 @@ fn change_of(name: &str, args: Args<'_>) -> Result<Change, CommandError> {
         "bumpepoch" => Change::BumpEpoch,
         "saveconfig" => Change::SaveConfig,
         "forget" => Change::Forget(text(args, 2)),
-        "replicate" => Change::Replicate(text(args, 2)),
+        "replicate" => match args.len() {
+            3 => Change::Replicate(text(args, 2)),
+            4 if args.is(2, "NO") && args.is(3, "ONE") => Change::Detach,
+            _ => {
+                return Err(CommandError::text(
+                    "ERR wrong number of arguments for 'cluster|replicate' command",
+                ));
+            }
+        },
         "set-config-epoch" => Change::SetConfigEpoch(args.i64(2)?),
         "setslot" => {
             let (slot, change, _) = set_slot_of(args)?;

@@ -160,6 +160,14 @@ const PROBES: &[Row] = &[
         |session, _| super::config::rewrite(session, true),
     ),
     ("log", "message", "Writes a line to the log.", 1, 1, log),
+    (
+        "slotmigration",
+        "<PREVENT-PAUSE | PREVENT-FAILOVER> <0 | 1>",
+        "Whether moves of whole slots stop before this step.",
+        2,
+        2,
+        hold_slot_moves,
+    ),
     ("sleep", "seconds", "Holds the whole server up.", 1, 1, sleep),
     (
         "stringmatch-len",
@@ -349,6 +357,18 @@ fn cut_links(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
     }
     let node = String::from_utf8_lossy(args.at(4)).into_owned();
     fault(session, Fault::Cut { node, to, from })
+}
+
+fn hold_slot_moves(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let switches = &session.runner.server.switches;
+    let switch = match (args.is(2, "PREVENT-PAUSE"), args.is(2, "PREVENT-FAILOVER")) {
+        (true, _) => &switches.holds_exports,
+        (_, true) => &switches.holds_imports,
+        _ => return Err(CommandError::SYNTAX),
+    };
+    switch.store(args.i64(3)? != 0, Ordering::Relaxed);
+    session.reply().ok();
+    Ok(())
 }
 
 fn pause_cron(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {

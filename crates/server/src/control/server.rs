@@ -146,7 +146,7 @@ pub const COMMANDS: &[ControlCommand] = &[
                 .or(Flags::NO_MULTI)
                 .or(Flags::ALLOW_BUSY),
             summary: "Ends the server.",
-            usage: "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
+            usage: "[NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]",
             ..BASE
         },
         shutdown,
@@ -234,11 +234,11 @@ fn time(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandErr
 }
 
 fn shutdown(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    const WORDS: [&str; 5] = ["NOSAVE", "SAVE", "NOW", "FORCE", "ABORT"];
+    const WORDS: [&str; 7] = ["NOSAVE", "SAVE", "NOW", "FORCE", "SAFE", "FAILOVER", "ABORT"];
     let asked = |word: &str| (1..args.len()).any(|at| args.is(at, word));
     let known = (1..args.len()).all(|at| WORDS.iter().any(|word| args.is(at, word)));
     let abort = asked("ABORT");
-    let others = ["NOSAVE", "SAVE", "NOW", "FORCE"].iter().any(|word| asked(word));
+    let others = (1..args.len()).any(|at| !args.is(at, "ABORT"));
     if !known || (abort && others) || (asked("SAVE") && asked("NOSAVE")) {
         return Err(CommandError::SYNTAX);
     }

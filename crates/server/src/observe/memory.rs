@@ -13,6 +13,14 @@ fn difference(a: usize, b: usize) -> Value {
     Signed(signed(a) - signed(b))
 }
 
+fn function_bytes(s: &Snapshot<'_>) -> usize {
+    s.server.functions.read(|all| all.libraries().map(|library| library.source().len()).sum())
+}
+
+fn code_bytes(s: &Snapshot<'_>) -> usize {
+    s.server.scripts.known.statistics().source_bytes + function_bytes(s)
+}
+
 /// Where memory is.
 pub const MEMORY: &[Metric] = &[
     Metric::gauge("used_memory", "Bytes allocated.", |s| of(s.memory.used)),
@@ -60,8 +68,8 @@ pub const MEMORY: &[Metric] = &[
     Metric::gauge("total_system_memory_human", "The same, for people.", |s| {
         Value::size(*s.memory.machine)
     }),
-    Metric::gauge("used_memory_lua", "Bytes of scripts; there are none.", |_| Count(0)),
-    Metric::gauge("used_memory_vm_eval", "Bytes of the language of scripts.", |_| Count(0)),
+    Metric::gauge("used_memory_lua", "Always 0: interpreters count as used_memory.", |_| Count(0)),
+    Metric::gauge("used_memory_vm_eval", "Likewise.", |_| Count(0)),
     Metric::gauge("used_memory_lua_human", "The same, for people.", |_| Size(0)),
     Metric::gauge("used_memory_scripts_eval", "Bytes of scripts that clients sent.", |s| {
         of(s.server.scripts.known.statistics().source_bytes)
@@ -75,15 +83,13 @@ pub const MEMORY: &[Metric] = &[
     Metric::gauge("number_of_libraries", "Libraries of functions.", |s| {
         of(s.server.functions.read(larder_script::Functions::counts).0)
     }),
-    Metric::gauge("used_memory_vm_functions", "Bytes of the language of functions.", |_| Count(0)),
-    Metric::gauge("used_memory_vm_total", "Bytes of both languages.", |_| Count(0)),
+    Metric::gauge("used_memory_vm_functions", "Always 0, as used_memory_lua.", |_| Count(0)),
+    Metric::gauge("used_memory_vm_total", "Likewise.", |_| Count(0)),
     Metric::gauge("used_memory_vm_total_human", "The same, for people.", |_| Size(0)),
-    Metric::gauge("used_memory_functions", "Bytes of functions.", |_| Count(0)),
-    Metric::gauge("used_memory_scripts", "Bytes of scripts and functions.", |s| {
-        of(s.server.scripts.known.statistics().source_bytes)
-    }),
+    Metric::gauge("used_memory_functions", "Bytes of functions.", |s| of(function_bytes(s))),
+    Metric::gauge("used_memory_scripts", "Bytes of scripts and functions.", |s| of(code_bytes(s))),
     Metric::gauge("used_memory_scripts_human", "The same, for people.", |s| {
-        Value::size(s.server.scripts.known.statistics().source_bytes)
+        Value::size(code_bytes(s))
     }),
     Metric::gauge("maxmemory", "The limit; 0 = none.", |s| Count(s.options.maxmemory)),
     Metric::gauge("maxmemory_human", "The same, for people.", |s| Size(s.options.maxmemory)),

@@ -133,8 +133,8 @@ pub const CLIENTS: &[Metric] = &[
     }),
     Metric::gauge(
         "total_blocking_keys_on_nokey",
-        "Of these, with connections that end their wait when the key goes; no command does that yet.",
-        |_| Count(0),
+        "Of these, with connections that end their wait when the key goes: XREADGROUP.",
+        |s| of(s.server.blocked.keys_of_consumers()),
     ),
     Metric::fact("paused_reason", "Why commands are held back, if they are.", |s| {
         Word(Paused::now(s).reason)
@@ -442,7 +442,9 @@ pub const STATS: &[Metric] = &[
         |_| Count(0),
     ),
     Metric::counter("total_forks", "Forks.", |_| Count(0)),
-    Metric::gauge("migrate_cached_sockets", "Connections kept for MIGRATE.", |_| Count(0)),
+    Metric::gauge("migrate_cached_sockets", "Connections kept for MIGRATE.", |s| {
+        of(s.server.cluster.migrations.count())
+    }),
     Metric::gauge(
         "slave_expires_tracked_keys",
         "Deadlines that clients gave keys of a writable replica.",

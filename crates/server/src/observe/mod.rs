@@ -63,6 +63,7 @@ pub fn reset(session: &mut Session<'_, '_, '_>) {
     server.connected.rejected.store(0, Ordering::Relaxed);
     server.replication.reset_counts();
     server.slot_stats.reset();
+    server.cluster.tell(larder_cluster::membership::Event::ResetStats);
     server.evictions.reset();
     server.background.reset();
     server.users.log.reset_counts();

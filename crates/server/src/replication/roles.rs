@@ -7,6 +7,7 @@ use larder_commands::Flags;
 
 use super::{LinkState, Point, Primary, fresh_id, keep_history};
 use crate::blocking::Waiter;
+use crate::client::Client;
 use crate::dispatch::Others;
 use crate::durability::journal::Mode;
 use crate::log::warning;
@@ -148,12 +149,19 @@ fn enact(server: &Server) {
 fn dismiss_waiting(server: &Server, others: &mut Others<'_>) {
     const REASON: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance state \
         changed (master -> replica?)\r\n";
+    // In a cluster the new routing table has sent on all but the READONLY readers, whom a replica can serve.
+    let stays = |client: &Client, flags: Flags| {
+        server.cluster.is_on() && client.reads_here && !flags.has(Flags::WRITE)
+    };
     for client in others
         .iter_mut()
         .flat_map(|state| state.clients.iter_mut())
         .filter_map(|client_slot| client_slot.client.as_deref_mut())
     {
-        let waits = |waiter: &&Arc<Waiter>| waiter.entry.command.flags.has(Flags::BLOCKING);
+        let waits = |waiter: &&Arc<Waiter>| {
+            let flags = waiter.entry.command.flags;
+            flags.has(Flags::BLOCKING) && !stays(client, flags)
+        };
         if let Some(waiter) = client.waiting.as_ref().filter(waits).filter(|waiter| waiter.end()) {
             server.blocked.remove(waiter);
             client.closing = true;

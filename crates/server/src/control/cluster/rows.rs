@@ -244,12 +244,12 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "replicate",
-        arity: 3,
+        arity: -3,
         since: "3.0.0",
         flags: CHANGES,
         complexity: "O(1)",
-        summary: "Makes this node a replica of a primary.",
-        usage: "node-id",
+        summary: "Makes this node a replica of a primary, or an empty primary again.",
+        usage: "<node-id | NO ONE>",
         ..BASE
     },
     Command {

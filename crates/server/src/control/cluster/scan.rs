@@ -59,6 +59,9 @@ impl<'b> Wanted<'b> {
                 let unknown = || CommandError::new(format!("ERR unknown type name '{name}'"));
                 wanted.kind = Some(kind.ok_or_else(unknown)?);
             } else if args.is(at, "SLOT") {
+                if wanted.slot.is_some() {
+                    return Err(CommandError::text("ERR SLOT option can only be specified once"));
+                }
                 wanted.slot = Slot::new(slot_words::slot(args, at + 1)?);
             } else {
                 return Err(CommandError::SYNTAX);

@@ -47,11 +47,15 @@ fn slot_moves_of(args: Args<'_>) -> Result<Vec<SlotMove>, CommandError> {
     let mut slot_moves: Vec<SlotMove> = Vec::new();
     let mut at = 2;
     while at < args.len() {
-        if !args.is(at, "SLOTSRANGE") {
+        // valkey-cli 9.1 sends the NUL behind the word along.
+        if !args.is(at, "SLOTSRANGE") && !args.is(at, "SLOTSRANGE\0") {
             return Err(CommandError::SYNTAX);
         }
         let (slots, next) = slot_words::ranges_of(args, at + 1)?;
-        if slots.is_empty() || !args.is(next, "NODE") || next + 1 >= args.len() {
+        if slots.is_empty() {
+            return Err(CommandError::text("ERR No slot ranges specified"));
+        }
+        if !args.is(next, "NODE") || next + 1 >= args.len() {
             return Err(CommandError::SYNTAX);
         }
         let name = args.at(next + 1);
