@@ -34,6 +34,8 @@ fn node(folder: &Folder, port: u16) -> Server {
         "5000",
         "--cluster-databases",
         "2",
+        "--enable-debug-command",
+        "yes",
         "--appendonly",
         "yes",
         "--repl-diskless-sync-delay",
@@ -384,4 +386,25 @@ fn a_safe_shutdown_needs_a_replica_that_takes_the_slots() {
     nodes[0].signal("-TERM");
     assert_eq!(nodes[0].ended(), Some(0));
     assert_eq!(ask(replica, "GET b"), "1");
+}
+
+#[test]
+fn a_flush_at_the_target_leaves_the_slots_with_their_keys_at_the_source() {
+    let folder = Folder::new("whole-flush");
+    let first = free_ports(2);
+    let _nodes = join(&folder, first, 2);
+    assert_eq!(ask(first, "SET b 1"), "OK");
+    for flush in ["FLUSHALL", "FLUSHDB", "CLUSTER FLUSHSLOT 3300"] {
+        assert_eq!(ask(first, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1"), "OK");
+        begin(first, "3300 3300", first + 1);
+        until("the key is there", || newest(first).0 == "waiting-to-pause");
+        let by_keys = format!("CLUSTER SETSLOT 3300 MIGRATING {}", id_of(first + 1));
+        assert_eq!(ask(first, &by_keys), "ERR Slot export in progress.");
+        assert_eq!(ask(first + 1, flush), "OK");
+        assert_eq!(ask(first, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0"), "OK");
+        assert_eq!(wait_for_end(first + 1), ("failed".into(), "Data was flushed".into()));
+        assert_eq!(wait_for_end(first).0, "failed");
+        assert_eq!(ask(first, "GET b"), "1", "{flush}");
+        until("it is cleared up", || ask(first + 1, "CLUSTER SETSLOT 3300 STABLE") == "OK");
+    }
 }

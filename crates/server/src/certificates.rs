@@ -84,7 +84,9 @@ impl Certificates {
                     listeners.set_tls(tls);
                 }
                 self.set(&mut seen, stamps, tls);
-                notice("The files of TLS have changed: new connections meet the new certificate");
+                notice(
+                    "TLS materials reloaded successfully: new connections meet the new certificate",
+                );
             }
             Err(reason) => {
                 // Told once: these files are not read again before they change.

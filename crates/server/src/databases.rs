@@ -5,6 +5,7 @@
 use std::collections::HashSet;
 
 use larder_base::time::Millis;
+use larder_cluster::slot_set::SlotSet;
 use larder_store::view::{Change, View, What};
 use larder_store::{DbIndex, Keyspace};
 
@@ -14,6 +15,7 @@ use crate::server::Server;
 /// Empties a database; what was in it is freed in the background, or `at_once`. Returns how many keys it had.
 pub fn flush(server: &Server, db: DbIndex, now: Millis, at_once: bool) -> u64 {
     touch_watchers(server, db, db, now);
+    server.cluster.slot_jobs.note_flush(&SlotSet::all());
     let bytes = share_of(server, db);
     let trash = server.keyspace.flush(db);
     let keys = trash.len() as u64;

@@ -464,7 +464,7 @@ impl Keyspace {
     }
 
     /// Says which slots, a bit each, hold keys that are not this server's yet: no list, count or random choice of keys shows them,
-    /// and none of them expires by itself.
+    /// and none of them expires by itself or is evicted.
     pub fn hide(&self, slots: &[u64; Slot::COUNT / 64]) {
         for (word, bits) in self.hidden.iter().zip(slots) {
             word.store(*bits, Ordering::Relaxed);

@@ -16,7 +16,7 @@ use larder_commands::CommandError;
 use larder_net::{ReadOutcome, Stream, Until, WriteOutcome};
 use larder_protocol::encode::encode_command;
 
-use super::peer::Peer;
+use super::peer::{Peer, PeerError};
 use super::slot_jobs::{SlotJob, Stage};
 use super::slot_stream::{Garbled, Requests, Selection, Unfit};
 use super::slot_words::word;
@@ -179,7 +179,14 @@ impl<'s> Export<'s> {
             (config.primaryuser.clone().map(String::into_bytes), password.as_bytes().to_vec())
         });
         let tls = server.certificates.current().filter(|_| config.tls_replication);
-        let failed = |error: super::peer::PeerError| End::Failed(format!("{host}:{port}: {error}"));
+        let failed = |error: PeerError| {
+            End::Failed(match error {
+                PeerError::Connect | PeerError::Exchange(_) => {
+                    format!("Unable to connect to target node {host}:{port}, or it does not answer")
+                }
+                PeerError::Refused(reason) => format!("Failed to AUTH to target node: {reason}"),
+            })
+        };
         let mut peer = Peer::connect(&host, port, auth, tls.as_ref(), PATIENCE).map_err(failed)?;
         job.enter(Stage::SendingEstablish);
         let (_, refusal) = peer.restore("0", vec![Some(establish(&job.about))]).map_err(failed)?;
@@ -252,6 +259,10 @@ impl<'s> Export<'s> {
                 Stage::Replicating if self.wants.pause => job.enter(Stage::WaitingToPause),
                 Stage::WaitingToPause if server.switches.holds_exports.load(Ordering::Relaxed) => {}
                 Stage::WaitingToPause if self.is_near(behind, &parts) => {
+                    notice(&format!(
+                        "Pausing writes (remaining_repl_size is {behind}) to allow slot migration {}",
+                        job.about.name
+                    ));
                     paused_at = Some(self.hold_writes());
                     job.enter(Stage::Paused);
                 }
@@ -269,7 +280,7 @@ impl<'s> Export<'s> {
             if matches!(job.stage(), Stage::Paused | Stage::Granted)
                 && !server.cluster.slot_jobs.pauses_writes(now())
             {
-                return End::failed("The target node did not take the slots in time");
+                return End::failed("Unpaused before migration completed");
             }
             match job.stage() {
                 // Every moment counts: writes are held back.
@@ -317,13 +328,16 @@ impl<'s> Export<'s> {
         let (server, job) = (self.server, self.job);
         let table = server.cluster.table();
         if job.about.slots.iter().any(|slot| !table.is_own(slot)) {
-            return End::failed("The slots are not this node's any more");
+            return End::failed("Slots are no longer owned by myself");
         }
         let least = now().saturating_add(GRANTED_MS);
         if !server.cluster.slot_jobs.pauses_writes(least) {
             server.cluster.slot_jobs.pause(job, least);
         }
         job.enter(Stage::Granted);
+        if job.is_cancelled() {
+            return Err(End::Cancelled);
+        }
         self.send(&word("FAILOVER-GRANTED"))
     }
 
@@ -337,7 +351,7 @@ impl<'s> Export<'s> {
     /// Hears the target, shows it signs of life, and looks whether the move may go on.
     fn beat(&mut self) -> Result<(), End> {
         let (server, job) = (self.server, self.job);
-        if job.is_cancelled() && job.stage() != Stage::Granted {
+        if job.is_cancelled() {
             return Err(End::Cancelled);
         }
         if server.stopping.load(Ordering::Acquire) {
@@ -345,7 +359,7 @@ impl<'s> Export<'s> {
         }
         // With its last slot gone it may follow the target.
         if server.replication.is_replica() && job.stage() != Stage::Granted {
-            return End::failed("This node is no primary any more");
+            return End::failed("Slots are no longer owned by myself");
         }
         let mut buffer = [0; 4096];
         match self.stream.read(&mut buffer) {
@@ -361,7 +375,7 @@ impl<'s> Export<'s> {
             }
         }
         if job.silent_ms() > i64::from(server.config().repl_timeout) * 1000 {
-            return End::failed("The target node was silent for too long (repl-timeout)");
+            return End::failed("Timed out after too long with no interaction (repl-timeout)");
         }
         if self.sent.elapsed() > BEAT && job.stage() != Stage::Granted {
             self.send(&word("ACK"))?;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use larder_base::Slot;
 use larder_base::rng::Rng;
 use larder_cluster::membership::{Command, Event};
+use larder_cluster::routing::Role;
 use larder_cluster::{NodeId, SlotImport};
 use larder_commands::{Args, Flags, Run};
 use larder_net::{ReadOutcome, Until, WriteOutcome};
@@ -156,6 +157,9 @@ impl<'s> Import<'s> {
         loop {
             self.obey_all(&input)?;
             input.clear();
+            if self.job.is_flushed() {
+                return End::because("Data was flushed");
+            }
             let is_held = self.server.switches.holds_imports.load(Ordering::Relaxed);
             if self.job.stage() == Stage::Granted && !is_held {
                 return self.claim();
@@ -182,16 +186,14 @@ impl<'s> Import<'s> {
         if server.stopping.load(Ordering::Acquire) {
             return End::because("The server ends");
         }
-        if job.is_cancelled() {
-            return End::because(
-                "The slots have another owner, or this node is no primary any more",
-            );
+        if server.replication.is_replica() || server.cluster.table().role != Role::Primary {
+            return End::because("A failover occurred during slot import");
         }
-        if server.replication.is_replica() {
-            return End::because("This node is no primary any more");
+        if job.is_cancelled() {
+            return End::because("Slots are no longer owned by source node");
         }
         if job.silent_ms() > i64::from(server.config().repl_timeout) * 1000 {
-            return End::because("The source node was silent for too long (repl-timeout)");
+            return End::because("Timed out after too long with no interaction (repl-timeout)");
         }
         if self.sent.elapsed() > BEAT && job.stage() != Stage::WaitingForAck {
             self.send(&word("ACK"))?;

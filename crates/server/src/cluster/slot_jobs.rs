@@ -10,6 +10,7 @@ use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::{NodeId, SlotImport};
+use larder_commands::CommandError;
 use larder_protocol::reply::Reply;
 use parking_lot::Mutex;
 
@@ -99,8 +100,10 @@ pub struct SlotJob {
     acked: AtomicI64,
     /// Bytes that wait to be sent, since the snapshot.
     left: AtomicU64,
-    /// A user wants it to end.
+    /// An import is to stop.
     cancelled: AtomicBool,
+    /// Keys that it had brought were deleted by a user.
+    flushed: AtomicBool,
     /// Writes to this node are held back for it up to this moment.
     paused_until: AtomicI64,
 }
@@ -119,6 +122,7 @@ impl SlotJob {
             acked: AtomicI64::new(now.0),
             left: AtomicU64::new(0),
             cancelled: AtomicBool::new(false),
+            flushed: AtomicBool::new(false),
             paused_until: AtomicI64::new(0),
         }
     }
@@ -135,7 +139,14 @@ impl SlotJob {
 
     /// It goes on or ends, with a reason for users.
     pub fn end(&self, stage: Stage, message: String) {
-        *self.progress.lock() = Progress { stage, message, updated: now() };
+        let mut progress = self.progress.lock();
+        // What was cancelled stays so, and what was granted is decided on the bus.
+        if !matches!(
+            (progress.stage, stage),
+            (Stage::Cancelled, _) | (Stage::Granted | Stage::Success, Stage::Cancelled)
+        ) {
+            *progress = Progress { stage, message, updated: now() };
+        }
     }
 
     /// The other side was heard.
@@ -153,9 +164,14 @@ impl SlotJob {
         self.left.store(bytes, Ordering::Relaxed);
     }
 
-    /// Whether a user has ended it.
+    /// Whether its thread is to stop.
     pub fn is_cancelled(&self) -> bool {
-        self.cancelled.load(Ordering::Acquire)
+        self.cancelled.load(Ordering::Acquire) || self.stage() == Stage::Cancelled
+    }
+
+    /// Whether keys that it had brought were deleted: the source has the only whole copy then.
+    pub fn is_flushed(&self) -> bool {
+        self.flushed.load(Ordering::Acquire)
     }
 
     fn write(&self, reply: &mut Reply<'_>) {
@@ -201,10 +217,13 @@ pub struct SlotJobs {
 impl SlotJobs {
     /// Adds one. Of those that have ended so many are remembered.
     pub fn add(&self, job: Arc<SlotJob>, remembered_max: usize) {
-        let mut all = self.all.lock();
-        all.push_front(job);
+        self.all.lock().push_front(job);
+        self.trim(remembered_max);
+    }
+
+    fn trim(&self, remembered_max: usize) {
         let mut ended = 0;
-        all.retain(|job| {
+        self.all.lock().retain(|job| {
             ended += usize::from(job.stage().is_end());
             !job.stage().is_end() || ended <= remembered_max
         });
@@ -222,6 +241,25 @@ impl SlotJobs {
         slots.iter().find(|slot| jobs.iter().any(|job| job.about.slots.contains(*slot)))
     }
 
+    /// A node moves slots in one way at a time.
+    ///
+    /// # Errors
+    /// Whole slots are on their way from here or to here.
+    pub fn check_idle(&self) -> Result<(), CommandError> {
+        match (self.under_way(false).is_empty(), self.under_way(true).is_empty()) {
+            (false, _) => Err(CommandError::text("ERR Slot import in progress.")),
+            (_, false) => Err(CommandError::text("ERR Slot export in progress.")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Keys of these slots are being deleted: imports of them must fail.
+    pub fn note_flush(&self, slots: &SlotSet) {
+        for job in self.under_way(false).iter().filter(|job| job.about.slots.intersects(slots)) {
+            job.flushed.store(true, Ordering::Release);
+        }
+    }
+
     /// Ends an import, and waits until its thread does nothing more.
     pub fn stop_import(&self, name: NodeId) {
         let jobs = self.under_way(false);
@@ -236,7 +274,7 @@ impl SlotJobs {
     /// Ends all exports; false if there is none.
     pub fn cancel(&self) -> bool {
         let jobs = self.under_way(true);
-        jobs.iter().for_each(|job| job.cancelled.store(true, Ordering::Release));
+        jobs.iter().for_each(|job| job.enter(Stage::Cancelled));
         !jobs.is_empty()
     }
 
@@ -254,8 +292,9 @@ impl SlotJobs {
     }
 
     /// CLUSTER GETSLOTMIGRATIONS.
-    pub fn write(&self, reply: &mut Reply<'_>) {
+    pub fn write(&self, reply: &mut Reply<'_>, remembered_max: usize) {
         const FIELDS: usize = 12;
+        self.trim(remembered_max);
         let all: Vec<Arc<SlotJob>> = self.all.lock().iter().cloned().collect();
         reply.array(all.len());
         for job in all {

@@ -69,14 +69,10 @@ pub fn set_slot_of(args: Args<'_>) -> Result<(u16, SlotChange, Duration), Comman
 pub fn ranges_of(args: Args<'_>, from: usize) -> Result<(SlotSet, usize), CommandError> {
     let (mut at, mut slots, mut seen) = (from, SlotSet::new(), Vec::<(u16, u16)>::new());
     while at < args.len() && args.i64(at).is_ok() {
-        let slot = |at: usize| {
-            let number = args
-                .i64(at)
-                .map_err(|_| CommandError::text("ERR No end slot for final slot range"))?;
-            let slot = u16::try_from(number).ok().and_then(Slot::new);
-            slot.ok_or(CommandError::text("ERR Invalid or out of range slot")).map(Slot::get)
-        };
-        let (first, last) = (slot(at)?, slot(at + 1)?);
+        if at + 1 == args.len() {
+            return Err(CommandError::text("ERR No end slot for final slot range"));
+        }
+        let (first, last) = (slot(args, at)?, slot(args, at + 1)?);
         if first > last {
             return Err(CommandError::new(format!(
                 "ERR Start slot number {first} is greater than end slot number {last}."

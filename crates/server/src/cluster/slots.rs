@@ -49,7 +49,11 @@ pub fn delete_hidden(server: &Server, gone: &SlotSet) {
 
 /// Deletes the keys of slots because a user wants it.
 pub fn delete_all_in(server: &Server, slots: &SlotSet) {
-    delete_while(server, slots, |_, _| true);
+    // Before each portion: an import may begin meanwhile.
+    delete_while(server, slots, |_, _| {
+        server.cluster.slot_jobs.note_flush(slots);
+        true
+    });
 }
 
 /// Deletes the keys of slots, a few at a time, as long as the slots may go.

@@ -7,7 +7,9 @@ mod slot_stats;
 mod whole_slots;
 
 use larder_base::Slot;
-use larder_cluster::membership::{Asker, Command as Change, FailoverKind, Query, Value};
+use larder_cluster::membership::{
+    Asker, Command as Change, FailoverKind, Query, SlotChange, Value,
+};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_engine::registry::Entry;
 use larder_protocol::reply::Reply;
@@ -113,6 +115,9 @@ fn cluster(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
         return Ok(());
     }
     let change = change_of(name, args)?;
+    if let Change::SetSlot(_, SlotChange::Migrating(_) | SlotChange::Importing(_)) = change {
+        server.cluster.slot_jobs.check_idle()?;
+    }
     if session.in_exec {
         let text = server.cluster.command_at_once(server, change);
         let text = text.map_err(|error| CommandError::new(format!("ERR {error}")))?;

@@ -28,7 +28,12 @@ impl Paused {
                 actions: "write",
                 left_ms: server.shutdown.left_ms(now).unwrap_or(0),
             },
-            None if server.replication.failover.is_running() => {
+            None if server.cluster.slot_jobs.pauses_writes(now) => {
+                Paused { reason: "slot_migration_in_progress", actions: "write", left_ms: 0 }
+            }
+            None if server.replication.failover.is_running()
+                || server.cluster.pauses_writes(now) =>
+            {
                 Paused { reason: "failover_in_progress", actions: "write", left_ms: 0 }
             }
             None => Paused { reason: "none", actions: "none", left_ms: 0 },

@@ -176,7 +176,7 @@ impl Pool {
                 }
             }
         }
-        self.kept.pop()
+        std::iter::from_fn(|| self.kept.pop()).find(|kept| !choice.keyspace.is_hidden(kept.at.slot))
     }
 
     fn keep(&mut self, victim: Victim) {
@@ -217,6 +217,7 @@ impl Choice<'_> {
                 Some(slot) => slot,
                 None => self.keyspace.random_occupied(db, rng)?,
             };
+            let slot = self.unhidden(db, slot)?;
             let Some(mut data) = self.keyspace.lock_soon(db, slot) else { continue };
             let len = if self.eviction.volatile_only {
                 usize::try_from(data.volatile).unwrap_or(usize::MAX)
@@ -237,6 +238,17 @@ impl Choice<'_> {
             return Some(self.judge(db, slot, data.table.at(place)));
         }
         self.first_volatile(db, rng)
+    }
+
+    /// This slot, or the next one with keys that is not hidden. Another server still sends the changes of a hidden key: evicted
+    /// here, it would come back with a part of its value.
+    fn unhidden(&self, db: DbIndex, slot: u16) -> Option<u16> {
+        match self.keyspace.is_hidden(slot) {
+            true => {
+                self.keyspace.visible_from(db, slot).or_else(|| self.keyspace.visible_from(db, 0))
+            }
+            false => Some(slot),
+        }
     }
 
     /// A random record of a slot that the policy may take.
@@ -277,7 +289,7 @@ impl Choice<'_> {
         let slots = self.keyspace.occupied_slots(db);
         let start = rng.below_usize(slots.len());
         let (head, tail) = slots.split_at_checked(start)?;
-        for slot in tail.iter().chain(head) {
+        for slot in tail.iter().chain(head).filter(|slot| !self.keyspace.is_hidden(**slot)) {
             let Some(mut data) = self.keyspace.lock_soon(db, *slot) else { continue };
             if data.volatile > 0
                 && let Some(place) = self.pick(&mut data, rng)

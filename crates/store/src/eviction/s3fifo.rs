@@ -145,6 +145,7 @@ impl S3Fifo {
             let record = data.table.at(place);
             let seen = record.eviction_bits();
             if !bits::is_small(seen)
+                || keyspace.is_hidden(newborn.slot)
                 || (choice.eviction.volatile_only && record.deadline().is_none())
             {
                 continue;

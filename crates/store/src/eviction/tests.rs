@@ -267,3 +267,20 @@ fn s3fifo_misses_less_than_lru_where_many_keys_come_once() {
     let s3 = Cache::new(Policy::S3Fifo, false).misses(&requests, 1000);
     assert!(s3 < lru - 0.03, "s3fifo {s3:.3}, lru {lru:.3}");
 }
+
+#[test]
+fn no_policy_takes_keys_of_hidden_slots() {
+    use Policy::{LeastFrequent, LeastRecent, NextToExpire, Random, S3Fifo};
+    for policy in [Random, LeastRecent, LeastFrequent, NextToExpire, S3Fifo] {
+        for volatile_only in [false, true] {
+            let mut cache = Cache::new(policy, volatile_only);
+            (0..100).for_each(|number| cache.set(&format!("{{arriving}}{number}"), Some(1000)));
+            cache.set("own", Some(9000));
+            let (mut hidden, slot) = ([0; Slot::COUNT / 64], Slot::of_key(b"arriving").index());
+            hidden[slot / 64] = 1 << (slot % 64);
+            cache.keyspace.hide(&hidden);
+            assert_eq!(cache.evict().as_deref(), Some("own"), "{policy:?}");
+            assert_eq!(cache.evict(), None, "{policy:?}");
+        }
+    }
+}

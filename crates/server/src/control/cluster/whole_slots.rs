@@ -35,7 +35,10 @@ pub(super) fn run(
             }
             session.reply().ok();
         }
-        "getslotmigrations" => server.cluster.slot_jobs.write(&mut session.reply()),
+        "getslotmigrations" => server
+            .cluster
+            .slot_jobs
+            .write(&mut session.reply(), server.config().cluster_slot_migration_log_max_len),
         "syncslots" => sync_slots(session, args)?,
         "flushslot" => flush_slot(session, args)?,
         _ => return Ok(false),
