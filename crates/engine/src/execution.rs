@@ -3,7 +3,6 @@
 //! no connection, no thread and no file.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
 use larder_commands::{Command, CommandError, Context, Effects, Flags, Outcome, Run};
@@ -16,6 +15,7 @@ use crate::counts::Counts;
 use crate::record::{self, Unit};
 use crate::reporting::{self, Ready};
 use crate::request::Request;
+use crate::restrictions::Restriction;
 use crate::tracking::Tracker;
 
 /// Where the effects of a command are recorded.
@@ -128,7 +128,7 @@ pub fn commit(
 /// it, nor in a replica; but who writes into one begins with what it sees: nothing of what is due may live on in it.
 #[inline]
 pub fn expiry_mode(engine: &Engine, command: &Command) -> ExpiryMode {
-    let stands_still = engine.keyspace.is_passive() || engine.paused.load(Ordering::Relaxed);
+    let stands_still = engine.keyspace.is_passive() || engine.restrictions.has(Restriction::Paused);
     match stands_still && !command.flags.has(Flags::WRITE) {
         true => ExpiryMode::Hide,
         false => ExpiryMode::Delete,

@@ -16,12 +16,13 @@ pub mod record;
 pub mod registry;
 pub mod reporting;
 pub mod request;
+pub mod restrictions;
 pub mod tracking;
 pub mod versions;
 pub mod watching;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::AtomicU32;
 
 use larder_store::{Keyspace, Settings};
 use parking_lot::{Mutex, RwLock};
@@ -34,6 +35,7 @@ use own_deadlines::OwnDeadlines;
 use pubsub::PubSub;
 use record::EffectLog;
 use registry::Registry;
+use restrictions::Restrictions;
 use tracking::Tracking;
 use versions::Versions;
 use watching::WatchTable;
@@ -63,8 +65,8 @@ pub struct Engine {
     pub tracking: Tracking,
     /// Wanted keyspace notifications.
     pub events: AtomicU32,
-    /// Writes are held back: what is due stays as it is.
-    pub paused: AtomicBool,
+    /// What holds requests back now.
+    pub restrictions: Restrictions,
     /// The program around it.
     pub host: Arc<dyn Host>,
 }
@@ -89,7 +91,7 @@ impl Engine {
             pubsub: RwLock::default(),
             tracking: Tracking::default(),
             events: AtomicU32::new(0),
-            paused: AtomicBool::new(false),
+            restrictions: Restrictions::default(),
             host,
         }
     }

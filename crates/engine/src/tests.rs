@@ -1,6 +1,6 @@
 //! Commands run on data and tell of it, without a socket, a thread or a file.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use larder_base::hash::KeyHasher;
 use larder_base::rng::Rng;

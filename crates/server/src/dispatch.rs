@@ -13,6 +13,7 @@ use larder_base::time::Millis;
 use larder_commands::{Args, Command, CommandError, Context, Effects, Flags, Outcome, Run, Wait};
 use larder_engine::counts::Counts;
 use larder_engine::registry::Entry;
+use larder_engine::restrictions::Restriction;
 use larder_persist::rdb::{DumpError, restore_unsummed};
 use larder_protocol::reply::{Reply, Version};
 use larder_store::keyspace::Located;
@@ -149,7 +150,7 @@ impl CommandRunner<'_> {
         others: &mut Others<'_>,
     ) -> bool {
         let Some(entry) = self.server.registry.find(args.at(0)) else { return true };
-        if self.server.paused.load(Ordering::Relaxed)
+        if self.server.restrictions.has(Restriction::Paused)
             && self.server.holds(client, Some(entry), args, self.now)
         {
             return false;

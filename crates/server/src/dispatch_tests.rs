@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use larder_cluster::replication::Offset;
+use larder_engine::restrictions::Restriction;
 use larder_net::{Mailbox, Reactor, Stream};
 
 use super::*;
@@ -198,10 +199,10 @@ fn a_slot_reports_no_more_than_somebody_there_wants_to_know() {
 fn a_gate_that_closed_before_a_commands_turn_came_holds_it_back() {
     let server = server();
     assert_eq!(run(&server, "FLUSHALL").as_deref(), Some("+OK\r\n"));
-    server.loading.store(true, Ordering::Relaxed);
+    server.restrictions.set(Restriction::Loading, true);
     let answer = run(&server, "FLUSHALL").unwrap();
     assert!(answer.starts_with("-LOADING"), "{answer}");
-    server.loading.store(false, Ordering::Relaxed);
+    server.restrictions.set(Restriction::Loading, false);
     server.set_pause(Some((Millis(i64::MAX), true)));
     assert_eq!(run(&server, "FLUSHALL"), None);
     assert_eq!(run(&server, "KEYS *").as_deref(), Some("*0\r\n"));
@@ -224,7 +225,7 @@ fn who_watches_a_key_while_data_is_loading_lets_it_live() {
     let server = server();
     play(&server, &["SET k v PXAT 1000"]);
     let keys_after = |loads: bool| {
-        server.loading.store(loads, Ordering::Relaxed);
+        server.restrictions.set(Restriction::Loading, loads);
         server.refresh_pause();
         let mut client = client(now());
         for line in ["WATCH k", "MULTI", "EXEC"] {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use larder_engine::restrictions::Restriction;
 use larder_store::eviction::{Choice, Eviction, Policy, Pool};
 use parking_lot::Mutex;
 
@@ -175,9 +176,8 @@ impl Server {
         stats: &mut Stats,
         ready: &mut Vec<Ready>,
     ) -> bool {
-        let loads = [&self.loading, &self.loading_beside];
-        if loads.iter().any(|flag| flag.load(Ordering::Relaxed))
-            || (self.paused.load(Ordering::Relaxed) && self.is_paused(true, now))
+        if self.restrictions.has_any([Restriction::Loading, Restriction::LoadingBeside])
+            || (self.restrictions.has(Restriction::Paused) && self.is_paused(true, now))
         {
             return true;
         }
@@ -244,7 +244,7 @@ mod tests {
         server.memory.used = || 2 << 20;
         play(&server, &["SET a 1"]);
         let keys_after = |loads: bool| {
-            server.loading.store(loads, Ordering::Relaxed);
+            server.restrictions.set(Restriction::Loading, loads);
             let (rng, stats) = (&mut Rng::new(1), &mut Stats::default());
             let made = server.make_room(crate::server::now(), rng, stats, &mut Vec::new());
             (made, server.keyspace.len(DbIndex(0)))

@@ -70,6 +70,16 @@ fn a_transaction_is_refused_with_and_without_the_exclusive_section() {
 }
 
 #[test]
+fn a_script_is_refused_with_and_without_the_exclusive_section() {
+    for first in ["", "redis.call('dbsize');"] {
+        let (server, mut client) = stage();
+        let line = format!("EVAL {first}return(redis.pcall('stray',KEYS[1],'b')) 1 a");
+        assert_eq!(answers(&mut client, &server, &[&line]), REFUSED, "{line}");
+        assert!(!holds(&server, "b"), "{line}");
+    }
+}
+
+#[test]
 fn a_client_that_waited_is_refused() {
     let (server, mut client) = stage();
     assert_eq!(answers(&mut client, &server, &["STRAY a b WAIT"]), "");

@@ -1,11 +1,11 @@
 //! MONITOR: every command that runs, shown to those who asked.
 
 use std::fmt::Display;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use larder_commands::{Args, Command};
 use larder_engine::Engine;
+use larder_engine::restrictions::{Restriction, Restrictions};
 use larder_net::PeerAddr;
 use larder_store::DbIndex;
 use parking_lot::Mutex;
@@ -15,17 +15,21 @@ use crate::commandlog;
 use crate::pubsub::{Address, Broadcast, Message};
 
 /// The clients in MONITOR.
-#[derive(Default)]
 pub struct Monitors {
     all: Mutex<Vec<Address>>,
-    count: AtomicUsize,
+    restrictions: Restrictions,
 }
 
 impl Monitors {
+    /// None as yet.
+    pub fn new(restrictions: Restrictions) -> Monitors {
+        Monitors { all: Mutex::default(), restrictions }
+    }
+
     /// Whether nobody watches.
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.count.load(Ordering::Relaxed) == 0
+        !self.restrictions.has(Restriction::Monitored)
     }
 
     /// Adds a watcher.
@@ -34,14 +38,14 @@ impl Monitors {
         if !all.contains(&who) {
             all.push(who);
         }
-        self.count.store(all.len(), Ordering::Release);
+        self.restrictions.set(Restriction::Monitored, !all.is_empty());
     }
 
     /// Removes a watcher.
     pub fn remove(&self, who: Address) {
         let mut all = self.all.lock();
         all.retain(|other| *other != who);
-        self.count.store(all.len(), Ordering::Release);
+        self.restrictions.set(Restriction::Monitored, !all.is_empty());
     }
 
     /// Shows a request of a client.

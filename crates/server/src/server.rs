@@ -14,6 +14,7 @@ use larder_cluster::replication::Offset;
 use larder_engine::Engine;
 use larder_engine::host::Host;
 use larder_engine::reporting::Ready;
+use larder_engine::restrictions::Restriction;
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_store::eviction::Eviction;
 use larder_store::settings::{EvictionBits, Lazily};
@@ -143,12 +144,8 @@ pub struct Server {
     pub engine: Engine,
     /// How saving to disk stands.
     pub saves: Saves,
-    /// The data is being loaded: most commands must wait.
-    pub loading: AtomicBool,
     /// How far the loading is.
     pub load_progress: Progress,
-    /// New data of the primary is being loaded beside the old, which is served.
-    pub loading_beside: AtomicBool,
     /// Frees big values on a thread of its own.
     pub background: Arc<Background>,
     /// Counts of what was evicted.
@@ -293,28 +290,28 @@ impl Server {
         let (workers, background) = (Arc::new(workers), Arc::new(Background::default()));
         let host =
             Surroundings { workers: Arc::clone(&workers), background: Arc::clone(&background) };
+        let engine = Engine::new(
+            Keyspace::new(KeyHasher::new(k0, k1), config.databases_in_use()),
+            settings_of(&config, KeyHasher::new(k1, k0)),
+            control::registry(&config.renamed_commands),
+            Arc::new(host),
+        );
+        let restrictions = engine.restrictions.clone();
         let server = Server {
-            engine: Engine::new(
-                Keyspace::new(KeyHasher::new(k0, k1), config.databases_in_use()),
-                settings_of(&config, KeyHasher::new(k1, k0)),
-                control::registry(&config.renamed_commands),
-                Arc::new(host),
-            ),
+            engine,
             background,
             memory_marks: MemoryMarks::default(),
-            saves: Saves::new(now().0 / 1000),
-            loading: AtomicBool::new(false),
+            saves: Saves::new(now().0 / 1000, restrictions.clone()),
             load_progress: Progress::default(),
-            loading_beside: AtomicBool::new(false),
             evictions: Evictions::default(),
             slot_stats: SlotStats::default(),
-            replication: Replication::default(),
+            replication: Replication::new(restrictions.clone()),
             cluster: Cluster::new(config.cluster_enabled),
             functions: FunctionRegistry::default(),
             scripts: AllScripts::default(),
             myself: OnceLock::new(),
             aof: Aof::default(),
-            gate: CommitGate::default(),
+            gate: CommitGate::new(restrictions.clone()),
             snapshot_memory: Mutex::default(),
             staged: AtomicUsize::new(0),
             workers,
@@ -332,7 +329,7 @@ impl Server {
             stopping: AtomicBool::new(false),
             started: now(),
             run_id: format!("{:016x}{:016x}{:08x}", mix(k0), mix(k1), mix(k0 ^ k1) >> 32),
-            monitors: Monitors::default(),
+            monitors: Monitors::new(restrictions),
             logs: [const { CommandLog::new(-1, 0) }; 3],
             latency: Latency::default(),
             errors: Mutex::default(),
@@ -511,8 +508,8 @@ impl Server {
     /// The caller holds the pause: of several who see something end or begin, the last knows of all.
     fn enact_pause(&self, pause: &Option<Pause>) {
         let paused = pause.is_some() || self.waits_for_replicas();
-        self.paused.store(paused, Ordering::Release);
-        let loads = self.loading.load(Ordering::Acquire);
+        self.restrictions.set(Restriction::Paused, paused);
+        let loads = self.restrictions.has(Restriction::Loading);
         self.keyspace.suspend_expiry(paused || loads || self.replication.is_replica());
     }
 
@@ -537,7 +534,7 @@ impl Server {
         self.keyspace.set_journaled(mode == Mode::Own);
         // A thread in no section may find a pause over just now.
         let _pause = self.pause.lock();
-        let paused = self.paused.load(Ordering::Relaxed);
+        let paused = self.restrictions.has(Restriction::Paused);
         self.keyspace.suspend_expiry(mode == Mode::Follows || paused);
     }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_base::time::Millis;
 use larder_cluster::replication::Offset;
+use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 use parking_lot::Mutex;
 
@@ -265,7 +266,7 @@ pub fn abort(server: &Server) -> bool {
 fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Refused> {
     tell_of_replicas(server);
     let wanted = options.save.unwrap_or(!server.config().save.is_empty());
-    let saves = wanted && !server.loading.load(Ordering::Acquire);
+    let saves = wanted && !server.restrictions.has(Restriction::Loading);
     let prepared = match options.force {
         true => Ok(()),
         false if options.safe && !server.cluster.table().own_slots.is_empty() => {

@@ -9,6 +9,7 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use larder_engine::restrictions::Restriction;
 use larder_net::{Mailbox, Reactor};
 
 use crate::config::{Config, RawConfig, Supervision};
@@ -79,7 +80,7 @@ fn run(
     }
     save::start(&server).map_err(|error| format!("No thread to save: {error}"))?;
     server.load_progress.begin(0);
-    server.loading.store(true, Ordering::Release);
+    server.restrictions.set(Restriction::Loading, true);
     replication::prepare(&server);
     let signalled = watch_signals()?;
     let workers = start_workers(&server, reactors)?;

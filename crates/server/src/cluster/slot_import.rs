@@ -11,6 +11,7 @@ use larder_cluster::membership::{Command, Event};
 use larder_cluster::routing::Role;
 use larder_cluster::{NodeId, SlotImport};
 use larder_commands::{Args, Flags, Run};
+use larder_engine::restrictions::Restriction;
 use larder_net::{ReadOutcome, Until, WriteOutcome};
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::encode::encode_command;
@@ -301,7 +302,9 @@ impl<'s> Import<'s> {
 
     /// While writes are held back here nothing changes.
     fn wait_for_pause(&mut self) -> Result<(), End> {
-        while self.server.paused.load(Ordering::Relaxed) && self.server.is_paused(true, now()) {
+        while self.server.restrictions.has(Restriction::Paused)
+            && self.server.is_paused(true, now())
+        {
             std::thread::sleep(Duration::from_millis(1));
             self.check()?;
         }

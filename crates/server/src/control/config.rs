@@ -3,9 +3,9 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::sync::atomic::Ordering;
 
 use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_engine::restrictions::Restriction;
 
 use super::Session;
 use crate::config::{Config, OptionId, SetError, options};
@@ -101,12 +101,12 @@ fn set(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
         })
         .collect();
     let server = session.runner.server;
-    let loads = server.loading.load(Ordering::Relaxed);
+    let loads = server.restrictions.has(Restriction::Loading);
     // A log begins with the data that there is, in the folder where the server lives.
     let settled = |name: &[u8]| {
         [b"appendonly".as_slice(), b"dir"].iter().any(|of| name.eq_ignore_ascii_case(of))
     };
-    if (loads || server.loading_beside.load(Ordering::Relaxed))
+    if (loads || server.restrictions.has(Restriction::LoadingBeside))
         && pairs.iter().any(|(name, _)| settled(name))
     {
         return Err(dispatch::LOADING);

@@ -6,6 +6,7 @@ use larder_base::limits;
 use larder_base::time::Millis;
 use larder_commands::{Args, Command, CommandError, Flags};
 use larder_engine::registry::Entry;
+use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::{Reply, Version};
 
 use super::{CommandRunner, takes_reply};
@@ -29,6 +30,17 @@ const NOT_SAVED: CommandError = CommandError::text(
 /// Memory is short, and the command would take more.
 pub const OUT_OF_MEMORY: CommandError =
     CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");
+
+/// The restrictions under which some requests are refused.
+const REFUSING: [Restriction; 7] = [
+    Restriction::Loading,
+    Restriction::LoadingBeside,
+    Restriction::ReadOnly,
+    Restriction::Stale,
+    Restriction::TooFewReplicas,
+    Restriction::SaveFailed,
+    Restriction::AofFailing,
+];
 
 impl CommandRunner<'_> {
     /// Passes a request through the gates in their order; the fault of the first that is closed.
@@ -81,11 +93,11 @@ impl CommandRunner<'_> {
         entry: Entry,
         at_hard_times: Flags,
     ) -> Result<(), CommandError> {
-        self.check_loaded(client, entry, at_hard_times)?;
-        self.check_disk(client, entry)?;
-        if !client.redirects && !self.server.replication.restricts() {
+        if !client.redirects && !self.server.restrictions.has_any(REFUSING) {
             return Ok(());
         }
+        self.check_loaded(client, entry, at_hard_times)?;
+        self.check_disk(client, entry)?;
         let ended = ended(client, entry);
         let writes =
             entry.command.flags.has(Flags::WRITE) || ended.is_some_and(|multi| multi.writes);
@@ -105,12 +117,12 @@ impl CommandRunner<'_> {
     ) -> Result<(), CommandError> {
         let server = self.server;
         let ended = || ended(client, entry);
-        if server.loading.load(Ordering::Relaxed)
+        if server.restrictions.has(Restriction::Loading)
             && (!flags.has(Flags::LOADING) || ended().is_some_and(|multi| multi.needs_loaded))
         {
             return Err(LOADING);
         }
-        if server.loading_beside.load(Ordering::Relaxed)
+        if server.restrictions.has(Restriction::LoadingBeside)
             && (flags.has(Flags::NO_ASYNC_LOADING)
                 || ended().is_some_and(|multi| multi.needs_settled))
         {

@@ -17,6 +17,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use larder_cluster::replication::Offset;
+use larder_engine::restrictions::Restriction;
 use larder_persist::aof::set::{self, LogSet, TEMPORARY};
 use larder_protocol::encode::encode_command;
 use larder_store::DbIndex;
@@ -376,7 +377,7 @@ impl Writer {
             if ended {
                 return;
             }
-            let may_begin = !server.loading.load(Ordering::Acquire)
+            let may_begin = !server.restrictions.has(Restriction::Loading)
                 && (rewrite || Instant::now() >= self.not_before);
             if on && self.log.is_none() && may_begin {
                 self.begin();

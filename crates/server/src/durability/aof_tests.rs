@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::sync::mpsc::RecvTimeoutError::Timeout;
 
+use larder_engine::restrictions::Restriction;
+
 use super::*;
 use crate::dispatch::tests::client;
 use crate::durability::apply::tests::{server, server_with};
@@ -277,7 +279,11 @@ fn data_that_cannot_be_read_back_is_not_served_in_part() {
     writer.complete();
     let read_back = |writer: &mut Writer| {
         let result = server.exclusively(|states| writer.read_back(&server, states));
-        (result.is_ok(), server.keyspace.len(DbIndex(0)), server.loading.load(Ordering::Acquire))
+        (
+            result.is_ok(),
+            server.keyspace.len(DbIndex(0)),
+            server.restrictions.has(Restriction::Loading),
+        )
     };
     let set = b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$5\r\nvalue\r\n";
     server.journal.append_raw(DbIndex(0), set);

@@ -1,9 +1,8 @@
 //! A cut: the data and the journal at one and the same moment, for whoever needs a whole copy and then what
 //! happens to it.
 
-use std::sync::atomic::Ordering;
-
 use larder_cluster::replication::Offset;
+use larder_engine::restrictions::Restriction;
 use larder_store::DbIndex;
 use larder_store::snapshot::{Busy, Snapshot};
 
@@ -50,7 +49,7 @@ pub fn cut(server: &Server) -> Result<Cut, Busy> {
 /// `Busy` if there are as many snapshots already as there can be, or while data is loading: a part of it is worth less
 /// than what is there.
 pub fn whole(server: &Server) -> Result<Snapshot, Busy> {
-    match server.loading.load(Ordering::Acquire) {
+    match server.restrictions.has(Restriction::Loading) {
         true => Err(Busy),
         false => server.keyspace.begin_snapshot(),
     }

@@ -3,10 +3,11 @@
 //! `everysec` only if the disk is so slow that more than a second would be lost. It knows offsets and
 //! moments: neither files nor connections.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use larder_base::time::Millis;
 use larder_cluster::replication::Offset;
+use larder_engine::restrictions::{Restriction, Restrictions};
 use parking_lot::Mutex;
 
 /// What replies wait for.
@@ -38,8 +39,7 @@ pub struct CommitGate {
     durable: AtomicU64,
     /// From this moment on `Second` means `All`: what is not on disk may be a second old.
     late_ms: AtomicI64,
-    /// The AOF cannot be written.
-    failing: AtomicBool,
+    restrictions: Restrictions,
     /// Why the AOF cannot be written, while it cannot.
     reason: Mutex<String>,
     /// Changes whenever the gate may have opened.
@@ -50,22 +50,21 @@ pub struct CommitGate {
     taken: AtomicU64,
 }
 
-impl Default for CommitGate {
-    fn default() -> CommitGate {
+impl CommitGate {
+    /// An open gate.
+    pub fn new(restrictions: Restrictions) -> CommitGate {
         CommitGate {
             promise: AtomicU8::new(0),
             durable: AtomicU64::new(0),
             late_ms: AtomicI64::new(i64::MAX),
-            failing: AtomicBool::new(false),
+            restrictions,
             reason: Mutex::default(),
             turns: AtomicU32::new(0),
             waiting: AtomicU32::new(0),
             taken: AtomicU64::new(u64::MAX),
         }
     }
-}
 
-impl CommitGate {
     /// Whether replies may have to wait at all.
     #[inline]
     pub fn is_closing(&self) -> bool {
@@ -100,7 +99,7 @@ impl CommitGate {
     /// Whether the AOF cannot be written: no more changes are accepted.
     #[inline]
     pub fn is_failing(&self) -> bool {
-        self.failing.load(Ordering::Acquire)
+        self.restrictions.has(Restriction::AofFailing)
     }
 
     /// Why the AOF cannot be written.
@@ -162,7 +161,7 @@ impl CommitGate {
     pub fn set_failure(&self, reason: Option<String>) {
         let failing = reason.is_some();
         *self.reason.lock() = reason.unwrap_or_default();
-        if self.failing.swap(failing, Ordering::AcqRel) != failing {
+        if self.restrictions.set(Restriction::AofFailing, failing) {
             self.turns.fetch_add(1, Ordering::SeqCst);
         }
     }
@@ -174,7 +173,7 @@ mod tests {
 
     #[test]
     fn replies_wait_for_what_was_promised() {
-        let gate = CommitGate::default();
+        let gate = CommitGate::new(Restrictions::default());
         let at = |seen, wrote| Depends { seen: Offset(seen), wrote: Offset(wrote) };
         let now = Millis(1000);
         assert!(gate.is_open(at(10, 10), now), "nothing is promised");

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use larder_engine::restrictions::Restriction;
 use larder_persist::aof::set::{LogSet, TEMPORARY};
 use larder_persist::disk::{Disk, DiskWriter};
 use larder_persist::rdb::{Options, WriteError};
@@ -54,7 +55,7 @@ pub(super) fn is_due(server: &Server) -> bool {
     if server.saves.is_running() || !server.keyspace.has_free_lane() {
         return false;
     }
-    if server.loading.load(Ordering::Acquire) {
+    if server.restrictions.has(Restriction::Loading) {
         return false;
     }
     let (config, status) = (server.config(), server.aof.status());
@@ -347,7 +348,7 @@ mod tests {
         let server = server();
         server.aof.note(|status| status.scheduled = true);
         let is_due_while = |loads: bool| {
-            server.loading.store(loads, Ordering::Release);
+            server.restrictions.set(Restriction::Loading, loads);
             is_due(&server)
         };
         assert_eq!([true, false].map(is_due_while), [false, true]);

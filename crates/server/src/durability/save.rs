@@ -10,6 +10,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use larder_engine::restrictions::{Restriction, Restrictions};
 use larder_persist::rdb::{self, Version, WriteError};
 use larder_store::DbIndex;
 use larder_store::snapshot::{self, Snapshot};
@@ -33,8 +34,7 @@ pub struct Saves {
     cancelled: AtomicBool,
     /// One is wanted as soon as it may begin.
     scheduled: AtomicBool,
-    /// The last one failed.
-    failed: AtomicBool,
+    restrictions: Restrictions,
     /// How often the usual version could not hold the data, since hashes had fields with deadlines; and how many of
     /// these times are over, since all data was written later and had none.
     refusals: [AtomicU64; 2],
@@ -73,7 +73,7 @@ pub struct Last {
 impl Saves {
     /// Nothing was saved yet.
     #[must_use]
-    pub fn new(at_s: i64) -> Saves {
+    pub fn new(at_s: i64, restrictions: Restrictions) -> Saves {
         let last = Last {
             at_s,
             ok: true,
@@ -87,7 +87,7 @@ impl Saves {
             running: AtomicBool::new(false),
             cancelled: AtomicBool::new(false),
             scheduled: AtomicBool::new(false),
-            failed: AtomicBool::new(false),
+            restrictions,
             refusals: [AtomicU64::new(0), AtomicU64::new(0)],
             progress: [AtomicUsize::new(0), AtomicUsize::new(0)],
             last: Mutex::new(last),
@@ -137,7 +137,7 @@ impl Saves {
     /// Whether the last one failed.
     #[inline]
     pub fn have_failed(&self) -> bool {
-        self.failed.load(Ordering::Relaxed)
+        self.restrictions.has(Restriction::SaveFailed)
     }
 
     /// Whether a save runs.
@@ -213,7 +213,7 @@ impl Saves {
             last.count += 1;
         }
         drop(last);
-        self.failed.store(!ok, Ordering::Relaxed);
+        self.restrictions.set(Restriction::SaveFailed, !ok);
         self.running.store(false, Ordering::Release);
     }
 }
@@ -288,7 +288,7 @@ pub fn begin_scheduled(server: &Server, dirty: u64) {
 /// A stream says that everything was thrown away: the old file must not bring it back, nor one that is being written.
 pub fn follow_flush(server: &Server) {
     server.saves.give_up();
-    if !server.config().save.is_empty() && !server.loading.load(Ordering::Acquire) {
+    if !server.config().save.is_empty() && !server.restrictions.has(Restriction::Loading) {
         server.saves.schedule();
     }
 }
@@ -347,7 +347,7 @@ fn run(server: &Server, (first, mut dirty): Job) {
 /// Begins a save if one is scheduled or a save point says so; to be called every second or so.
 pub fn tick(server: &Server) {
     let config = server.config();
-    if server.saves.is_running() || server.loading.load(Ordering::Acquire) {
+    if server.saves.is_running() || server.restrictions.has(Restriction::Loading) {
         return;
     }
     if server.saves.scheduled.load(Ordering::Acquire) {

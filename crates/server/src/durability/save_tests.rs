@@ -1,6 +1,7 @@
 //! Saves that come to nothing: what others feel of it.
 
 use larder_cluster::replication::Offset;
+use larder_engine::restrictions::Restriction;
 
 use super::*;
 use crate::durability::apply::tests::{play, server_with};
@@ -59,12 +60,12 @@ fn only_a_save_in_the_background_stops_writes() {
 fn nothing_is_saved_while_data_is_loading() {
     let server = server();
     start(&server).expect("a thread");
-    server.loading.store(true, Ordering::Release);
+    server.restrictions.set(Restriction::Loading, true);
     let begun = server.exclusively(|_| begin(&server, 0));
     assert!(matches!(begun, Err(SaveError::Busy)), "{begun:?}");
     server.saves.schedule();
     let is_due_after = |loads: bool| {
-        server.loading.store(loads, Ordering::Release);
+        server.restrictions.set(Restriction::Loading, loads);
         tick(&server);
         server.saves.scheduled.load(Ordering::Acquire)
     };

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use larder_base::hash::KeyHasher;
+use larder_engine::restrictions::Restriction;
 
 use crate::config::REDIS_VERSION;
 use crate::durability::aof::Status;
@@ -168,8 +169,7 @@ fn of_log(snapshot: &Snapshot<'_>, value: impl FnOnce(&Status) -> Value) -> Valu
 /// A figure that there is only while data is loading.
 fn of_loading(snapshot: &Snapshot<'_>, value: impl FnOnce(&Figures) -> Value) -> Value {
     let server = snapshot.server;
-    let loads = [&server.loading, &server.loading_beside];
-    match loads.iter().any(|flag| flag.load(Ordering::Relaxed)) {
+    match server.restrictions.has_any([Restriction::Loading, Restriction::LoadingBeside]) {
         true => value(&server.load_progress.figures()),
         false => Absent,
     }
@@ -184,12 +184,12 @@ pub fn unwritten(snapshot: &Snapshot<'_>) -> u64 {
 /// What is kept on disk.
 pub const PERSISTENCE: &[Metric] = &[
     Metric::gauge("loading", "Whether data is loading.", |s| {
-        of(usize::from(s.server.loading.load(Ordering::Relaxed)))
+        of(usize::from(s.server.restrictions.has(Restriction::Loading)))
     }),
     Metric::gauge(
         "async_loading",
         "Whether new data is being loaded while the old is served (repl-diskless-load swapdb).",
-        |s| of(usize::from(s.server.loading_beside.load(Ordering::Relaxed))),
+        |s| of(usize::from(s.server.restrictions.has(Restriction::LoadingBeside))),
     ),
     Metric::gauge("current_cow_peak", "Most bytes copied by a save that runs.", |s| {
         let SnapshotMemory { of_save, of_rewrite } = *s.server.snapshot_memory.lock();

@@ -14,7 +14,7 @@ pub mod show;
 pub mod waiting;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use larder_base::number;
@@ -22,6 +22,7 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::replication::{Offset, Position, ReplicationHistory, ReplicationId};
 use larder_commands::CommandError;
+use larder_engine::restrictions::{Restriction, Restrictions};
 use larder_store::DbIndex;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
@@ -30,13 +31,6 @@ use crate::config::Config;
 use crate::durability::journal::Mode;
 use crate::durability::rdb_file::Loaded;
 use crate::server::{Server, now};
-
-/// Writes are refused: this server follows another.
-const READ_ONLY: u8 = 1;
-/// Reads are refused: it has no link to the primary, and may not answer from what it has.
-const STALE: u8 = 2;
-/// Writes are refused: too few replicas are near.
-const STARVED: u8 = 4;
 
 /// The primary that is followed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -177,7 +171,7 @@ pub struct Replication {
     pub failover: failover::Failover,
     /// Counters for INFO.
     pub counts: Counts,
-    gates: AtomicU8,
+    restrictions: Restrictions,
     /// When something came from the primary last.
     pub heard: AtomicI64,
     /// Bytes of the primary's stream that wait for the end of a pause.
@@ -193,8 +187,9 @@ pub struct Replication {
     pinged: AtomicI64,
 }
 
-impl Default for Replication {
-    fn default() -> Replication {
+impl Replication {
+    /// A primary without replicas.
+    pub fn new(restrictions: Restrictions) -> Replication {
         let state = State {
             history: ReplicationHistory::new(fresh_id()),
             synced: true,
@@ -214,7 +209,7 @@ impl Default for Replication {
             waits: waiting::Waits::default(),
             failover: failover::Failover::default(),
             counts: Counts::default(),
-            gates: AtomicU8::new(0),
+            restrictions,
             heard: AtomicI64::new(0),
             held_back: AtomicUsize::new(0),
             kept: AtomicBool::new(false),
@@ -265,31 +260,18 @@ impl Replication {
         state.synced = true;
     }
 
-    fn set_gate(&self, gate: u8, on: bool) {
-        if on {
-            self.gates.fetch_or(gate, Ordering::Release);
-        } else {
-            self.gates.fetch_and(!gate, Ordering::Release);
-        }
-    }
-
     /// What configuration and part in replication forbid from now on.
     pub fn refresh(&self, config: &Config) {
         let near = self.replicas.near(config.min_replicas_max_lag, now());
         // Held to the end: whoever sees a new part says last what it forbids.
         let state = self.state.lock();
         let (follows, connected) = (state.primary.is_some(), state.link == LinkState::Connected);
-        self.set_gate(READ_ONLY, follows && config.replica_read_only);
-        self.set_gate(STALE, follows && !connected && !config.replica_serve_stale_data);
+        self.restrictions.set(Restriction::ReadOnly, follows && config.replica_read_only);
+        self.restrictions
+            .set(Restriction::Stale, follows && !connected && !config.replica_serve_stale_data);
         let wanted = config.min_replicas_to_write;
         let counts = wanted > 0 && config.min_replicas_max_lag > 0;
-        self.set_gate(STARVED, counts && !follows && near < wanted);
-    }
-
-    /// Whether anything is forbidden, for the hot path.
-    #[inline]
-    pub fn restricts(&self) -> bool {
-        self.gates.load(Ordering::Relaxed) != 0
+        self.restrictions.set(Restriction::TooFewReplicas, counts && !follows && near < wanted);
     }
 
     /// Judges a request while something is forbidden; `fresh`: it may not run without a link to the primary;
@@ -306,14 +288,13 @@ impl Replication {
         const STALE_FAULT: CommandError = CommandError::text(
             "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
         );
-        let gates = self.gates.load(Ordering::Acquire);
-        if writes && gates & STARVED != 0 {
+        if writes && self.restrictions.has(Restriction::TooFewReplicas) {
             return Err(STARVED_FAULT);
         }
-        if writes && gates & READ_ONLY != 0 {
+        if writes && self.restrictions.has(Restriction::ReadOnly) {
             return Err(READ_ONLY_FAULT);
         }
-        if fresh && gates & STALE != 0 {
+        if fresh && self.restrictions.has(Restriction::Stale) {
             return Err(STALE_FAULT);
         }
         Ok(())
@@ -357,7 +338,7 @@ pub fn begin(server: &Arc<Server>) -> std::io::Result<()> {
                 server.journal.append_raw(database, &[]);
             }
         }
-        server.loading.store(false, Ordering::Release);
+        server.restrictions.set(Restriction::Loading, false);
         server.refresh_pause();
     });
     primary_link::start(server)
@@ -372,7 +353,7 @@ pub fn tick(server: &Server) {
     replication.refresh(&config);
     drop(only);
     replication.waits.check(server);
-    if server.paused.load(Ordering::Relaxed) {
+    if server.restrictions.has(Restriction::Paused) {
         // One that is over ends, whether anybody asks or not.
         server.is_paused(false, now);
     }

@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
+use larder_engine::restrictions::Restriction;
 use larder_store::ExpiryMode;
 
 use crate::dispatch;
@@ -19,7 +20,9 @@ pub fn tick(server: &Server, now: Millis) {
         // What is due goes of itself again.
         return own.clear();
     }
-    if server.paused.load(Ordering::Relaxed) || !server.switches.sweeps.load(Ordering::Relaxed) {
+    if server.restrictions.has(Restriction::Paused)
+        || !server.switches.sweeps.load(Ordering::Relaxed)
+    {
         return;
     }
     let due = own.take_due(now);

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use larder_cluster::replication::{Link, LinkConfig, LinkError, Output, Phase, Position};
 use larder_commands::Args;
 use larder_engine::request::may_write;
+use larder_engine::restrictions::Restriction;
 use larder_net::{ReadOutcome, Stream, Until, WriteOutcome};
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::request::{RequestLimits, RequestParser, Step};
@@ -386,7 +387,7 @@ impl<'s, 'a> Session<'s, 'a> {
     /// Whether the data is to stand still (CLIENT PAUSE), for the primary's writes as for anybody's.
     fn is_paused(&self) -> bool {
         let server = self.server;
-        server.paused.load(Ordering::Relaxed)
+        server.restrictions.has(Restriction::Paused)
             && server.is_paused(true, now())
             && !server.shutdown.is_underway()
     }
@@ -455,7 +456,7 @@ impl<'s, 'a> Session<'s, 'a> {
                 break;
             }
             let words: Vec<&[u8]> = ranges.iter().map(|range| range.of(source)).collect();
-            if server.paused.load(Ordering::Relaxed) && self.holds(Args::new(&words)) {
+            if server.restrictions.has(Restriction::Paused) && self.holds(Args::new(&words)) {
                 self.held_back = true;
                 break;
             }

@@ -1,11 +1,11 @@
 //! Running a turn's requests in order, and what becomes of their connections. It knows no command.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder_base::limits::UNREAD_OWN_BYTES_MAX;
 use larder_commands::Args;
+use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 use larder_protocol::request::RequestParser;
 use parking_lot::MutexGuard;
@@ -183,7 +183,7 @@ impl Worker {
         (parsed, batch): (&Parsed, &Batch),
         args: Args<'_>,
     ) -> Option<(Box<Client>, bool)> {
-        if self.server.paused.load(Ordering::Relaxed)
+        if self.server.restrictions.has(Restriction::Paused)
             && self.server.holds(&client, parsed.entry, args, self.now)
         {
             return Some((client, false));

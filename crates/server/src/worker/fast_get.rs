@@ -1,9 +1,8 @@
 //! GETs of strings that are there, which is most of what a cache is asked: answered in a few steps, where nothing is going on
 //! that would make more of them. All others go the way of every command, in `dispatch`.
 
-use std::sync::atomic::Ordering;
-
 use larder_commands::string;
+use larder_engine::restrictions::Restriction::{Loading, Monitored, Paused, Stale};
 use larder_protocol::reply::{Reply, Version};
 use larder_store::Text;
 use parking_lot::MutexGuard;
@@ -27,11 +26,8 @@ pub(super) fn fast_path_allowed(server: &Server, client: &Client) -> bool {
         && !client.no_touch
         && !(client.redirects && server.keyspace.is_passive())
         && !listens;
-    let closed = [&server.paused, &server.loading, &server.loading_beside];
-    own && !closed.iter().any(|gate| gate.load(Ordering::Relaxed))
-        && (!server.replication.restricts() || server.replication.admit(true, false).is_ok())
+    own && !server.restrictions.has_any([Paused, Loading, Stale, Monitored])
         && !server.gate.is_closing()
-        && server.monitors.is_idle()
         && server.reply_max(client) == usize::MAX
         && !server.is_out_of_memory()
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use larder_base::time::Millis;
+use larder_engine::restrictions::Restriction;
 use larder_store::expiry::{Due, Tick};
 use larder_store::view::{SWEPT_TOGETHER, Stop};
 use larder_store::{DbIndex, Keyspace};
@@ -122,7 +123,7 @@ impl Worker {
         self.sweeper.again = None;
         let Worker { server, now, .. } = self;
         // While writes are held back, nothing goes of itself either.
-        let held = server.paused.load(Ordering::Relaxed) && server.is_paused(true, *now);
+        let held = server.restrictions.has(Restriction::Paused) && server.is_paused(true, *now);
         if held || !server.switches.sweeps.load(Ordering::Relaxed) || server.keyspace.is_passive() {
             return;
         }

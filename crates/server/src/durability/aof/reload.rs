@@ -2,9 +2,9 @@
 //! happens in the exclusive section, on the thread that owns the files.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use larder_base::rng::Rng;
+use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 use larder_store::DbIndex;
 
@@ -45,7 +45,7 @@ impl Writer {
         states: &mut Others<'_>,
     ) -> Result<bool, String> {
         // A copy of the primary's data is on its way into the store.
-        if server.loading.load(Ordering::Acquire)
+        if server.restrictions.has(Restriction::Loading)
             && (!self.unread || server.replication.is_replica())
         {
             return Err("data is being loaded".to_owned());
@@ -72,7 +72,7 @@ impl Writer {
         let loaded = aof_load::reload(server, set, applier_state);
         if loaded.is_err() || self.unread {
             // No client is served, and nothing takes the place of what is on disk, until it was read or a copy came.
-            server.loading.store(loaded.is_err(), Ordering::Release);
+            server.restrictions.set(Restriction::Loading, loaded.is_err());
             server.refresh_pause();
         }
         self.unread = loaded.is_err();

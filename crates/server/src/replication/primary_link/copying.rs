@@ -7,11 +7,11 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use larder_cluster::replication::{Output, Position};
+use larder_engine::restrictions::Restriction;
 use larder_persist::rdb::Reader;
 use larder_store::{DbIndex, Keyspace};
 
@@ -213,8 +213,8 @@ impl<'s> Session<'s, '_> {
                 let id = copying.position.map(|position| position.id);
                 state.synced && id == Some(state.history.id)
             };
-            let flag = if same { &server.loading_beside } else { &server.loading };
-            flag.store(true, Ordering::Release);
+            let state = if same { Restriction::LoadingBeside } else { Restriction::Loading };
+            server.restrictions.set(state, true);
             Ok(())
         })
     }
@@ -252,7 +252,7 @@ impl<'s> Session<'s, '_> {
         let at_once = !server.config().replica_lazy_flush;
         server.exclusively(|_| {
             self.check()?;
-            server.loading.store(true, Ordering::Release);
+            server.restrictions.set(Restriction::Loading, true);
             server.replication.state().synced = false;
             server.replication.replicas.close_all();
             if !stays {
@@ -293,8 +293,8 @@ impl<'s> Session<'s, '_> {
             if copying.changes {
                 databases::tell_some_changed(server);
             }
-            server.loading.store(false, Ordering::Release);
-            server.loading_beside.store(false, Ordering::Release);
+            server.restrictions.set(Restriction::Loading, false);
+            server.restrictions.set(Restriction::LoadingBeside, false);
             // This server may lead by now: what is due goes again.
             server.refresh_pause();
             result

@@ -1,0 +1,64 @@
+//! Whatever closes a gate for all clients sets a bit of one word, so that the usual request tests that word and goes on. It does not
+//! know what a restriction forbids.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// A state of the server in which requests need a closer look.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restriction {
+    /// Writes are held back: what is due stays as it is.
+    Paused,
+    /// The data is being loaded: most commands must wait.
+    Loading,
+    /// New data of the primary is being loaded beside the old, which is served.
+    LoadingBeside,
+    /// Writes are refused: this server follows another.
+    ReadOnly,
+    /// Reads are refused: it has no link to the primary, and may not answer from what it has.
+    Stale,
+    /// Writes are refused: too few replicas are near.
+    TooFewReplicas,
+    /// The last save failed.
+    SaveFailed,
+    /// The append-only file cannot be written.
+    AofFailing,
+    /// A client is in MONITOR.
+    Monitored,
+}
+
+impl Restriction {
+    const fn bit(self) -> u32 {
+        1 << self as u32
+    }
+}
+
+/// The restrictions in force. Clones share the word: each part of the server sets its own bits.
+#[derive(Clone, Debug, Default)]
+pub struct Restrictions(Arc<AtomicU32>);
+
+impl Restrictions {
+    /// Whether this one is in force.
+    #[inline]
+    #[must_use]
+    pub fn has(&self, one: Restriction) -> bool {
+        self.has_any([one])
+    }
+
+    /// Whether any of these is; one test of the word.
+    #[inline]
+    #[must_use]
+    pub fn has_any<const N: usize>(&self, these: [Restriction; N]) -> bool {
+        let mask = these.iter().fold(0, |mask, one| mask | one.bit());
+        self.0.load(Ordering::Acquire) & mask != 0
+    }
+
+    /// Begins or ends one. Returns whether that is a change.
+    pub fn set(&self, one: Restriction, on: bool) -> bool {
+        let before = match on {
+            true => self.0.fetch_or(one.bit(), Ordering::AcqRel),
+            false => self.0.fetch_and(!one.bit(), Ordering::AcqRel),
+        };
+        (before & one.bit() != 0) != on
+    }
+}
