@@ -356,7 +356,8 @@ fn keys_of_a_moving_slot_are_looked_for_in_their_own_database() {
     assert_eq!(early.ask("INCR b"), ["QUEUED"]);
     assert_eq!(ask(first, &format!("CLUSTER SETSLOT 3300 MIGRATING {}", id_of(first + 1))), "OK");
     assert!(early.ask("EXEC")[0].starts_with("ASK 3300"));
-    assert!(late.ask("INCR b")[0].starts_with("ASK 3300"));
+    assert_eq!(late.ask("INCR b"), ["QUEUED"]);
+    assert!(late.ask("EXEC")[0].starts_with("ASK 3300"));
     for line in ["MOVE b 1", "COPY b b DB 1"] {
         assert!(ask(first, line).starts_with("TRYAGAIN"), "{line}");
     }
