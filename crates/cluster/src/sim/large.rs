@@ -37,8 +37,9 @@ const STEP_MS: i64 = 10;
 
 /// A user has it join by way of a node that works.
 fn meet(world: &mut World, node: usize) {
+    let first = world.rng.below_usize(7);
     let works = |other: &usize| world.nodes[*other].core.is_some();
-    let host = SimNode::host((node % 7..node).find(works).unwrap());
+    let host = SimNode::host((first..node).find(works).unwrap());
     world.command(node, Command::Meet { host, port: 7000, bus_port: None });
 }
 
