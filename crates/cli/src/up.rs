@@ -191,7 +191,7 @@ fn up(wanted: &Wanted) -> Result<(), String> {
         println!("Ctrl-C ends all nodes; their data stays in {folder} for the next larder up.");
         watch::tell_changes(&mut nodes, &ended);
     }
-    println!("Shutdown all nodes");
+    println!("Stopping all nodes");
     end(&mut nodes);
     Ok(())
 }
