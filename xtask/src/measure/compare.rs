@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use larder_base::rng::Rng;
+use larder_protocol::response::Value;
 
 use crate::foreign;
 use crate::process::Server;
@@ -200,6 +201,10 @@ fn pin(pid: u32, cores: &str) -> Result<()> {
 
 fn preload(server: &Server, keys: u64) -> Result<()> {
     let mut client = server.connect()?;
+    // A node of a cluster gets all slots, and redis-server serves them after two seconds. Others refuse.
+    if !matches!(client.call(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?, Value::Error(_)) {
+        std::thread::sleep(Duration::from_secs(3));
+    }
     let mut number = 0;
     while number < keys {
         let until = (number + 1_000).min(keys);
@@ -208,7 +213,10 @@ fn preload(server: &Server, keys: u64) -> Result<()> {
             (number..until).map(|at| vec![b"SET".to_vec(), key(at), vec![b'x'; 32]]).collect();
         client.send_all(&batch)?;
         for _ in &batch {
-            client.read(Duration::from_secs(10))?;
+            // With a key missing the generator would wait for ever for the lines of its value.
+            if let Value::Error(error) = client.read(Duration::from_secs(10))? {
+                bail!("a key was refused: {}", String::from_utf8_lossy(&error));
+            }
         }
         number = until;
     }
