@@ -340,18 +340,16 @@ pub const STATS: &[Metric] = &[
         Count(s.rates.commands)
     }),
     Metric::counter("total_net_input_bytes", "Bytes read.", |s| {
-        let replicated = s.server.replication.counts.received.load(Ordering::Relaxed);
-        Count(s.stats.bytes_in + replicated)
+        Count(s.stats.bytes_in + s.replication_received)
     }),
     Metric::counter("total_net_output_bytes", "Bytes written.", |s| {
-        let replicated = s.server.replication.counts.sent.load(Ordering::Relaxed);
-        Count(s.stats.bytes_out + replicated)
+        Count(s.stats.bytes_out + s.replication_sent)
     }),
     Metric::counter("total_net_repl_input_bytes", "Of these, of replication.", |s| {
-        replicated(&s.server.replication.counts.received)
+        Count(s.replication_received)
     }),
     Metric::counter("total_net_repl_output_bytes", "Of these, of replication.", |s| {
-        replicated(&s.server.replication.counts.sent)
+        Count(s.replication_sent)
     }),
     Metric::gauge("instantaneous_input_kbps", "Kilobytes read per second, lately.", |s| {
         Decimal(s.rates.received as f64 / 1024.0, 2)

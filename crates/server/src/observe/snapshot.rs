@@ -29,6 +29,10 @@ pub struct Snapshot<'s> {
     pub rates: Activity,
     /// Those of replication alone.
     pub replicated: Activity,
+    /// Bytes from the primary. Read once: they keep coming, and two metrics show them.
+    pub replication_received: u64,
+    /// Bytes to replicas, likewise.
+    pub replication_sent: u64,
     /// The longest turn of a worker's event loop in nanoseconds, and the most commands of one.
     pub largest_turn: [u64; 2],
     /// Statistics of all workers by command, if they were wanted.
@@ -173,6 +177,8 @@ impl<'s> Snapshot<'s> {
             stats,
             rates,
             replicated,
+            replication_received: server.replication.counts.received.load(Ordering::Relaxed),
+            replication_sent: server.replication.counts.sent.load(Ordering::Relaxed),
             largest_turn,
             commands,
             clients,
