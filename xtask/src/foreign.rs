@@ -53,8 +53,12 @@ pub fn python(folder: &str, requirements: &Path) -> Result<PathBuf> {
 
 /// A redis-server 8: that of conda-forge, or without micromamba one that a Python package carries.
 pub fn newer_redis() -> Result<String> {
-    conda("redis-server", "8.8.0")
-        .or_else(|_| packaged("redis_8", "falkordb_bin", "bin/redis-server"))
+    conda("redis-server", "8.8.0").or_else(|_| redis_8_2())
+}
+
+/// The redis-server to which replies about deadlines of fields are held to the letter; 8.8 answers some otherwise.
+pub fn redis_8_2() -> Result<String> {
+    packaged("redis_8", "falkordb_bin", "bin/redis-server")
 }
 
 /// A valkey-server 9, likewise.

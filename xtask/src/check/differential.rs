@@ -139,7 +139,7 @@ pub fn run(args: &[String]) -> Result<Outcome> {
     let waivers = Waivers::read(subjects.waivers)?;
     let peer = match &options.peer {
         Some(peer) => peer.clone(),
-        None if options.fields => foreign::newer_redis()?,
+        None if options.fields => foreign::redis_8_2()?,
         None => "redis-server".to_owned(),
     };
     println!(
