@@ -51,6 +51,11 @@ async fn ask(cache: &Cache<u64>, policy: &Policy, calls: &Calls, client: &Client
     calls.count.fetch_add(1, Ordering::Relaxed);
     calls.waited.fetch_add(u64::from(took > LOAD / 2), Ordering::Relaxed);
     calls.longest.fetch_max(micros(took), Ordering::Relaxed);
+    probe(calls, client).await;
+}
+
+/// Notes how slow the machine itself is just now.
+async fn probe(calls: &Calls, client: &Client) {
     let (begin, pause) = (Instant::now(), Duration::from_millis(2));
     tokio::time::sleep(pause).await;
     calls.late.fetch_max(micros(begin.elapsed() - pause), Ordering::Relaxed);
@@ -81,7 +86,12 @@ async fn worker() {
             }
         })
     });
-    for task in tasks.collect::<Vec<_>>() {
+    let tasks: Vec<_> = tasks.collect();
+    // While all tasks wait for a load, none of them would notice that the process or its server stands still.
+    while !tasks.iter().all(tokio::task::JoinHandle::is_finished) {
+        probe(&calls, &client).await;
+    }
+    for task in tasks {
         task.await.unwrap();
     }
     let all = [&calls.count, &calls.longest, &calls.waited, &calls.late, &calls.ping];
