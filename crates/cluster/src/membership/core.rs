@@ -34,6 +34,13 @@ pub struct Start {
     pub seed: u64,
 }
 
+/// Slots that a node took for its own since it started alone with keys of them. It may be a replica that has lost its nodes.conf.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Presumed {
+    /// Since when it serves some that another node claims without an epoch, too.
+    pub contested: Option<Millis>,
+}
+
 /// A node's part in the cluster. See [the module](super) for how to drive it.
 #[derive(Clone, Debug)]
 pub struct Core {
@@ -53,6 +60,8 @@ pub struct Core {
     pub(super) abandoned: BTreeMap<Slot, Millis>,
     /// Slots that come here, or to this replica's primary, whole.
     pub(super) imports: Vec<Import>,
+    /// Set if nothing but its keys says that this node owns its slots.
+    pub(super) presumed: Option<Presumed>,
     pub(super) election: Option<Election>,
     /// Elections that were lost in a row.
     pub(super) lost_elections: u32,
@@ -95,6 +104,7 @@ impl Core {
             forgotten: BTreeMap::new(),
             abandoned: BTreeMap::new(),
             imports: Vec::new(),
+            presumed: None,
             election: None,
             lost_elections: 0,
             manual: ManualFailover::default(),
@@ -124,6 +134,8 @@ impl Core {
             core.inherit_imports();
         }
         core.claim_slots_of_own_keys();
+        let is_alone = core.members.others().next().is_none();
+        core.presumed = (is_alone && core.members.me.is_voter()).then(Presumed::default);
         core.look_for_lost_data();
         core.settle();
         Ok(core)

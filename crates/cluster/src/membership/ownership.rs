@@ -39,7 +39,7 @@ impl Core {
             self.correct(sender, header);
         }
         if is_primary {
-            self.resolve_collision(sender, header.config_epoch);
+            self.resolve_collision(header);
         }
     }
 
@@ -300,14 +300,36 @@ impl Core {
         self.current_epoch
     }
 
-    /// Two primaries with one epoch: the one with the smaller id takes a new one.
-    fn resolve_collision(&mut self, sender: NodeKey, epoch: u64) {
+    /// Whether this is the one of two primaries with the same epoch to take a new one: as a rule that with the smaller id. But a
+    /// new epoch would let presumed slots, with their old data, prevail over their real owner.
+    fn settles_collision(&mut self, header: &Header) -> bool {
         let me = &self.members.me;
-        let Some(node) = self.members.get(sender) else { return };
-        if !me.is_primary() || epoch != me.config_epoch || node.id <= me.id {
+        let is_smaller = me.id < header.sender;
+        if me.config_epoch > 0 || !me.slots.intersects(&self.data.slots_with_keys) {
+            return is_smaller;
+        }
+        let is_contested = me.slots.intersects(&header.slots);
+        let is_serving = self.is_serving();
+        match &mut self.presumed {
+            // One primary of a cluster may never have needed an epoch. Now it does.
+            None => is_smaller || is_contested,
+            // A real owner would have taken one by then: both presume, and only one may serve.
+            Some(presumed) if is_contested && is_serving => {
+                let since = *presumed.contested.get_or_insert(self.now);
+                is_smaller && self.since(since) > self.timeout().saturating_mul(2)
+            }
+            Some(_) => false,
+        }
+    }
+
+    /// Of two primaries with one epoch, one takes a new one.
+    fn resolve_collision(&mut self, header: &Header) {
+        let me = &self.members.me;
+        let collides = me.is_primary() && header.config_epoch == me.config_epoch;
+        if !collides || !self.settles_collision(header) {
             return;
         }
-        let id = node.id;
+        let id = header.sender;
         let epoch = self.take_next_epoch();
         let line =
             format!("WARNING: configEpoch collision with node {id}. configEpoch set to {epoch}");

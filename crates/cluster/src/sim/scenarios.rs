@@ -5,8 +5,9 @@ use super::world::World;
 use crate::membership::{Command, Settings};
 
 const TIMEOUT_MS: i64 = 1000;
-/// Seeds that have found a fault: a replica never heard that its primary had failed, since another node had taken its address.
-const FAILED_ONCE: [u64; 4] = [7004, 107_133, 210_961, 211_314];
+/// Seeds that have found a fault. A replica never heard that its primary had failed, since another node had taken its address; in the
+/// last, a node without nodes.conf took an epoch for the slots of its keys.
+const FAILED_ONCE: [u64; 5] = [7004, 107_133, 210_961, 211_314, 605_294];
 
 pub fn settings() -> Settings {
     Settings { node_timeout_ms: 1000, ..Settings::default() }

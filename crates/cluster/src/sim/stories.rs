@@ -2,7 +2,7 @@
 
 use super::data::Data;
 use super::node::SimNode;
-use super::scenarios::form;
+use super::scenarios::{form, settings};
 use super::world::World;
 use crate::membership::{Asker, Command, FailoverKind, Query, SlotChange, Value};
 use crate::routing::{ClusterState, DownReason, Role};
@@ -74,6 +74,60 @@ fn a_primary_that_returns_empty_leaves_its_replicas_their_data() {
             world.check_data(&written).unwrap();
         }
     }
+}
+
+fn restart_without_conf(world: &mut World, node: usize) {
+    world.stop(node, false);
+    world.nodes[node].disk = None;
+    world.start(node);
+}
+
+fn introduce(world: &mut World, node: usize, to: usize) {
+    world.command(node, Command::Meet { host: SimNode::host(to), port: 7000, bus_port: None });
+}
+
+#[test]
+fn a_replica_that_lost_its_conf_takes_no_slots_by_meeting_a_new_node() {
+    for seed in 0..12 {
+        let mut world = form(seed, 3, 6, false);
+        world.nodes[4].data = Data::empty(&mut world.rng);
+        restart_without_conf(&mut world, 4);
+        introduce(&mut world, 4, 0);
+        world.run_until(world.now + 3000);
+        // Both have epoch 0, and the new node tells the cluster's greatest.
+        restart_without_conf(&mut world, 3);
+        introduce(&mut world, 3, 4);
+        world.run_until(world.now + 5000);
+        assert!(world.serves(0, 0), "seed {seed}");
+        assert_eq!(primary_of(&world, 3), Some(0), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_primary_without_an_epoch_keeps_its_slots() {
+    for seed in 0..12 {
+        let mut world = World::new(seed, 2, &settings(), false);
+        world.command(0, Command::AddSlots(vec![(0, 16_383)]));
+        world.run_until(3000);
+        world.nodes[1].data.writes = (0..16_384).map(|slot| (slot, 1)).collect();
+        restart_without_conf(&mut world, 1);
+        introduce(&mut world, 1, 0);
+        world.run_until(world.now + 4000);
+        assert_eq!(primary_of(&world, 1), Some(0), "seed {seed}");
+    }
+}
+
+#[test]
+fn of_two_nodes_that_presume_the_same_slots_one_keeps_them() {
+    let mut world = World::new(1, 2, &settings(), false);
+    for node in 0..2 {
+        world.nodes[node].data.writes = (0..16_384).map(|slot| (slot, 1)).collect();
+        restart_without_conf(&mut world, node);
+    }
+    introduce(&mut world, 1, 0);
+    world.run_until(world.now + 5000);
+    world.check_coverage().unwrap();
+    world.check_agreement().unwrap();
 }
 
 #[test]
