@@ -8,7 +8,7 @@
     reason = "a test stops where it is surprised"
 )]
 
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::time::{Duration, Instant};
 
 mod harness;
@@ -36,25 +36,27 @@ fn wait_for_busy(server: &Server) {
 #[test]
 fn a_slow_script_can_be_ended_by_others() {
     for appends in ["no", "yes"] {
-        is_ended_by_others(appends);
+        is_ended_by_others("1", appends, BUSY);
+        is_ended_by_others("2", appends, "PONG");
     }
 }
 
-fn is_ended_by_others(appends: &str) {
-    let folder = Folder::new(&format!("slow-script-{appends}"));
-    let options = ["--workers", "2", "--busy-reply-threshold", "50", "--appendonly", appends];
+fn is_ended_by_others(workers: &str, appends: &str, pong: &str) {
+    let folder = Folder::new(&format!("slow-script-{workers}-{appends}"));
+    let options = ["--workers", workers, "--busy-reply-threshold", "50", "--appendonly", appends];
     let server = Server::in_folder(&folder, &options);
     assert_eq!(server.ask("SET key 1"), ["OK"]);
     let (mut running, mut waiting) = (server.connect(), server.connect());
-    for (source, keys) in [
-        // It keeps to its keys, or has the server to itself.
-        ("while true do end", "0"),
-        ("while true do pcall(function() while true do end end) end", "1 key"),
-        ("redis.call('get', 'undeclared') while true do end", "0"),
+    for (source, keys, pong) in [
+        ("while true do end", "0", pong),
+        ("while true do pcall(function() while true do end end) end", "1 key", pong),
+        ("redis.call('get', 'undeclared') while true do end", "0", pong),
+        // It has the server to itself.
+        ("redis.call('keys', '*') while true do end", "0", BUSY),
     ] {
         send(&mut running, &format!("EVAL \"{source}\" {keys}\r\n"));
         wait_for_busy(&server);
-        assert_eq!(waiting.ask("PING"), [BUSY]);
+        assert_eq!(waiting.ask("PING"), [pong]);
         assert_eq!(server.ask("FUNCTION KILL"), [BUSY]);
         assert_eq!(server.ask("SCRIPT KILL"), ["OK"]);
         assert!(reply(&mut running).starts_with("ERR Script killed by user with SCRIPT KILL..."));
@@ -79,7 +81,7 @@ fn a_script_that_has_written_is_ended_with_the_server_alone() {
 #[test]
 fn a_script_ends_by_itself_in_the_end() {
     let folder = Folder::new("script-limit");
-    let options = ["--busy-reply-threshold", "20", "--script-time-limit", "100"];
+    let options = ["--busy-reply-threshold", "0", "--script-time-limit", "100"];
     let server = Server::in_folder(&folder, &options);
     let begun = Instant::now();
     assert!(
@@ -88,94 +90,164 @@ fn a_script_ends_by_itself_in_the_end() {
     assert!(begun.elapsed() >= Duration::from_millis(100));
 }
 
-/// While a script holds a slot for long, whoever needs that waits, and others of the same worker are served.
-#[test]
-fn others_wait_only_for_the_slots_of_a_script() {
-    let folder = Folder::new("slots-of-scripts");
-    let options = [
-        ["--workers", "2"],
-        ["--spread-connections", "yes"],
-        ["--busy-reply-threshold", "100"],
-        ["--script-time-limit", "200"],
-    ];
-    let server = Server::in_folder(&folder, &options.concat());
-    let mut clients: Vec<Client> = (0..8).map(|_| server.connect()).collect();
-    let mut running = clients.remove(0);
-    // Ten times the limit, since it has written.
-    send(&mut running, "EVAL \"redis.call('set', KEYS[1], 1) while true do end\" 1 held\r\n");
-    wait_for_busy(&server);
-    clients.iter_mut().for_each(|client| send(client, "APPEND held x\r\n"));
-    std::thread::sleep(Duration::from_millis(20));
-    let mut served = 0;
-    for _ in 0..8 {
-        // Those of the worker that runs the script are told to wait.
-        served += usize::from(server.ask("SET free 1") == ["OK"]);
-    }
-    assert!(served > 0, "nobody was served beside the script");
-    assert!(reply(&mut running).starts_with("ERR Script ran for too long"));
-    let mut lengths = Vec::new();
-    for client in &mut clients {
-        lengths.extend(reply(client).parse::<usize>());
-    }
-    lengths.sort_unstable();
-    let expected: Vec<usize> = (2..2 + lengths.len()).collect();
-    assert!(!lengths.is_empty() && lengths == expected, "{lengths:?}");
+/// A script that runs for so many milliseconds, and counts its runs in its key.
+fn spin(key: &str, millis: u32) -> String {
+    let source = "local function now() local t = redis.call('time') return t[1] * 1e3 + t[2] / 1e3 end \
+        local runs, stop = redis.call('incr', KEYS[1]), now() + ARGV[1] while now() < stop do end return runs";
+    format!("EVAL \"{source}\" 1 {key} {millis}\r\n")
 }
 
-/// Connections that are served while a script runs, and one more. Those of its worker are told that it is busy.
-fn connect_beside_script(server: &Server, count: usize) -> (Client, Vec<Client>) {
-    let mut beside = Vec::new();
-    harness::until("connections of the other worker", || {
-        let mut client = server.connect();
-        if client.ask("PING") == ["PONG"] {
-            beside.push(client);
-        }
-        beside.len() > count
-    });
-    (beside.remove(0), beside)
+/// Sends a script that holds a key's slot until it is ended, and returns its connection once it runs.
+fn hold(server: &Server, key: &str) -> Client {
+    let (mut running, mut listening) = (server.connect(), server.connect());
+    listening.ask("SUBSCRIBE begun");
+    let source = "redis.call('publish', 'begun', '') while true do end";
+    send(&mut running, &format!("EVAL \"{source}\" 1 {key}\r\n"));
+    assert_eq!(reply(&mut listening), "message begun ");
+    running
 }
 
-/// Whatever needs a slot that a script holds waits aside, what needs the server to itself is refused, and others of the same worker are
-/// served meanwhile.
+fn has_reply(client: &Client) -> bool {
+    let stream = client.0.get_ref();
+    stream.set_nonblocking(true).unwrap();
+    let has_reply = stream.peek(&mut [0]).is_ok();
+    stream.set_nonblocking(false).unwrap();
+    has_reply
+}
+
+/// Whatever needs a slot that a script holds, or the server to itself, waits aside, on the script's worker as on another.
 #[test]
 fn what_waits_for_a_script_holds_up_nobody() {
-    let folder = Folder::new("beside-scripts");
-    let options =
-        [["--workers", "2"], ["--spread-connections", "yes"], ["--busy-reply-threshold", "20"]];
-    let server = Server::in_folder(&folder, &options.concat());
-    assert_eq!(server.ask("MSET {held}text 1 free 2"), ["OK"]);
-    assert_eq!(server.ask("SET {held}brief 1 PX 100"), ["OK"]);
-    let mut running = server.connect();
-    send(&mut running, "EVAL \"while true do end\" 1 {held}\r\n");
-    wait_for_busy(&server);
-    let aborted = format!("OK QUEUED EXECABORT Transaction discarded because of: {BUSY}");
+    for spreads in ["no", "yes"] {
+        let folder = Folder::new(&format!("beside-scripts-{spreads}"));
+        let options =
+            ["--workers", "2", "--spread-connections", spreads, "--script-time-limit", "2500"];
+        waits_aside(&Server::in_folder(&folder, &options));
+    }
+}
+
+fn waits_aside(server: &Server) {
+    let mut free = server.connect();
+    assert_eq!(free.ask("MSET {held}text 1 free 2"), ["OK"]);
+    assert_eq!(free.ask("SET {held}brief 1 PX 100"), ["OK"]);
+    let mut running = hold(server, "{held}");
     let requests = [
         ("MULTI\r\nAPPEND {held}text 1\r\nGET free\r\nEXEC\r\n", "OK QUEUED QUEUED 2 2"),
         ("WATCH free {held}text\r\n", "OK"),
         ("MEMORY USAGE {held}other\r\n", "nil"),
         ("SCAN 0 COUNT 100000 MATCH *text\r\n", "0 {held}text"),
         ("BLMOVE list {held}list LEFT LEFT 0\r\n", "element"),
-        ("INFO\r\n", BUSY),
-        ("MULTI\r\nPUBLISH a b\r\nEXEC\r\n", &aborted),
+        ("CONFIG SET hz 10\r\n", "OK"),
+        ("MULTI\r\nPUBLISH a b\r\nEXEC\r\n", "OK QUEUED 0"),
     ];
-    let (mut free, mut waiting) = connect_beside_script(&server, requests.len());
+    let mut waiting = requests.map(|_| server.connect());
     for (client, (request, _)) in waiting.iter_mut().zip(&requests) {
         send(client, request);
         for _ in 0..20 {
             assert_eq!(free.ask("GET free"), ["2"], "beside {request}");
         }
+        send(client, "ECHO later\r\n");
     }
+    send(&mut server.connect(), "SET {held}left 1\r\n");
     assert_eq!(free.ask("RPUSH list element"), ["1"]);
     // The key that is due is not waited for, either.
-    std::thread::sleep(Duration::from_millis(200));
+    assert_eq!(free.ask("BLPOP nothing 0.2"), ["nil"]);
     assert_eq!(free.ask("LLEN list"), ["1"]);
-    assert_eq!(free.ask("SCRIPT KILL"), ["OK"]);
-    assert!(reply(&mut running).starts_with("ERR Script killed by user with SCRIPT KILL..."));
+    assert!(!has_reply(&running), "the script was waited for");
+    assert!(reply(&mut running).starts_with("ERR Script ran for too long"));
     for (client, (request, expected)) in waiting.iter_mut().zip(&requests) {
         let replies: Vec<String> = request.trim().lines().map(|_| reply(client)).collect();
         assert_eq!(replies.join(" "), *expected, "{request}");
+        assert_eq!(reply(client), "later");
     }
-    harness::until("what was due is gone", || server.ask("DBSIZE") == ["3"]);
+    harness::until("who has left has written", || free.ask("GET {held}left") == ["1"]);
+    harness::until("what was due is gone", || server.ask("DBSIZE") == ["4"]);
+}
+
+#[test]
+fn who_waits_for_a_slow_script_is_told_so() {
+    let folder = Folder::new("slots-of-scripts");
+    let server = Server::in_folder(&folder, &["--workers", "2", "--busy-reply-threshold", "200"]);
+    let mut running = [hold(&server, "one"), hold(&server, "two")];
+    let mut client = server.connect();
+    send(
+        &mut client,
+        "GET one\r\nSET free 1\r\nMULTI\r\nINCR free\r\nINCR two\r\nEXEC\r\nGET free\r\n",
+    );
+    let aborted = format!("EXECABORT Transaction discarded because of: {BUSY}");
+    for expected in [BUSY, "OK", "OK", "QUEUED", "QUEUED", &aborted, "1"] {
+        assert_eq!(reply(&mut client), expected);
+    }
+    harness::until("both are ended", || client.ask("SCRIPT KILL")[0].starts_with("NOTBUSY"));
+    assert!(running.iter_mut().all(|running| reply(running).starts_with("ERR Script killed")));
+    // It waits until it may.
+    let mut running = hold(&server, "one");
+    assert_eq!(client.ask("SCRIPT KILL"), ["OK"]);
+    assert!(reply(&mut running).starts_with("ERR Script killed"));
+}
+
+#[test]
+fn the_connection_of_a_long_script_misses_nothing() {
+    let folder = Folder::new("mail-of-scripts");
+    let server = Server::in_folder(&folder, &["--workers", "2"]);
+    let (mut running, mut other) = (server.connect(), server.connect());
+    send(&mut running, "HELLO 3\r\nSUBSCRIBE news\r\n");
+    let mut lines =
+        BufReader::new(running.0.get_ref().try_clone().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line == "news"));
+    send(&mut running, &(spin("key", 300) + "UNSUBSCRIBE\r\n"));
+    std::thread::sleep(Duration::from_millis(30));
+    let is_heard = other.ask("PUBLISH news meanwhile") == ["1"];
+    send(&mut running, "ECHO later\r\n");
+    let before: Vec<String> = lines.by_ref().take_while(|line| line != "unsubscribe").collect();
+    assert_eq!(before.iter().any(|line| line == "meanwhile"), is_heard, "{before:?}");
+    assert!(lines.any(|line| line == "later"));
+}
+
+/// More long scripts than there are stand-ins, amid pipelines that fill whole batches.
+#[test]
+fn requests_beside_long_scripts_run_once_and_in_order() {
+    const CLIENTS: usize = 16;
+    const ROUNDS: usize = 4;
+    const DEPTH: usize = 600;
+    let folder = Folder::new("batches-of-scripts");
+    let server = Server::in_folder(&folder, &["--workers", "2"]);
+    std::thread::scope(|scope| {
+        for number in 0..CLIENTS {
+            let mut client = server.connect();
+            scope.spawn(move || {
+                let mut requests = vec![format!("INCR {number}\r\n"); DEPTH];
+                requests[number * 30] =
+                    spin(&number.to_string(), 15 + 30 * u32::from(number % 4 == 0));
+                for round in 0..ROUNDS {
+                    send(&mut client, &requests.concat());
+                    for count in round * DEPTH + 1..=(round + 1) * DEPTH {
+                        assert_eq!(reply(&mut client), count.to_string());
+                    }
+                }
+            });
+        }
+    });
+    let stats = server.ask("INFO commandstats").remove(0);
+    assert!(
+        stats.contains(&format!("cmdstat_incr:calls={},", CLIENTS * ROUNDS * DEPTH)),
+        "{stats}"
+    );
+    assert!(stats.contains(&format!("cmdstat_eval:calls={},", CLIENTS * ROUNDS)), "{stats}");
+}
+
+#[test]
+fn long_scripts_that_follow_each_other_let_others_in_between() {
+    const SCRIPTS: usize = 200;
+    let folder = Folder::new("gaps-of-scripts");
+    let server = Server::in_folder(&folder, &["--workers", "2", "--spread-connections", "yes"]);
+    let [mut running, one, two] = [(); 3].map(|()| server.connect());
+    send(&mut running, &spin("key", 30).repeat(SCRIPTS));
+    assert_eq!(reply(&mut running), "1");
+    for mut client in [one, two] {
+        assert_eq!(client.ask("CONFIG SET hz 10"), ["OK"]);
+        assert!(client.ask("GET key")[0].parse::<usize>().unwrap() < SCRIPTS / 2);
+    }
 }
 
 #[test]

@@ -72,6 +72,7 @@ pub enum ReplyMode {
 }
 
 /// The beginning of a request whose long argument has a buffer to itself.
+#[derive(Clone)]
 pub struct SplitRequest {
     /// All that stands before the long argument.
     pub bytes: Vec<u8>,
@@ -155,8 +156,10 @@ pub struct Client {
     pub answered: usize,
     /// Whole requests of the client wait for their turn: nothing more is read until they have run.
     pub pending: bool,
-    /// CLIENT PAUSE holds the client's next request back.
+    /// CLIENT PAUSE or a script holds the client's next request back.
     pub held: bool,
+    /// What holds it back is a script, not a pause: its requests run even if it leaves meanwhile.
+    pub is_barred: bool,
     /// Selected database.
     pub db: DbIndex,
     /// Protocol version.
@@ -267,6 +270,7 @@ impl Client {
             answered: 0,
             pending: false,
             held: false,
+            is_barred: false,
             db: DbIndex(0),
             version: Version::Resp2,
             authenticated,

@@ -63,10 +63,19 @@ pub struct CommandRunner<'w> {
     pub ready: &'w mut Vec<Ready>,
     /// When the command before ended: one reading of the clock a command.
     pub clock: &'w mut Ticks,
-    /// The worker's connections, for a script that takes long. None in the exclusive section, where all are in [`Others`].
-    pub neighbours: &'w mut [ClientSlot],
+    /// Only for a script, and not in the exclusive section, where all connections are in [`Others`].
+    pub neighbours: Option<&'w mut dyn Neighbours>,
     /// What the worker has read and will run after this.
     pub batch: &'w Batch,
+}
+
+/// The other connections of a worker, for a script that takes long.
+pub trait Neighbours {
+    /// Has another thread serve them until the script of this client is over, if there may be one. Once at most.
+    fn call_stand_in(&mut self, client: &Client);
+
+    /// Gives them to `visit`; false if another thread serves them.
+    fn visit_held_up(&mut self, visit: &mut dyn FnMut(&mut [ClientSlot])) -> bool;
 }
 
 /// What became of a request.

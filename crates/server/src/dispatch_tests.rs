@@ -68,7 +68,7 @@ fn with_runner<R>(
         commands: &mut Vec::new(),
         ready: &mut Vec::new(),
         clock: &mut Ticks::now(),
-        neighbours: &mut [],
+        neighbours: None,
         batch: &Batch::empty(),
     };
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();

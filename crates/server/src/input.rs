@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 /// Bytes that go from the front as they run. The others do not move up each time: a client may have sent very much behind
 /// a command that waits, and a turn runs little of it.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Input {
     bytes: Vec<u8>,
     /// So many of them have run.

@@ -573,6 +573,9 @@ impl Server {
         work: impl FnOnce(&mut [MutexGuard<'_, WorkerState>]) -> R,
     ) -> Option<R> {
         const PATIENCE: Duration = Duration::from_millis(5);
+        if self.scripts.some_run_long() {
+            return None;
+        }
         let _only = self.exclusive.try_lock_for(PATIENCE)?;
         let mut busy = 0;
         let all = self.states_with(&mut busy, PATIENCE);

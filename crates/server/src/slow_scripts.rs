@@ -1,7 +1,7 @@
 //! Scripts and functions that have run for longer than `busy-reply-threshold`, and how others end them. It runs nothing.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use larder_commands::CommandError;
@@ -54,9 +54,20 @@ pub struct AllScripts {
     pub known: Scripts,
     /// Those that have run for long, and still do.
     pub slow: SlowScripts,
+    /// How many have left their worker to a stand-in.
+    pub stand_ins: AtomicUsize,
+    /// A request of another worker has waited for one.
+    pub is_awaited: AtomicBool,
 }
 
-/// All slow ones: each worker may have one.
+impl AllScripts {
+    /// Whether one runs that has a stand-in.
+    pub fn some_run_long(&self) -> bool {
+        self.stand_ins.load(Ordering::Acquire) > 0
+    }
+}
+
+/// All slow ones: each worker and each stand-in may have one.
 #[derive(Default)]
 pub struct SlowScripts {
     /// `busy-reply-threshold`, for every script; 0 = never.

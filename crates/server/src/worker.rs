@@ -10,19 +10,20 @@ mod gating;
 pub mod limits;
 pub mod placement;
 mod reading;
+mod stand_in;
 mod sweeping;
 mod timers;
 mod writing;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_net::{AcceptError, Event, Interest, Reactor, SpareDescriptor, Stream, Token, Wait};
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::{Admitted, Client};
 use crate::clock::{self, Ticks};
@@ -137,6 +138,7 @@ pub struct Worker {
     placement: placement::Placement,
     /// It does not ask for the exclusive section before, for purposes of its own.
     put_off: Option<Instant>,
+    long_scripts: stand_in::LongScripts,
 }
 
 impl Worker {
@@ -177,6 +179,7 @@ impl Worker {
             awaiting_commit: gating::AwaitingCommit::default(),
             placement: placement::Placement::default(),
             put_off: None,
+            long_scripts: stand_in::LongScripts::default(),
         }
     }
 
@@ -191,6 +194,13 @@ impl Worker {
         // INFO finds the thread by it in /proc.
         #[cfg(target_os = "linux")]
         handle.thread.get_or_init(rustix::thread::gettid);
+        self.serve(&handle.state, &server.stopping)
+    }
+
+    /// Turns the event loop until that `is_over`, once at least, or until the server stops.
+    fn serve(&mut self, state: &Mutex<WorkerState>, is_over: &AtomicBool) -> io::Result<()> {
+        let server = Arc::clone(&self.server);
+        let Some(handle) = server.workers.get(self.number) else { return Ok(()) };
         let mut events = Vec::new();
         let mut next_tick = Instant::now() + self.period();
         while !dispatch::is_stopping(&server) {
@@ -198,8 +208,9 @@ impl Worker {
             self.wait(&mut events, wake)?;
             let begun = Ticks::now();
             self.begun = begun;
-            let mut state = handle.state.lock();
+            let mut state = state.lock();
             self.take_time();
+            handle.note_turn(Some(self.now));
             let commands = state.stats.commands;
             self.heavy = 0;
             self.refresh_limits(&mut state);
@@ -229,12 +240,17 @@ impl Worker {
             self.flush(&mut state);
             self.give_back();
             state.note_turn(Ticks::now().nanos_since(begun), commands);
+            handle.note_turn(None);
             drop(state);
             server.wake_all();
             server.journal.wake();
             server.keep_pace();
             self.evict_clients();
             self.move_connections();
+            self.leave_gap();
+            if is_over.load(Ordering::Acquire) {
+                break;
+            }
         }
         Ok(())
     }
@@ -274,7 +290,9 @@ impl Worker {
         const LOOKS: u32 = 8;
         let is_done = self.again.is_empty() && self.first.is_empty() && self.unfinished.is_empty();
         let is_moving = self.placement.is_moving() && !self.is_put_off();
-        if !is_done || is_moving || !self.mailbox_is_empty() {
+        // A stand-in begins in the middle of a turn.
+        let is_mid_turn = !self.batch.pieces.is_empty() || !self.dirty.is_empty();
+        if !is_done || is_mid_turn || is_moving || !self.mailbox_is_empty() {
             return self.reactor.poll(Wait::Now, events).map(drop);
         }
         if self.load.lone && self.load.missed < 8 {
@@ -410,7 +428,10 @@ impl Worker {
             own.mailbox.drain(&mut inbox);
         }
         for mail in inbox.drain(..) {
-            self.on_message(state, mail);
+            match self.long_scripts.mail_of(&mail) {
+                Some(kept) => kept.push(mail),
+                None => self.on_message(state, mail),
+            }
         }
         self.inbox = inbox;
     }
@@ -484,7 +505,7 @@ impl Worker {
     }
 
     /// Makes room for the counts of all commands, half a megabyte, when a worker gets its first connection: many never do.
-    fn make_counts(&self, state: &mut MutexGuard<'_, WorkerState>) {
+    fn make_counts(&self, state: &mut WorkerState) {
         if state.commands.is_empty() {
             state.commands.resize(self.server.registry.numbers(), CommandStats::default());
         }

@@ -2,10 +2,11 @@
 //! does not know what the worker makes of its messages.
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use larder_base::limits;
+use larder_base::time::Millis;
 use larder_net::{Mailbox, Stream};
 use parking_lot::Mutex;
 use rustix::process::Pid;
@@ -25,7 +26,7 @@ pub enum WorkerMessage {
     Deliver(u64, Arc<Message>, bool),
     /// The reply of a command that had waited, and who waited if it was a key that ended the wait.
     Served(u64, Vec<u8>, Option<Arc<Waiter>>),
-    /// This connection came from another worker.
+    /// This connection came from another worker, or back from a long script.
     Moved(u64),
     /// A connection that was let in and served while a script held the worker up.
     Attended(Box<Client>),
@@ -35,6 +36,20 @@ pub enum WorkerMessage {
     Overrun(u64),
     /// There are new listening sockets.
     BoundListeners,
+}
+
+impl WorkerMessage {
+    /// The connection of the worker that it is about.
+    pub fn token(&self) -> Option<u64> {
+        match self {
+            Self::Deliver(token, ..)
+            | Self::Served(token, ..)
+            | Self::Moved(token)
+            | Self::Close(token)
+            | Self::Overrun(token) => Some(*token),
+            Self::Accepted(..) | Self::Attended(_) | Self::BoundListeners => None,
+        }
+    }
 }
 
 /// One worker, as others see it.
@@ -55,6 +70,8 @@ pub struct WorkerHandle {
     listeners: AtomicBool,
     /// Thousandths of its time that the worker spent on work lately.
     pub share_worked: AtomicUsize,
+    /// When its present turn began; the end of time between two.
+    turn: AtomicI64,
 }
 
 impl WorkerHandle {
@@ -69,7 +86,18 @@ impl WorkerHandle {
             overrun: Mutex::default(),
             listeners: AtomicBool::new(false),
             share_worked: AtomicUsize::new(0),
+            turn: AtomicI64::new(Millis::MAX.get()),
         }
+    }
+
+    /// A turn of its event loop begins then, or is over.
+    pub fn note_turn(&self, begun: Option<Millis>) {
+        self.turn.store(begun.unwrap_or(Millis::MAX).get(), Ordering::Relaxed);
+    }
+
+    /// Whether it is still in a turn that began before then.
+    pub fn is_busy_since(&self, then: Millis) -> bool {
+        self.turn.load(Ordering::Relaxed) < then.get()
     }
 
     /// Puts a message in.

@@ -3,7 +3,7 @@
 use larder_base::number::parse_i64;
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
-use super::scripting::{Code, EVAL, EVAL_RO, run};
+use super::scripting::{Code, EVAL, EVAL_RO, kill, run};
 use super::{ControlCommand, Session, bad_subcommand, named};
 use crate::durability::record;
 use crate::functions::FunctionRegistry;
@@ -165,10 +165,7 @@ fn function(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
             reply.bulk(b"functions_count");
             reply.count(functions);
         }
-        _ => {
-            server.scripts.slow.kill(true)?;
-            session.reply().ok();
-        }
+        _ => kill(session, true)?,
     }
     Ok(())
 }

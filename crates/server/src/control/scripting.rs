@@ -373,6 +373,18 @@ fn check(
     Ok(())
 }
 
+/// SCRIPT KILL or FUNCTION KILL. As in Redis, it waits for a script that has not reached `busy-reply-threshold` yet.
+pub fn kill(session: &mut Session<'_, '_, '_>, functions: bool) -> Result<(), CommandError> {
+    let scripts = &session.runner.server.scripts;
+    if scripts.some_run_long() && scripts.slow.busy().is_none() && !session.in_exec {
+        session.verdict = Verdict::Barred;
+        return Ok(());
+    }
+    scripts.slow.kill(functions)?;
+    session.reply().ok();
+    Ok(())
+}
+
 fn script(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = session.runner.server;
     match named(args, SCRIPT) {
@@ -404,10 +416,7 @@ fn script(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
             server.scripts.known.flush();
             session.reply().ok();
         }
-        "kill" => {
-            server.scripts.slow.kill(false)?;
-            session.reply().ok();
-        }
+        "kill" => kill(session, false)?,
         "debug" if args.is(2, "NO") => session.reply().ok(),
         "debug" if args.is(2, "YES") || args.is(2, "SYNC") => {
             return Err(CommandError::text("ERR Larder has no debugger for scripts"));

@@ -51,6 +51,7 @@ const LONG_MIN: usize = 1 << 20;
 const REST_MAX: usize = 16 * READ_MAX;
 
 /// A parsed request.
+#[derive(Clone)]
 pub struct Parsed {
     /// The command, if there is one of this name.
     pub entry: Option<Entry>,
@@ -64,6 +65,7 @@ pub struct Parsed {
 }
 
 /// Where the bytes of a piece are.
+#[derive(Clone)]
 enum Source {
     Arena(Range<usize>),
     /// In `Piece::own`: the connection's own buffer.
@@ -81,6 +83,7 @@ impl Source {
 }
 
 /// What one connection has sent in this turn.
+#[derive(Clone)]
 pub struct Piece {
     /// The connection that sent it.
     pub token: u64,
@@ -169,7 +172,7 @@ pub struct Batch {
 }
 
 /// How far memory was fetched.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Ahead {
     slots: usize,
     buckets: usize,
@@ -202,6 +205,24 @@ impl Batch {
             scratch: Vec::new(),
             spare: Vec::new(),
             ahead: Ahead::default(),
+        }
+    }
+
+    /// A copy of what the connections behind this one have sent.
+    pub fn behind(&self, token: u64) -> Batch {
+        let pieces = self.pieces.iter().skip_while(|piece| piece.token != token).skip(1);
+        let pieces: Vec<Piece> = pieces.cloned().collect();
+        if pieces.is_empty() {
+            return Batch::with_room();
+        }
+        Batch {
+            arena: self.arena.clone(),
+            filled: self.filled,
+            ranges: self.ranges.clone(),
+            requests: self.requests.clone(),
+            pieces,
+            ahead: self.ahead.clone(),
+            ..Batch::empty()
         }
     }
 

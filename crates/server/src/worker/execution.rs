@@ -1,6 +1,7 @@
 //! Running a turn's requests in order, and what becomes of their connections. It knows no command.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder_base::limits::UNREAD_OWN_BYTES_MAX;
@@ -28,6 +29,10 @@ impl Worker {
         self.clock = begun;
         for piece in 0..batch.pieces.len() {
             self.run_piece(state, &mut batch, piece);
+            if std::mem::take(&mut self.long_scripts.is_back) {
+                self.take_messages(state);
+                break;
+            }
         }
         // The last command's end is the end of all.
         state.stats.command_nanos += self.clock.nanos_since(begun);
@@ -146,11 +151,18 @@ impl Worker {
         if std::mem::replace(&mut client.held, held) && !held {
             client.active = self.now;
         }
+        let waits = held && std::mem::take(&mut self.barred.is_last);
+        if std::mem::replace(&mut client.is_barred, waits) && !waits {
+            // What has arrived meanwhile was left in its socket.
+            self.unfinished.push((token, true));
+        }
         if let Some(waiter) = &client.waiting {
             self.timers.start(waiter, token);
         } else if held {
             client.pending = true;
-            let waits = std::mem::take(&mut self.barred.is_last);
+            if waits && self.long_scripts.is_empty() {
+                self.server.scripts.is_awaited.store(true, Ordering::Relaxed);
+            }
             let held = if waits { &mut self.barred.tokens } else { &mut self.paused };
             held.push(token);
         } else if more && !client.input.is_empty() && !client.closing && client.departs.is_none() {
@@ -189,25 +201,39 @@ impl Worker {
             return Some((client, false));
         }
         let (before, begun) = (self.server.journal.end(), self.clock);
-        let WorkerState { stats, commands, clients, .. } = &mut **state;
-        let mut runner = CommandRunner {
-            server: &self.server,
-            worker: self.number,
-            now: self.now,
-            rng: &mut self.rng,
-            stats,
-            commands,
-            ready: &mut self.ready,
-            clock: &mut self.clock,
-            neighbours: clients,
-            batch,
+        let verdict = if parsed.entry.is_some_and(|entry| entry.runs_scripts) {
+            self.run_script(state, (&mut client, token), (parsed, batch), args)
+        } else {
+            let WorkerState { stats, commands, .. } = &mut **state;
+            let mut runner = CommandRunner {
+                server: &self.server,
+                worker: self.number,
+                now: self.now,
+                rng: &mut self.rng,
+                stats,
+                commands,
+                ready: &mut self.ready,
+                clock: &mut self.clock,
+                neighbours: None,
+                batch,
+            };
+            let verdict = runner.run(&mut client, token, parsed.entry, args, parsed.at);
+            // It may have waited for its keys: the next one comes no earlier.
+            self.now = self.now.max(runner.now);
+            verdict
         };
-        let verdict = runner.run(&mut client, token, parsed.entry, args, parsed.at);
-        // It may have waited for its keys: the next one comes no earlier.
-        let ran_at = runner.now;
-        self.now = self.now.max(ran_at);
         match verdict {
             Verdict::Done => {}
+            // At the first try any command of another worker may have had the slot.
+            Verdict::Barred
+                if client.is_barred
+                    && answer_beside_script(
+                        &self.server,
+                        self.number,
+                        &mut client,
+                        token,
+                        args,
+                    ) => {}
             Verdict::NeedsExclusive
                 if answer_beside_script(&self.server, self.number, &mut client, token, args) => {}
             Verdict::NeedsExclusive => {
@@ -260,7 +286,7 @@ impl Worker {
                     commands: &mut commands,
                     ready: &mut self.ready,
                     clock: &mut self.clock,
-                    neighbours: &mut [],
+                    neighbours: None,
                     batch,
                 };
                 // The client that was told of its end must not see it do anything more.

@@ -96,6 +96,8 @@ pub(super) struct Placement {
     width: usize,
     /// Connections to be moved, and the workers that they go to.
     moves: Vec<(u64, usize)>,
+    /// Nanoseconds since the last beat in which the thread waited for the work of a stand-in.
+    stood_in: u64,
 }
 
 impl Placement {
@@ -109,7 +111,9 @@ impl Placement {
         let could_run = passed.saturating_sub(done.waited.saturating_sub(before.waited));
         // CONFIG RESETSTAT sets the count back.
         let worked = done.worked.saturating_sub(before.worked).saturating_mul(1000) / passed.max(1);
-        let ran = done.ran.saturating_sub(before.ran).saturating_mul(1000) / could_run.max(1);
+        let ran =
+            done.ran.saturating_sub(before.ran).saturating_add(std::mem::take(&mut self.stood_in));
+        let ran = ran.saturating_mul(1000) / could_run.max(1);
         usize::try_from(worked.min(ran)).unwrap_or(usize::MAX).min(1000)
     }
 
@@ -122,6 +126,16 @@ impl Placement {
             }
             _ => Done::with(worked),
         }
+    }
+
+    /// A stand-in worked for so long while the thread itself did not.
+    pub(super) fn note_stand_in(&mut self, time: Duration) {
+        self.stood_in += u64::try_from(time.as_nanos()).unwrap_or(0);
+    }
+
+    /// Whether the last beat was so long ago.
+    pub(super) fn is_older_than(&self, time: Duration) -> bool {
+        self.last.is_none_or(|(then, _)| then.elapsed() >= time)
     }
 
     /// Whether there is anything to move.
@@ -274,7 +288,7 @@ impl Worker {
         }
     }
 
-    /// A connection has come from another worker.
+    /// A connection has come from another worker, or back from a long script.
     pub(super) fn take_over(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         self.make_counts(state);
         let Some(client) = state.client(token) else { return };

@@ -65,6 +65,9 @@ impl Worker {
         if client.awaiting_commit {
             return self.look_away(state, token);
         }
+        if client.is_barred {
+            return;
+        }
         // A client that has sent more than has run yet is not read.
         if client.batched || client.pending {
             if client.interest == Interest::End {

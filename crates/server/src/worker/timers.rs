@@ -16,6 +16,8 @@ use crate::observe::recent_rates::Activity;
 use crate::recorder::CommandRecorder;
 use crate::stats::Stats;
 
+/// Rates are means of tenths of a second, however often there is a tick.
+const BEAT: Duration = Duration::from_millis(90);
 /// Between two tries of requests whose slots somebody holds for long, at least.
 const BARRED_REST: Duration = Duration::from_millis(1);
 /// Others get so many times as long as such tries take.
@@ -129,10 +131,12 @@ impl Worker {
             let WorkerState { stats, .. } = &mut **state;
             self.server.make_room(self.now, &mut self.rng, stats, &mut self.ready);
         }
-        // Rates are means of tenths of a second, however often there is a tick.
-        if self.beaten.elapsed() >= Duration::from_millis(90) {
+        if self.beaten.elapsed() >= BEAT {
             self.beaten = Instant::now();
             self.beat(state);
+        }
+        // The load is judged by what the kernel tells of the worker's own thread.
+        if self.long_scripts.is_empty() && self.placement.is_older_than(BEAT) {
             self.place_connections(state);
         }
     }

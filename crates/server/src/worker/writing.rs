@@ -52,7 +52,7 @@ impl Worker {
         let WorkerState { clients, stats, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
         if client.peer_gone {
-            if client.waiting.is_some() || client.held {
+            if client.waiting.is_some() || (client.held && !client.is_barred) {
                 return self.close(state, token);
             }
             client.drop_output();
@@ -151,7 +151,7 @@ impl Worker {
         let reads_on = takes_replies || self.limits.may_ask_on(&self.server, client);
         let wanted = match (client.out.is_empty(), reads_on) {
             // What it sends during a pause is read afterwards: its socket would be ready all the time.
-            (true, _) if client.held => Interest::End,
+            (true, _) if client.held && !client.is_barred => Interest::End,
             (true, _) => Interest::Arrivals,
             (false, true) if !client.held => Interest::Both,
             // It is read again once it has taken its replies, or others have left it room.

@@ -12,16 +12,8 @@ use crate::process::{Client, Server};
 
 pub const ATTACKS: &[Attack] =
     &[Attack { name: "endless scripts", options: OPTIONS, growth_mib_max: 96, run: endless }];
-const OPTIONS: &[&str] = &[
-    "--workers",
-    "2",
-    "--spread-connections",
-    "yes",
-    "--busy-reply-threshold",
-    "100",
-    "--script-time-limit",
-    "200",
-];
+const OPTIONS: &[&str] =
+    &["--workers", "2", "--busy-reply-threshold", "100", "--script-time-limit", "200"];
 /// What the options allow.
 const LIMIT: Duration = Duration::from_millis(200);
 /// A script is over so much later, at most.
@@ -42,7 +34,8 @@ const ENDLESS: &[&str] = &[
 ];
 
 fn endless(scene: &mut Scene) -> Result<()> {
-    let mut client = on_other_worker(scene)?;
+    // On the neighbour's worker.
+    let mut client = scene.server.connect()?;
     for source in ENDLESS {
         let mut tries = Vec::new();
         let is_good = |(late, usual, beside): &(Duration, Duration, Duration)| {
@@ -58,21 +51,6 @@ fn endless(scene: &mut Scene) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// A connection whose scripts do not hold the neighbour up.
-fn on_other_worker(scene: &mut Scene) -> Result<Client> {
-    for _ in 0..50 {
-        let mut client = scene.server.connect()?;
-        client.send(&["EVAL", ENDLESS[0], "1", "held"])?;
-        let found = scene.call(&["GET", "witness:1"])?;
-        client.read(LONG)?;
-        if matches!(found, Value::Bulk(_)) && scene.slowest < LIMIT / 2 {
-            return Ok(client);
-        }
-        scene.slowest = Duration::ZERO;
-    }
-    bail!("the neighbour is held up, whichever connection runs a script")
 }
 
 /// How much later than allowed a script ended, and what the neighbour's commands took meanwhile.

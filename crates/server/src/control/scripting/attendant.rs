@@ -1,6 +1,6 @@
-//! Serves the connections that a slow script holds up: those of its worker, or of all while it has the server to itself. They are told
-//! that the server is busy, and may end the script. So is who asks another worker for what needs the server to itself. Nothing here
-//! touches data, so no reply has to wait for a disk.
+//! Serves the connections that a slow script holds up: those of a worker without a stand-in, or of all while it has the server to itself.
+//! They are told that the server is busy, and may end the script. So is who asks for its slots, or for what needs the server to itself.
+//! Nothing here touches data, so no reply has to wait for a disk.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,7 @@ const REST: Duration = Duration::from_millis(5);
 /// The script gets so many times as long as a look takes.
 const SHARE: u32 = 10;
 /// How long the first worker may be busy before its new connections are let in here.
-const STANDSTILL: Duration = Duration::from_millis(50);
+const STANDSTILL_MS: i64 = 500;
 /// Bytes that are read of a connection at once, and that it may have sent without a whole request among them.
 const READ_MAX: usize = 16 * KIB;
 const INPUT_MAX: usize = 1024 * KIB;
@@ -39,15 +39,13 @@ const INPUT_MAX: usize = 1024 * KIB;
 /// See the head of this file.
 pub(super) struct Attendant {
     next: Instant,
-    /// Since when the first worker, which accepts, was not seen at rest.
-    held_up: Option<Instant>,
     /// Connections that came meanwhile.
     arrived: Vec<Client>,
 }
 
 impl Attendant {
     pub(super) fn new() -> Attendant {
-        Attendant { next: Instant::now(), held_up: None, arrived: Vec::new() }
+        Attendant { next: Instant::now(), arrived: Vec::new() }
     }
 
     /// Serves everybody once, if it is time.
@@ -64,23 +62,24 @@ impl Attendant {
             busy: script.busy(),
             batch: Some(batch).filter(|_| worker == own),
         };
-        let mut accepts = own == 0;
-        match &mut session.others {
-            Some(others) => {
-                for (worker, state) in others.iter_mut().enumerate() {
-                    counter(worker).serve_all(&mut state.clients);
-                }
-                accepts = true;
-            }
-            None => counter(own).serve_all(session.runner.neighbours),
+        for (worker, state) in session.others.iter_mut().flat_map(|all| all.iter_mut()).enumerate()
+        {
+            counter(worker).serve_all(&mut state.clients);
         }
-        if accepts || self.is_held_up(server) {
+        let holds_up = session.runner.neighbours.as_mut().is_none_or(|neighbours| {
+            neighbours.visit_held_up(&mut |all| counter(own).serve_all(all))
+        });
+        // The first worker, which accepts, may be in a command that cannot wait aside for the script.
+        let long_ago = now().saturating_add(-STANDSTILL_MS);
+        let stands_still =
+            server.workers.first().is_some_and(|first| first.is_busy_since(long_ago));
+        if session.others.is_some() || (holds_up && own == 0) || stands_still {
             // Another worker serves new connections as ever.
             let width = server.spread.width();
             let is_free = session.others.is_none() && width > 1;
             self.accept(server, is_free.then_some((own + 1) % width));
         }
-        if let Some(handle) = server.workers.get(own) {
+        if let Some(handle) = server.workers.get(own).filter(|_| holds_up) {
             let mut inbox = Vec::new();
             let is_new = |mail: &WorkerMessage| matches!(mail, WorkerMessage::Accepted(..));
             handle.mailbox.drain_if(&mut inbox, is_new);
@@ -94,16 +93,6 @@ impl Attendant {
             counter(own).serve(client, 0);
         }
         self.next = Instant::now() + REST.max(begun.elapsed() * SHARE);
-    }
-
-    /// Whether the first worker does nothing, since it waits for what the script holds.
-    fn is_held_up(&mut self, server: &Server) -> bool {
-        let Some(first) = server.workers.first() else { return false };
-        if first.state.try_lock().is_some() {
-            self.held_up = None;
-            return false;
-        }
-        self.held_up.get_or_insert_with(Instant::now).elapsed() >= STANDSTILL
     }
 
     fn accept(&mut self, server: &Server, to: Option<usize>) {
@@ -129,7 +118,7 @@ impl Attendant {
     }
 }
 
-/// Answers a request that needs the server to itself while a slow script runs on another worker; false if none does.
+/// Answers a request that has to wait while a slow script runs on another thread; false if none does.
 pub fn answer_beside_script(
     server: &Server,
     worker: usize,
@@ -306,7 +295,7 @@ impl Counter<'_> {
             commands: &mut Vec::new(),
             ready: &mut ready,
             clock: &mut clock,
-            neighbours: &mut [],
+            neighbours: None,
             batch: &Batch::empty(),
         };
         let mut session = Session {

@@ -24,6 +24,8 @@ use crate::server::Server;
 use crate::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
 use crate::{cluster, execution, functions, transactions, users};
 
+/// After so long a script leaves its worker to a stand-in, whose start costs a few hundredths of that.
+const LONG: Duration = Duration::from_millis(10);
 /// How much longer a script may run that has written.
 const PATIENCE_WITH_WRITERS: u32 = 10;
 
@@ -117,7 +119,9 @@ pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
     what: (&'h Code, Args<'h>),
     began: Ticks,
     /// When others are told that the server is busy.
-    threshold: Option<Duration>,
+    threshold: Duration,
+    /// When it is ended; looked up once it has run for long.
+    limit: Option<Duration>,
     slow: Option<Slow>,
 }
 
@@ -158,7 +162,8 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             copies: Copies::All,
             what,
             began: Ticks::now(),
-            threshold: (threshold > 0).then(|| Duration::from_millis(threshold)),
+            threshold: unless_zero(threshold),
+            limit: None,
             slow: None,
         }
     }
@@ -268,7 +273,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
                 Code::Function(_, function) => Some(function.name.clone()),
                 Code::Script(_) => None,
             };
-            let began = Instant::now().checked_sub(self.threshold.unwrap_or_default());
+            let began = Instant::now().checked_sub(self.threshold);
             let script = Arc::new(SlowScript {
                 function,
                 request: dispatch::owned(args),
@@ -281,15 +286,31 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         });
         slow.script.has_written.store(self.has_written, Ordering::Release);
         slow.attendant.look(self.session, &slow.script);
-        if dispatch::is_stopping(server) || slow.script.is_killed.load(Ordering::Acquire) {
-            return Some(Interruption::Killed);
-        }
-        let limit = server.config().script_time_limit;
-        let patience = if self.has_written { PATIENCE_WITH_WRITERS } else { 1 };
-        let is_over = limit > 0
-            && slow.script.began.elapsed() >= Duration::from_millis(limit).saturating_mul(patience);
-        is_over.then_some(Interruption::TimeLimit)
+        let is_killed = slow.script.is_killed.load(Ordering::Acquire);
+        (is_killed || dispatch::is_stopping(server)).then_some(Interruption::Killed)
     }
+
+    /// The script has taken so long that others would notice.
+    #[cold]
+    fn be_long(&mut self, took: Duration) -> Option<Interruption> {
+        let Session { runner, client, .. } = &mut *self.session;
+        let limit = *self.limit.get_or_insert_with(|| {
+            if let Some(neighbours) = &mut runner.neighbours {
+                neighbours.call_stand_in(client);
+            }
+            unless_zero(runner.server.config().script_time_limit)
+        });
+        let patience = if self.has_written { PATIENCE_WITH_WRITERS } else { 1 };
+        if took >= limit.saturating_mul(patience) {
+            return Some(Interruption::TimeLimit);
+        }
+        if took >= self.threshold { self.be_slow() } else { None }
+    }
+}
+
+/// The time of an option for which 0 means never.
+fn unless_zero(millis: u64) -> Duration {
+    if millis == 0 { Duration::MAX } else { Duration::from_millis(millis) }
 }
 
 /// Enters a command of the script in the statistics.
@@ -366,11 +387,8 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
     }
 
     fn interruption(&mut self) -> Option<Interruption> {
-        let threshold = u64::try_from(self.threshold?.as_nanos()).unwrap_or(u64::MAX);
-        match Ticks::now().nanos_since(self.began) >= threshold {
-            true => self.be_slow(),
-            false => None,
-        }
+        let took = Duration::from_nanos(Ticks::now().nanos_since(self.began));
+        if took >= LONG.min(self.threshold) { self.be_long(took) } else { None }
     }
 
     fn nanos(&mut self) -> u64 {

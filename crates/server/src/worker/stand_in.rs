@@ -1,0 +1,197 @@
+//! A script that takes long keeps its thread, and another thread, the stand-in, turns the worker's event loop until it is over. The
+//! stand-in has the whole worker but the script's connection. The script's thread keeps the lock of the worker's state, so there is no
+//! exclusive section meanwhile.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, Scope, ScopedJoinHandle};
+use std::time::{Duration, Instant};
+
+use larder_base::rng::Rng;
+use larder_commands::Args;
+use parking_lot::Mutex;
+
+use super::batch::{Batch, Parsed};
+use super::{ClientSlot, HEAVY_MAX, Worker, WorkerState};
+use crate::client::Client;
+use crate::clock::Ticks;
+use crate::dispatch::{CommandRunner, Neighbours, Verdict};
+use crate::server::Server;
+use crate::stats::Stats;
+use crate::worker_messages::WorkerMessage;
+
+/// A stand-in may come to a long script itself. The one after so many holds the worker's connections up.
+const STAND_INS_MAX: usize = 4;
+/// Time enough for other workers to try once more what waits for a script.
+const GAP: Duration = Duration::from_millis(2);
+
+/// What a worker knows of its long scripts.
+#[derive(Default)]
+pub(super) struct LongScripts {
+    /// Their connections, the oldest first, each with the messages that came for it meanwhile.
+    away: Vec<(u64, Vec<WorkerMessage>)>,
+    /// The request that has just run was one: its stand-in has run the rest of the batch.
+    pub is_back: bool,
+    /// One has ended in this turn.
+    has_ended: bool,
+    /// For a script, which may borrow nothing of the worker. All workers would contend for the count of a new reference.
+    server: Option<Arc<Server>>,
+}
+
+impl LongScripts {
+    /// Whether the worker is run by its own thread.
+    pub fn is_empty(&self) -> bool {
+        self.away.is_empty()
+    }
+
+    /// Where a message has to wait, if it is for the connection of one.
+    pub fn mail_of(&mut self, mail: &WorkerMessage) -> Option<&mut Vec<WorkerMessage>> {
+        let found = self.away.iter_mut().find(|(token, _)| mail.token() == Some(*token));
+        found.map(|(_, kept)| kept)
+    }
+}
+
+/// What the two threads share.
+struct Post<'w> {
+    worker: Mutex<(&'w mut Worker, &'w mut WorkerState)>,
+    batch: &'w Batch,
+    /// The script's connection.
+    token: u64,
+    is_over: AtomicBool,
+}
+
+impl Post<'_> {
+    /// The stand-in's thread.
+    fn serve(&self) {
+        let (worker, state) = &mut *self.worker.lock();
+        worker.batch = self.batch.behind(self.token);
+        worker.make_counts(state);
+        if self.batch.is_full() {
+            // The turn was not through with its events, which are not reported again.
+            for (token, client) in state.with_tokens() {
+                worker.unfinished.push((token, true));
+                worker.again.extend(client.pending.then_some(token));
+            }
+        }
+        let own = Mutex::new(std::mem::take(*state));
+        if let Err(error) = worker.serve(&own, &self.is_over) {
+            crate::log::warning(&format!("The event loop of a worker broke: {error}"));
+            worker.server.stop();
+        }
+        **state = own.into_inner();
+    }
+}
+
+/// The worker as a script sees it.
+struct StandIn<'scope, 'env, 'w> {
+    scope: &'scope Scope<'scope, 'env>,
+    post: &'env Post<'w>,
+    thread: Option<ScopedJoinHandle<'scope, ()>>,
+}
+
+impl Neighbours for StandIn<'_, '_, '_> {
+    fn call_stand_in(&mut self, client: &Client) {
+        let post = self.post;
+        let (worker, _) = &mut *post.worker.lock();
+        // With one worker commands run one after the other, as in Redis.
+        if worker.server.workers.len() < 2 || worker.long_scripts.away.len() >= STAND_INS_MAX {
+            return;
+        }
+        let thread = thread::Builder::new().name(format!("stand-in-{}", worker.number));
+        // Without a thread the connections wait, and are told so in time.
+        let Ok(thread) = thread.spawn_scoped(self.scope, || post.serve()) else { return };
+        self.thread = Some(thread);
+        worker.reactor.deregister(&client.stream);
+        worker.long_scripts.away.push((post.token, vec![WorkerMessage::Moved(post.token)]));
+        worker.server.scripts.stand_ins.fetch_add(1, Ordering::AcqRel);
+    }
+
+    fn visit_held_up(&mut self, visit: &mut dyn FnMut(&mut [ClientSlot])) -> bool {
+        if self.thread.is_none() {
+            visit(&mut self.post.worker.lock().1.clients);
+        }
+        self.thread.is_none()
+    }
+}
+
+impl Worker {
+    /// Runs EVAL or its like with counters of its own, so that the worker is free for a stand-in.
+    #[inline(never)]
+    pub(super) fn run_script(
+        &mut self,
+        state: &mut WorkerState,
+        (client, token): (&mut Client, u64),
+        (parsed, batch): (&Parsed, &Batch),
+        args: Args<'_>,
+    ) -> Verdict {
+        let server = self.long_scripts.server.take().unwrap_or_else(|| Arc::clone(&self.server));
+        let (mut stats, mut commands) = (Stats::default(), std::mem::take(&mut state.commands));
+        let (mut rng, mut ready) = (Rng::new(self.rng.next_u64()), std::mem::take(&mut self.ready));
+        let (number, begun, mut now, mut clock) = (self.number, self.begun, self.now, self.clock);
+        let worker = Mutex::new((&mut *self, &mut *state));
+        let post = Post { worker, batch, token, is_over: AtomicBool::new(false) };
+        let (verdict, ended) = thread::scope(|scope| {
+            let mut stand_in = StandIn { scope, post: &post, thread: None };
+            let mut runner = CommandRunner {
+                server: &server,
+                worker: number,
+                now,
+                rng: &mut rng,
+                stats: &mut stats,
+                commands: &mut commands,
+                ready: &mut ready,
+                clock: &mut clock,
+                neighbours: Some(&mut stand_in),
+                batch,
+            };
+            let verdict = runner.run(client, token, parsed.entry, args, parsed.at);
+            now = runner.now;
+            let ended = stand_in.thread.and(server.workers.get(number)).map(|handle| {
+                post.is_over.store(true, Ordering::Release);
+                handle.mailbox.wake();
+                Instant::now()
+            });
+            (verdict, ended)
+        });
+        state.stats.add(&stats);
+        for (sum, more) in commands.iter_mut().zip(&state.commands) {
+            sum.add(more);
+        }
+        state.commands = commands;
+        ready.append(&mut self.ready);
+        (self.ready, self.now, self.clock, self.begun) = (ready, self.now.max(now), clock, begun);
+        self.long_scripts.server = Some(server);
+        if let Some(ended) = ended {
+            self.take_back(ended.elapsed());
+        }
+        verdict
+    }
+
+    /// The stand-in has ended its last turn, so long after the script.
+    #[cold]
+    fn take_back(&mut self, waited: Duration) {
+        self.server.scripts.stand_ins.fetch_sub(1, Ordering::AcqRel);
+        let scripts = &mut self.long_scripts;
+        self.inbox.extend(scripts.away.pop().into_iter().flat_map(|(_, mail)| mail));
+        (scripts.is_back, scripts.has_ended) = (true, true);
+        if scripts.is_empty() {
+            self.placement.note_stand_in(waited);
+        }
+        // Who has waited for this script comes before the next one.
+        self.heavy = HEAVY_MAX;
+        self.first.append(&mut self.again);
+        self.first.append(&mut self.barred.tokens);
+        self.put_off = None;
+        self.clock = Ticks::now();
+    }
+
+    /// Between two turns: long scripts that follow each other would keep the requests of other workers waiting for ever.
+    pub(super) fn leave_gap(&mut self) {
+        if std::mem::take(&mut self.long_scripts.has_ended)
+            && self.long_scripts.is_empty()
+            && self.server.scripts.is_awaited.swap(false, Ordering::Relaxed)
+        {
+            thread::sleep(GAP);
+        }
+    }
+}
