@@ -92,7 +92,12 @@ impl Trouble {
         if hit(world, self.plan.command) && world.nodes[node].is_up(world.now) {
             // An epoch that was taken without a vote may be that of an election elsewhere, so users do that in quiet times.
             let quiet = self.outages.is_empty() && world.check_coverage().is_ok();
-            random_command(world, node, quiet);
+            // Nor at a node that has lost its nodes.conf and is not back yet: there it orders the slots to be taken from their owner.
+            let core = world.nodes[node].core.as_ref();
+            let presumes = core.is_some_and(|core| {
+                core.config_epoch() == 0 && !core.routing().own_slots.is_empty()
+            });
+            random_command(world, node, quiet && !presumes);
         }
     }
 
