@@ -165,6 +165,29 @@ fn waits_aside(server: &Server) {
 }
 
 #[test]
+fn eviction_passes_over_the_slot_of_a_script() {
+    let folder = Folder::new("eviction-beside-scripts");
+    let options = ["--workers", "2", "--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"];
+    let server = Server::in_folder(&folder, &options);
+    let mut client = server.connect();
+    let value = "x".repeat(20_000);
+    let mut fill = |first: usize| {
+        let begun = Instant::now();
+        for number in first..first + 1000 {
+            assert_eq!(client.ask(&format!("SET {{{}}}{number} {value}", number % 3)), ["OK"]);
+        }
+        begun.elapsed()
+    };
+    let alone = fill(0);
+    // Nearly all keys are in it, and eviction has met it.
+    server.ask("EVAL \"for i = 1, 20000 do redis.call('set', '{held}' .. i, 1) end\" 0");
+    assert_eq!(server.ask(&format!("SET one {value}")), ["OK"]);
+    let _running = hold(&server, "held");
+    let beside = fill(1000);
+    assert!(beside < 5 * alone + Duration::from_secs(3), "{beside:?}, and {alone:?} alone");
+}
+
+#[test]
 fn who_waits_for_a_slow_script_is_told_so() {
     let folder = Folder::new("slots-of-scripts");
     let server = Server::in_folder(&folder, &["--workers", "2", "--busy-reply-threshold", "200"]);

@@ -70,6 +70,10 @@ impl RawBrief {
             if looks <= SPINS {
                 std::hint::spin_loop();
             } else if looks <= SPINS + YIELDS {
+                // On the core of a thread that never sleeps, each yield takes a whole time slice.
+                if until.is_some_and(|until| Instant::now() >= until + NAP) {
+                    return false;
+                }
                 std::thread::yield_now();
             } else if until.is_some_and(|until| Instant::now() >= until) {
                 if starves {

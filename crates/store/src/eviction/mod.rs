@@ -211,14 +211,21 @@ impl Choice<'_> {
         let mut longest = 1;
         let keys = self.in_scope(db);
         let mean = keys / Slot::COUNT;
+        let mut was_locked = false;
         for attempt in 0..TRIES {
-            let drawn = giants.draw(db, keys, rng);
+            // A script may hold a slot for long, and a giant would be drawn again and again: at first any other will do.
+            let waits = attempt >= TRIES / 2;
+            let drawn = giants.draw(db, keys, rng).filter(|_| waits || !was_locked);
             let slot = match drawn {
                 Some(slot) => slot,
                 None => self.keyspace.random_occupied(db, rng)?,
             };
             let slot = self.unhidden(db, slot)?;
-            let Some(mut data) = self.keyspace.lock_soon(db, slot) else { continue };
+            let lock = if waits { Keyspace::lock_soon } else { Keyspace::try_lock };
+            let Some(mut data) = lock(self.keyspace, db, slot) else {
+                was_locked = true;
+                continue;
+            };
             let len = if self.eviction.volatile_only {
                 usize::try_from(data.volatile).unwrap_or(usize::MAX)
             } else {
@@ -230,7 +237,8 @@ impl Choice<'_> {
                 longest = longest.max(len);
             }
             let passed = ordinary && attempt + 4 < TRIES && rng.below_usize(longest) >= len;
-            if len == 0 || (passed && attempt > 0) || (drawn.is_none() && !ordinary) {
+            if len == 0 || (passed && attempt > 0) || (drawn.is_none() && !ordinary && !was_locked)
+            {
                 // A giant has its turn when it is drawn.
                 continue;
             }

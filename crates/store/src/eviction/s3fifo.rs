@@ -138,8 +138,8 @@ impl S3Fifo {
                 return None;
             }
             let newborn = self.oldest()?;
-            let found = keyspace.lock_physical_soon(newborn.db, newborn.slot);
-            let Some(mut data) = found else { continue };
+            // Not the next one: a script may hold the slot, and many keys of it may follow.
+            let mut data = keyspace.lock_physical_soon(newborn.db, newborn.slot)?;
             let hasher = keyspace.hasher();
             let Some(place) = data.table.find_by_hash(newborn.hash, hasher) else { continue };
             let record = data.table.at(place);
