@@ -70,7 +70,7 @@ impl Worker {
         }
         // A client that has sent more than has run yet is not read.
         if client.batched || client.pending {
-            if client.interest == Interest::End {
+            if client.interest == Interest::End && ended {
                 // The client left during a pause: its held-back commands are dropped.
                 return self.close(state, token);
             }
