@@ -165,6 +165,24 @@ fn waits_aside(server: &Server) {
 }
 
 #[test]
+fn scripts_write_to_a_full_cache_that_evicts() {
+    let folder = Folder::new("scripts-in-full-cache");
+    let server =
+        Server::in_folder(&folder, &["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"]);
+    let mut client = server.connect();
+    let requests = |number: usize| {
+        let source = format!("return redis.call('setrange', 'key{number}', 19999, 'x')");
+        ["", "#!lua\\n", "redis.call('select', 0)"]
+            .map(|head| format!("EVAL \"{head} {source}\" 0"))
+    };
+    for number in 0..1500 {
+        assert_eq!(client.ask(&requests(number)[number % 3]), ["20000"]);
+    }
+    assert_eq!(client.ask("CONFIG SET maxmemory-policy noeviction maxmemory 1"), ["OK"]);
+    assert!(requests(0).iter().all(|request| client.ask(request)[0].starts_with("OOM ")));
+}
+
+#[test]
 fn eviction_passes_over_the_slot_of_a_script() {
     let folder = Folder::new("eviction-beside-scripts");
     let options = ["--workers", "2", "--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"];
@@ -180,7 +198,8 @@ fn eviction_passes_over_the_slot_of_a_script() {
     };
     let alone = fill(0);
     // Nearly all keys are in it, and eviction has met it.
-    server.ask("EVAL \"for i = 1, 20000 do redis.call('set', '{held}' .. i, 1) end\" 0");
+    let swell = "EVAL \"for i = 1, 20000 do redis.call('set', '{held}' .. i, 1) end\" 0";
+    assert_eq!(server.ask(swell), ["nil"]);
     assert_eq!(server.ask(&format!("SET one {value}")), ["OK"]);
     let _running = hold(&server, "held");
     let beside = fill(1000);

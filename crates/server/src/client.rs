@@ -89,6 +89,10 @@ pub struct Totals {
     pub sent: u64,
     /// Commands run.
     pub commands: u64,
+    /// Those up to the last beat of its worker.
+    pub counted: u64,
+    /// Those between the last two beats.
+    pub recent: u64,
 }
 
 /// A connection that may stay.
@@ -160,6 +164,9 @@ pub struct Client {
     pub held: bool,
     /// What holds it back is a script, not a pause: its requests run even if it leaves meanwhile.
     pub is_barred: bool,
+    /// Memory was used up when its request was admitted, and nothing could be evicted. Scripts go by this: a full cache is a little
+    /// above its limit much of the time.
+    pub lacks_memory: bool,
     /// Selected database.
     pub db: DbIndex,
     /// Protocol version.
@@ -230,10 +237,6 @@ pub struct Client {
     pub unknown_since: Millis,
     /// When the client last sent or took something, or what it waited for came.
     pub active: Millis,
-    /// Commands of the client up to the last beat of its worker's pulse, and from the one before that.
-    pub counted: u64,
-    /// See there.
-    pub recent: u64,
     /// Names of the client's last command and of its subcommand.
     pub last_command: (&'static str, &'static str),
 }
@@ -271,6 +274,7 @@ impl Client {
             pending: false,
             held: false,
             is_barred: false,
+            lacks_memory: false,
             db: DbIndex(0),
             version: Version::Resp2,
             authenticated,
@@ -306,8 +310,6 @@ impl Client {
             since: now,
             unknown_since: now,
             active: now,
-            counted: 0,
-            recent: 0,
             last_command: ("NULL", ""),
         }
     }

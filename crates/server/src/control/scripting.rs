@@ -356,7 +356,7 @@ fn check(
     if writes && let Some(key) = keys.first() {
         judge::of_writing_script(server, session.client, key)?;
     }
-    if writes && !flags.has(ScriptFlags::ALLOW_OOM) && server.is_out_of_memory() {
+    if writes && !flags.has(ScriptFlags::ALLOW_OOM) && session.client.lacks_memory {
         return Err(OUT_OF_MEMORY);
     }
     server.replication.admit(!flags.has(ScriptFlags::ALLOW_STALE), writes)?;

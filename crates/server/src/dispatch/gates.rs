@@ -70,7 +70,8 @@ impl CommandRunner<'_> {
             client.multi.is_some() && !crate::transactions::runs_at_once(entry.command.name);
         let takes_memory = flags.or(sub.map_or(flags, |sub| sub.flags)).has(Flags::DENYOOM);
         let needs_memory = takes_memory || queued || queues;
-        if self.server.is_out_of_memory() && !self.make_room(client, token) && needs_memory {
+        client.lacks_memory = self.server.is_out_of_memory() && !self.make_room(client, token);
+        if client.lacks_memory && needs_memory {
             return Err(OUT_OF_MEMORY);
         }
         self.check_times(client, entry, sub.map_or(flags, |sub| sub.flags))?;

@@ -203,8 +203,8 @@ impl Worker {
         let leaves = self.number >= width;
         let mut clients = Vec::new();
         for (token, client) in state.with_tokens() {
-            if (leaves || client.recent > 0) && may_move(client) {
-                clients.push((Reverse(client.recent), token));
+            if (leaves || client.totals.recent > 0) && may_move(client) {
+                clients.push((Reverse(client.totals.recent), token));
             }
         }
         clients.sort_unstable();
@@ -316,13 +316,13 @@ fn shares(server: &Server) -> impl Iterator<Item = usize> {
 fn note_activity(state: &mut WorkerState) -> usize {
     let mut active = 0;
     for client in state.clients.iter_mut().filter_map(|client_slot| client_slot.client.as_mut()) {
-        let recent = client.totals.commands - client.counted;
+        let recent = client.totals.commands - client.totals.counted;
         // What did not change is not written: most connections are idle.
-        if recent != client.recent {
-            client.recent = recent;
+        if recent != client.totals.recent {
+            client.totals.recent = recent;
         }
         if recent > 0 {
-            client.counted = client.totals.commands;
+            client.totals.counted = client.totals.commands;
             active += 1;
         }
     }

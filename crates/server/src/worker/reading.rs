@@ -65,16 +65,8 @@ impl Worker {
         if client.awaiting_commit {
             return self.look_away(state, token);
         }
-        if client.is_barred {
-            return;
-        }
-        // A client that has sent more than has run yet is not read.
-        if client.batched || client.pending {
-            if client.interest == Interest::End && ended {
-                // The client left during a pause: its held-back commands are dropped.
-                return self.close(state, token);
-            }
-            return self.unfinished.push((token, ended));
+        if client.batched || client.pending || client.is_barred {
+            return self.read_later(state, token, ended);
         }
         let takes_replies = client.takes_replies(&self.server.unread);
         if !takes_replies {
@@ -125,6 +117,16 @@ impl Worker {
             }
             ReadOutcome::Closed | ReadOutcome::Failed(_) => self.close(state, token),
         }
+    }
+
+    /// A client that has sent more than has run yet is not read. One that waits for a script is looked at when that is over.
+    fn read_later(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64, ended: bool) {
+        let Some(client) = state.client(token).filter(|client| !client.is_barred) else { return };
+        if client.interest == Interest::End && ended {
+            // The client left during a pause: its held-back commands are dropped.
+            return self.close(state, token);
+        }
+        self.unfinished.push((token, ended));
     }
 
     /// The peer is gone, but the commands that arrived whole before that are run all the same; their replies are dropped. The

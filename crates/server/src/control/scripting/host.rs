@@ -148,6 +148,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let threshold = server.scripts.slow.threshold_ms.load(Ordering::Relaxed);
         let crosses =
             flags.has(ScriptFlags::COMPATIBLE) || flags.has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS);
+        let is_short = session.client.lacks_memory && !flags.has(ScriptFlags::ALLOW_OOM);
         let declared = what.1.at(3);
         let has_keys = !what.1.is(2, "0");
         ScriptHost {
@@ -155,7 +156,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             locked,
             is_own,
             is_read_only: is_read_only || flags.has(ScriptFlags::NO_WRITES),
-            is_short: server.is_out_of_memory() && !flags.has(ScriptFlags::ALLOW_OOM),
+            is_short,
             slot: has_keys.then(|| server.keyspace.locate(declared).slot),
             keeps_to_slot: server.cluster.is_on() && !crosses,
             has_written: false,
