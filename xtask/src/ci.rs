@@ -89,7 +89,8 @@ fn client_crate() -> Result<()> {
     begin("larder-client on Larder");
     let program = std::env::current_dir()?.join("target/quick/larder");
     let mut cargo = Command::new("cargo");
-    cargo.args("test -p larder-client --test servers -- leases cache races".split(' '));
+    // With the features of the whole workspace, as it is built already.
+    cargo.args("test --workspace --test servers -- leases cache races".split(' '));
     if !cargo.env("SERVER", format!("{} server", program.display())).status()?.success() {
         bail!("larder-client fails on Larder");
     }
