@@ -55,6 +55,8 @@ fn endless_work_ends_and_cannot_be_caught() {
             "while true do collectgarbage() end",
             "local f = loadstring(string.rep('x = 1 ', 100000)) while true do loadstring('x = 1 ' ) end",
             "return load(function() return ' ' end)",
+            "local t = {} for i = 1, 2e5 do t[i] = i end for i = 1, 2e5 do t[i] = nil end local r = {set = t} for i = 1, 21 do r = {r, r} end return r",
+            "return string.find(string.rep('a', 1e6), '[' .. string.rep('b', 1e6) .. 'a]*c')",
         ],
     );
 }
@@ -73,13 +75,21 @@ fn endless_memory_ends_and_cannot_be_caught() {
             "local t = {string.rep('x', 1e6)} for i = 1, 100 do t[i] = t[1] end return table.concat(t)",
             "local s = string.rep('a', 1e6) return s:gsub('a', s)",
             "local t = {} for i = 1, 1e9 do t[i] = coroutine.create(function() end) end",
-            "local t = {} for i = 1, 200 do t = {t, t} end return t",
+            "local t = {string.rep('x', 100)} for i = 1, 200 do t = {t, t} end return t",
             "local t = {} for i = 1, 1e9 do t[i] = function() return i end end",
             "return struct.pack('c2000000000', 'x')",
+            "local t = {string.rep('x', 6e6)} for i = 1, 7000 do t[i] = t[1] end return cmsgpack.pack(unpack(t))",
+            "local t = {string.rep('x', 1e6)} for i = 1, 100 do t[i] = t[1] end redis.log(0, unpack(t))",
+            "return string.gsub(string.rep('a', 1e5), '.+', string.rep('%0', 1e6))",
+            "local t, name = {}, string.rep('x', 1e5) for i = 1, 1000 do t[i] = loadstring('return 1', name) end",
+            "local t = {} local function f(n, ...) if n > 0 then f(n - 1, ...) else coroutine.yield() end end
+             local many = {string.rep('x', 1000):byte(1, -1)}
+             for i = 1, 30 do t[i] = coroutine.wrap(f) t[i](100, unpack(many)) end",
         ],
     );
     // These go through both limits, whichever comes first.
     for source in [
+        "local t = {} for i = 1, 200 do t = {t, t} end return t",
         "local t = {1} for i = 1, 200 do t = {t, t} end return cjson.encode(t)",
         "local t = {1} for i = 1, 15 do t = {t, t, t, t} end return cmsgpack.pack(t)",
     ] {
@@ -203,6 +213,82 @@ fn the_host_stops_a_script_wherever_it_is() {
             "{reply}"
         );
         assert_eq!(host.looks, 3);
+    }
+}
+
+/// How often the host is asked while this runs, with `s` a string of 4 MB and `t` an emptied table of as many bytes.
+fn looks_in(work: &str) -> u64 {
+    let looks = |work: &str| {
+        let source = format!(
+            "local s, t = string.rep('7', 2^22), {{}}
+             for i = 1, 2^18 do t[i] = i end for i = 1, 2^18 do t[i] = nil end {work}"
+        );
+        let (mut interpreter, mut host) = (Interpreter::new("7.0.15", 1), MapHost::default());
+        let reply =
+            eval(&mut interpreter, &mut host, source.as_bytes(), Budget::default(), Version::Resp2);
+        assert_eq!(String::from_utf8_lossy(&reply), "$-1\r\n", "{work}");
+        host.looks
+    };
+    looks(work) - looks("")
+}
+
+#[test]
+fn a_script_can_be_stopped_while_it_builds_a_long_string() {
+    for built in [
+        "s:rep(1)",
+        "string.rep('abc', #s / 3)",
+        "s .. 'x'",
+        "s:sub(2)",
+        "s:upper()",
+        "s:reverse()",
+        "table.concat({s})",
+        "table.concat({1, 2}, s)",
+        "string.format('%s', s)",
+        "string.format('%q', s)",
+        "string.gsub('a', 'a', s)",
+        "string.gsub('a', 'a', {a = s})",
+        "cjson.encode(s)",
+        "cmsgpack.pack(s)",
+        "struct.pack('s', s)",
+        "struct.unpack('c4000000', s)",
+    ] {
+        assert!(looks_in(&format!("local built = {built}")) >= 32, "{built}");
+    }
+}
+
+#[test]
+fn a_script_can_be_stopped_after_each_call_that_reads_much() {
+    for call in [
+        "tonumber, s, 16",
+        "cjson.decode, s",
+        "struct.size, s",
+        "string.find, 'a', s",
+        "string.match, 'a', s",
+        "next, t",
+        "table.maxn, t",
+        "cjson.encode, t",
+        "cmsgpack.pack, t",
+    ] {
+        assert!(looks_in(&format!("for i = 1, 10 do pcall({call}) end")) >= 9, "{call}");
+    }
+}
+
+#[test]
+fn long_strings_are_whole_across_their_pieces() {
+    for check in [
+        "s:rep(3) == s .. s .. s",
+        "s:reverse() == string.rep('gfedcba', 30001)",
+        "s:upper() == string.rep('ABCDEFG', 30001)",
+        "#s == 210007 and s:sub(65534, 65540) == 'gabcdef' and s:sub(-8) == 'gabcdefg'",
+        "s:sub(8) == string.rep('abcdefg', 30000) and s:rep(0) == '' and string.rep('', 1e9) == ''",
+        "s:gsub('.+', '%0-%1') == s .. '-' .. s",
+        "cjson.decode(cjson.encode(s)) == s and cmsgpack.unpack(cmsgpack.pack(s)) == s",
+    ] {
+        assert_eq!(
+            play(&format!("local s = string.rep('abcdefg', 30001) return {check}")),
+            ":1\r\n",
+            "{check}"
+        );
     }
 }
 

@@ -93,7 +93,7 @@ impl Interpreter {
         vm.session.renew(&mut self.seeds);
         let start = reply.len();
         let done = run_script(vm, host, &function, arguments)
-            .and_then(|result| answer(vm, result, reply))
+            .and_then(|result| answer(vm, host, result, reply))
             .map_err(|raise| describe(vm, raise, name))
             .and_then(|error| error.map_or(Ok(()), Err));
         vm.clear_run();
@@ -154,7 +154,7 @@ impl Interpreter {
         vm.session.renew(&mut self.seeds);
         let start = reply.len();
         let done = call_function(vm, host, callback, arguments)
-            .and_then(|result| answer(vm, result, reply))
+            .and_then(|result| answer(vm, host, result, reply))
             .map_err(|raise| describe(vm, raise, function))
             .and_then(|error| error.map_or(Ok(()), Err));
         vm.clear_run();
@@ -278,14 +278,19 @@ fn list(vm: &mut Vm, texts: &[&[u8]]) -> Result<Value, Raise> {
 }
 
 /// Writes what code returned, unless that is an error.
-fn answer(vm: &mut Vm, result: Value, reply: &mut Reply<'_>) -> Result<Option<ScriptError>, Raise> {
+fn answer(
+    vm: &mut Vm,
+    host: &mut dyn Host,
+    result: Value,
+    reply: &mut Reply<'_>,
+) -> Result<Option<ScriptError>, Raise> {
     if let Value::Table(table) = result
         && let Value::Str(text) = vm.heap.get(table, vm.session.fields.name(Field::Err))
     {
         let text = vm.heap.strings.bytes(text).to_vec();
         return Ok(Some(ScriptError::new(cause_of(vm, table), text)));
     }
-    write_result(vm, result, reply).map(|()| None)
+    write_result(vm, host, result, reply).map(|()| None)
 }
 
 // ---- Errors ----
@@ -340,7 +345,7 @@ fn describe(vm: &Vm, raise: Raise, name: &[u8]) -> ScriptError {
     let level = usize::from(vm.is_native_at(0));
     let (source, line) = match vm.position(level) {
         Some(position) => (position.source, i64::from(position.line)),
-        None => (b"=[C]".to_vec(), -1),
+        None => (b"=[C]".as_slice().into(), -1),
     };
     text.extend_from_slice(b", on ");
     text.extend_from_slice(&source);

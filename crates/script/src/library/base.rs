@@ -7,7 +7,7 @@ use crate::host::Host;
 use crate::lua::compile::compile;
 use crate::lua::heap::Closure;
 use crate::lua::number;
-use crate::lua::vm::Event;
+use crate::lua::vm::{Event, WHOLE};
 use crate::lua::{Args, Raise, Returned, Value, Vm};
 
 /// Values that one call can take or give: registers of a C function in Lua 5.1.
@@ -135,9 +135,8 @@ fn next(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
     let Some(place) = table.place_after(key, &vm.heap.strings) else {
         return Err(vm.plain_error("invalid key to 'next'"));
     };
-    Ok(match table.entry(place) {
-        Some((key, value, after)) => {
-            vm.heap.strings.charge(i64::try_from((after - place) / 8).unwrap_or(i64::MAX));
+    Ok(match vm.heap.entry(id, place) {
+        Some((key, value, _)) => {
             vm.out.extend([key, value]);
             Returned::Out
         }
@@ -345,14 +344,8 @@ fn load(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     loop {
         match vm.call_value(host, reader, &[])? {
             Value::Nil => break,
-            Value::Str(piece) => {
-                let piece = vm.heap.strings.bytes(piece);
-                if piece.is_empty() {
-                    break;
-                }
-                vm.heap.check_room(source.len() + piece.len())?;
-                source.extend_from_slice(piece);
-            }
+            Value::Str(piece) if vm.heap.strings.bytes(piece).is_empty() => break,
+            Value::Str(piece) => vm.append(host, &mut source, piece, WHOLE)?,
             Value::Number(piece) => {
                 vm.heap.check_room(source.len())?;
                 number::write(&mut source, piece);
@@ -370,8 +363,7 @@ fn load_source(vm: &mut Vm, source: &[u8], name: &[u8]) -> Done {
     vm.heap.strings.charge(i64::try_from(source.len() / 8).unwrap_or(i64::MAX));
     match compile(source, name) {
         Ok(prototype) => {
-            vm.heap.take(prototype.bytes())?;
-            let function = vm.heap.load(&Arc::new(prototype))?;
+            let function = vm.heap.load_chunk(&Arc::new(prototype))?;
             let closure = vm.heap.closure(Closure::Lua { function, upvalues: Box::default() })?;
             Ok(Returned::One(Value::Function(closure)))
         }

@@ -4,6 +4,7 @@ use super::{Functions, natives, put};
 use crate::host::Host;
 use crate::lua::number::{self, count, from_i64};
 use crate::lua::value::Str;
+use crate::lua::vm::WHOLE;
 use crate::lua::{Args, Raise, Returned, Table, TableId, Value, Vm};
 
 /// The functions of `cmsgpack`.
@@ -59,7 +60,7 @@ fn pack(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
 
 fn encode(vm: &mut Vm, host: &mut dyn Host, value: Value, out: &mut Vec<u8>) -> Result<(), Raise> {
     let mut levels = Vec::new();
-    encode_value(vm, value, out, &mut levels);
+    encode_value(vm, host, value, out, &mut levels)?;
     while let Some(level) = levels.last_mut() {
         vm.charge(host, 2)?;
         vm.heap.check_room(out.len())?;
@@ -70,7 +71,7 @@ fn encode(vm: &mut Vm, host: &mut dyn Host, value: Value, out: &mut Vec<u8>) -> 
             }),
             Level::Map { value: value @ Some(_), .. } => value.take(),
             Level::Map { table, place, value } => {
-                let entry = vm.heap.tables.get(table.0).and_then(|table| table.entry(*place));
+                let entry = vm.heap.entry(*table, *place);
                 entry.map(|(key, element, next)| {
                     (*place, *value) = (next, Some(element));
                     key
@@ -78,7 +79,7 @@ fn encode(vm: &mut Vm, host: &mut dyn Host, value: Value, out: &mut Vec<u8>) -> 
             }
         };
         match value {
-            Some(value) => encode_value(vm, value, out, &mut levels),
+            Some(value) => encode_value(vm, host, value, out, &mut levels)?,
             None => {
                 levels.pop();
             }
@@ -87,14 +88,20 @@ fn encode(vm: &mut Vm, host: &mut dyn Host, value: Value, out: &mut Vec<u8>) -> 
     Ok(())
 }
 
-fn encode_value(vm: &Vm, value: Value, out: &mut Vec<u8>, levels: &mut Vec<Level>) {
+fn encode_value(
+    vm: &mut Vm,
+    host: &mut dyn Host,
+    value: Value,
+    out: &mut Vec<u8>,
+    levels: &mut Vec<Level>,
+) -> Result<(), Raise> {
     match value {
         Value::Bool(value) => out.push(if value { 0xc3 } else { 0xc2 }),
         Value::Number(number) => encode_number(out, number),
         Value::Str(text) => {
-            let text = vm.heap.strings.bytes(text);
-            header(out, text.len(), Some((0xa0, 31)), [Some(0xd9), Some(0xda), Some(0xdb)]);
-            out.extend_from_slice(text);
+            let len = vm.heap.strings.bytes(text).len();
+            header(out, len, Some((0xa0, 31)), [Some(0xd9), Some(0xda), Some(0xdb)]);
+            vm.append(host, out, text, WHOLE)?;
         }
         Value::Table(id) if levels.len() < ENCODE_DEPTH_MAX => match array_len(vm, id) {
             Ok(len) => {
@@ -108,6 +115,7 @@ fn encode_value(vm: &Vm, value: Value, out: &mut Vec<u8>, levels: &mut Vec<Level
         },
         _ => out.push(0xc0),
     }
+    Ok(())
 }
 
 /// A type and a length: in one byte if it fits, or else followed by 1, 2 or 4 bytes.
@@ -165,9 +173,8 @@ fn encode_number(out: &mut Vec<u8>, number: f64) {
 
 /// The length, if the keys are exactly the indexes from 1 on; else the number of pairs.
 fn array_len(vm: &Vm, id: TableId) -> Result<usize, usize> {
-    let Some(table) = vm.heap.tables.get(id.0) else { return Ok(0) };
     let (mut place, mut pairs, mut highest, mut is_array) = (0, 0, 0, true);
-    while let Some((key, _, next)) = table.entry(place) {
+    while let Some((key, _, next)) = vm.heap.entry(id, place) {
         match key {
             Value::Number(key) => match number::to_index(key) {
                 Some(index) if index <= 0x7fff_ffff => highest = highest.max(index),
@@ -178,7 +185,6 @@ fn array_len(vm: &Vm, id: TableId) -> Result<usize, usize> {
         pairs += 1;
         place = next;
     }
-    vm.heap.strings.charge(i64::try_from(pairs / 2).unwrap_or(i64::MAX));
     if is_array && highest == pairs { Ok(pairs) } else { Err(pairs) }
 }
 
@@ -259,12 +265,12 @@ fn decode(vm: &mut Vm, host: &mut dyn Host, text: Str, at: &mut usize) -> Result
         let value = match item {
             Item::Value(value) => value,
             Item::Text(len) => {
-                let part = vm.heap.strings.bytes(text).get(*at..).and_then(|rest| rest.get(..len));
-                let Some(part) = part.map(<[u8]>::to_vec) else {
+                let part = *at..at.saturating_add(len);
+                if part.end > vm.heap.strings.bytes(text).len() {
                     return Err(vm.error("Missing bytes in input."));
-                };
-                *at += len;
-                vm.heap.string_from(part.into())?
+                }
+                *at = part.end;
+                vm.substring(host, text, part)?
             }
             Item::Array(left) | Item::Map(left) => {
                 let table = vm.heap.table(Table::default())?;

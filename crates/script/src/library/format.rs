@@ -2,6 +2,7 @@
 
 use crate::host::Host;
 use crate::lua::number::{self, to_i64};
+use crate::lua::vm::WHOLE;
 use crate::lua::{Args, Raise, Returned, Vm};
 
 /// Flags, width and precision of one conversion.
@@ -17,7 +18,7 @@ struct Form {
 }
 
 /// `string.format`.
-pub fn format(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Result<Returned, Raise> {
+pub fn format(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Result<Returned, Raise> {
     let template = vm.string_arg(args, 0)?;
     let template = vm.heap.strings.bytes(template).to_vec();
     let mut out = Vec::with_capacity(template.len());
@@ -25,6 +26,7 @@ pub fn format(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Result<Returned, Rai
     let mut rest = template.as_slice();
     while let Some((&byte, tail)) = rest.split_first() {
         rest = tail;
+        vm.charge(host, 1)?;
         if byte != b'%' {
             out.push(byte);
             continue;
@@ -41,7 +43,7 @@ pub fn format(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Result<Returned, Rai
         let form = read_form(vm, &mut rest)?;
         let conversion = rest.first().copied();
         rest = rest.get(1..).unwrap_or_default();
-        convert(vm, args, next, form, conversion, &mut out)?;
+        convert(vm, host, args, next, form, conversion, &mut out)?;
         vm.heap.check_room(out.len())?;
     }
     vm.heap.string_from(out.into()).map(Returned::One)
@@ -88,6 +90,7 @@ fn read_two_digits(rest: &mut &[u8]) -> usize {
 
 fn convert(
     vm: &mut Vm,
+    host: &mut dyn Host,
     args: Args,
     at: usize,
     form: Form,
@@ -121,18 +124,20 @@ fn convert(
         }
         Some(b'q') => {
             let text = vm.string_arg(args, at)?;
-            quote(out, vm.heap.strings.bytes(text));
+            out.push(b'"');
+            vm.append_as(host, out, text, WHOLE, escape)?;
+            out.push(b'"');
         }
         Some(b's') => {
             let text = vm.string_arg(args, at)?;
-            let text = vm.heap.strings.bytes(text);
-            if form.precision.is_none() && text.len() >= 100 {
-                out.extend_from_slice(text);
+            let bytes = vm.heap.strings.bytes(text);
+            if form.precision.is_none() && bytes.len() >= 100 {
+                vm.append(host, out, text, WHOLE)?;
             } else {
+                let shown = form.precision.and_then(|most| bytes.get(..most)).unwrap_or(bytes);
                 // C takes a string to its first zero.
-                let text = text.split(|&byte| byte == 0).next().unwrap_or_default();
-                let most = form.precision.unwrap_or(text.len()).min(text.len());
-                pad(out, form, b"", text.get(..most).unwrap_or_default(), false);
+                let shown = shown.split(|&byte| byte == 0).next().unwrap_or_default();
+                pad(out, form, b"", shown, false);
             }
         }
         other => {
@@ -197,9 +202,8 @@ fn pad(out: &mut Vec<u8>, form: Form, prefix: &[u8], text: &[u8], zeros: bool) {
     }
 }
 
-/// A string as Lua source.
-fn quote(out: &mut Vec<u8>, text: &[u8]) {
-    out.push(b'"');
+/// Bytes as they stand between quotes in Lua source.
+fn escape(out: &mut Vec<u8>, text: &[u8]) {
     for &byte in text {
         match byte {
             b'"' | b'\\' | b'\n' => out.extend([b'\\', byte]),
@@ -208,5 +212,4 @@ fn quote(out: &mut Vec<u8>, text: &[u8]) {
             _ => out.push(byte),
         }
     }
-    out.push(b'"');
 }

@@ -46,7 +46,13 @@ impl Format {
     }
 
     /// The next option, for a place that many bytes behind the beginning.
-    fn next(&mut self, vm: &mut Vm, place: usize) -> Result<Option<Item>, Raise> {
+    fn next(
+        &mut self,
+        vm: &mut Vm,
+        host: &mut dyn Host,
+        place: usize,
+    ) -> Result<Option<Item>, Raise> {
+        vm.charge(host, 1)?;
         let Some(&option) = self.text.get(self.at) else { return Ok(None) };
         self.at += 1;
         let size = match option {
@@ -116,11 +122,11 @@ impl Format {
     }
 }
 
-fn pack(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
+fn pack(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let mut format = Format::new(vm, args)?;
     let mut out = Vec::new();
     let mut next = 1;
-    while let Some(item) = format.next(vm, out.len())? {
+    while let Some(item) = format.next(vm, host, out.len())? {
         let Item { option, size, padding } = item;
         vm.heap.check_room(out.len() + padding + size)?;
         out.resize(out.len() + padding, 0);
@@ -144,12 +150,11 @@ fn pack(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
             }
             b'c' | b's' => {
                 let text = vm.string_arg(args, next)?;
-                let text = vm.heap.strings.bytes(text);
-                let size = if size == 0 { text.len() } else { size };
-                let Some(part) = text.get(..size) else {
+                let len = vm.heap.strings.bytes(text).len();
+                if size > len {
                     return Err(vm.argument_error(args, next + 1, "string too short"));
-                };
-                out.extend_from_slice(part);
+                }
+                vm.append(host, &mut out, text, 0..if size == 0 { len } else { size })?;
                 if option == b's' {
                     out.push(0);
                 }
@@ -178,17 +183,17 @@ pub fn to_single(number: f64) -> f32 {
     number as f32
 }
 
-fn unpack(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
+fn unpack(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let mut format = Format::new(vm, args)?;
     let data = vm.string_arg(args, 1)?;
     let from = vm.integer_arg_or(args, 2, 1)?;
     let Some(mut place) = usize::try_from(from).ok().and_then(|from| from.checked_sub(1)) else {
         return Err(vm.argument_error(args, 2, "offset must be 1 or greater"));
     };
-    let data = vm.heap.strings.bytes(data).to_vec();
-    while let Some(Item { option, mut size, padding }) = format.next(vm, place)? {
+    while let Some(Item { option, mut size, padding }) = format.next(vm, host, place)? {
         place = place.saturating_add(padding);
-        let Some(rest) = data.get(place..).filter(|rest| size <= rest.len()) else {
+        let Some(rest) = vm.heap.strings.bytes(data).get(place..).filter(|rest| size <= rest.len())
+        else {
             return Err(vm.argument_error(args, 1, "data string too short"));
         };
         if vm.out.len() > RESULTS_MAX {
@@ -222,17 +227,17 @@ fn unpack(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
                     };
                     size = usize::try_from(number::to_i64(given)).unwrap_or(usize::MAX);
                 }
-                let Some(part) = rest.get(..size) else {
+                if size > rest.len() {
                     return Err(vm.argument_error(args, 1, "data string too short"));
-                };
-                vm.heap.string(part)?
+                }
+                vm.substring(host, data, place..place + size)?
             }
             b's' => {
                 let Some(end) = memchr::memchr(0, rest) else {
                     return Err(vm.error("unfinished string in data"));
                 };
                 size = end + 1;
-                vm.heap.string(rest.get(..end).unwrap_or_default())?
+                vm.substring(host, data, place..place + end)?
             }
             other => {
                 format.control(vm, args, other)?;
@@ -263,10 +268,10 @@ fn read_integer(bytes: &[u8], is_big_endian: bool, is_signed: bool) -> f64 {
     number::from_i64(extended.checked_shr(unused).unwrap_or_default())
 }
 
-fn size(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
+fn size(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let mut format = Format::new(vm, args)?;
     let mut place = 0_usize;
-    while let Some(Item { option, size, padding }) = format.next(vm, place)? {
+    while let Some(Item { option, size, padding }) = format.next(vm, host, place)? {
         match option {
             b's' => return Err(vm.argument_error(args, 0, "option 's' has no fixed size")),
             b'c' if size == 0 => {

@@ -67,8 +67,10 @@ impl<'m> Matcher<'m> {
         charge: &'m mut dyn FnMut(u32) -> Result<(), Raise>,
     ) -> Matcher<'m> {
         // Lua 5.1 reads patterns up to the first zero.
-        let pattern = pattern.split(|&byte| byte == 0).next().unwrap_or_default();
-        Matcher { text, pattern, captures: Vec::new(), depth: 0, steps: 0, charge }
+        let pattern =
+            memchr::memchr(0, pattern).and_then(|end| pattern.get(..end)).unwrap_or(pattern);
+        let steps = u32::try_from(pattern.len() / 64).unwrap_or(u32::MAX);
+        Matcher { text, pattern, captures: Vec::new(), depth: 0, steps, charge }
     }
 
     /// The first match from a place on, or only right there.
@@ -91,11 +93,12 @@ impl<'m> Matcher<'m> {
         }
     }
 
-    fn step(&mut self) -> Result<(), Trouble> {
-        self.steps += 1;
+    /// Counts work in which so many bytes are looked at. A set or a capture can be as long as any string.
+    #[inline]
+    fn step(&mut self, bytes: usize) -> Result<(), Trouble> {
+        self.steps = self.steps.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
         if self.steps >= STEPS_PER_LOOK {
-            self.steps = 0;
-            (self.charge)(STEPS_PER_LOOK).map_err(Trouble::Raise)?;
+            (self.charge)(std::mem::take(&mut self.steps)).map_err(Trouble::Raise)?;
         }
         Ok(())
     }
@@ -117,7 +120,7 @@ impl<'m> Matcher<'m> {
 
     fn follow(&mut self, mut s: usize, mut p: usize) -> Place {
         loop {
-            self.step()?;
+            self.step(1)?;
             let Some(first) = self.at(p) else { return Ok(Some(s)) };
             match (first, self.at(p + 1)) {
                 (b'(', Some(b')')) => return self.open(Capture::Position(s), s, p + 2),
@@ -198,6 +201,7 @@ impl<'m> Matcher<'m> {
         let capture = usize::from(digit).checked_sub(usize::from(b'1'));
         match capture.and_then(|at| self.captures.get(at)) {
             Some(&Capture::Text(from, to)) => {
+                self.step(to.saturating_sub(from) / 16)?;
                 let caught = self.text.get(from..to).unwrap_or_default();
                 let rest = self.text.get(s..).unwrap_or_default();
                 Ok(rest.starts_with(caught).then_some(s + caught.len()))
@@ -218,7 +222,7 @@ impl<'m> Matcher<'m> {
         }
         let mut depth = 1_usize;
         for (at, &byte) in self.text.iter().enumerate().skip(s + 1) {
-            self.step()?;
+            self.step(1)?;
             if byte == close {
                 depth -= 1;
                 if depth == 0 {
@@ -247,7 +251,7 @@ impl<'m> Matcher<'m> {
     fn longest(&mut self, s: usize, p: usize, end: usize) -> Place {
         let mut count = 0;
         while self.single(s + count, p, end) {
-            self.step()?;
+            self.step(end - p)?;
             count += 1;
         }
         loop {
@@ -270,12 +274,13 @@ impl<'m> Matcher<'m> {
             if !self.single(s, p, end) {
                 return Ok(None);
             }
+            self.step(end - p)?;
             s += 1;
         }
     }
 
     /// Where the description of one byte ends.
-    fn class_end(&self, p: usize) -> Result<usize, Trouble> {
+    fn class_end(&mut self, p: usize) -> Result<usize, Trouble> {
         match self.at(p) {
             Some(b'%') if self.at(p + 1).is_none() => {
                 Err(Trouble::Pattern("malformed pattern (ends with '%')"))
@@ -288,6 +293,7 @@ impl<'m> Matcher<'m> {
                 }
                 // The first byte of a set is never its end.
                 loop {
+                    self.step(1)?;
                     match self.at(at) {
                         None => return Err(Trouble::Pattern("malformed pattern (missing ']')")),
                         Some(b'%') if self.at(at + 1).is_some() => at += 2,

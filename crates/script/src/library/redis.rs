@@ -6,6 +6,7 @@ use super::reply::{Field, read_reply, single};
 use super::{Functions, natives, put};
 use crate::host::{Host, LogLevel, ReplicationTargets};
 use crate::lua::number;
+use crate::lua::vm::WHOLE;
 use crate::lua::{Args, Raise, Returned, Table, TableId, Value, Vm};
 use crate::scripts::ScriptDigest;
 use larder_protocol::{Reply, Version};
@@ -183,7 +184,10 @@ fn acl_check_cmd(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
 
 fn error_reply(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
     let text = match vm.arg(args, 0) {
-        Value::Str(text) if args.count == 1 => vm.heap.strings.bytes(text).to_vec(),
+        Value::Str(_) if args.count == 1 => {
+            let text = vm.string_arg(args, 0)?;
+            vm.heap.strings.bytes(text).to_vec()
+        }
         _ => {
             let error = error_table(vm, b"ERR wrong number or type of arguments", false)?;
             return Ok(Returned::One(error));
@@ -257,7 +261,7 @@ fn log(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
             if at > 1 {
                 message.push(b' ');
             }
-            message.extend_from_slice(vm.heap.strings.bytes(part));
+            vm.append(host, &mut message, part, WHOLE)?;
         }
     }
     host.log(level, &message);

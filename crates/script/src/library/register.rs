@@ -55,9 +55,7 @@ fn read_named(vm: &Vm, named: TableId) -> Result<Registered, &'static str> {
     let (mut name, mut callback, mut description) = (None, None, None);
     let mut flags = ScriptFlags::default();
     let mut place = 0;
-    while let Some((key, value, next)) =
-        vm.heap.tables.get(named.0).and_then(|table| table.entry(place))
-    {
+    while let Some((key, value, next)) = vm.heap.entry(named, place) {
         place = next;
         let key = text(vm, key)
             .ok_or("named argument key given to redis.register_function is not a string")?;

@@ -4,6 +4,7 @@ use larder_base::number::parse_i64;
 use larder_protocol::{Reply, Version};
 
 use super::redis::error_table;
+use crate::host::Host;
 use crate::lua::number::{self, count, from_i64};
 use crate::lua::{Raise, Table, TableId, Value, Vm};
 
@@ -132,7 +133,12 @@ enum Level {
 }
 
 /// Writes what a script returned. Fails if it grows beyond the memory of the script: tables can hold themselves many times.
-pub fn write_result(vm: &mut Vm, result: Value, reply: &mut Reply<'_>) -> Result<(), Raise> {
+pub fn write_result(
+    vm: &mut Vm,
+    host: &mut dyn Host,
+    result: Value,
+    reply: &mut Reply<'_>,
+) -> Result<(), Raise> {
     let start = reply.len();
     let mut levels = Vec::new();
     write_value(vm, result, reply, &mut levels);
@@ -144,14 +150,14 @@ pub fn write_result(vm: &mut Vm, result: Value, reply: &mut Reply<'_>) -> Result
             }),
             Level::Map { value: value @ Some(_), .. } => value.take(),
             Level::Map { table, place, value } => {
-                let entry = vm.heap.tables.get(table.0).and_then(|table| table.entry(*place));
+                let entry = vm.heap.entry(*table, *place);
                 entry.map(|(key, element, next)| {
                     (*place, *value) = (next, Some(element));
                     key
                 })
             }
             Level::Set { table, place } => {
-                let entry = vm.heap.tables.get(table.0).and_then(|table| table.entry(*place));
+                let entry = vm.heap.entry(*table, *place);
                 entry.map(|(key, _, next)| {
                     *place = next;
                     key
@@ -165,6 +171,7 @@ pub fn write_result(vm: &mut Vm, result: Value, reply: &mut Reply<'_>) -> Result
             }
         }
         vm.heap.check_room(reply.len() - start)?;
+        vm.charge(host, 1)?;
     }
     Ok(())
 }
@@ -216,13 +223,14 @@ fn write_table(vm: &Vm, table: TableId, reply: &mut Reply<'_>, levels: &mut Vec<
     while !vm.heap.get(table, Value::Number(count(len + 1))).is_nil() {
         len += 1;
     }
+    vm.heap.strings.charge(i64::try_from(len).unwrap_or(i64::MAX));
     reply.array(len);
     levels.push(Level::Array { table, next: 0, len });
 }
 
 fn entries(vm: &Vm, id: TableId) -> usize {
     let (mut place, mut found) = (0, 0);
-    while let Some((_, _, next)) = vm.heap.tables.get(id.0).and_then(|table| table.entry(place)) {
+    while let Some((_, _, next)) = vm.heap.entry(id, place) {
         (place, found) = (next, found + 1);
     }
     found

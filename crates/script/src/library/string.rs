@@ -1,11 +1,14 @@
 //! `string`.
 
+use std::ops::Range;
+
 use super::pattern::{Capture, Found, Matcher, Trouble};
 use super::{Functions, natives};
 use crate::host::Host;
 use crate::lua::heap::Closure;
 use crate::lua::number::{self, count};
 use crate::lua::value::{Native, Str};
+use crate::lua::vm::WHOLE;
 use crate::lua::{Args, Raise, Returned, Value, Vm};
 
 /// The functions of `string`.
@@ -40,17 +43,16 @@ fn len(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
 }
 
 /// The bytes from one place to another, both given as scripts give them.
-fn slice(text: &[u8], from: i64, to: i64) -> &[u8] {
-    let from = usize::try_from(place(from, text.len()).max(1)).unwrap_or(usize::MAX);
-    let to = usize::try_from(place(to, text.len())).unwrap_or_default().min(text.len());
-    text.get(from - 1..to).unwrap_or_default()
+fn range(len: usize, from: i64, to: i64) -> Range<usize> {
+    let from = usize::try_from(place(from, len).max(1)).unwrap_or(usize::MAX);
+    from - 1..usize::try_from(place(to, len)).unwrap_or_default().min(len)
 }
 
-fn sub(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
+fn sub(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let text = vm.string_arg(args, 0)?;
     let (from, to) = (vm.integer_arg(args, 1)?, vm.integer_arg_or(args, 2, -1)?);
-    let part = slice(vm.heap.strings.bytes(text), from, to).to_vec();
-    vm.heap.string_from(part.into()).map(Returned::One)
+    let part = range(vm.heap.strings.bytes(text).len(), from, to);
+    vm.substring(host, text, part).map(Returned::One)
 }
 
 fn byte(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
@@ -58,7 +60,8 @@ fn byte(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
     let from = vm.integer_arg_or(args, 1, 1)?;
     let from = place(from, vm.heap.strings.bytes(text).len());
     let to = vm.integer_arg_or(args, 2, from)?;
-    let part = slice(vm.heap.strings.bytes(text), from, to).to_vec();
+    let bytes = vm.heap.strings.bytes(text);
+    let part = bytes.get(range(bytes.len(), from, to)).unwrap_or_default();
     if part.len() > 7990 {
         return Err(vm.error("string slice too long"));
     }
@@ -80,32 +83,27 @@ fn char_of(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
 fn rep(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let text = vm.string_arg(args, 0)?;
     let times = usize::try_from(vm.int_arg(args, 1)?).unwrap_or_default();
-    let len = vm.heap.strings.bytes(text).len().saturating_mul(times);
-    vm.heap.check_room(len)?;
-    vm.charge(host, 1)?;
-    let repeated = vm.heap.strings.bytes(text).repeat(if len == 0 { 0 } else { times });
-    vm.heap.string_from(repeated.into()).map(Returned::One)
+    vm.repeat(host, text, times).map(Returned::One)
 }
 
-fn changed(vm: &mut Vm, args: Args, change: fn(&mut [u8])) -> Done {
+fn changed(vm: &mut Vm, host: &mut dyn Host, args: Args, change: impl Fn(&u8) -> u8) -> Done {
     let text = vm.string_arg(args, 0)?;
-    let bytes = vm.heap.strings.bytes(text);
-    vm.heap.check_room(bytes.len())?;
-    let mut bytes = bytes.to_vec();
-    change(&mut bytes);
-    vm.heap.string_from(bytes.into()).map(Returned::One)
+    let mut out = vm.buffer(vm.heap.strings.bytes(text).len())?;
+    vm.append_as(host, &mut out, text, WHOLE, |out, piece| out.extend(piece.iter().map(&change)))?;
+    vm.heap.string_from(out.into()).map(Returned::One)
 }
 
-fn lower(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
-    changed(vm, args, <[u8]>::make_ascii_lowercase)
+fn lower(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
+    changed(vm, host, args, u8::to_ascii_lowercase)
 }
 
-fn upper(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
-    changed(vm, args, <[u8]>::make_ascii_uppercase)
+fn upper(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
+    changed(vm, host, args, u8::to_ascii_uppercase)
 }
 
-fn reverse(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
-    changed(vm, args, <[u8]>::reverse)
+fn reverse(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
+    let text = vm.string_arg(args, 0)?;
+    vm.reverse(host, text).map(Returned::One)
 }
 
 // ---- Patterns ----
@@ -133,20 +131,23 @@ fn raise(vm: &mut Vm, trouble: Trouble) -> Raise {
 }
 
 /// A capture as a value.
-fn captured(vm: &mut Vm, text: Str, found: &Found, at: usize) -> Result<Value, Raise> {
+fn captured(
+    vm: &mut Vm,
+    host: &mut dyn Host,
+    text: Str,
+    found: &Found,
+    at: usize,
+) -> Result<Value, Raise> {
     match found.capture(at).map_err(|trouble| raise(vm, trouble))? {
-        Capture::Text(from, to) => {
-            let part = vm.heap.strings.bytes(text).get(from..to).unwrap_or_default().to_vec();
-            vm.heap.string_from(part.into())
-        }
+        Capture::Text(from, to) => vm.substring(host, text, from..to),
         Capture::Position(at) | Capture::Open(at) => Ok(Value::Number(count(at + 1))),
     }
 }
 
 /// Adds all captures to the results, or the whole match if the pattern has none.
-fn push_captures(vm: &mut Vm, text: Str, found: &Found) -> Result<(), Raise> {
+fn push_captures(vm: &mut Vm, host: &mut dyn Host, text: Str, found: &Found) -> Result<(), Raise> {
     for at in 0..found.captures.len().max(1) {
-        let value = captured(vm, text, found, at)?;
+        let value = captured(vm, host, text, found, at)?;
         vm.out.push(value);
     }
     Ok(())
@@ -159,7 +160,6 @@ fn find(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let is_plain = !plain.iter().any(|byte| b"^$*+?.([%-".contains(byte));
     if is_plain || vm.arg(args, 3).is_true() {
         let source = vm.heap.strings.bytes(text);
-        vm.heap.strings.charge_bytes(source.len());
         let found = memchr::memmem::find(source.get(from..).unwrap_or_default(), bytes);
         let len = bytes.len();
         return Ok(match found {
@@ -175,7 +175,7 @@ fn find(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
         Some(found) => {
             vm.out.extend([found.from + 1, found.to].map(|at| Value::Number(count(at))));
             if !found.captures.is_empty() {
-                push_captures(vm, text, &found)?;
+                push_captures(vm, host, text, &found)?;
             }
             Ok(Returned::Out)
         }
@@ -187,7 +187,7 @@ fn match_text(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let (text, pattern, from) = search_args(vm, args)?;
     match search(vm, host, (text, pattern), from, true)? {
         Some(found) => {
-            push_captures(vm, text, &found)?;
+            push_captures(vm, host, text, &found)?;
             Ok(Returned::Out)
         }
         None => Ok(Returned::One(Value::Nil)),
@@ -234,7 +234,7 @@ fn next_match(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     {
         *place = Value::Number(count(next));
     }
-    push_captures(vm, text, &found)?;
+    push_captures(vm, host, text, &found)?;
     Ok(Returned::Out)
 }
 
@@ -254,28 +254,23 @@ fn gsub(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
         let found = search(vm, host, (text, pattern), at, true)?;
         let Some(found) = found else { break };
         done += 1;
-        out.extend_from_slice(part(vm, text, at, found.from));
+        vm.append(host, &mut out, text, at..found.from)?;
         replace(vm, host, text, &found, replacement, &mut out)?;
         vm.heap.check_room(out.len())?;
         at = found.to;
         if found.to == found.from {
             // Behind an empty match one byte is passed over.
-            out.extend_from_slice(part(vm, text, at, at + 1));
+            vm.append(host, &mut out, text, at..at + 1)?;
             at += 1;
         }
         if at > len || is_anchored {
             break;
         }
     }
-    out.extend_from_slice(part(vm, text, at, len));
+    vm.append(host, &mut out, text, at..len)?;
     let result = vm.heap.string_from(out.into())?;
     vm.out.extend([result, Value::Number(number::from_i64(done))]);
     Ok(Returned::Out)
-}
-
-fn part(vm: &Vm, text: Str, from: usize, to: usize) -> &[u8] {
-    let bytes = vm.heap.strings.bytes(text);
-    bytes.get(from..to.min(bytes.len())).unwrap_or_default()
 }
 
 /// Writes what comes in the place of a match.
@@ -288,24 +283,22 @@ fn replace(
     out: &mut Vec<u8>,
 ) -> Result<(), Raise> {
     let value = match replacement {
-        Value::Str(template) => return expand(vm, text, found, template, out),
+        Value::Str(template) => return expand(vm, host, text, found, template, out),
         Value::Table(_) => {
-            let key = captured(vm, text, found, 0)?;
+            let key = captured(vm, host, text, found, 0)?;
             vm.index(host, replacement, key, None)?
         }
         _ => {
             let mut captures = Vec::new();
             for at in 0..found.captures.len().max(1) {
-                captures.push(captured(vm, text, found, at)?);
+                captures.push(captured(vm, host, text, found, at)?);
             }
             vm.call_value(host, replacement, &captures)?
         }
     };
     match value {
-        Value::Nil | Value::Bool(false) => {
-            out.extend_from_slice(part(vm, text, found.from, found.to));
-        }
-        Value::Str(value) => out.extend_from_slice(vm.heap.strings.bytes(value)),
+        Value::Nil | Value::Bool(false) => vm.append(host, out, text, found.from..found.to)?,
+        Value::Str(value) => vm.append(host, out, value, WHOLE)?,
         Value::Number(value) => number::write(out, value),
         other => {
             let message = format!("invalid replacement value (a {})", other.type_name());
@@ -318,30 +311,33 @@ fn replace(
 /// `%1` in a replacement stands for a capture, `%0` for the whole match.
 fn expand(
     vm: &mut Vm,
+    host: &mut dyn Host,
     text: Str,
     found: &Found,
     template: Str,
     out: &mut Vec<u8>,
 ) -> Result<(), Raise> {
-    let template = vm.heap.strings.bytes(template).to_vec();
-    let mut bytes = template.iter();
-    while let Some(&byte) = bytes.next() {
-        if byte != b'%' {
-            out.push(byte);
-            continue;
-        }
-        match bytes.next() {
-            Some(b'0') => out.extend_from_slice(part(vm, text, found.from, found.to)),
-            Some(&digit @ b'1'..=b'9') => {
-                match captured(vm, text, found, usize::from(digit - b'1'))? {
-                    Value::Str(value) => out.extend_from_slice(vm.heap.strings.bytes(value)),
-                    Value::Number(value) => number::write(out, value),
-                    _ => {}
+    let mut at = 0;
+    loop {
+        let rest = vm.heap.strings.bytes(template).get(at..).unwrap_or_default();
+        let Some(plain) = memchr::memchr(b'%', rest) else {
+            return vm.append(host, out, template, at..WHOLE.end);
+        };
+        let meant = rest.get(plain + 1).copied().unwrap_or_default();
+        vm.append(host, out, template, at..at + plain)?;
+        at += plain + 2;
+        match meant {
+            b'0' => vm.append(host, out, text, found.from..found.to)?,
+            b'1'..=b'9' => {
+                let capture = found.capture(usize::from(meant - b'1'));
+                match capture.map_err(|trouble| raise(vm, trouble))? {
+                    Capture::Text(from, to) => vm.append(host, out, text, from..to)?,
+                    Capture::Position(at) | Capture::Open(at) => number::write(out, count(at + 1)),
                 }
             }
-            Some(&other) => out.push(other),
-            None => out.push(0),
+            other => out.push(other),
         }
+        vm.heap.check_room(out.len())?;
+        vm.charge(host, 1)?;
     }
-    Ok(())
 }

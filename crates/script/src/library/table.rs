@@ -4,6 +4,7 @@ use super::base::check_writable;
 use super::{Functions, natives};
 use crate::host::Host;
 use crate::lua::number::{self, count, from_i64};
+use crate::lua::vm::WHOLE;
 use crate::lua::{Args, Raise, Returned, TableId, Value, Vm};
 
 /// The functions of `table`.
@@ -46,16 +47,15 @@ fn set_length(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
 fn largest(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
     let id = vm.table_arg(args, 0)?;
     let mut largest = 0.0;
-    let (mut place, mut seen) = (0, 0);
-    while let Some((key, _, next)) = vm.heap.tables.get(id.0).and_then(|table| table.entry(place)) {
+    let mut place = 0;
+    while let Some((key, _, next)) = vm.heap.entry(id, place) {
         if let Value::Number(key) = key
             && key > largest
         {
             largest = key;
         }
-        (place, seen) = (next, seen + 1);
+        place = next;
     }
-    vm.heap.strings.charge(seen / 4);
     Ok(Returned::One(Value::Number(largest)))
 }
 
@@ -101,11 +101,8 @@ fn remove(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
 fn concat(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     // Lua looks at the separator before the table.
     let separator = match vm.arg(args, 1) {
-        Value::Nil => Vec::new(),
-        _ => {
-            let separator = vm.string_arg(args, 1)?;
-            vm.heap.strings.bytes(separator).to_vec()
-        }
+        Value::Nil => None,
+        _ => Some(vm.string_arg(args, 1)?),
     };
     let table = vm.table_arg(args, 0)?;
     let from = vm.int_arg_or(args, 2, 1)?;
@@ -117,7 +114,7 @@ fn concat(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let mut index = from;
     while index <= to {
         match at(vm, table, index) {
-            Value::Str(part) => text.extend_from_slice(vm.heap.strings.bytes(part)),
+            Value::Str(part) => vm.append(host, &mut text, part, WHOLE)?,
             Value::Number(part) => number::write(&mut text, part),
             other => {
                 let kind = other.type_name();
@@ -126,8 +123,8 @@ fn concat(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
                 )));
             }
         }
-        if index < to {
-            text.extend_from_slice(&separator);
+        if let Some(separator) = separator.filter(|_| index < to) {
+            vm.append(host, &mut text, separator, WHOLE)?;
         }
         vm.charge(host, 1)?;
         vm.heap.check_room(text.len())?;
@@ -148,11 +145,9 @@ fn for_each(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let function = function_arg(vm, args)?;
     let mut key = Value::Nil;
     loop {
-        let entry = vm
-            .heap
-            .tables
-            .get(id.0)
-            .and_then(|table| table.entry(table.place_after(key, &vm.heap.strings)?));
+        let table = vm.heap.tables.get(id.0);
+        let entry =
+            table.and_then(|table| vm.heap.entry(id, table.place_after(key, &vm.heap.strings)?));
         let Some((next, value, _)) = entry else { return Ok(Returned::Nothing) };
         let result = vm.call_value(host, function, &[next, value])?;
         if !result.is_nil() {

@@ -21,6 +21,8 @@ const COLLECT_BYTES_MIN: usize = 1 << 20;
 
 /// Bytes that are copied or compared in about the time of one instruction.
 const BYTES_PER_WORK: usize = 64;
+/// Empty places of a table that are passed in that time.
+const PLACES_PER_WORK: i64 = 8;
 
 /// Objects of one kind.
 #[derive(Debug)]
@@ -212,7 +214,16 @@ pub struct Function {
     pub prototype: Arc<Prototype>,
     pub constants: Box<[Value]>,
     pub functions: Box<[Arc<Function>]>,
+    chunk: Option<Arc<Chunk>>,
     /// The collection that last saw it.
+    seen: AtomicU32,
+}
+
+/// What the functions of one `loadstring` take together.
+#[derive(Debug)]
+struct Chunk {
+    bytes: usize,
+    /// The collection that last counted it.
     seen: AtomicU32,
 }
 
@@ -245,6 +256,8 @@ pub struct Heap {
     collect_at: usize,
     collections: u32,
     waiting: Vec<Value>,
+    /// Bytes that the collection has found in use outside of the arenas.
+    outside: usize,
 }
 
 impl Heap {
@@ -385,8 +398,34 @@ impl Heap {
         self.tables.get(table.0).map_or(Value::Nil, |table| table.get(key, &self.strings))
     }
 
+    /// The first element of a table at a place or after it, and the place after that. The places passed count as work: a table
+    /// keeps its size when it is emptied.
+    pub fn entry(&self, table: TableId, place: usize) -> Option<(Value, Value, usize)> {
+        let table = self.tables.get(table.0)?;
+        let entry = table.entry(place);
+        let end = entry.map_or_else(|| table.places(), |(_, _, next)| next);
+        let passed = i64::try_from(end.saturating_sub(place)).unwrap_or(i64::MAX);
+        self.strings.charge(1 + passed / PLACES_PER_WORK);
+        entry
+    }
+
     /// The constants of a prototype and all within it become values.
     pub fn load(&mut self, prototype: &Arc<Prototype>) -> Result<Arc<Function>, Raise> {
+        self.load_part(prototype, None)
+    }
+
+    /// The same for code that a script has compiled: it counts as the script's memory while any of its functions can be reached.
+    pub fn load_chunk(&mut self, prototype: &Arc<Prototype>) -> Result<Arc<Function>, Raise> {
+        let bytes = prototype.bytes() + prototype.source.len();
+        self.take(bytes)?;
+        self.load_part(prototype, Some(&Arc::new(Chunk { bytes, seen: AtomicU32::new(0) })))
+    }
+
+    fn load_part(
+        &mut self,
+        prototype: &Arc<Prototype>,
+        chunk: Option<&Arc<Chunk>>,
+    ) -> Result<Arc<Function>, Raise> {
         let mut constants = Vec::with_capacity(prototype.constants.len());
         for constant in &prototype.constants {
             constants.push(match constant {
@@ -398,12 +437,13 @@ impl Heap {
         }
         let mut functions = Vec::with_capacity(prototype.functions.len());
         for function in &prototype.functions {
-            functions.push(self.load(function)?);
+            functions.push(self.load_part(function, chunk)?);
         }
         Ok(Arc::new(Function {
             prototype: Arc::clone(prototype),
             constants: constants.into(),
             functions: functions.into(),
+            chunk: chunk.cloned(),
             seen: AtomicU32::new(0),
         }))
     }
@@ -427,7 +467,9 @@ impl Heap {
         }
     }
 
-    pub fn begin_collection(&mut self) {
+    /// `stacks` are the bytes of the threads that run or wait for a coroutine.
+    pub fn begin_collection(&mut self, stacks: usize) {
+        self.outside = stacks;
         self.collections = self.collections.wrapping_add(1);
         self.waiting.clear();
     }
@@ -444,7 +486,7 @@ impl Heap {
             + self.closures.sweep(|_| 0)
             + self.variables.sweep(|_| 0)
             + self.coroutines.sweep(Thread::bytes);
-        self.used = self.sealed_used + kept;
+        self.used = self.sealed_used + kept + self.outside;
         self.plan_collection(self.used);
     }
 
@@ -499,6 +541,11 @@ impl Heap {
             if function.seen.swap(self.collections, Ordering::Relaxed) != self.collections {
                 function.constants.iter().for_each(|&constant| self.mark(constant));
                 functions.extend(&function.functions);
+                if let Some(chunk) = &function.chunk
+                    && chunk.seen.swap(self.collections, Ordering::Relaxed) != self.collections
+                {
+                    self.outside += chunk.bytes;
+                }
             }
         }
     }

@@ -376,6 +376,11 @@ impl Table {
         }
     }
 
+    /// How many places [`Table::entry`] goes through, used or not.
+    pub fn places(&self) -> usize {
+        self.array.len() + self.nodes.len()
+    }
+
     /// All values and their keys, for the collector.
     pub fn contents(&self) -> impl Iterator<Item = Value> + '_ {
         let nodes = self.nodes.iter().filter(|node| !node.value.is_nil());

@@ -7,6 +7,7 @@ mod call;
 mod describe;
 mod execute;
 mod operate;
+mod text;
 
 use super::heap::{Heap, Variable};
 use super::value::{ClosureId, TableId, Value};
@@ -16,6 +17,7 @@ use operate::Events;
 
 pub use call::{Args, Returned};
 pub use operate::Event;
+pub use text::WHOLE;
 
 /// A function of ours.
 pub type NativeFn = fn(&mut Vm, &mut dyn Host, Args) -> Result<Returned, Raise>;
@@ -247,7 +249,8 @@ impl Vm {
         if let Some(stale) = self.thread.stack.get_mut(end..) {
             stale.fill(Value::Nil);
         }
-        self.heap.begin_collection();
+        let stacks = self.waiting.iter().map(Thread::bytes).sum::<usize>() + self.thread.bytes();
+        self.heap.begin_collection(stacks);
         self.thread.mark(&mut self.heap);
         for thread in &self.waiting {
             thread.mark(&mut self.heap);
@@ -290,7 +293,7 @@ impl Vm {
     #[cold]
     fn grow_stack(&mut self, end: usize) -> Result<(), Raise> {
         let size = end.next_power_of_two().max(STACK_KEPT);
-        self.heap.check_room(size * size_of::<Value>())?;
+        self.heap.take((size - self.thread.stack.len()) * size_of::<Value>())?;
         self.thread.stack.resize(size, Value::Nil);
         Ok(())
     }

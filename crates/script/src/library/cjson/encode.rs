@@ -3,6 +3,8 @@
 use super::{Done, InvalidNumbers, Settings, check_one, settings};
 use crate::host::Host;
 use crate::lua::number::{self, count};
+use crate::lua::value::Str;
+use crate::lua::vm::WHOLE;
 use crate::lua::{Args, Raise, Returned, TableId, Value, Vm};
 
 /// Tables within each other for which Lua 5.1 has room, whatever the settings say.
@@ -18,7 +20,7 @@ pub fn encode(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     check_one(vm, args)?;
     let settings = *settings(vm, args);
     let mut writer = Writer { settings, out: Vec::new(), levels: Vec::new() };
-    writer.value(vm, vm.arg(args, 0))?;
+    writer.value(vm, host, vm.arg(args, 0))?;
     while let Some(level) = writer.levels.last_mut() {
         vm.charge(host, 2)?;
         vm.heap.check_room(writer.out.len())?;
@@ -33,11 +35,11 @@ pub fn encode(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
                 }
                 *next += 1;
                 let value = vm.heap.get(*table, Value::Number(count(*next)));
-                writer.value(vm, value)?;
+                writer.value(vm, host, value)?;
             }
             Level::Object { table, place } => {
                 let is_first = *place == 0;
-                match vm.heap.tables.get(table.0).and_then(|table| table.entry(*place)) {
+                match vm.heap.entry(*table, *place) {
                     None => {
                         writer.out.push(b'}');
                         writer.levels.pop();
@@ -47,8 +49,8 @@ pub fn encode(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
                         if !is_first {
                             writer.out.push(b',');
                         }
-                        writer.key(vm, key)?;
-                        writer.value(vm, value)?;
+                        writer.key(vm, host, key)?;
+                        writer.value(vm, host, value)?;
                     }
                 }
             }
@@ -68,9 +70,9 @@ impl Writer {
         vm.error(&format!("Cannot serialise {}: {reason}", value.type_name()))
     }
 
-    fn value(&mut self, vm: &mut Vm, value: Value) -> Result<(), Raise> {
+    fn value(&mut self, vm: &mut Vm, host: &mut dyn Host, value: Value) -> Result<(), Raise> {
         match value {
-            Value::Str(text) => self.text(vm.heap.strings.bytes(text)),
+            Value::Str(text) => self.text(vm, host, text)?,
             Value::Number(number) => self.number(vm, number)?,
             Value::Bool(true) => self.out.extend_from_slice(b"true"),
             Value::Bool(false) => self.out.extend_from_slice(b"false"),
@@ -81,9 +83,9 @@ impl Writer {
         Ok(())
     }
 
-    fn key(&mut self, vm: &mut Vm, key: Value) -> Result<(), Raise> {
+    fn key(&mut self, vm: &mut Vm, host: &mut dyn Host, key: Value) -> Result<(), Raise> {
         match key {
-            Value::Str(text) => self.text(vm.heap.strings.bytes(text)),
+            Value::Str(text) => self.text(vm, host, text)?,
             Value::Number(number) => {
                 self.out.push(b'"');
                 self.number(vm, number)?;
@@ -119,9 +121,7 @@ impl Writer {
     /// The highest index, if the table has no other keys than indexes.
     fn array_len(&self, vm: &mut Vm, id: TableId) -> Result<Option<usize>, Raise> {
         let (mut place, mut items, mut highest) = (0, 0_i64, 0_i64);
-        while let Some((key, _, next)) =
-            vm.heap.tables.get(id.0).and_then(|table| table.entry(place))
-        {
+        while let Some((key, _, next)) = vm.heap.entry(id, place) {
             match key {
                 Value::Number(key) if key >= 1.0 && key.floor() == key => {
                     highest = highest.max(number::to_i64(key));
@@ -131,7 +131,6 @@ impl Writer {
             items += 1;
             place = next;
         }
-        vm.heap.strings.charge(items / 2);
         let Settings { sparse_ratio, sparse_safe, sparse_convert, .. } = self.settings;
         let is_sparse = sparse_ratio > 0
             && highest > items.saturating_mul(sparse_ratio)
@@ -164,20 +163,29 @@ impl Writer {
         Ok(())
     }
 
-    fn text(&mut self, text: &[u8]) {
+    fn text(&mut self, vm: &mut Vm, host: &mut dyn Host, text: Str) -> Result<(), Raise> {
         self.out.push(b'"');
-        for &byte in text {
-            match byte {
-                b'"' | b'\\' | b'/' => self.out.extend([b'\\', byte]),
-                8 => self.out.extend(b"\\b"),
-                b'\t' => self.out.extend(b"\\t"),
-                b'\n' => self.out.extend(b"\\n"),
-                12 => self.out.extend(b"\\f"),
-                b'\r' => self.out.extend(b"\\r"),
-                0..=31 | 127 => self.out.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
-                _ => self.out.push(byte),
+        vm.append_as(host, &mut self.out, text, WHOLE, escape)?;
+        self.out.push(b'"');
+        Ok(())
+    }
+}
+
+/// Bytes as they stand between quotes in JSON.
+fn escape(out: &mut Vec<u8>, text: &[u8]) {
+    let digit = |value: u8| if value < 10 { b'0' + value } else { b'a' + value - 10 };
+    for &byte in text {
+        match byte {
+            b'"' | b'\\' | b'/' => out.extend([b'\\', byte]),
+            8 => out.extend(b"\\b"),
+            b'\t' => out.extend(b"\\t"),
+            b'\n' => out.extend(b"\\n"),
+            12 => out.extend(b"\\f"),
+            b'\r' => out.extend(b"\\r"),
+            0..=31 | 127 => {
+                out.extend([b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 15)])
             }
+            _ => out.push(byte),
         }
-        self.out.push(b'"');
     }
 }

@@ -1,5 +1,7 @@
 //! Error texts: where an error happened, and what the wrong value is called in the source.
 
+use std::sync::Arc;
+
 use super::super::heap::Function;
 use super::super::op::{Constant, Op, Operand, Prototype};
 use super::super::value::{Str, Value};
@@ -18,7 +20,7 @@ pub struct SourceName {
 pub struct Position {
     pub chunk: Vec<u8>,
     /// The chunk's name as it was given.
-    pub source: Vec<u8>,
+    pub source: Arc<[u8]>,
     pub line: u32,
 }
 
@@ -62,7 +64,11 @@ impl Vm {
         let function = self.function_of(frame.closure?)?;
         let line = function.prototype.line_at(self.pc_of(at).saturating_sub(1));
         let prototype = &function.prototype;
-        Some(Position { chunk: prototype.chunk.to_vec(), source: prototype.source.to_vec(), line })
+        Some(Position {
+            chunk: prototype.chunk.to_vec(),
+            source: Arc::clone(&prototype.source),
+            line,
+        })
     }
 
     /// Whether there is a function at that level that is one of ours.
@@ -206,10 +212,13 @@ impl Vm {
         if at < args.count { self.register(args.base + at) } else { Value::Nil }
     }
 
-    /// A string argument; a number becomes one, also in its register.
+    /// A string argument; a number becomes one, also in its register. Its length counts as work, since the caller may read all of it.
     pub fn string_arg(&mut self, args: Args, at: usize) -> Result<Str, Raise> {
         match self.arg(args, at) {
-            Value::Str(text) => Ok(text),
+            Value::Str(text) => {
+                self.heap.strings.charge_bytes(self.heap.strings.bytes(text).len());
+                Ok(text)
+            }
             Value::Number(number) => {
                 let mut text = Vec::new();
                 super::super::number::write(&mut text, number);

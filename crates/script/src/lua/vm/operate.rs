@@ -349,27 +349,25 @@ impl Vm {
             while from > first && is_text(self.register(from - 1)) {
                 from -= 1;
             }
-            let value = self.join(from, last)?;
+            let value = self.join(host, from, last)?;
             last = from;
             self.set_register(last, value);
         }
         Ok(self.register(first))
     }
 
-    fn join(&mut self, from: usize, last: usize) -> Result<Value, Raise> {
+    fn join(&mut self, host: &mut dyn Host, from: usize, last: usize) -> Result<Value, Raise> {
         let parts = self.thread.stack.get(from..=last).unwrap_or_default();
         let strings = &self.heap.strings;
         let length = |part: &Value| match part {
             Value::Str(text) => strings.bytes(*text).len(),
             _ => 24,
         };
-        let most: usize = parts.iter().map(length).sum();
-        self.heap.check_room(most)?;
-        let mut text = Vec::with_capacity(most);
-        for part in parts {
-            match part {
-                Value::Str(part) => text.extend_from_slice(strings.bytes(*part)),
-                Value::Number(value) => number::write(&mut text, *value),
+        let mut text = self.buffer(parts.iter().map(length).sum())?;
+        for place in from..=last {
+            match self.register(place) {
+                Value::Str(part) => self.append(host, &mut text, part, super::WHOLE)?,
+                Value::Number(value) => number::write(&mut text, value),
                 _ => {}
             }
         }
