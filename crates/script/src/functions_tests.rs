@@ -176,6 +176,47 @@ fn calls_functions() {
     );
 }
 
+const KEEPER: &str = "#!lua name=keeper
+local kept = {}
+redis.register_function('nothing', function() return #kept end)
+redis.register_function('keep', function(_, args) kept[#kept + 1] = string.rep('x', args[1]) return #kept end)
+redis.register_function('fail', function() local own = 'mine' kept.get = function() return own end error('x') end)
+redis.register_function('get', function() return kept.get() end)";
+
+fn keeper() -> (Interpreter, Functions) {
+    let mut functions = Functions::new();
+    load(&mut functions, KEEPER, false).expect("a library");
+    (Interpreter::new(VERSION, 1), functions)
+}
+
+#[test]
+fn many_small_calls_leave_nothing_behind() {
+    let (mut interpreter, functions) = keeper();
+    assert_eq!(call(&mut interpreter, &functions, "keep", &[b"1"]), ":1\r\n");
+    let before = interpreter.function_bytes();
+    // Their arguments alone are three times the memory of one call.
+    for _ in 0..200_000 {
+        assert_eq!(call(&mut interpreter, &functions, "nothing", &[&[b'x'; 1000]]), ":1\r\n");
+    }
+    assert!(interpreter.function_bytes() < before + 10_000);
+}
+
+#[test]
+fn what_a_library_keeps_counts_as_the_memory_of_its_calls() {
+    let (mut interpreter, functions) = keeper();
+    let mut keep = || call(&mut interpreter, &functions, "keep", &[b"25000000"]);
+    assert_eq!([keep(), keep()], [":1\r\n", ":2\r\n"]);
+    assert!(keep().starts_with("ERR Script used up its memory"));
+    assert_eq!(keep(), ":1\r\n", "the library has started anew");
+}
+
+#[test]
+fn a_closure_outlives_the_call_that_failed() {
+    let (mut interpreter, functions) = keeper();
+    assert!(call(&mut interpreter, &functions, "fail", &[]).starts_with("ERR user_function:5: x"));
+    assert_eq!(call(&mut interpreter, &functions, "get", &[]), "$4\r\nmine\r\n");
+}
+
 #[test]
 fn keeps_libraries_as_redis_does() {
     let mut functions = Functions::new();

@@ -124,7 +124,7 @@ impl Interpreter {
     }
 
     /// Calls a function of a library and writes what it returns. The library's variables are those that earlier calls on this
-    /// interpreter have left.
+    /// interpreter have left, and count as the call's memory. After a call that was cut short the library starts anew.
     ///
     /// # Errors
     /// As [`Interpreter::run`].
@@ -158,6 +158,15 @@ impl Interpreter {
             .map_err(|raise| describe(vm, raise, function))
             .and_then(|error| error.map_or(Ok(()), Err));
         vm.clear_run();
+        vm.session.arguments = Default::default();
+        let is_abort =
+            |cause| matches!(cause, Cause::Memory | Cause::Instructions | Cause::Interrupted);
+        if done.as_ref().is_err_and(|error| is_abort(error.cause())) {
+            // Its coroutines are torn, and its variables may be what fills the memory.
+            self.libraries.remove(library.name());
+        } else if vm.heap.has_much_garbage() {
+            vm.collect(0);
+        }
         if done.is_err() {
             reply.truncate(start);
         }
@@ -169,11 +178,16 @@ impl Interpreter {
         self.libraries.retain(|_, loaded| is_known(&loaded.library));
     }
 
-    /// Bytes that interpreter, libraries and known scripts take.
+    /// Bytes that it keeps for scripts between two runs.
     #[must_use]
-    pub fn memory_bytes(&self) -> usize {
-        let libraries = self.libraries.values().map(|loaded| loaded.vm.heap.used());
-        self.vm.heap.used() + libraries.sum::<usize>()
+    pub fn script_bytes(&self) -> usize {
+        self.vm.heap.used()
+    }
+
+    /// Bytes that it keeps for libraries of functions, as their last collections found.
+    #[must_use]
+    pub fn function_bytes(&self) -> usize {
+        self.libraries.values().map(|loaded| loaded.vm.heap.live()).sum()
     }
 }
 
@@ -225,6 +239,8 @@ pub(crate) fn load_library(
     let functions = std::mem::take(&mut vm.session.registered);
     vm.roots = functions.iter().map(|known| known.callback).collect();
     vm.clear_run();
+    vm.collect(0);
+    vm.heap.exempt_all();
     Ok((vm, functions))
 }
 

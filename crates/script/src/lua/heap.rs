@@ -18,6 +18,10 @@ use super::vm::{Raise, Thread};
 const OBJECT_BYTES: usize = 48;
 /// The collector does not run before so many bytes are in use.
 const COLLECT_BYTES_MIN: usize = 1 << 20;
+/// Garbage that any library of functions may keep between two calls.
+const GARBAGE_BYTES_KEPT: usize = 64 << 10;
+/// Empty places that an arena keeps for the next run.
+const PLACES_KEPT: usize = 4096;
 
 /// Bytes that are copied or compared in about the time of one instruction.
 const BYTES_PER_WORK: usize = 64;
@@ -102,7 +106,22 @@ impl<T: Default> Arena<T> {
                 }
             }
         }
+        // One run with many objects must not make all later sweeps long.
+        let last = self.states.iter().rposition(|state| *state != State::Free);
+        let end = last.map_or(0, |last| last + 1).max(self.sealed);
+        self.free.retain(|&place| (place as usize) < end);
+        self.cut(end);
         kept
+    }
+
+    fn cut(&mut self, len: usize) {
+        self.items.truncate(len);
+        self.states.truncate(len);
+        if self.items.capacity() > 4 * len + PLACES_KEPT {
+            self.items.shrink_to(len + PLACES_KEPT);
+            self.states.shrink_to(len + PLACES_KEPT);
+            self.free.shrink_to(len + PLACES_KEPT);
+        }
     }
 
     fn seal(&mut self) {
@@ -112,8 +131,7 @@ impl<T: Default> Arena<T> {
 
     fn reset(&mut self) {
         self.free.clear();
-        self.items.truncate(self.sealed);
-        self.states.truncate(self.sealed);
+        self.cut(self.sealed);
     }
 }
 
@@ -250,6 +268,10 @@ pub struct Heap {
     pub coroutines: Arena<Thread>,
     used: usize,
     sealed_used: usize,
+    /// Bytes that no budget has to cover.
+    exempt: usize,
+    /// Bytes in use after the last collection.
+    live: usize,
     limit: usize,
     /// Collections come no closer than this, however little is left.
     collect_step: usize,
@@ -269,6 +291,12 @@ impl Heap {
         self.variables.seal();
         self.coroutines.seal();
         self.sealed_used = self.used;
+        self.exempt_all();
+    }
+
+    /// Lets budgets count only what is made from now on.
+    pub fn exempt_all(&mut self) {
+        (self.exempt, self.live) = (self.used, self.used);
     }
 
     /// Lets scripts change none of the tables that are there.
@@ -283,18 +311,22 @@ impl Heap {
         self.closures.reset();
         self.variables.reset();
         self.coroutines.reset();
-        self.used = self.sealed_used;
+        (self.used, self.live) = (self.sealed_used, self.sealed_used);
     }
 
-    /// Bounds what may be made from now on.
+    /// Bounds what may be made from now on, together with what earlier runs have left.
     pub fn set_budget(&mut self, bytes: usize) {
-        self.limit = self.used.saturating_add(bytes);
+        self.limit = self.exempt.saturating_add(bytes);
         self.collect_step = bytes / 32;
-        self.plan_collection(self.used);
+        self.plan_collection(self.live);
     }
 
     pub fn used(&self) -> usize {
         self.used
+    }
+
+    pub fn live(&self) -> usize {
+        self.live
     }
 
     fn plan_collection(&mut self, live: usize) {
@@ -306,6 +338,12 @@ impl Heap {
     #[inline]
     pub fn wants_collection(&self) -> bool {
         self.used > self.collect_at
+    }
+
+    /// Whether a collection is worth it before the heap lies idle.
+    pub fn has_much_garbage(&self) -> bool {
+        let allowed = GARBAGE_BYTES_KEPT.max(self.live.saturating_sub(self.sealed_used) / 2);
+        self.wants_collection() || self.used > self.live + allowed
     }
 
     /// Counts bytes that are about to be taken.
@@ -487,7 +525,8 @@ impl Heap {
             + self.variables.sweep(|_| 0)
             + self.coroutines.sweep(Thread::bytes);
         self.used = self.sealed_used + kept + self.outside;
-        self.plan_collection(self.used);
+        self.live = self.used;
+        self.plan_collection(self.live);
     }
 
     fn mark_contents(&mut self, value: Value) {

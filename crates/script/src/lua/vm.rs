@@ -189,9 +189,10 @@ impl Vm {
         if let Some(main) = self.waiting.drain(..).next() {
             self.thread = main;
         }
+        // A library may have kept a closure of a call that failed.
+        self.close_from(0);
         let thread = &mut self.thread;
         thread.frames.clear();
-        thread.open.clear();
         thread.top = 0;
         // What few scripts need is not cleared for all of them, nor kept.
         thread.stack.truncate(STACK_KEPT);
