@@ -351,3 +351,24 @@ fn a_script_chooses_which_copies_get_its_writes() {
     primary.ended();
     holds(&Server::in_folder(&folder, &options), "AOF", "REPLICA");
 }
+
+#[test]
+fn info_tells_what_interpreters_keep() {
+    let folder = Folder::new("interpreter-memory");
+    let server = Server::in_folder(&folder, &[]);
+    let bytes = |name: &str| -> usize {
+        let info = server.ask("INFO memory").remove(0);
+        let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        value.unwrap().parse().unwrap()
+    };
+    assert_eq!(bytes("used_memory_vm_total"), 0);
+    assert_eq!(server.ask("EVAL \"return 1\" 0"), ["1"]);
+    let for_scripts = bytes("used_memory_lua");
+    assert!((1000..100_000).contains(&for_scripts), "{for_scripts}");
+    let library = "#!lua name=l\\nlocal kept redis.register_function('keep', function() kept = string.rep('x', 1e6) return 1 end)";
+    assert_eq!(server.ask(&format!("FUNCTION LOAD \"{library}\"")), ["l"]);
+    assert_eq!(server.ask("FCALL keep 0"), ["1"]);
+    let for_functions = bytes("used_memory_vm_functions");
+    assert!((1_000_000..1_100_000).contains(&for_functions), "{for_functions}");
+    assert_eq!(bytes("used_memory_vm_total"), for_scripts + for_functions);
+}

@@ -58,6 +58,17 @@ pub struct AllScripts {
     pub stand_ins: AtomicUsize,
     /// A request of another worker has waited for one.
     pub is_awaited: AtomicBool,
+    /// What the interpreters of all threads hold.
+    pub interpreter_bytes: Arc<InterpreterBytes>,
+}
+
+/// Bytes that interpreters keep between two runs.
+#[derive(Default)]
+pub struct InterpreterBytes {
+    /// For EVAL and its like.
+    pub scripts: AtomicUsize,
+    /// For libraries of functions.
+    pub functions: AtomicUsize,
 }
 
 impl AllScripts {

@@ -2,34 +2,31 @@
 
 mod attendant;
 mod host;
+mod interpreter;
 mod reach;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use larder_base::limits::{KIB, MIB};
+use larder_base::limits::KIB;
 use larder_base::number::parse_i64;
 use larder_base::rng::Rng;
 use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 use larder_protocol::Reply;
 use larder_script::{
-    Arguments, Budget, Cause, Extent, FunctionInfo, Interpreter, Library, Reach, Script,
-    ScriptDigest, ScriptError, ScriptFlags,
+    Arguments, Cause, Extent, FunctionInfo, Library, Reach, Script, ScriptDigest, ScriptFlags,
 };
 
 use super::{ControlCommand, Session, named};
 use crate::cluster::judge;
-use crate::config::REDIS_VERSION;
 use crate::dispatch::{self, OUT_OF_MEMORY, Verdict};
 use crate::functions::fault;
-use crate::server::{Server, now};
+use crate::server::Server;
 pub use attendant::answer_beside_script;
 use host::{Locked, ScriptHost};
+use interpreter::interpret;
 use reach::extent_of;
-
-/// Bytes that a script may take where the data has room.
-const SCRIPT_BYTES_MAX: usize = 64 * MIB;
 
 /// Room that a worker keeps for what commands say to scripts.
 const SAID_BYTES_KEPT: usize = 64 * KIB;
@@ -167,13 +164,8 @@ const SCRIPT: &[Command] = &[
 ];
 
 thread_local! {
-    /// The interpreter of this worker, made when its first script comes.
-    static INTERPRETER: RefCell<Interpreter> =
-        RefCell::new(Interpreter::new(REDIS_VERSION, now().0.cast_unsigned()));
-    /// Room for the replies of the commands that it runs.
+    /// Room for the replies of the commands that scripts run.
     static SAID: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-    /// The revision of the libraries that it has seen.
-    static LIBRARIES: Cell<u64> = const { Cell::new(0) };
 }
 
 fn eval(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
@@ -304,41 +296,6 @@ pub fn run(
         session.client.error_is_counted.store(is_counted, Ordering::Relaxed);
         fault(&error)
     })
-}
-
-/// Runs code on the interpreter of this worker.
-fn interpret(
-    server: &Server,
-    code: &Code,
-    arguments: Arguments<'_>,
-    host: &mut ScriptHost<'_, '_, '_, '_, '_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ScriptError> {
-    let maxmemory = server.maxmemory.load(Ordering::Relaxed);
-    let budget = Budget { memory_bytes: memory_for(maxmemory), ..Budget::default() };
-    INTERPRETER.with_borrow_mut(|interpreter| match code {
-        Code::Script(script) => interpreter.run(script, arguments, host, budget, reply),
-        Code::Function(library, function) => {
-            forget_old_libraries(server, interpreter);
-            interpreter.call(library, &function.name, arguments, host, budget, reply)
-        }
-    })
-}
-
-/// Lets an interpreter go of libraries that are gone, once after each change.
-fn forget_old_libraries(server: &Server, interpreter: &mut Interpreter) {
-    let revision = server.functions.revision();
-    if LIBRARIES.replace(revision) != revision {
-        server.functions.read(|all| interpreter.keep_libraries(|library| all.contains(library)));
-    }
-}
-
-/// Bytes that a script may take: a twentieth of what the data may, within bounds.
-fn memory_for(maxmemory: usize) -> usize {
-    match maxmemory / 20 {
-        0 => SCRIPT_BYTES_MAX,
-        bytes => bytes.clamp(SCRIPT_BYTES_MAX / 16, SCRIPT_BYTES_MAX),
-    }
 }
 
 /// Whether a script may run now: one with a shebang is judged by what that says, others by their commands.

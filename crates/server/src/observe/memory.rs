@@ -1,5 +1,7 @@
 //! The metrics of INFO that are about memory: one row each.
 
+use std::sync::atomic::Ordering;
+
 use crate::observe::info::Metric;
 use crate::observe::info::Value::{self, Count, Decimal, Percent, Signed, Size, Word};
 use crate::observe::snapshot::{Snapshot, percent, ratio};
@@ -19,6 +21,14 @@ fn function_bytes(s: &Snapshot<'_>) -> usize {
 
 fn code_bytes(s: &Snapshot<'_>) -> usize {
     s.server.scripts.known.statistics().source_bytes + function_bytes(s)
+}
+
+fn script_interpreters(s: &Snapshot<'_>) -> usize {
+    s.server.scripts.interpreter_bytes.scripts.load(Ordering::Relaxed)
+}
+
+fn function_interpreters(s: &Snapshot<'_>) -> usize {
+    s.server.scripts.interpreter_bytes.functions.load(Ordering::Relaxed)
 }
 
 /// Where memory is.
@@ -68,9 +78,15 @@ pub const MEMORY: &[Metric] = &[
     Metric::gauge("total_system_memory_human", "The same, for people.", |s| {
         Value::size(*s.memory.machine)
     }),
-    Metric::gauge("used_memory_lua", "Always 0: interpreters count as used_memory.", |_| Count(0)),
-    Metric::gauge("used_memory_vm_eval", "Likewise.", |_| Count(0)),
-    Metric::gauge("used_memory_lua_human", "The same, for people.", |_| Size(0)),
+    Metric::gauge(
+        "used_memory_lua",
+        "Bytes of used_memory that interpreters keep for scripts.",
+        |s| of(script_interpreters(s)),
+    ),
+    Metric::gauge("used_memory_vm_eval", "The same.", |s| of(script_interpreters(s))),
+    Metric::gauge("used_memory_lua_human", "The same, for people.", |s| {
+        Value::size(script_interpreters(s))
+    }),
     Metric::gauge("used_memory_scripts_eval", "Bytes of scripts that clients sent.", |s| {
         of(s.server.scripts.known.statistics().source_bytes)
     }),
@@ -83,9 +99,17 @@ pub const MEMORY: &[Metric] = &[
     Metric::gauge("number_of_libraries", "Libraries of functions.", |s| {
         of(s.server.functions.read(larder_script::Functions::counts).0)
     }),
-    Metric::gauge("used_memory_vm_functions", "Always 0, as used_memory_lua.", |_| Count(0)),
-    Metric::gauge("used_memory_vm_total", "Likewise.", |_| Count(0)),
-    Metric::gauge("used_memory_vm_total_human", "The same, for people.", |_| Size(0)),
+    Metric::gauge(
+        "used_memory_vm_functions",
+        "Bytes of used_memory that interpreters keep for functions.",
+        |s| of(function_interpreters(s)),
+    ),
+    Metric::gauge("used_memory_vm_total", "Bytes that interpreters keep in all.", |s| {
+        of(script_interpreters(s) + function_interpreters(s))
+    }),
+    Metric::gauge("used_memory_vm_total_human", "The same, for people.", |s| {
+        Value::size(script_interpreters(s) + function_interpreters(s))
+    }),
     Metric::gauge("used_memory_functions", "Bytes of functions.", |s| of(function_bytes(s))),
     Metric::gauge("used_memory_scripts", "Bytes of scripts and functions.", |s| of(code_bytes(s))),
     Metric::gauge("used_memory_scripts_human", "The same, for people.", |s| {

@@ -1,0 +1,102 @@
+//! The interpreter of each thread that runs scripts, and its share of what INFO tells of their memory.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use larder_base::limits::MIB;
+use larder_protocol::Reply;
+use larder_script::{Arguments, Budget, Host, Interpreter, ScriptError};
+
+use super::Code;
+use crate::config::REDIS_VERSION;
+use crate::server::{Server, now};
+use crate::slow_scripts::InterpreterBytes;
+
+/// Bytes that a script may take where the data has room.
+const SCRIPT_BYTES_MAX: usize = 64 * MIB;
+
+thread_local! {
+    /// Made when the thread's first script comes.
+    static INTERPRETER: RefCell<Option<ThreadInterpreter>> = const { RefCell::new(None) };
+}
+
+struct ThreadInterpreter {
+    interpreter: Interpreter,
+    /// The revision of the libraries that it has seen.
+    revision: u64,
+    sums: Arc<InterpreterBytes>,
+    /// What it has added to them, for scripts and for functions.
+    counted: [usize; 2],
+}
+
+/// Runs code on the interpreter of this thread.
+pub(super) fn interpret(
+    server: &Server,
+    code: &Code,
+    arguments: Arguments<'_>,
+    host: &mut dyn Host,
+    reply: &mut Reply<'_>,
+) -> Result<(), ScriptError> {
+    let maxmemory = server.maxmemory.load(Ordering::Relaxed);
+    let budget = Budget { memory_bytes: memory_for(maxmemory), ..Budget::default() };
+    INTERPRETER.with_borrow_mut(|own| {
+        let own = own.get_or_insert_with(|| ThreadInterpreter::new(server));
+        let done = match code {
+            Code::Script(script) => own.interpreter.run(script, arguments, host, budget, reply),
+            Code::Function(library, function) => {
+                own.forget_old_libraries(server);
+                own.interpreter.call(library, &function.name, arguments, host, budget, reply)
+            }
+        };
+        own.count([own.interpreter.script_bytes(), own.interpreter.function_bytes()]);
+        done
+    })
+}
+
+impl ThreadInterpreter {
+    fn new(server: &Server) -> ThreadInterpreter {
+        ThreadInterpreter {
+            interpreter: Interpreter::new(REDIS_VERSION, now().0.cast_unsigned()),
+            revision: 0,
+            sums: Arc::clone(&server.scripts.interpreter_bytes),
+            counted: [0; 2],
+        }
+    }
+
+    /// Lets go of libraries that are gone, once after each change.
+    fn forget_old_libraries(&mut self, server: &Server) {
+        let revision = server.functions.revision();
+        if std::mem::replace(&mut self.revision, revision) != revision {
+            let interpreter = &mut self.interpreter;
+            server
+                .functions
+                .read(|all| interpreter.keep_libraries(|library| all.contains(library)));
+        }
+    }
+
+    /// The sums are written only after a change: all workers share them.
+    fn count(&mut self, bytes: [usize; 2]) {
+        let sums = [&self.sums.scripts, &self.sums.functions];
+        for ((sum, counted), bytes) in sums.into_iter().zip(&mut self.counted).zip(bytes) {
+            if bytes != *counted {
+                sum.fetch_add(bytes.wrapping_sub(*counted), Ordering::Relaxed);
+                *counted = bytes;
+            }
+        }
+    }
+}
+
+impl Drop for ThreadInterpreter {
+    fn drop(&mut self) {
+        self.count([0; 2]);
+    }
+}
+
+/// Bytes that a script may take: a twentieth of what the data may, within bounds.
+fn memory_for(maxmemory: usize) -> usize {
+    match maxmemory / 20 {
+        0 => SCRIPT_BYTES_MAX,
+        bytes => bytes.clamp(SCRIPT_BYTES_MAX / 16, SCRIPT_BYTES_MAX),
+    }
+}
