@@ -4,6 +4,7 @@
 #![allow(dead_code, reason = "no test uses all of it")]
 
 pub mod follower;
+pub mod nodes;
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};

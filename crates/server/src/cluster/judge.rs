@@ -226,7 +226,7 @@ fn count_missing(server: &Server, client: &Client, wanted: &Wanted<'_>, now: Mil
     view.set_expiry_mode(ExpiryMode::Hide);
     let missing = wanted.slots.iter().filter(|(_, db, key)| {
         view.select(*db);
-        !view.contains(key)
+        !view.contains(key) && !server.cluster.in_flight.holds(*db, key)
     });
     missing.count()
 }

@@ -12,8 +12,9 @@ use larder_commands::{Args, Context, Effects, dump_record};
 use larder_protocol::encode::encode_command;
 use larder_protocol::reply::{Reply, Version};
 use larder_store::{DbIndex, ExpiryMode, Interest, View};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
+use super::in_flight::Claim;
 use super::peer::{Peer, PeerError};
 use crate::by_slot;
 use crate::execution::{self, Recording};
@@ -23,6 +24,8 @@ use crate::server::{Server, now};
 /// Idle connections that are kept for the next MIGRATE, and for how long.
 const KEPT_MAX: usize = 16;
 const KEPT: Duration = Duration::from_secs(10);
+/// Between two looks at whether writes are still paused.
+const PAUSE_LOOK: Duration = Duration::from_millis(1);
 
 /// What is asked for.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +71,7 @@ impl Connections {
             let at = idle.iter().position(fits);
             at.map(|at| idle.swap_remove(at).0)
         };
-        if let Some(peer) = kept {
+        if let Some(peer) = kept.filter(Peer::is_open) {
             return Ok(peer);
         }
         // Servers of a cluster move keys as they speak on its bus.
@@ -92,11 +95,39 @@ struct Moving<'w> {
     changed: Arc<AtomicBool>,
 }
 
+/// Why keys did not move.
+#[derive(Debug, thiserror::Error)]
+enum MigrateError {
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    #[error(
+        "ERR This server became a replica while keys were being moved. They may be on both servers: send MIGRATE with REPLACE to the primary"
+    )]
+    Demoted,
+}
+
+/// One MIGRATE.
+struct Migration<'m> {
+    server: &'m Server,
+    db: DbIndex,
+    wanted: &'m Wanted,
+    claim: Claim<'m>,
+    /// A writable replica may move keys of its own.
+    was_replica: bool,
+}
+
 /// Moves keys; the answer for the client.
 pub fn run(server: &Server, db: DbIndex, wanted: &Wanted) -> Vec<u8> {
+    let was_replica = server.replication.is_replica() && !server.cluster.is_on();
+    let claim = server.cluster.in_flight.claim(db, &wanted.keys);
+    let moving: Vec<Moving<'_>> = wanted.keys.iter().map(|key| watch(server, db, key)).collect();
+    let result = Migration { server, db, wanted, claim, was_replica }.run(&moving);
+    for one in &moving {
+        forget(server, db, one);
+    }
     let mut out = Vec::new();
     let mut reply = Reply::new(&mut out, Version::Resp2);
-    match try_run(server, db, wanted) {
+    match result {
         Ok(true) => reply.ok(),
         Ok(false) => reply.simple("NOKEY"),
         Err(error) => reply.error(&error.to_string()),
@@ -104,93 +135,110 @@ pub fn run(server: &Server, db: DbIndex, wanted: &Wanted) -> Vec<u8> {
     out
 }
 
-/// False if there is none of the keys.
-fn try_run(server: &Server, db: DbIndex, wanted: &Wanted) -> Result<bool, PeerError> {
-    let moving: Vec<Moving<'_>> = wanted.keys.iter().map(|key| watch(server, db, key)).collect();
-    let result = move_watched(server, db, wanted, &moving);
-    for one in &moving {
-        forget(server, db, one);
-    }
-    result
-}
-
-fn move_watched(
-    server: &Server,
-    db: DbIndex,
-    wanted: &Wanted,
-    moving: &[Moving<'_>],
-) -> Result<bool, PeerError> {
-    let first = {
-        let mut view = view_of(server, db, moving);
-        requests(server, &mut view, moving, wanted)
-    };
-    if first.iter().all(Option::is_none) {
-        return Ok(false);
-    }
-    let mut peer = server.cluster.migrations.take(server, wanted)?;
-    let select = wanted.db.to_string();
-    let (sent, refusal) = peer.restore(&select, first)?;
-    if !wanted.copy {
-        // What the target has taken goes here, unless it has changed since.
-        let arrived: Vec<&Moving<'_>> =
-            moving.iter().zip(&sent).filter(|(_, sent)| **sent).map(|(one, _)| one).collect();
-        let changed = delete_unchanged(server, db, &arrived);
-        if !changed.is_empty() {
-            move_locked(server, db, wanted, &mut peer, &changed)?;
+impl<'m> Migration<'m> {
+    /// False if there is none of the keys.
+    fn run(&self, moving: &[Moving<'_>]) -> Result<bool, MigrateError> {
+        let Migration { server, wanted, .. } = *self;
+        let first = self.requests(moving);
+        if first.iter().all(Option::is_none) {
+            return Ok(false);
         }
-    }
-    server.cluster.migrations.keep(peer);
-    refusal.map_or(Ok(true), |text| Err(PeerError::Refused(text)))
-}
-
-/// Deletes keys that have not changed since they were sent; returns the others.
-fn delete_unchanged<'m, 'w>(
-    server: &Server,
-    db: DbIndex,
-    arrived: &[&'m Moving<'w>],
-) -> Vec<&'m Moving<'w>> {
-    let mut applier_state = server.applier_state.lock();
-    let (mut ready, mut rng, mut out) = (Vec::new(), Rng::new(1), Vec::new());
-    let places: Vec<_> = arrived.iter().map(|one| server.keyspace.locate(one.key)).collect();
-    let view = server.keyspace.view(&server.settings, db, &places, now());
-    let mut context = context(server, view, &mut rng, &mut out);
-    // Under the locks of their slots: what is unchanged now is deleted as it was sent.
-    let (unchanged, changed): (Vec<&Moving<'_>>, Vec<&Moving<'_>>) =
-        arrived.iter().copied().partition(|one| !one.changed.load(Ordering::Acquire));
-    for one in unchanged {
-        delete(server, &mut context, one.key);
-    }
-    execution::commit(server, &mut context.keys, 0, &mut applier_state.stats, &mut ready);
-    changed
-}
-
-/// Moves keys that are changed too often to be caught otherwise: others wait for their slots until the target has them.
-fn move_locked(
-    server: &Server,
-    db: DbIndex,
-    wanted: &Wanted,
-    peer: &mut Peer,
-    moving: &[&Moving<'_>],
-) -> Result<(), PeerError> {
-    let mut applier_state = server.applier_state.lock();
-    let (mut ready, mut rng, mut out) = (Vec::new(), Rng::new(1), Vec::new());
-    let places: Vec<_> = moving.iter().map(|one| server.keyspace.locate(one.key)).collect();
-    let view = server.keyspace.view(&server.settings, db, &places, now());
-    let mut context = context(server, view, &mut rng, &mut out);
-    let again = Wanted { replace: true, ..wanted.clone() };
-    let result = moving.iter().try_for_each(|one| {
-        // A key that was deleted meanwhile must not live on there.
-        let request = request(server, &mut context.keys, one.key, &again)
-            .unwrap_or_else(|| deletion(server, one.key));
-        let (_, refusal) = peer.restore(&wanted.db.to_string(), vec![Some(request)])?;
-        if let Some(text) = refusal {
-            return Err(PeerError::Refused(text));
+        let mut peer = server.cluster.migrations.take(server, wanted)?;
+        let (sent, refusal) = peer.restore(&wanted.db.to_string(), first)?;
+        if !wanted.copy {
+            // What the target has taken goes here, unless it has changed since.
+            let arrived: Vec<&Moving<'_>> =
+                moving.iter().zip(&sent).filter(|(_, sent)| **sent).map(|(one, _)| one).collect();
+            let changed = self.delete_unchanged(&arrived)?;
+            if !changed.is_empty() {
+                self.move_locked(&mut peer, &changed)?;
+            }
         }
-        delete(server, &mut context, one.key);
-        Ok(())
-    });
-    execution::commit(server, &mut context.keys, 0, &mut applier_state.stats, &mut ready);
-    result
+        server.cluster.migrations.keep(peer);
+        refusal.map_or(Ok(true), |text| Err(PeerError::Refused(text).into()))
+    }
+
+    /// What creates the keys there; `None` for one that is not here.
+    fn requests(&self, moving: &[Moving<'_>]) -> Vec<Option<Vec<u8>>> {
+        let mut view = self.view_of(moving.iter());
+        view.set_expiry_mode(ExpiryMode::Hide);
+        let request_of = |one: &Moving<'_>| {
+            let request = request(self.server, &mut view, one.key, self.wanted)?;
+            self.claim.hold(one.key);
+            Some(request)
+        };
+        moving.iter().map(request_of).collect()
+    }
+
+    /// Deletes keys that have not changed since they were sent; returns the others.
+    fn delete_unchanged<'a, 'w>(
+        &self,
+        arrived: &[&'a Moving<'w>],
+    ) -> Result<Vec<&'a Moving<'w>>, MigrateError> {
+        // Under the locks of their slots: what is unchanged now is deleted as it was sent.
+        self.write(arrived, |context| {
+            let (unchanged, changed): (Vec<&Moving<'_>>, Vec<&Moving<'_>>) =
+                arrived.iter().copied().partition(|one| !one.changed.load(Ordering::Acquire));
+            unchanged.iter().for_each(|one| self.delete(context, one.key));
+            Ok(changed)
+        })
+    }
+
+    /// Moves keys that are changed too often to be caught otherwise: others wait for their slots until the target has them.
+    fn move_locked(&self, peer: &mut Peer, moving: &[&Moving<'_>]) -> Result<(), MigrateError> {
+        let (server, again) = (self.server, Wanted { replace: true, ..self.wanted.clone() });
+        self.write(moving, |context| {
+            // All are read before any is deleted: MIGRATE may name a key twice. One that a client has deleted must not live on there.
+            let requests = moving.iter().map(|one| {
+                let request = request(server, &mut context.keys, one.key, &again);
+                request.or_else(|| Some(deletion(server, one.key)))
+            });
+            let (sent, refusal) = peer.restore(&again.db.to_string(), requests.collect())?;
+            for (one, _) in moving.iter().zip(sent).filter(|(_, sent)| *sent) {
+                self.delete(context, one.key);
+            }
+            refusal.map_or(Ok(()), |text| Err(PeerError::Refused(text).into()))
+        })
+    }
+
+    /// Changes keys as a client would: not while writes are paused, since a replica may be about to take over at that offset.
+    fn write<T>(
+        &self,
+        moving: &[&Moving<'_>],
+        work: impl FnOnce(&mut Context<'_>) -> Result<T, MigrateError>,
+    ) -> Result<T, MigrateError> {
+        let server = self.server;
+        let mut applier_state = server.applier_state.lock();
+        while server.is_paused(true, now()) {
+            MutexGuard::unlocked(&mut applier_state, || std::thread::sleep(PAUSE_LOOK));
+        }
+        if server.replication.is_replica() && !self.was_replica {
+            return Err(MigrateError::Demoted);
+        }
+        let (mut ready, mut rng, mut out) = (Vec::new(), Rng::new(1), Vec::new());
+        let mut context = context(server, self.view_of(moving.iter().copied()), &mut rng, &mut out);
+        let result = work(&mut context);
+        execution::commit(server, &mut context.keys, 0, &mut applier_state.stats, &mut ready);
+        result
+    }
+
+    /// Deletes a key so that replicas, caches and listeners hear of it. From now on its clients are sent to the target.
+    fn delete(&self, context: &mut Context<'_>, key: &[u8]) {
+        let (server, words) = (self.server, [b"DEL", key]);
+        if let Some(entry) = server.registry.find_recorded(b"del") {
+            let request = Request::resolve(&server.keyspace, entry, Args::new(&words), None);
+            // It cannot be refused: the key may only be gone already.
+            let _ = execution::run(server, context, &request, Recording::Alone);
+            context.effects = Effects::new(server.journal.records_effects());
+        }
+        self.claim.release(key);
+    }
+
+    fn view_of<'a>(&self, moving: impl Iterator<Item = &'a Moving<'a>>) -> View<'m> {
+        let Migration { server, db, .. } = *self;
+        let places: Vec<_> = moving.map(|one| server.keyspace.locate(one.key)).collect();
+        server.keyspace.view(&server.settings, db, &places, now())
+    }
 }
 
 /// What a data command needs to run outside of any worker.
@@ -211,34 +259,6 @@ pub(super) fn context<'a>(
         ready: None,
         reply_max: usize::MAX,
     }
-}
-
-/// Deletes a key as a client would, so that replicas, caches and listeners hear of it.
-fn delete(server: &Server, context: &mut Context<'_>, key: &[u8]) {
-    let words: [&[u8]; 2] = [b"DEL", key];
-    if let Some(entry) = server.registry.find_recorded(b"del") {
-        let request = Request::resolve(&server.keyspace, entry, Args::new(&words), None);
-        // It cannot be refused: the key may only be gone already.
-        let _ = execution::run(server, context, &request, Recording::Alone);
-        context.effects = Effects::new(server.journal.records_effects());
-    }
-}
-
-fn view_of<'s>(server: &'s Server, db: DbIndex, moving: &[Moving<'_>]) -> View<'s> {
-    let places: Vec<_> = moving.iter().map(|one| server.keyspace.locate(one.key)).collect();
-    let mut view = server.keyspace.view(&server.settings, db, &places, now());
-    view.set_expiry_mode(ExpiryMode::Hide);
-    view
-}
-
-/// What creates the keys there; `None` for one that is not here.
-fn requests(
-    server: &Server,
-    view: &mut View<'_>,
-    moving: &[Moving<'_>],
-    wanted: &Wanted,
-) -> Vec<Option<Vec<u8>>> {
-    moving.iter().map(|one| request(server, view, one.key, wanted)).collect()
 }
 
 fn request(server: &Server, view: &mut View<'_>, key: &[u8], wanted: &Wanted) -> Option<Vec<u8>> {

@@ -2,7 +2,7 @@
 //! connects that to the data, the clients and the disk:
 //!
 //! - [`bus`]: the thread that drives the core, with its connections to the other nodes;
-//! - [`migrate`]: keys that go to another server, over a connection of [`peer`];
+//! - [`migrate`]: keys that go to another server, over a connection of [`peer`], and are [`in_flight`] meanwhile;
 //! - [`moves`]: replicas hear of slots on the move before that begins;
 //! - [`judge`]: whether this node serves a request, or where the client is to go;
 //! - [`slot_export`], [`slot_import`]: slots that move whole, with [`slot_jobs`], the list of them, and [`slot_stream`] and
@@ -14,6 +14,7 @@
 pub mod bus;
 pub mod conf_file;
 pub mod handover;
+pub mod in_flight;
 pub mod judge;
 pub mod migrate;
 pub mod moves;
@@ -43,6 +44,7 @@ use larder_config::Config;
 use larder_net::Mailbox;
 use parking_lot::{Mutex, RwLock};
 
+use self::in_flight::InFlight;
 use self::migrate::Connections;
 use self::slot_jobs::SlotJobs;
 use crate::blocking::Waiter;
@@ -91,9 +93,10 @@ pub struct Cluster {
     paused_until: AtomicI64,
     /// The core wants to know when this offset is applied.
     awaited_offset: AtomicU64,
-    /// Connections to the servers that keys were moved to.
-    /// Kept for MIGRATE.
+    /// Connections to the servers that keys were moved to, kept for the next MIGRATE.
     pub migrations: Connections,
+    /// The keys that MIGRATE is moving.
+    pub in_flight: InFlight,
     /// Slots that move whole.
     pub slot_jobs: SlotJobs,
     /// Bytes that wait to be sent, by link, where there are any.
@@ -121,6 +124,7 @@ impl Cluster {
             paused_until: AtomicI64::new(0),
             awaited_offset: AtomicU64::new(u64::MAX),
             migrations: Connections::default(),
+            in_flight: InFlight::default(),
             slot_jobs: SlotJobs::default(),
             backlogs: Mutex::default(),
             links: AtomicUsize::new(0),

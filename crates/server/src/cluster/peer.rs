@@ -84,6 +84,11 @@ impl Peer {
         self.host == host && self.port == port && self.auth == *auth
     }
 
+    /// Whether an idle connection is still open: the other side may have timed it out, or been restarted.
+    pub fn is_open(&self) -> bool {
+        matches!(self.stream.read(&mut [0]), ReadOutcome::WouldBlock)
+    }
+
     /// Sends requests of one reply each (ASKING before one does not count); which of them succeeded, and the first refusal.
     ///
     /// # Errors

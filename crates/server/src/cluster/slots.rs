@@ -73,13 +73,13 @@ fn delete_in(
 ) {
     loop {
         let keys = server.keyspace.keys_in_slot(db, slot, TOGETHER);
-        if keys.is_empty() || server.replication.is_replica() {
+        if keys.is_empty() {
             return;
         }
         // With the state of the applier, so that no snapshot is cut between the change and its record, nor does the slot come
         // back meanwhile.
         let mut applier_state = server.applier_state.lock();
-        if !may_go(&server.cluster.table(), slot) {
+        if server.replication.is_replica() || !may_go(&server.cluster.table(), slot) {
             return;
         }
         let (mut ready, mut rng) = (Vec::new(), Rng::new(1));

@@ -1,0 +1,109 @@
+//! What happens to keys while MIGRATE waits for its target, between real processes.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    reason = "a test stops where it is surprised"
+)]
+
+use std::io::Write;
+
+mod harness;
+
+use harness::follower::Follower;
+use harness::nodes::{ask, id_of, join};
+use harness::{Client, Folder, Server, until};
+use larder_testing::free_ports;
+
+/// A slot of the first node, that of `{b}`, is on its way to the second.
+fn open_slot(folder: &Folder, keys: &[&str]) -> (Vec<Server>, u16, u16) {
+    let source = free_ports(2);
+    let (nodes, target) = (join(folder, source, 2), source + 1);
+    for key in keys {
+        assert_eq!(ask(source, &format!("SET {key} old")), "OK");
+    }
+    assert_eq!(ask(target, &format!("CLUSTER SETSLOT 3300 IMPORTING {}", id_of(source))), "OK");
+    assert_eq!(ask(source, &format!("CLUSTER SETSLOT 3300 MIGRATING {}", id_of(target))), "OK");
+    (nodes, source, target)
+}
+
+fn send_migrate(source: u16, target: u16, keys: &str) -> Client {
+    let mut client = Client::to(source);
+    let line = format!("MIGRATE 127.0.0.1 {target} \"\" 0 60000 REPLACE KEYS {keys}\r\n");
+    client.0.get_mut().write_all(line.as_bytes()).unwrap();
+    client
+}
+
+/// Begins a MIGRATE whose keys are read, and wait at the target until CLIENT UNPAUSE there.
+fn begin_held(source: u16, target: u16, keys: &str) -> Client {
+    assert_eq!(ask(target, "CLIENT PAUSE 60000 WRITE"), "OK");
+    let client = send_migrate(source, target, keys);
+    until("the keys are sent", || ask(target, "INFO clients").contains("blocked_clients:1"));
+    client
+}
+
+fn answer(mut client: Client) -> String {
+    let mut texts = Vec::new();
+    client.reply(&mut texts);
+    texts.join(" ")
+}
+
+#[test]
+fn a_key_that_is_deleted_on_its_way_is_neither_read_nor_overwritten_by_its_old_value() {
+    let folder = Folder::new("migrate-deleted");
+    let keys = ["{b}gone", "{b}again", "{b}same"];
+    let (_nodes, source, target) = open_slot(&folder, &keys);
+    let migrate = begin_held(source, target, "{b}gone {b}again {b}again {b}same {b}never");
+    assert_eq!(ask(source, "DEL {b}gone {b}again"), "2");
+    assert_eq!(ask(source, "GET {b}gone"), "nil");
+    assert_eq!(ask(source, "SET {b}again new"), "OK");
+    assert!(ask(source, "GET {b}never").starts_with("ASK "));
+    assert_eq!(ask(target, "CLIENT UNPAUSE"), "OK");
+    assert_eq!(answer(migrate), "OK");
+    assert_eq!(ask(source, "CLUSTER COUNTKEYSINSLOT 3300"), "0");
+    assert!(ask(source, "GET {b}gone").starts_with("ASK "));
+    let values = keys.map(|key| Follower::to(source).ask(key, &format!("GET {key}")));
+    assert_eq!(values, ["nil", "new", "old"]);
+}
+
+#[test]
+fn a_key_that_two_commands_move_arrives() {
+    let folder = Folder::new("migrate-twice");
+    let (_nodes, source, target) = open_slot(&folder, &["{b}key"]);
+    let first = begin_held(source, target, "{b}key");
+    let second = send_migrate(source, target, "{b}key");
+    until("both run", || ask(source, "INFO clients").contains("blocked_clients:2"));
+    assert_eq!(ask(target, "CLIENT UNPAUSE"), "OK");
+    assert_eq!([answer(first), answer(second)], ["OK", "NOKEY"]);
+    assert_eq!(Follower::to(source).ask("{b}key", "GET {b}key"), "old");
+}
+
+#[test]
+fn a_server_that_has_become_a_replica_deletes_nothing() {
+    let folders =
+        ["source", "target", "replica"].map(|name| Folder::new(&format!("migrate-{name}")));
+    let [source, target] = [0, 1].map(|at| Server::in_folder(&folders[at], &[]));
+    let replica =
+        Server::in_folder(&folders[2], &["--replicaof", "127.0.0.1", &source.port.to_string()]);
+    assert_eq!(source.ask("SET key value"), ["OK"]);
+    until("it follows", || {
+        replica.ask("GET key") == ["value"] && source.ask("INFO")[0].contains("state=online")
+    });
+    let migrate = begin_held(source.port, target.port, "key");
+    assert_eq!(source.ask("FAILOVER"), ["OK"]);
+    until("the roles are exchanged", || source.ask("INFO")[0].contains("master_link_status:up"));
+    assert_eq!(target.ask("CLIENT UNPAUSE"), ["OK"]);
+    assert!(answer(migrate).starts_with("ERR This server became a replica"));
+    assert_eq!(source.ask("GET key"), ["value"]);
+}
+
+#[test]
+fn a_kept_connection_that_the_target_has_closed_is_replaced() {
+    let folder = Folder::new("migrate-closed");
+    let (_nodes, source, target) = open_slot(&folder, &["{b}1", "{b}2"]);
+    assert_eq!(answer(send_migrate(source, target, "{b}1")), "OK");
+    assert_ne!(ask(target, "CLIENT KILL TYPE normal"), "0");
+    until("it is closed", || ask(target, "INFO clients").contains("connected_clients:1\r"));
+    assert_eq!(answer(send_migrate(source, target, "{b}2")), "OK");
+}

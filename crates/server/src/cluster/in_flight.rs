@@ -1,0 +1,74 @@
+//! Keys that a MIGRATE is busy with. Such a key is this node's until the target has its last state, even if a client deletes it
+//! meanwhile: a client that was sent to the target would read the old value there, or write one that MIGRATE then overwrites.
+//! It knows no values and no connections.
+
+use std::collections::BTreeSet;
+
+use larder_store::DbIndex;
+use parking_lot::{Condvar, Mutex};
+
+use crate::by_slot::{self, Name};
+
+/// See the head of this file.
+#[derive(Default)]
+pub struct InFlight {
+    keys: Mutex<Keys>,
+    released: Condvar,
+}
+
+#[derive(Default)]
+struct Keys {
+    /// Named by a MIGRATE that runs.
+    claimed: BTreeSet<Name>,
+    /// Those of them that were here, and have not left yet.
+    held: BTreeSet<Name>,
+}
+
+/// The keys of one MIGRATE, until it is dropped.
+pub struct Claim<'f> {
+    all: &'f InFlight,
+    db: DbIndex,
+    keys: &'f [Vec<u8>],
+}
+
+impl InFlight {
+    /// Waits until no other MIGRATE names one of the keys: each would take the other's deletion for a client's, and repeat it at
+    /// the target.
+    pub fn claim<'f>(&'f self, db: DbIndex, keys: &'f [Vec<u8>]) -> Claim<'f> {
+        let names: Vec<Name> = keys.iter().map(|key| by_slot::name(db, key)).collect();
+        let mut all = self.keys.lock();
+        while names.iter().any(|name| all.claimed.contains(name)) {
+            self.released.wait(&mut all);
+        }
+        all.claimed.extend(names);
+        Claim { all: self, db, keys }
+    }
+
+    /// Whether requests for a key are served here, whether it exists or not.
+    pub fn holds(&self, db: DbIndex, key: &[u8]) -> bool {
+        self.keys.lock().held.contains(&by_slot::name(db, key))
+    }
+}
+
+impl Claim<'_> {
+    /// A key is here and will be sent. The caller holds its slot.
+    pub fn hold(&self, key: &[u8]) {
+        self.all.keys.lock().held.insert(by_slot::name(self.db, key));
+    }
+
+    /// A key is the target's now. The caller holds its slot, and has deleted it.
+    pub fn release(&self, key: &[u8]) {
+        self.all.keys.lock().held.remove(&by_slot::name(self.db, key));
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        let mut all = self.all.keys.lock();
+        for name in self.keys.iter().map(|key| by_slot::name(self.db, key)) {
+            all.claimed.remove(&name);
+            all.held.remove(&name);
+        }
+        self.all.released.notify_all();
+    }
+}
