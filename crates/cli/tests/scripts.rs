@@ -372,3 +372,19 @@ fn info_tells_what_interpreters_keep() {
     assert!((1_000_000..1_100_000).contains(&for_functions), "{for_functions}");
     assert_eq!(bytes("used_memory_vm_total"), for_scripts + for_functions);
 }
+
+#[test]
+fn monitor_shows_the_commands_of_scripts() {
+    let folder = Folder::new("script-monitor");
+    let server = Server::in_folder(&folder, &[]);
+    let mut monitor = server.connect();
+    assert_eq!(monitor.ask("MONITOR"), ["OK"]);
+    // Under the lock of its slot, and in the exclusive section.
+    for (first, db) in [("ping", 0), ("select', '3", 3)] {
+        let script = format!("redis.call('{first}') return redis.call('set', KEYS[1], 'value')");
+        assert_eq!(server.ask(&format!("EVAL \"{script}\" 1 key")), ["OK"]);
+        let lines = [(); 3].map(|()| reply(&mut monitor));
+        assert!(lines[0].contains("] \"EVAL\" ") && lines[1].contains(" lua] "), "{lines:?}");
+        assert!(lines[2].ends_with(&format!("[{db} lua] \"set\" \"key\" \"value\"")), "{lines:?}");
+    }
+}

@@ -314,7 +314,7 @@ fn unless_zero(millis: u64) -> Duration {
     if millis == 0 { Duration::MAX } else { Duration::from_millis(millis) }
 }
 
-/// Enters a command of the script in the statistics.
+/// Enters a command of the script in the statistics, and shows it to MONITOR.
 fn enter(
     session: &mut Session<'_, '_, '_>,
     request: &Request<'_>,
@@ -325,6 +325,11 @@ fn enter(
     let nanos = Ticks::now().nanos_since(begun);
     let ran = CompletedCommand { entry: request.entry, args: request.args, nanos, failed, reply };
     session.runner.recorder().enter(session.client, &ran);
+    session.client.totals.commands += 1;
+    let (server, command) = (session.runner.server, request.entry.command);
+    if !server.monitors.is_idle() && dispatch::is_shown(command, request.args) {
+        server.monitors.show_from(server, session.client.db, &"lua", command, request.args);
+    }
 }
 
 impl Host for ScriptHost<'_, '_, '_, '_, '_> {
