@@ -35,6 +35,12 @@ impl ScriptFlags {
         Self::NAMED.iter().find(|(known, _)| known.as_bytes() == name).map(|&(_, flag)| flag)
     }
 
+    /// Those of a script; `None` if its shebang is wrong.
+    #[must_use]
+    pub fn of_source(source: &[u8]) -> Option<ScriptFlags> {
+        script_head(source).ok().map(|(flags, _)| flags)
+    }
+
     /// Whether all of `flags` are set.
     #[must_use]
     pub fn has(self, flags: ScriptFlags) -> bool {

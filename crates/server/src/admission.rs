@@ -3,12 +3,14 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
-use larder_commands::{Args, Flags};
+use larder_commands::{Args, Command, Flags};
 use larder_engine::registry::{Entry, RegisteredCommand};
 use larder_engine::request::may_write;
 use larder_net::Stream;
 
 use crate::client::{Admitted, Client};
+use crate::functions::FunctionRegistry;
+use crate::script_flags::declares_writes;
 use crate::server::Server;
 
 impl Server {
@@ -28,12 +30,22 @@ impl Server {
             return false;
         }
         let queued = || client.multi.iter().flat_map(|multi| &multi.queue);
-        let writes = may_write(command.flags)
-            || *is_exec
-                && queued()
-                    .filter_map(|queued| self.registry.find(queued.first()?))
-                    .any(|entry| may_write(entry.command.flags));
+        let queued_writes = |words: &Vec<Vec<u8>>| {
+            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+            let args = Args::new(&words);
+            self.registry.find(args.at(0)).is_some_and(|entry| self.may_write(entry.command, args))
+        };
+        let writes = self.may_write(command, args) || *is_exec && queued().any(queued_writes);
         self.is_paused(writes, now)
+    }
+
+    /// Whether a request may add to the journal.
+    fn may_write(&self, command: &Command, args: Args<'_>) -> bool {
+        if command.name == "function" {
+            return FunctionRegistry::is_change(args);
+        }
+        may_write(command.flags)
+            && declares_writes(&self.scripts.known, &self.functions, args) != Some(false)
     }
 
     /// Whether a connection may stay: answers and drops it if not.

@@ -29,6 +29,7 @@ use crate::execution::{self, Recording};
 use crate::pubsub::Address;
 use crate::recorder::{CommandRecorder, CompletedCommand};
 use crate::request::Request;
+use crate::script_flags::declares_writes;
 use crate::server::{Server, now};
 use crate::stats::{CommandStats, Stats};
 use crate::users;
@@ -120,7 +121,10 @@ impl CommandRunner<'_> {
             let sub = entry.command.subcommand(args).map(|(_, sub)| sub.flags);
             let (start, wanted) = (client.out.len(), takes_reply(client));
             let mut flags = sub.unwrap_or(entry.command.flags);
-            if crate::control::announces_writes(self.server, args) {
+            // EXEC is judged like a write, then.
+            if declares_writes(&self.server.scripts.known, &self.server.functions, args)
+                == Some(true)
+            {
                 flags = flags.or(Flags::WRITE);
             }
             crate::transactions::queue(self.server, client, args, flags);

@@ -29,6 +29,7 @@ pub mod recorder;
 pub mod registry;
 pub mod replication;
 pub mod reply_budget;
+mod script_flags;
 pub mod server;
 pub mod shutdown;
 pub mod slot_stats;

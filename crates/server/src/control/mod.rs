@@ -31,7 +31,7 @@ use larder_protocol::reply::Reply;
 use larder_store::keyspace::Located;
 use larder_store::{DbIndex, View};
 
-pub use self::scripting::{announces_writes, answer_beside_script};
+pub use self::scripting::answer_beside_script;
 use crate::blocking::Waiter;
 use crate::client::Client;
 use crate::dispatch::{self, CommandRunner, Others, Verdict};

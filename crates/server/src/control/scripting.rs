@@ -22,7 +22,6 @@ use super::{ControlCommand, Session, named};
 use crate::cluster::judge;
 use crate::dispatch::{self, OUT_OF_MEMORY, Verdict};
 use crate::functions::fault;
-use crate::server::Server;
 pub use attendant::answer_beside_script;
 use host::{Locked, ScriptHost};
 use interpreter::interpret;
@@ -184,22 +183,6 @@ fn eval_known(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
 
 fn count_keys(args: Args<'_>) -> Result<usize, CommandError> {
     check_count(parse_i64(args.at(2)).ok_or(CommandError::NOT_INTEGER)?, args)
-}
-
-/// Whether a script that is queued says of itself that it may write: then EXEC is judged like a write.
-pub fn announces_writes(server: &Server, args: Args<'_>) -> bool {
-    let source = args.at(1);
-    let script = match () {
-        () if args.is(0, "EVAL") && source.starts_with(b"#!") => {
-            Script::new(source).ok().map(Arc::new)
-        }
-        () if args.is(0, "EVALSHA") => {
-            ScriptDigest::parse(source).and_then(|digest| server.scripts.known.find(&digest))
-        }
-        () => None,
-    };
-    let exempt = [ScriptFlags::COMPATIBLE, ScriptFlags::NO_WRITES];
-    script.is_some_and(|script| !exempt.iter().any(|flag| script.flags().has(*flag)))
 }
 
 /// Whether so many keys can be among the arguments.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use larder_acl::User;
 use larder_base::rng::Rng;
 use larder_commands::{Args, CommandError, Context, Effects, Flags, Run};
+use larder_engine::request::may_write;
 use larder_protocol::Reply;
 use larder_script::{Host, Interruption, LogLevel, ReplicationTargets, ScriptFlags, refusal};
 use larder_store::Settings;
@@ -213,7 +214,8 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let request = Request::resolve(&server.keyspace, entry, args, at);
         let now = self.session.runner.now;
         users::check_script_call(server, self.session.client, &request, now)?;
-        if flags.has(Flags::WRITE) && self.is_read_only {
+        // PUBLISH and PFCOUNT, too: such a script runs while writes are paused, when the journal must not grow.
+        if may_write(flags) && self.is_read_only {
             return Err(CommandError::text(refusal::WRITE_IN_READ_ONLY));
         }
         // What has begun to write is not cut short by a state of the server: that would leave half of it.
