@@ -325,11 +325,9 @@ impl Client {
         self.user.as_ref().map_or(larder_acl::DEFAULT, |user| user.name())
     }
 
-    /// Notes whether the reply of a request acknowledges a write to keys.
+    /// Notes whether the reply of a request acknowledges a write to keys. A script does so by each of its commands.
     pub fn note_write(&mut self, request: &Request<'_>) {
-        let flags = request.entry.command.flags;
-        let may_write = flags.has(Flags::WRITE) || flags.has(Flags::MAY_REPLICATE);
-        let writes = may_write && !request.keys.is_empty();
+        let writes = request.entry.command.flags.has(Flags::WRITE) && !request.keys.is_empty();
         self.wrote |= writes || self.multi.as_ref().is_some_and(|multi| multi.writes);
     }
 

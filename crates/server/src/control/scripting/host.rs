@@ -234,6 +234,9 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         })?;
         self.check_slots(&request)?;
         self.has_written |= flags.has(Flags::WRITE);
+        if server.cluster.is_on() {
+            self.session.client.note_write(&request);
+        }
         Ok(request)
     }
 
