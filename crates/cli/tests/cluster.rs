@@ -197,3 +197,22 @@ fn a_redis_server_is_a_fellow_member() {
     drop(redis);
     up.end();
 }
+
+#[test]
+fn sort_reads_no_keys_that_other_nodes_may_have() {
+    let folder = Folder::new("sort");
+    let port = free_ports(2);
+    let _nodes = harness::nodes::join(&folder, port, 2);
+    let mut client = Client::to(port);
+    assert_eq!(client.ask("RPUSH {b}list 1 2"), ["2"]);
+    assert_eq!(client.ask("MSET {b}weight1 9 {b}weight2 8"), ["OK"]);
+    assert_eq!(client.ask("SORT {b}list BY {b}weight* GET # GET {b}weight*"), ["2", "8", "1", "9"]);
+    assert_eq!(client.ask("SORT {b}list BY nosort"), ["1", "2"]);
+    for pattern in ["weight*", "{a}weight*", "{*}weight", "*{b}", "{}{b}*"] {
+        for (command, option) in [("SORT", "BY"), ("SORT_RO", "GET")] {
+            let answer = client.ask(&format!("{command} {{b}}list {option} {pattern}")).remove(0);
+            let wanted = format!("ERR {option} option of SORT denied in Cluster mode");
+            assert!(answer.starts_with(&wanted), "{pattern}: {answer}");
+        }
+    }
+}

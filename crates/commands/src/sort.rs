@@ -3,7 +3,8 @@
 
 use std::cmp::Ordering;
 
-use larder_base::number;
+use larder_base::slot::hash_tag;
+use larder_base::{Slot, number};
 use larder_store::{Deadline, End, EventClass, Hash, Kind, List, Set, SortedSet, Text, Typed};
 
 use crate::args::Args;
@@ -120,6 +121,23 @@ impl Options<'_> {
     /// A pattern without a star names no key that depends on the element: nothing to sort by.
     fn unsorted(&self) -> bool {
         self.by.is_some_and(|by| !by.contains(&b'*'))
+    }
+
+    /// Refuses patterns that may lead out of the slot of `key`: in a cluster those keys would be taken for missing.
+    fn check_slots(&self, key: &[u8]) -> Result<(), CommandError> {
+        let leaves = |pattern: &&[u8]| {
+            let star = pattern.iter().position(|byte| *byte == b'*');
+            let Some(fixed) = star.and_then(|star| pattern.get(..star)) else { return false };
+            hash_tag(fixed).len() == fixed.len() || Slot::of_key(fixed) != Slot::of_key(key)
+        };
+        let option = match () {
+            () if self.by.iter().any(leaves) => "BY",
+            () if self.get.iter().any(leaves) => "GET",
+            () => return Ok(()),
+        };
+        Err(CommandError::new(format!(
+            "ERR {option} option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots."
+        )))
     }
 
     /// Whether a pattern leads to fields of hashes.
@@ -255,6 +273,9 @@ fn sort_by(
     args: Args<'_>,
     mut options: Options<'_>,
 ) -> Result<Outcome, CommandError> {
+    if ctx.settings.in_cluster && !ctx.keys.repeats() {
+        options.check_slots(args.at(1))?;
+    }
     let kind = ctx.keys.read_kind(args.at(1));
     // A set has no order of its own, and what is stored or told to a script should not depend on chance.
     let is_kept = options.store.is_some() || ctx.in_script;

@@ -738,6 +738,7 @@ fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
         },
         field_ttl_as_valkey: config.rdb_field_ttl_format == FieldTtlFormat::Valkey,
         skip_checksums: false,
+        in_cluster: config.cluster_enabled,
     }
 }
 

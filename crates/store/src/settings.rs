@@ -51,6 +51,8 @@ pub struct Settings {
     pub field_ttl_as_valkey: bool,
     /// Payloads are judged by what they say alone, not by their checksum (DEBUG, for tests).
     pub skip_checksums: bool,
+    /// Keys of other slots may be on other nodes (`cluster-enabled`).
+    pub in_cluster: bool,
 }
 
 impl Default for Settings {
@@ -66,6 +68,7 @@ impl Default for Settings {
             lazily: Lazily { expired: true, evicted: true, aside: true },
             field_ttl_as_valkey: false,
             skip_checksums: false,
+            in_cluster: false,
         }
     }
 }
