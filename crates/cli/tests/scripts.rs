@@ -388,3 +388,24 @@ fn monitor_shows_the_commands_of_scripts() {
         assert!(lines[2].ends_with(&format!("[{db} lua] \"set\" \"key\" \"value\"")), "{lines:?}");
     }
 }
+
+#[test]
+fn commands_that_would_wait_answer_a_script_at_once() {
+    let folder = Folder::new("script-waits");
+    let server = Server::in_folder(&folder, &[]);
+    let call = |words: &str| server.ask(&format!("EVAL \"return redis.call({words})\" 2 from to"));
+    for words in [
+        "'blpop', KEYS[1], 0",
+        "'brpop', KEYS[1], 'undeclared', 0",
+        "'brpoplpush', KEYS[1], KEYS[2], 0",
+        "'blmove', KEYS[1], KEYS[2], 'left', 'left', 0",
+        "'bzpopmin', KEYS[1], 0",
+        "'bzpopmax', KEYS[1], 0",
+    ] {
+        assert_eq!(call(words), ["nil"], "{words}");
+    }
+    assert_eq!(call("'wait', 1, 0"), ["0"]);
+    assert_eq!(call("'waitaof', 0, 1, 0"), ["0", "0"]);
+    assert_eq!(server.ask("RPUSH from element"), ["1"]);
+    assert_eq!(call("'blpop', KEYS[1], 0"), ["from", "element"]);
+}

@@ -207,7 +207,8 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let flags = sub.map_or(command.flags, |sub| sub.flags.or(command.flags));
         let probes = server.switches.scripts_probe.load(Ordering::Relaxed)
             && matches!(command.name, "debug" | "client");
-        if flags.has(Flags::NOSCRIPT) && !probes {
+        // Those that would wait keep the flag that Redis 7.0 shows, and answer at once as they do since 7.2.
+        if flags.has(Flags::NOSCRIPT) && !flags.has(Flags::BLOCKING) && !probes {
             return Err(CommandError::text(refusal::NOT_ALLOWED));
         }
         let at = entry.one_key.then(|| server.keyspace.locate(args.at(1)));
