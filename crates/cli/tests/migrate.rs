@@ -107,3 +107,24 @@ fn a_kept_connection_that_the_target_has_closed_is_replaced() {
     until("it is closed", || ask(target, "INFO clients").contains("connected_clients:1\r"));
     assert_eq!(answer(send_migrate(source, target, "{b}2")), "OK");
 }
+
+#[test]
+fn transactions_and_scripts_move_keys() {
+    let folders =
+        ["source", "target", "replica"].map(|name| Folder::new(&format!("migrate-at-once-{name}")));
+    let [source, target] = [0, 1].map(|at| Server::in_folder(&folders[at], &[]));
+    let replica =
+        Server::in_folder(&folders[2], &["--replicaof", "127.0.0.1", &source.port.to_string()]);
+    assert_eq!(source.ask("MSET a 1 b 2 c 3"), ["OK"]);
+    until("it follows", || replica.ask("DBSIZE") == ["3"]);
+    let (mut client, port) = (source.connect(), target.port);
+    let migrate = |key: &str| format!("MIGRATE 127.0.0.1 {port} {key} 0 5000");
+    for line in ["MULTI", "INCR a", &migrate("a"), "EXISTS a", &migrate("a")] {
+        client.ask(line);
+    }
+    assert_eq!(client.ask("EXEC"), ["2", "OK", "0", "NOKEY"]);
+    let script = format!("return redis.call('migrate', '127.0.0.1', {port}, KEYS[1], 0, 5000)");
+    assert_eq!(client.ask(&format!("EVAL \"{script}\" 1 b")), ["OK"]);
+    assert_eq!(target.ask("MGET a b c"), ["2", "2", "nil"]);
+    until("the replica has let them go", || replica.ask("KEYS *") == ["c"]);
+}

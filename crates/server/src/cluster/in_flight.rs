@@ -24,6 +24,18 @@ struct Keys {
     held: BTreeSet<Name>,
 }
 
+impl Keys {
+    /// All of them, or none.
+    fn claim(&mut self, db: DbIndex, keys: &[Vec<u8>]) -> bool {
+        let names: Vec<Name> = keys.iter().map(|key| by_slot::name(db, key)).collect();
+        let are_free = !names.iter().any(|name| self.claimed.contains(name));
+        if are_free {
+            self.claimed.extend(names);
+        }
+        are_free
+    }
+}
+
 /// The keys of one MIGRATE, until it is dropped.
 pub struct Claim<'f> {
     all: &'f InFlight,
@@ -35,13 +47,17 @@ impl InFlight {
     /// Waits until no other MIGRATE names one of the keys: each would take the other's deletion for a client's, and repeat it at
     /// the target.
     pub fn claim<'f>(&'f self, db: DbIndex, keys: &'f [Vec<u8>]) -> Claim<'f> {
-        let names: Vec<Name> = keys.iter().map(|key| by_slot::name(db, key)).collect();
         let mut all = self.keys.lock();
-        while names.iter().any(|name| all.claimed.contains(name)) {
+        while !all.claim(db, keys) {
             self.released.wait(&mut all);
         }
-        all.claimed.extend(names);
         Claim { all: self, db, keys }
+    }
+
+    /// The same without waiting.
+    pub fn try_claim<'f>(&'f self, db: DbIndex, keys: &'f [Vec<u8>]) -> Option<Claim<'f>> {
+        let is_claimed = self.keys.lock().claim(db, keys);
+        is_claimed.then(|| Claim { all: self, db, keys })
     }
 
     /// Whether requests for a key are served here, whether it exists or not.

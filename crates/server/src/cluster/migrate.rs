@@ -1,6 +1,7 @@
 //! MIGRATE: keys go to another server, by its own RESTORE, and are deleted here once it has them. Nobody waits meanwhile: a key
 //! that was changed on the way is sent again, the second time with its slot locked, so a key that is written all the time
-//! moves, too. It runs in a thread of its own, and its client waits for the answer.
+//! moves, too. It runs in a thread of its own, and its client waits for the answer; only within a transaction it holds
+//! everybody up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -97,9 +98,14 @@ struct Moving<'w> {
 
 /// Why keys did not move.
 #[derive(Debug, thiserror::Error)]
-enum MigrateError {
+pub enum MigrateError {
+    /// The target did not take them.
     #[error(transparent)]
     Peer(#[from] PeerError),
+    /// A transaction cannot wait for another MIGRATE.
+    #[error("TRYAGAIN Another MIGRATE is moving one of the keys")]
+    Claimed,
+    /// A failover or REPLICAOF came in between.
     #[error(
         "ERR This server became a replica while keys were being moved. They may be on both servers: send MIGRATE with REPLACE to the primary"
     )]
@@ -135,9 +141,44 @@ pub fn run(server: &Server, db: DbIndex, wanted: &Wanted) -> Vec<u8> {
     out
 }
 
+/// Moves keys within a transaction or a script: in the exclusive section, so none of them changes. `delete` is given each key that the
+/// target has taken. False if there is none of the keys.
+///
+/// # Errors
+/// Why some or all of them stay.
+pub fn run_alone(
+    server: &Server,
+    db: DbIndex,
+    wanted: &Wanted,
+    mut delete: impl FnMut(&[u8]),
+) -> Result<bool, MigrateError> {
+    let claim =
+        server.cluster.in_flight.try_claim(db, &wanted.keys).ok_or(MigrateError::Claimed)?;
+    let moving: Vec<Moving<'_>> =
+        wanted.keys.iter().map(|key| Moving { key, changed: Arc::default() }).collect();
+    let migration = Migration { server, db, wanted, claim, was_replica: false };
+    migration.send(&moving, |_, arrived| {
+        arrived.iter().for_each(|one| delete(one.key));
+        Ok(())
+    })
+}
+
 impl<'m> Migration<'m> {
     /// False if there is none of the keys.
     fn run(&self, moving: &[Moving<'_>]) -> Result<bool, MigrateError> {
+        self.send(moving, |peer, arrived| {
+            // What the target has taken goes here, unless it has changed since.
+            let changed = self.delete_unchanged(arrived)?;
+            if changed.is_empty() { Ok(()) } else { self.move_locked(peer, &changed) }
+        })
+    }
+
+    /// Sends the keys that are here, and has `finish` remove those that arrived; false if there are none.
+    fn send(
+        &self,
+        moving: &[Moving<'_>],
+        finish: impl FnOnce(&mut Peer, &[&Moving<'_>]) -> Result<(), MigrateError>,
+    ) -> Result<bool, MigrateError> {
         let Migration { server, wanted, .. } = *self;
         let first = self.requests(moving);
         if first.iter().all(Option::is_none) {
@@ -146,13 +187,9 @@ impl<'m> Migration<'m> {
         let mut peer = server.cluster.migrations.take(server, wanted)?;
         let (sent, refusal) = peer.restore(&wanted.db.to_string(), first)?;
         if !wanted.copy {
-            // What the target has taken goes here, unless it has changed since.
             let arrived: Vec<&Moving<'_>> =
                 moving.iter().zip(&sent).filter(|(_, sent)| **sent).map(|(one, _)| one).collect();
-            let changed = self.delete_unchanged(&arrived)?;
-            if !changed.is_empty() {
-                self.move_locked(&mut peer, &changed)?;
-            }
+            finish(&mut peer, &arrived)?;
         }
         server.cluster.migrations.keep(peer);
         refusal.map_or(Ok(true), |text| Err(PeerError::Refused(text).into()))

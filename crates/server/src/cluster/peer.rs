@@ -33,7 +33,6 @@ pub struct Peer {
     host: String,
     port: u16,
     auth: Auth,
-    introduced: bool,
     /// The database that is selected there.
     selected: Option<String>,
     timeout: Duration,
@@ -67,16 +66,7 @@ impl Peer {
             None => stream,
         };
         let (host, input) = (host.to_owned(), Vec::new());
-        Ok(Peer {
-            stream,
-            host,
-            port,
-            introduced: auth.is_none(),
-            auth,
-            selected: None,
-            timeout,
-            input,
-        })
+        Ok(Peer { stream, host, port, auth, selected: None, timeout, input })
     }
 
     /// Whether it goes there, with this password.
@@ -100,7 +90,8 @@ impl Peer {
     ) -> Result<(Vec<bool>, Option<String>), PeerError> {
         let mut out = Vec::new();
         let mut before = 0;
-        if let Some((user, password)) = self.auth.as_ref().filter(|_| !self.introduced) {
+        // Each time: the password may have changed since this connection was used.
+        if let Some((user, password)) = &self.auth {
             let words = [Some(&b"AUTH"[..]), user.as_deref(), Some(password)];
             encode_command(&mut out, &words.into_iter().flatten().collect::<Vec<_>>());
             before += 1;
@@ -119,7 +110,7 @@ impl Peer {
                 return Err(PeerError::Refused(text));
             }
         }
-        (self.introduced, self.selected) = (true, Some(db.to_owned()));
+        self.selected = Some(db.to_owned());
         let mut succeeded = Vec::with_capacity(requests.len());
         for request in &requests {
             let Some(request) = request else {

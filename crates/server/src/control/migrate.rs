@@ -7,6 +7,8 @@ use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 
 use super::{ControlCommand, Session};
 use crate::cluster::migrate::{self, Wanted};
+use crate::request::Request;
+use crate::transactions::{self, Part};
 use crate::worker_messages::WorkerMessage;
 
 /// Milliseconds where none are given.
@@ -36,7 +38,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
 fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let wanted = read(args)?;
     if session.in_exec {
-        return Err(CommandError::text("ERR MIGRATE is not allowed in transactions"));
+        return run_in_transaction(session, &wanted);
     }
     let server = session.runner.server;
     let Some(entry) = server.registry.find(args.at(0)) else { return Ok(()) };
@@ -58,6 +60,24 @@ fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
         session.client.waiting = None;
         return Err(CommandError::new(format!("ERR No thread to move keys: {error}")));
     }
+    Ok(())
+}
+
+/// A transaction or script has the server to itself, and cannot wait aside.
+fn run_in_transaction(
+    session: &mut Session<'_, '_, '_>,
+    wanted: &Wanted,
+) -> Result<(), CommandError> {
+    let (server, start) = (session.runner.server, session.client.out.len());
+    let moved = migrate::run_alone(server, session.client.db, wanted, |key| {
+        let Some(entry) = server.registry.find_recorded(b"del") else { return };
+        let words = [b"DEL", key];
+        let request = Request::resolve(&server.keyspace, entry, Args::new(&words), None);
+        transactions::run_alone(session, &request, Part::OfTransaction);
+        session.client.out.truncate(start);
+    });
+    let moved = moved.map_err(|error| CommandError::new(error.to_string()))?;
+    session.reply().simple(if moved { "OK" } else { "NOKEY" });
     Ok(())
 }
 
