@@ -125,7 +125,7 @@ fn is_secret(name: &str, args: Args<'_>, at: usize) -> bool {
     let sets = name == "config" && args.is(1, "SET");
     let is_secret_option = |name: &[u8]| {
         let row = std::str::from_utf8(name).ok().and_then(options::find);
-        row.is_some_and(|(_, row, _)| row.kind == options::Kind::Secret)
+        row.is_some_and(|(_, row, _)| row.kind == options::Kind::Secret || row.name == "masteruser")
     };
     sets && at > 2 && is_secret_option(args.at(at - 1))
 }
