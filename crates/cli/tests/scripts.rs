@@ -355,7 +355,7 @@ fn a_script_chooses_which_copies_get_its_writes() {
 #[test]
 fn info_tells_what_interpreters_keep() {
     let folder = Folder::new("interpreter-memory");
-    let server = Server::in_folder(&folder, &[]);
+    let server = Server::in_folder(&folder, &["--workers", "1"]);
     let bytes = |name: &str| -> usize {
         let info = server.ask("INFO memory").remove(0);
         let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -371,6 +371,8 @@ fn info_tells_what_interpreters_keep() {
     let for_functions = bytes("used_memory_vm_functions");
     assert!((1_000_000..1_100_000).contains(&for_functions), "{for_functions}");
     assert_eq!(bytes("used_memory_vm_total"), for_scripts + for_functions);
+    assert_eq!(server.ask("FUNCTION FLUSH"), ["OK"]);
+    assert_eq!(bytes("used_memory_vm_functions"), 0);
 }
 
 #[test]

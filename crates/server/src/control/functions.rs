@@ -3,7 +3,7 @@
 use larder_base::number::parse_i64;
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
-use super::scripting::{Code, EVAL, EVAL_RO, kill, run};
+use super::scripting::{Code, EVAL, EVAL_RO, forget_old_libraries, kill, run};
 use super::{ControlCommand, Session, bad_subcommand, named};
 use crate::durability::record;
 use crate::functions::FunctionRegistry;
@@ -174,6 +174,7 @@ fn change(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
     let server = session.runner.server;
     server.replication.admit(false, true)?;
     let name = server.functions.change(args)?;
+    forget_old_libraries(server);
     session.runner.stats.dirty += 1;
     let db = session.client.db;
     if let Some(transaction) = &mut session.transaction {

@@ -24,6 +24,7 @@ use crate::dispatch::{self, OUT_OF_MEMORY, Verdict};
 use crate::functions::fault;
 pub use attendant::answer_beside_script;
 use host::{Locked, ScriptHost};
+pub use interpreter::forget_old_libraries;
 use interpreter::interpret;
 use reach::extent_of;
 

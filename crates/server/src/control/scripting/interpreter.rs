@@ -54,6 +54,15 @@ pub(super) fn interpret(
     })
 }
 
+/// The libraries have changed: this thread lets go of the variables of those that are gone. Others do so before their next function.
+pub fn forget_old_libraries(server: &Server) {
+    INTERPRETER.with_borrow_mut(|own| {
+        let Some(own) = own else { return };
+        own.forget_old_libraries(server);
+        own.count([own.interpreter.script_bytes(), own.interpreter.function_bytes()]);
+    });
+}
+
 impl ThreadInterpreter {
     fn new(server: &Server) -> ThreadInterpreter {
         ThreadInterpreter {
