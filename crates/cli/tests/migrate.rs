@@ -128,3 +128,17 @@ fn transactions_and_scripts_move_keys() {
     assert_eq!(target.ask("MGET a b c"), ["2", "2", "nil"]);
     until("the replica has let them go", || replica.ask("KEYS *") == ["c"]);
 }
+
+#[test]
+fn a_key_that_is_called_keys_hides_no_other_from_the_rights() {
+    let folder = Folder::new("migrate-rights");
+    let server = Server::in_folder(&folder, &[]);
+    assert_eq!(server.ask("ACL SETUSER mover on nopass +migrate ~own ~keys"), ["OK"]);
+    let mut client = server.connect();
+    assert_eq!(client.ask("AUTH mover any"), ["OK"]);
+    let mut migrate = |keys: &str| {
+        client.ask(&format!("MIGRATE 127.0.0.1 {} \"\" 0 1000 KEYS {keys}", server.port)).remove(0)
+    };
+    assert!(migrate("secret keys own").starts_with("NOPERM"));
+    assert_eq!(migrate("own keys own"), "NOKEY");
+}

@@ -276,7 +276,7 @@ impl KeySpec {
         KeySpec { flags, begin: Begin::Keyword(word, from), find: Find::ONE }
     }
 
-    /// All keys after a word, which is searched backwards from the end.
+    /// All keys after a word among the options of MIGRATE. `from` is where COMMAND tells clients to search for it.
     pub const fn keywords(word: &'static str, from: i32, flags: &'static str) -> KeySpec {
         let find = Find::Range { last: -1, step: 1, limit: 0 };
         KeySpec { flags, begin: Begin::Keyword(word, from), find }
@@ -326,8 +326,8 @@ impl KeySpec {
                     None => return,
                 }
             }
-            Begin::Keyword(word, from) => match find_word(args, word, from) {
-                Some(at) => at.saturating_add(1),
+            Begin::Keyword(word, _) => match first_migrated(args, word) {
+                Some(at) => at,
                 None => return,
             },
             Begin::LastOption(word, others) => match last_option(args, word, others) {
@@ -400,10 +400,13 @@ fn first_stream(args: Args<'_>) -> Option<i32> {
     None
 }
 
-fn find_word(args: Args<'_>, word: &str, from: i32) -> Option<i32> {
-    let count = to_i32(args.len());
-    let is = |at: &i32| usize::try_from(*at).is_ok_and(|at| args.is(at, word));
-    if from >= 0 { (from..count).find(is) } else { (1..=count.saturating_add(from)).rev().find(is) }
+/// Where the first key behind this word of MIGRATE stands: a password or a key may be called as the word is.
+fn first_migrated(args: Args<'_>, word: &str) -> Option<i32> {
+    let mut at = 6;
+    while at < args.len() && !args.is(at, word) {
+        at += 1 + usize::from(args.is(at, "AUTH")) + 2 * usize::from(args.is(at, "AUTH2"));
+    }
+    (at < args.len()).then(|| to_i32(at + 1))
 }
 
 fn to_i32(len: usize) -> i32 {
@@ -511,7 +514,7 @@ impl Command {
         // MIGRATE has an empty text in the place of its key where it names several behind the word KEYS.
         let several = self.flags.has(Flags::MOVABLE_KEYS)
             && keys.iter().any(|spec| matches!(spec.begin, Begin::Keyword("KEYS", _)));
-        let is_empty = several && args.at(3).is_empty();
+        let is_empty = several && args.at(3).is_empty() && first_migrated(args, "KEYS").is_some();
         let counts =
             move |spec: &KeySpec| !several || matches!(spec.begin, Begin::Keyword(..)) == is_empty;
         keys.iter().filter(move |spec| !spec.flags.contains("not_key") && counts(spec))

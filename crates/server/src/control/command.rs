@@ -188,21 +188,20 @@ fn getkeys(
         return Err(CommandError::text("ERR Invalid command specified"));
     }
     let command = sub.map_or(entry.command, |(_, sub)| sub);
-    if command.keys.is_empty() {
+    if command.keys.iter().all(|spec| spec.flags.contains("not_key")) {
         return Err(CommandError::text("ERR The command has no key arguments"));
     }
     if !command.fits(inner.len()) {
         return Err(CommandError::text("ERR Invalid number of arguments specified for command"));
     }
-    if !command.keys.iter().all(|spec| spec.has_all_keys(inner)) {
-        return Err(INVALID);
-    }
     let mut positions = Vec::new();
-    for spec in command.keys.iter().filter(|spec| !spec.flags.contains("not_key")) {
-        let flags = exact_flags(command.name, spec, inner);
-        spec.positions(inner, |at| positions.push((at, flags)));
+    if command.keys.iter().all(|spec| spec.has_all_keys(inner)) {
+        for spec in entry.command.key_specs(inner) {
+            let flags = exact_flags(command.name, spec, inner);
+            spec.positions(inner, |at| positions.push((at, flags)));
+        }
     }
-    if positions.is_empty() {
+    if positions.is_empty() && !command.flags.has(Flags::NO_MANDATORY_KEYS) {
         return Err(INVALID);
     }
     let mut reply = session.reply();
