@@ -8,6 +8,7 @@
 )]
 
 use std::fs;
+use std::io::Write;
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 
@@ -214,5 +215,22 @@ fn sort_reads_no_keys_that_other_nodes_may_have() {
             let wanted = format!("ERR {option} option of SORT denied in Cluster mode");
             assert!(answer.starts_with(&wanted), "{pattern}: {answer}");
         }
+    }
+}
+
+#[test]
+fn a_flood_of_messages_reaches_another_node_in_order() {
+    const MESSAGES: usize = 100_000;
+    let folder = Folder::new("flood");
+    let port = free_ports(2);
+    let _nodes = harness::nodes::join(&folder, port, 2);
+    let (mut publisher, mut subscriber) = (Client::to(port), Client::to(port + 1));
+    assert_eq!(subscriber.ask("SUBSCRIBE news"), ["subscribe", "news", "1"]);
+    let flood: String = (0..MESSAGES).map(|number| format!("PUBLISH news {number}\r\n")).collect();
+    publisher.0.get_mut().write_all(format!("CLIENT REPLY OFF\r\n{flood}").as_bytes()).unwrap();
+    for number in 0..MESSAGES {
+        let mut heard = Vec::new();
+        subscriber.reply(&mut heard);
+        assert_eq!(heard, ["message", "news", &number.to_string()]);
     }
 }

@@ -2,12 +2,14 @@
 
 use std::collections::VecDeque;
 
-use larder_base::limits::MIB;
+use larder_base::limits::{KIB, MIB};
 
 use super::action::{Frame, Lane};
 
 /// Most bytes of control frames that wait on one link. A peer that leaves so many unread is not alive.
 pub const CONTROL_BYTES_MAX: usize = 16 * MIB;
+/// Short messages are written together up to this: a system call for each would take longer than all else.
+const JOINED_BYTES_MAX: usize = 32 * KIB;
 
 /// The send queue of one link.
 ///
@@ -59,17 +61,26 @@ impl SendQueue {
         if full { Err(QueueFull) } else { Ok(()) }
     }
 
+    /// Whether [`SendQueue::push`] would take this frame.
+    #[must_use]
+    pub fn has_room(&self, frame: &Frame) -> bool {
+        let (waiting, max) = match frame.lane {
+            Lane::Control => (self.control_bytes, CONTROL_BYTES_MAX),
+            Lane::Messages => (self.message_bytes, self.message_bytes_max),
+        };
+        waiting == 0 || waiting.saturating_add(frame.bytes.len()) <= max
+    }
+
     /// Adds a frame.
     pub fn push(&mut self, frame: Frame) -> Result<(), QueueFull> {
-        let len = frame.bytes.len();
-        let (queue, waiting, max) = match frame.lane {
-            Lane::Control => (&mut self.control, &mut self.control_bytes, CONTROL_BYTES_MAX),
-            Lane::Messages => (&mut self.messages, &mut self.message_bytes, self.message_bytes_max),
-        };
-        if *waiting > 0 && waiting.saturating_add(len) > max {
+        if !self.has_room(&frame) {
             return Err(QueueFull);
         }
-        *waiting += len;
+        let (queue, waiting) = match frame.lane {
+            Lane::Control => (&mut self.control, &mut self.control_bytes),
+            Lane::Messages => (&mut self.messages, &mut self.message_bytes),
+        };
+        *waiting += frame.bytes.len();
         queue.push_back(frame);
         Ok(())
     }
@@ -77,11 +88,27 @@ impl SendQueue {
     /// The bytes to write next; `None` if all is written.
     pub fn front(&mut self) -> Option<&[u8]> {
         if self.current.is_none() {
-            let frame = self.control.pop_front().or_else(|| self.messages.pop_front())?;
+            let frame = self.control.pop_front().or_else(|| self.next_messages())?;
             self.current = Some((frame, 0));
         }
         let (frame, written) = self.current.as_ref()?;
         frame.bytes.get(*written..)
+    }
+
+    /// The next message, with the short ones behind it.
+    fn next_messages(&mut self) -> Option<Frame> {
+        let mut bytes = 0;
+        let fits = |frame: &&Frame| {
+            bytes += frame.bytes.len();
+            bytes <= JOINED_BYTES_MAX
+        };
+        let count = self.messages.iter().take_while(fits).count();
+        if count < 2 {
+            return self.messages.pop_front();
+        }
+        let mut joined = Vec::with_capacity(bytes.min(JOINED_BYTES_MAX));
+        self.messages.drain(..count).for_each(|frame| joined.extend_from_slice(&frame.bytes));
+        Some(Frame { bytes: joined.into(), lane: Lane::Messages })
     }
 
     /// The socket took so many bytes of [`SendQueue::front`].
@@ -124,8 +151,8 @@ mod tests {
     fn control_frames_overtake_messages_but_never_cut_one() {
         let mut queue = SendQueue::new(0);
         queue.push(frame(Lane::Messages, 1, 4)).unwrap();
-        queue.push(frame(Lane::Messages, 2, 4)).unwrap();
         assert_eq!(queue.front(), Some(&[1u8; 4][..]));
+        queue.push(frame(Lane::Messages, 2, 4)).unwrap();
         queue.advance(1);
         queue.push(frame(Lane::Control, 3, 4)).unwrap();
         let mut written = Vec::new();
@@ -134,6 +161,19 @@ mod tests {
             queue.advance(1);
         }
         assert_eq!(written, [1, 1, 1, 3, 3, 3, 3, 2, 2, 2, 2]);
+        assert!(queue.is_empty());
+    }
+
+    #[test]
+    fn short_messages_are_written_together() {
+        let mut queue = SendQueue::new(0);
+        for (byte, len) in [(1, 2), (2, 1), (3, JOINED_BYTES_MAX), (4, 1)] {
+            queue.push(frame(Lane::Messages, byte, len)).unwrap();
+        }
+        for wanted in [vec![1, 1, 2], vec![3; JOINED_BYTES_MAX], vec![4]] {
+            assert_eq!(queue.front(), Some(&wanted[..]));
+            queue.advance(wanted.len());
+        }
         assert!(queue.is_empty());
     }
 

@@ -1,7 +1,7 @@
 //! The bus thread: drives the core by time, by what comes over its connections, and by what clients ask, and does what the core
 //! wants done, in its order. It judges nothing itself.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use larder_base::time::Millis;
 use larder_cluster::membership::{
-    Action, Command, Core, Event, Lasting, LinkId, LogLevel, SendQueue, Settings, Start,
+    Action, Command, Core, Event, Frame, Lane, Lasting, LinkId, LogLevel, SendQueue, Settings,
+    Start,
 };
 use larder_net::{
     AcceptError, Interest, Listener, Mailbox, PeerAddr, Reactor, ReadOutcome, Stream, TlsConfig,
@@ -22,6 +23,7 @@ use larder_protocol::reply::Reply;
 
 use super::conf_file::ConfFile;
 use super::moves::{self, Events, Moves};
+use super::outbox::Published;
 use super::{Request, report, slot_import, slots};
 use crate::blocking::Waiter;
 use crate::config::{self, Config, EndpointType};
@@ -34,6 +36,8 @@ use crate::worker_messages::WorkerMessage;
 const LISTENERS_MAX: u64 = 1 << 10;
 /// Connections accepted in one turn.
 const ACCEPTED_MAX: usize = 100;
+/// Published messages times links in one turn.
+const MESSAGE_SENDS_MAX: usize = 8192;
 /// A peer that takes longer to agree on how to encrypt is no node.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// Between two attempts to write nodes.conf.
@@ -75,6 +79,8 @@ pub struct Bus {
     buffer: Vec<u8>,
     /// Links that have more to read than was read.
     left: Vec<u64>,
+    /// Links with published messages that wait for more, to be written together.
+    gathering: HashSet<u64>,
     /// When a refused link was logged last.
     refused: Option<Instant>,
 }
@@ -169,6 +175,7 @@ pub fn start(server: &Arc<Server>) -> Result<(), String> {
         events: Vec::new(),
         buffer: vec![0; 64 * 1024],
         left: Vec::new(),
+        gathering: HashSet::new(),
         refused: None,
     };
     bus.obey();
@@ -224,7 +231,7 @@ impl Bus {
             let cluster = &server.cluster;
             let next = cluster.core.lock().as_ref().map_or(Millis(0), Core::next_tick);
             let wait = u64::try_from(next.since(cluster.clock())).unwrap_or(0);
-            let wait = if self.left.is_empty() { wait } else { 0 };
+            let wait = if self.left.is_empty() && cluster.outbox.bytes() == 0 { wait } else { 0 };
             if let Err(error) =
                 self.reactor.poll(Wait::AtMost(Duration::from_millis(wait)), &mut happened)
             {
@@ -262,8 +269,41 @@ impl Bus {
                 self.tell(Event::Data(report(&server)));
                 self.tell(Event::Tick);
             }
-            self.obey();
+            self.send_messages();
             server.wake_all();
+        }
+    }
+
+    /// Sends a portion of the published messages, and does whatever else the core wants.
+    fn send_messages(&mut self) {
+        let portion =
+            self.server.cluster.outbox.take(1 + MESSAGE_SENDS_MAX / self.links.len().max(1));
+        for Published { channel, message, sharded } in portion {
+            self.events.push(Event::Publish { channel, message, sharded });
+        }
+        self.obey();
+        for token in std::mem::take(&mut self.gathering) {
+            self.flush(token);
+        }
+        // A link may have broken.
+        self.obey();
+    }
+
+    /// Writes a frame, or lets a published message wait for those that follow in this turn.
+    fn send(&mut self, id: LinkId, frame: Frame) {
+        let Some(token) = self.tokens.get(&id).copied() else { return };
+        let is_control = frame.lane == Lane::Control;
+        if self.links.get(&token).is_some_and(|link| !link.queue.has_room(&frame)) {
+            self.flush(token);
+        }
+        let Some(link) = self.links.get_mut(&token) else { return };
+        if link.queue.push(frame).is_err() {
+            self.close(id);
+            self.events.push(Event::Overflowed(id));
+        } else if is_control {
+            self.flush(token);
+        } else {
+            self.gathering.insert(token);
         }
     }
 
@@ -284,11 +324,6 @@ impl Bus {
     fn take(&mut self, request: Request) {
         match request {
             Request::Look => self.obey(),
-            Request::Publish { channel, message, sharded } => {
-                let bytes = channel.len() + message.len();
-                self.server.cluster.messages_waiting.fetch_sub(bytes, Ordering::Relaxed);
-                self.tell(Event::Publish { channel, message, sharded });
-            }
             Request::Command(command, waiter) => self.command(command, Waiting::Client(waiter)),
             Request::Ask(command, sender) => self.command(command, Waiting::Thread(sender)),
             Request::SetSlot(slot, change, patience, waiter) => {
@@ -374,16 +409,7 @@ impl Bus {
             Action::Persist { text, lasting } => self.persist(&text, lasting),
             Action::Connect { link, host, port } => self.connect(link, &host, port),
             Action::Close(link) => self.close(link),
-            Action::Send { link, frame } => {
-                let Some(token) = self.tokens.get(&link).copied() else { return };
-                let Some(entry) = self.links.get_mut(&token) else { return };
-                if entry.queue.push(frame).is_err() {
-                    self.close(link);
-                    self.events.push(Event::Overflowed(link));
-                } else {
-                    self.flush(token);
-                }
-            }
+            Action::Send { link, frame } => self.send(link, frame),
             Action::Follow { host, port, .. } => follow(&server, Primary { host, port }),
             Action::BecomePrimary => server.exclusively(|_| roles::lead(&server)),
             Action::DeleteSlots(gone) => {
@@ -566,10 +592,13 @@ impl Bus {
     fn read(&mut self, token: u64) {
         /// Of one connection in one turn: the others come to speak, too.
         const READS_MAX: usize = 16;
+        /// Likewise: messages for many subscribers take long to deliver.
+        const TIME_MAX: Duration = Duration::from_millis(5);
         if !self.shake(token) {
             return;
         }
-        for _ in 0..READS_MAX {
+        let begun = Instant::now();
+        for _ in (0..READS_MAX).take_while(|reads| *reads == 0 || begun.elapsed() < TIME_MAX) {
             let Some(link) = self.links.get(&token).filter(|link| !link.begun) else { return };
             match link.stream.read(&mut self.buffer) {
                 ReadOutcome::Bytes(count) => {

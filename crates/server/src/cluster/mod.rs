@@ -2,6 +2,7 @@
 //! connects that to the data, the clients and the disk:
 //!
 //! - [`bus`]: the thread that drives the core, with its connections to the other nodes;
+//! - [`outbox`]: published messages that wait for it;
 //! - [`migrate`]: keys that go to another server, over a connection of [`peer`], and are [`in_flight`] meanwhile;
 //! - [`moves`]: replicas hear of slots on the move before that begins;
 //! - [`judge`]: whether this node serves a request, or where the client is to go;
@@ -18,6 +19,7 @@ pub mod in_flight;
 pub mod judge;
 pub mod migrate;
 pub mod moves;
+pub mod outbox;
 pub mod peer;
 pub mod slot_export;
 pub mod slot_import;
@@ -46,25 +48,14 @@ use parking_lot::{Mutex, RwLock};
 
 use self::in_flight::InFlight;
 use self::migrate::Connections;
+use self::outbox::{Outbox, Published};
 use self::slot_jobs::SlotJobs;
 use crate::blocking::Waiter;
 use crate::replication::LinkState;
 use crate::server::{Server, now};
 
-/// Bytes of published messages that may wait for the bus thread. Beyond that messages are dropped, as on a link that is too slow.
-const MESSAGES_BYTES_MAX: usize = 64 * 1024 * 1024;
-
 /// What workers ask of the bus thread.
 pub enum Request {
-    /// A client published a message that the other nodes are to hear.
-    Publish {
-        /// The channel.
-        channel: Vec<u8>,
-        /// The message.
-        message: Vec<u8>,
-        /// It is for this shard only.
-        sharded: bool,
-    },
     /// A subcommand of CLUSTER that changes something; its client waits for the answer.
     Command(Command, Arc<Waiter>),
     /// SETSLOT: its slot, what is to be done, and how long replicas may take to confirm that they know.
@@ -86,7 +77,7 @@ pub struct Cluster {
     /// The state machine, once the data is loaded. The lock is a leaf: it is never held while anything else is locked.
     core: Mutex<Option<Core>>,
     inbox: OnceLock<Mailbox<Request>>,
-    messages_waiting: AtomicUsize,
+    outbox: Outbox,
     /// By the system's clock: from this moment on writes are refused until the core has run again.
     write_until: AtomicI64,
     /// Writes are paused for a failover up to this moment of the system's clock.
@@ -119,7 +110,7 @@ impl Cluster {
             table: RwLock::new(Arc::new(RoutingTable::empty())),
             core: Mutex::default(),
             inbox: OnceLock::new(),
-            messages_waiting: AtomicUsize::new(0),
+            outbox: Outbox::default(),
             write_until: AtomicI64::new(if on { 0 } else { i64::MAX }),
             paused_until: AtomicI64::new(0),
             awaited_offset: AtomicU64::new(u64::MAX),
@@ -280,8 +271,7 @@ impl Cluster {
     /// Bytes of the connections to other nodes, and of what waits to be sent on them.
     pub fn link_bytes(&self) -> usize {
         let waiting: usize = self.backlogs.lock().values().sum();
-        let messages = self.messages_waiting.load(Ordering::Relaxed);
-        self.links.load(Ordering::Relaxed) * bus::LINK_BYTES + waiting + messages
+        self.links.load(Ordering::Relaxed) * bus::LINK_BYTES + waiting + self.outbox.bytes()
     }
 
     /// Runs a command within a transaction, which answers at once; the bus thread does what follows from it right behind.
@@ -311,16 +301,17 @@ impl Cluster {
     /// Hands a request to the bus thread.
     pub fn send(&self, request: Request) {
         let Some(inbox) = self.inbox.get() else { return };
-        if let Request::Publish { channel, message, .. } = &request {
-            let bytes = channel.len() + message.len();
-            let waiting = self.messages_waiting.fetch_add(bytes, Ordering::Relaxed);
-            if waiting.saturating_add(bytes) > MESSAGES_BYTES_MAX.max(bytes) {
-                self.messages_waiting.fetch_sub(bytes, Ordering::Relaxed);
-                return;
-            }
-        }
         inbox.push(request);
         inbox.wake();
+    }
+
+    /// Hands a message to the bus thread that the other nodes are to hear.
+    pub fn publish(&self, published: Published) {
+        if let Some(inbox) = self.inbox.get()
+            && self.outbox.push(published)
+        {
+            inbox.wake();
+        }
     }
 
     /// Lets a replica judge whether it may give up its data for a full copy of its primary's: not where that may have come back

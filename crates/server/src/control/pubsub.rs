@@ -8,7 +8,7 @@ use larder_engine::Engine;
 use larder_protocol::encode::encode_command;
 
 use super::{ControlCommand, Session, bad_subcommand, unknown_subcommand};
-use crate::cluster::Request;
+use crate::cluster::outbox::Published;
 use crate::dispatch;
 use crate::durability::record;
 use crate::names::Names;
@@ -309,7 +309,7 @@ fn publish(
     let count = tell(server, args.at(1), args.at(2));
     if server.cluster.is_on() {
         let (channel, message) = (args.at(1).to_vec(), args.at(2).to_vec());
-        server.cluster.send(Request::Publish { channel, message, sharded });
+        server.cluster.publish(Published { channel, message, sharded });
     }
     match &mut session.postponed {
         _ if !is_followed => {}
