@@ -47,6 +47,11 @@ impl CommandError {
         CommandError(Cow::Owned(text))
     }
 
+    /// A text that is not cut: scripts pass data in their errors, and their memory is its bound.
+    pub fn whole(text: Vec<u8>) -> CommandError {
+        CommandError(Cow::Owned(text))
+    }
+
     /// The wrong number of arguments for a command, named as COMMAND names it ("config|get").
     pub fn arity(name: &str) -> CommandError {
         CommandError::new(format!("ERR wrong number of arguments for '{name}' command"))

@@ -190,8 +190,8 @@ fn recursion_ends() {
 
 #[test]
 fn keys_made_to_collide_use_up_the_budget() {
-    // Lua's hash looks at every second byte of strings this long, so these differ without changing it.
-    let source = "local t, pad = {}, string.rep('x', 20) for i = 0, 1e6 do local s = '' local n = i for b = 1, 20 do s = s .. 'a' .. (n % 2 == 0 and 'b' or 'c') n = (n - n % 2) / 2 end t[s .. pad] = i end";
+    // The hash of strings this long leaves out their first bytes, so these differ without changing it.
+    let source = "local t, pad = {}, string.rep('x', 1100) for i = 0, 1e6 do local s = '' local n = i for b = 1, 20 do s = s .. 'a' .. (n % 2 == 0 and 'b' or 'c') n = (n - n % 2) / 2 end t[s .. pad] = i end";
     let reply = play(source);
     assert!(reply.starts_with(NO_INSTRUCTIONS) || reply.starts_with(NO_MEMORY), "{reply}");
 }

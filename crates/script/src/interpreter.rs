@@ -15,6 +15,7 @@ use crate::library::{Purpose, install, loading_globals, put};
 use crate::lua::heap::{Closure, Function};
 use crate::lua::number::count;
 use crate::lua::op::Prototype;
+use crate::lua::value::until_zero;
 use crate::lua::{Raise, Table, TableId, Value, Vm};
 use crate::scripts::{Script, ScriptDigest};
 
@@ -303,7 +304,7 @@ fn answer(
     if let Value::Table(table) = result
         && let Value::Str(text) = vm.heap.get(table, vm.session.fields.name(Field::Err))
     {
-        let text = vm.heap.strings.bytes(text).to_vec();
+        let text = until_zero(vm.heap.strings.bytes(text)).to_vec();
         return Ok(Some(ScriptError::new(cause_of(vm, table), text)));
     }
     write_result(vm, host, result, reply).map(|()| None)
@@ -355,6 +356,7 @@ fn error_text(vm: &Vm, raise: Raise) -> (Vec<u8>, Cause) {
 /// The error reply for an error that nothing caught. Its frames are still there, so the place is known.
 fn describe(vm: &Vm, raise: Raise, name: &[u8]) -> ScriptError {
     let (mut text, cause) = error_text(vm, raise);
+    text.truncate(until_zero(&text).len());
     text.extend_from_slice(b" script: ");
     text.extend_from_slice(name);
     // The place is that of the function that failed or, if it is one of ours, of its caller.

@@ -133,7 +133,7 @@ pub fn load(
 
 /// An error of a script as a command answers it.
 pub fn fault(error: &ScriptError) -> CommandError {
-    CommandError::quoting(error.text().to_vec())
+    CommandError::whole(error.text().to_vec())
 }
 
 /// Writes a line of a script to the log.

@@ -87,9 +87,9 @@ fn error(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
     else {
         return Err(Raise::Error(value));
     };
-    let Some(position) = vm.position(level) else { return Err(Raise::Error(value)) };
+    // A number becomes a text even where there is no place to put before it.
     let message = vm.string_arg(args, 0)?;
-    let mut text = position.prefix();
+    let mut text = vm.position(level).map(|position| position.prefix()).unwrap_or_default();
     text.extend_from_slice(vm.heap.strings.bytes(message));
     Err(vm.heap.string(&text).map_or_else(|raise| raise, Raise::Error))
 }
@@ -262,18 +262,15 @@ fn to_number(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
     let Ok(base @ 2..=36) = u32::try_from(base) else {
         return Err(vm.argument_error(args, 1, "base out of range"));
     };
-    let value = unsigned(vm.heap.strings.bytes(text), base);
+    let text = vm.heap.strings.bytes(text);
+    vm.heap.strings.charge_bytes(text.len());
+    let value = unsigned(text, base);
     Ok(Returned::One(value.map_or(Value::Nil, |value| Value::Number(number::from_u64(value)))))
 }
 
 /// Reads a number as C's `strtoul` does, with blanks around it.
 fn unsigned(text: &[u8], base: u32) -> Option<u64> {
-    let text = text.trim_ascii();
-    let (is_negative, mut digits) = match text.split_first()? {
-        (b'-', rest) => (true, rest),
-        (b'+', rest) => (false, rest),
-        _ => (false, text),
-    };
+    let (is_negative, mut digits) = number::sign_and_digits(text)?;
     if base == 16 {
         let prefixed = digits.strip_prefix(b"0x").or_else(|| digits.strip_prefix(b"0X"));
         digits = prefixed.filter(|rest| !rest.is_empty()).unwrap_or(digits);
@@ -281,12 +278,13 @@ fn unsigned(text: &[u8], base: u32) -> Option<u64> {
     if digits.is_empty() {
         return None;
     }
-    let mut value = 0_u64;
+    let mut value = Some(0_u64);
     for &byte in digits {
-        let digit = char::from(byte).to_digit(base)?;
-        value = value.saturating_mul(u64::from(base)).saturating_add(u64::from(digit));
+        let digit = u64::from(char::from(byte).to_digit(base)?);
+        value = value.and_then(|value| value.checked_mul(u64::from(base))?.checked_add(digit));
     }
-    Some(if is_negative { value.wrapping_neg() } else { value })
+    // What does not fit is the greatest number, whatever its sign.
+    Some(value.map_or(u64::MAX, |value| if is_negative { value.wrapping_neg() } else { value }))
 }
 
 fn to_string(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {

@@ -2,6 +2,7 @@
 
 use crate::host::Host;
 use crate::lua::number::{self, to_i64};
+use crate::lua::value::until_zero;
 use crate::lua::vm::WHOLE;
 use crate::lua::{Args, Raise, Returned, Vm};
 
@@ -136,7 +137,7 @@ fn convert(
             } else {
                 let shown = form.precision.and_then(|most| bytes.get(..most)).unwrap_or(bytes);
                 // C takes a string to its first zero.
-                let shown = shown.split(|&byte| byte == 0).next().unwrap_or_default();
+                let shown = until_zero(shown);
                 pad(out, form, b"", shown, false);
             }
         }

@@ -3,6 +3,7 @@
 use super::{Functions, natives};
 use crate::host::Host;
 use crate::lua::number::{self, count};
+use crate::lua::value::until_zero;
 use crate::lua::{Args, Raise, Returned, Value, Vm};
 
 /// The functions of `struct`.
@@ -40,8 +41,7 @@ impl Format {
     fn new(vm: &mut Vm, args: Args) -> Result<Format, Raise> {
         let text = vm.string_arg(args, 0)?;
         // C reads a format to its first zero.
-        let text = vm.heap.strings.bytes(text).split(|&byte| byte == 0).next();
-        let text = text.unwrap_or_default().to_vec();
+        let text = until_zero(vm.heap.strings.bytes(text)).to_vec();
         Ok(Format { text, at: 0, is_big_endian: false, alignment: 1 })
     }
 

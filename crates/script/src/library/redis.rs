@@ -6,6 +6,7 @@ use super::reply::{Field, read_reply, single};
 use super::{Functions, natives, put};
 use crate::host::{Host, LogLevel, ReplicationTargets};
 use crate::lua::number;
+use crate::lua::value::until_zero;
 use crate::lua::vm::WHOLE;
 use crate::lua::{Args, Raise, Returned, Table, TableId, Value, Vm};
 use crate::scripts::ScriptDigest;
@@ -186,7 +187,7 @@ fn error_reply(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
     let text = match vm.arg(args, 0) {
         Value::Str(_) if args.count == 1 => {
             let text = vm.string_arg(args, 0)?;
-            vm.heap.strings.bytes(text).to_vec()
+            until_zero(vm.heap.strings.bytes(text)).to_vec()
         }
         _ => {
             let error = error_table(vm, b"ERR wrong number or type of arguments", false)?;
@@ -195,10 +196,12 @@ fn error_reply(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
     };
     let text = text.strip_prefix(b"-").unwrap_or(&text);
     // A single word is no error code.
-    let text = if text.contains(&b' ') { text.to_vec() } else { [b"ERR ", text].concat() };
-    let end = text.iter().rposition(|byte| !matches!(byte, b'\r' | b'\n'));
-    let text = text.get(..end.map_or(0, |end| end + 1)).unwrap_or_default();
-    error_table(vm, text, false).map(Returned::One)
+    let blank = text.iter().position(|&byte| byte == b' ');
+    let (code, mut message) = blank.map_or((b"ERR ".as_slice(), text), |at| text.split_at(at + 1));
+    while let [b'\r' | b'\n', rest @ ..] | [rest @ .., b'\r' | b'\n'] = message {
+        message = rest;
+    }
+    error_table(vm, &[code, message].concat(), false).map(Returned::One)
 }
 
 fn status_reply(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {

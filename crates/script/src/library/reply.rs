@@ -6,6 +6,7 @@ use larder_protocol::{Reply, Version};
 use super::redis::error_table;
 use crate::host::Host;
 use crate::lua::number::{self, count, from_i64};
+use crate::lua::value::until_zero;
 use crate::lua::{Raise, Table, TableId, Value, Vm};
 
 /// Replies within each other that commands give.
@@ -193,10 +194,10 @@ fn write_value(vm: &Vm, value: Value, reply: &mut Reply<'_>, levels: &mut Vec<Le
 fn write_table(vm: &Vm, table: TableId, reply: &mut Reply<'_>, levels: &mut Vec<Level>) {
     let field = |kind: Field| vm.heap.get(table, vm.session.fields.name(kind));
     if let Value::Str(text) = field(Field::Err) {
-        return reply.error_bytes(vm.heap.strings.bytes(text));
+        return reply.error_bytes(until_zero(vm.heap.strings.bytes(text)));
     }
     if let Value::Str(text) = field(Field::Ok) {
-        return write_status(vm.heap.strings.bytes(text), reply);
+        return write_status(until_zero(vm.heap.strings.bytes(text)), reply);
     }
     if let Value::Number(value) = field(Field::Double) {
         return reply.double(value);

@@ -7,7 +7,7 @@ use super::{Functions, natives};
 use crate::host::Host;
 use crate::lua::heap::Closure;
 use crate::lua::number::{self, count};
-use crate::lua::value::{Native, Str};
+use crate::lua::value::{Native, Str, until_zero};
 use crate::lua::vm::WHOLE;
 use crate::lua::{Args, Raise, Returned, Value, Vm};
 
@@ -156,7 +156,7 @@ fn push_captures(vm: &mut Vm, host: &mut dyn Host, text: Str, found: &Found) -> 
 fn find(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let (text, pattern, from) = search_args(vm, args)?;
     let bytes = vm.heap.strings.bytes(pattern);
-    let plain = bytes.split(|&byte| byte == 0).next().unwrap_or_default();
+    let plain = until_zero(bytes);
     let is_plain = !plain.iter().any(|byte| b"^$*+?.([%-".contains(byte));
     if is_plain || vm.arg(args, 3).is_true() {
         let source = vm.heap.strings.bytes(text);

@@ -25,6 +25,8 @@ const PLACES_KEPT: usize = 4096;
 
 /// Bytes that are copied or compared in about the time of one instruction.
 const BYTES_PER_WORK: usize = 64;
+/// Up to this length every byte of a string counts for its hash.
+const HASHED_WHOLE: usize = 1024;
 /// Empty places of a table that are passed in that time.
 const PLACES_PER_WORK: i64 = 8;
 
@@ -604,11 +606,11 @@ impl Heap {
     }
 }
 
-/// The hash of Lua 5.1, which decides the order of `pairs`. It looks at 32 bytes at most; [`Strings::charge`] bounds what keys made to
-/// collide can cost.
+/// The hash that decides the order of `pairs`: over all bytes, as in Redis 7.0. Of a long string it takes 32 samples, as Lua 5.1 does,
+/// or making one would take twice the time. [`Strings::charge`] bounds what keys made to collide can cost.
 pub fn hash(bytes: &[u8]) -> u32 {
     let mut hash = id(bytes.len());
-    let step = (bytes.len() >> 5) + 1;
+    let step = if bytes.len() <= HASHED_WHOLE { 1 } else { (bytes.len() >> 5) + 1 };
     for &byte in bytes.iter().rev().step_by(step).take(bytes.len() / step) {
         let mixed = (hash << 5).wrapping_add(hash >> 2).wrapping_add(u32::from(byte));
         hash ^= mixed;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::number;
+use super::value::until_zero;
 
 /// A token. Names and strings carry their bytes.
 #[derive(Clone, Debug, PartialEq)]
@@ -98,10 +99,7 @@ impl<'s> Lexer<'s> {
             Token::Word(word) => word.as_bytes().to_vec(),
             Token::Other(byte) if byte.is_ascii_control() => format!("char({byte})").into_bytes(),
             Token::Other(byte) => vec![*byte],
-            // C strings end at the first zero.
-            Token::Name(_) | Token::Str(_) | Token::Number(_) => {
-                self.text.split(|&byte| byte == 0).next().unwrap_or_default().to_vec()
-            }
+            Token::Name(_) | Token::Str(_) | Token::Number(_) => until_zero(&self.text).to_vec(),
         }
     }
 

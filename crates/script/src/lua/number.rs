@@ -1,5 +1,7 @@
 //! Numbers as C prints and reads them, and the casts that Lua's semantics ask for. All casts of the interpreter are here.
 
+use super::value::until_zero;
+
 /// A count or index as an identifier in the heap. The memory limit keeps all counts far below 2^32.
 #[inline]
 pub fn id(index: usize) -> u32 {
@@ -141,16 +143,22 @@ pub fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t'..=b'\r')
 }
 
-/// Reads a number as Lua converts strings: blanks around it, decimal or hexadecimal, `inf` and `nan` as C's `strtod` has them.
-pub fn parse(text: &[u8]) -> Option<f64> {
+/// Whether a number has a minus sign, and its digits. There may be blanks around it, and as in C a zero byte ends the text.
+pub fn sign_and_digits(text: &[u8]) -> Option<(bool, &[u8])> {
+    let text = until_zero(text);
     let start = text.iter().position(|&byte| !is_space(byte))?;
     let end = text.iter().rposition(|&byte| !is_space(byte))? + 1;
     let text = text.get(start..end)?;
-    let (negative, digits) = match text.split_first()? {
+    Some(match text.split_first()? {
         (b'-', rest) => (true, rest),
         (b'+', rest) => (false, rest),
         _ => (false, text),
-    };
+    })
+}
+
+/// Reads a number as Lua converts strings: decimal or hexadecimal, `inf` and `nan` as C's `strtod` has them.
+pub fn parse(text: &[u8]) -> Option<f64> {
+    let (negative, digits) = sign_and_digits(text)?;
     let value = match digits.get(..2) {
         Some(b"0x" | b"0X") => parse_hexadecimal(digits.get(2..)?)?,
         _ => parse_decimal(digits)?,

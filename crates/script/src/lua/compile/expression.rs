@@ -342,11 +342,13 @@ impl FunctionState {
     }
 
     /// Goes on if the expression is true, and jumps away otherwise.
+    ///
+    /// Even `false` is tested, as `true` is for the opposite: a bare jump would take along the
+    /// jumps that end at it, and with them values that they were to drop.
     pub fn go_if_true(&mut self, e: &mut Expression) -> Done {
         self.discharge(e);
         let jump = match e.kind {
             Kind::Constant(_) | Kind::Number(_) | Kind::True => NO_JUMP,
-            Kind::False => self.jump(),
             Kind::Jump(jump) => {
                 self.invert(jump);
                 jump
@@ -363,7 +365,6 @@ impl FunctionState {
         self.discharge(e);
         let jump = match e.kind {
             Kind::Nil | Kind::False => NO_JUMP,
-            Kind::True => self.jump(),
             Kind::Jump(jump) => jump,
             _ => self.jump_if(e, true)?,
         };
