@@ -3,11 +3,14 @@
 
 mod script_host;
 
+use larder_protocol::response::Error;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|source: &[u8]| {
     let reply = script_host::run(source, &[]);
-    let whole = larder_protocol::parse(&reply).ok().flatten().map(|(_, len)| len);
-    // Tables deeper than a client reads are no fault of the script's.
-    assert!(whole == Some(reply.len()) || reply.starts_with(b"*1\r\n*1\r\n"));
+    match larder_protocol::parse(&reply) {
+        // Tables deeper than a client reads are no fault of the script's.
+        Err(Error::TooDeep) => {}
+        parsed => assert_eq!(parsed.ok().flatten().map(|(_, len)| len), Some(reply.len())),
+    }
 });
