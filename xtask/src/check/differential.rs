@@ -1,13 +1,14 @@
 //! Differential test: random commands, the same to Larder and to redis-server, every reply compared.
 //! A difference is shrunk to the fewest commands that still show it, on emptied servers. What differs on
 //! purpose stands in `tests/differential-waivers.txt`, each with its reason. `--fields` plays commands on deadlines of
-//! fields, on a newer redis-server (`--peer`, or one that a package carries).
+//! fields, on a newer redis-server (`--peer`, or one that a package carries); `--scripts` plays nothing but scripts and functions.
 
 mod compare;
 mod coverage;
 mod event;
 mod fields;
 pub mod generator;
+mod scripts;
 mod shrink;
 mod stage;
 mod templates;
@@ -70,6 +71,7 @@ const ALL: Subjects = Subjects {
     families: coverage::GROUPS,
     waivers: "tests/differential-waivers.txt",
 };
+const SCRIPTS: Subjects = Subjects { groups: &templates::SCRIPTS, families: &["scripting"], ..ALL };
 const FIELDS: Subjects = Subjects {
     groups: fields::GROUPS,
     families: &["hash"],
@@ -90,6 +92,7 @@ struct Options {
     workers: String,
     tiny: bool,
     fields: bool,
+    scripts: bool,
     peer: Option<String>,
 }
 
@@ -103,16 +106,19 @@ fn options(args: &[String]) -> Result<Options> {
         workers: "1".to_owned(),
         tiny: false,
         fields: false,
+        scripts: false,
         peer: None,
     };
     let mut words = args.iter();
     while let Some(word) = words.next() {
-        if word == "--tiny" {
-            options.tiny = true;
-            continue;
-        }
-        if word == "--fields" {
-            options.fields = true;
+        let switch = match word.as_str() {
+            "--tiny" => Some(&mut options.tiny),
+            "--fields" => Some(&mut options.fields),
+            "--scripts" => Some(&mut options.scripts),
+            _ => None,
+        };
+        if let Some(switch) = switch {
+            *switch = true;
             continue;
         }
         let value = words.next().with_context(|| format!("{word} wants a value"))?;
@@ -135,7 +141,11 @@ fn options(args: &[String]) -> Result<Options> {
 /// Runs until the commands or the seconds are spent.
 pub fn run(args: &[String]) -> Result<Outcome> {
     let options = options(args)?;
-    let subjects = if options.fields { &FIELDS } else { &ALL };
+    let subjects = match (options.fields, options.scripts) {
+        (true, _) => &FIELDS,
+        (false, true) => &SCRIPTS,
+        (false, false) => &ALL,
+    };
     let waivers = Waivers::read(subjects.waivers)?;
     let peer = match &options.peer {
         Some(peer) => peer.clone(),

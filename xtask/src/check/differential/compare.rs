@@ -124,6 +124,10 @@ fn canonical(words: &[Vec<u8>], value: &Value) -> String {
             let none = items.get(1).is_some_and(|name| *name == Value::Null);
             format!("{left} left{}", if none { ", nothing" } else { "" })
         }
+        ("XINFO|CONSUMERS", Value::Array(rows)) => rows.iter().map(consumer).collect(),
+        ("FUNCTION|LIST", Value::Array(libraries)) => pairs(libraries, 1),
+        // Compressed otherwise, and of libraries in any order.
+        ("FUNCTION|DUMP", Value::Bulk(_)) => "a payload".to_owned(),
         ("CLIENT|ID", Value::Integer(_)) => "an id".to_owned(),
         // Lines about the server itself, or in our own words: of the same kind.
         ("CLIENT|INFO" | "CLIENT|LIST", Value::Bulk(_)) => "$lines".to_owned(),
@@ -158,6 +162,20 @@ fn pending(rows: &[Value]) -> String {
         other => vec![render(other)],
     };
     rows.iter().map(|one| row(one).join(" ")).collect::<Vec<_>>().join("; ")
+}
+
+/// A consumer without the time for which it is idle, which comes last.
+fn consumer(row: &Value) -> String {
+    let mut row = row.clone();
+    let idle = match &mut row {
+        Value::Array(parts) => parts.last_mut(),
+        Value::Map(fields) => fields.last_mut().map(|(_, value)| value),
+        _ => None,
+    };
+    if let Some(Value::Integer(idle)) = idle {
+        *idle = 0;
+    }
+    render(&row)
 }
 
 /// HELLO's fields without the version and the connection's number.

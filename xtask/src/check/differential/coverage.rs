@@ -23,6 +23,8 @@ pub const GROUPS: &[&str] = &[
     "pubsub",
     "transactions",
     "connection",
+    "stream",
+    "scripting",
 ];
 
 /// Commands of these groups that are not compared, and why.
@@ -30,6 +32,9 @@ const ABSENT: &[(&str, &str)] = &[
     ("DUMP", "comes with persistence"),
     ("RESTORE", "comes with persistence"),
     ("MIGRATE", "comes with the cluster"),
+    ("SCRIPT|KILL", "needs a slow script"),
+    ("FUNCTION|KILL", "needs a slow function"),
+    ("SCRIPT|DEBUG", "there is no debugger"),
     ("PFDEBUG", "the inside of another program"),
     ("PFSELFTEST", "the inside of another program"),
 ];

@@ -68,7 +68,10 @@ pub fn name(words: &[Vec<u8>]) -> String {
     let first = upper(0).unwrap_or_default();
     let text = String::from_utf8_lossy(&first).into_owned();
     match (&first[..], upper(1)) {
-        (b"CLIENT" | b"OBJECT" | b"PUBSUB" | b"XGROUP" | b"XINFO", Some(second)) => {
+        (
+            b"CLIENT" | b"FUNCTION" | b"OBJECT" | b"PUBSUB" | b"SCRIPT" | b"XGROUP" | b"XINFO",
+            Some(second),
+        ) => {
             format!("{text}|{}", String::from_utf8_lossy(&second))
         }
         _ => text,

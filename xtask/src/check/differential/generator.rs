@@ -5,6 +5,7 @@ use larder_base::rng::Rng;
 
 use super::coverage::Coverage;
 use super::event::{Event, Kind, Words, name};
+use super::scripts;
 use super::templates::{self, PREAMBLE};
 
 const HOSTILE: &[&str] = &[
@@ -35,8 +36,19 @@ const HOSTILE: &[&str] = &[
 
 /// Commands whose number of words is never changed: they take more of them than the oracle's, or would
 /// draw at random, or leave an order open.
-const FIXED: &[&str] =
-    &["ZRANK", "ZREVRANK", "SPOP", "SORT", "SORT_RO", "HELLO", "CLIENT|LIST", "CLIENT|KILL"];
+const FIXED: &[&str] = &[
+    "ZRANK",
+    "ZREVRANK",
+    "SPOP",
+    "SORT",
+    "SORT_RO",
+    "HELLO",
+    "CLIENT|LIST",
+    "CLIENT|KILL",
+    "FUNCTION|LOAD",
+    "FUNCTION|RESTORE",
+    "SCRIPT|LOAD",
+];
 
 /// A part of a template.
 enum Node {
@@ -67,6 +79,8 @@ pub struct Generator {
     /// The moment in the latest id of a stream's entry.
     moment: u64,
     groups: Vec<Group>,
+    /// Some commands are put into scripts.
+    wraps: bool,
 }
 
 impl Generator {
@@ -77,13 +91,15 @@ impl Generator {
 
     /// The sequence of a seed over these templates.
     pub fn new(seed: u64, groups: &[templates::Group]) -> Self {
+        let wraps =
+            groups.iter().flat_map(|group| group.templates).any(|text| text.starts_with("EVAL"));
         let groups = groups.iter().map(|group| Group {
             weight: group.weight,
             kind: group.kind,
             crowd: group.crowd,
             templates: group.templates.iter().map(|text| template(text)).collect(),
         });
-        Generator { rng: Rng::new(seed), moment: 1, groups: groups.collect() }
+        Generator { rng: Rng::new(seed), moment: 1, groups: groups.collect(), wraps }
     }
 
     /// Tells the table which options there are.
@@ -179,6 +195,9 @@ impl Generator {
                     words.insert(at, words[at].clone());
                 }
             }
+            if self.wraps && alone && kind == Kind::Plain && self.rng.below(8) == 0 {
+                words = scripts::wrap(&mut self.rng, &words).unwrap_or(words);
+            }
             events.push(Event { lane, words, kind });
         }
     }
@@ -189,7 +208,7 @@ impl Generator {
                 Node::Word(word) => out.push(word.clone()),
                 Node::Atom(kind) => {
                     let hostile =
-                        !b"rkshltzqgGXLCjJQuaTMBKHN".contains(kind) && self.rng.below(60) == 0;
+                        !b"rkshltzqgGXLCjJQuaTMBKHNAFWYZ".contains(kind) && self.rng.below(60) == 0;
                     let value = match hostile {
                         true => HOSTILE[self.rng.below_usize(HOSTILE.len())].as_bytes().to_vec(),
                         false => self.atom(*kind),
@@ -257,6 +276,11 @@ impl Generator {
                 2 => format!("(m{}", self.rng.below(12)).into_bytes(),
                 _ => format!("[m{}", self.rng.below(12)).into_bytes(),
             },
+            b'A' => scripts::script(&mut self.rng).into_bytes(),
+            b'F' => scripts::library(&mut self.rng).into_bytes(),
+            b'W' => scripts::payload(&mut self.rng),
+            b'Y' => scripts::KNOWN[self.rng.below_usize(scripts::KNOWN.len())].0.into(),
+            b'Z' => scripts::KNOWN[self.rng.below_usize(scripts::KNOWN.len())].1.into(),
             b'H' | b'I' | b'N' | b'R' => self.entry(kind),
             other => self.numeric(other),
         }

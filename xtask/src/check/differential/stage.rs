@@ -93,8 +93,11 @@ impl<'s> Stage<'s> {
         let lanes = Vec::new();
         let mut stage = Stage { servers, waivers, version, wait, control, lanes, found, coverage };
         for wire in &mut stage.control {
-            wire.send(&encoded(&[b"FLUSHALL"]))?;
-            wire.frame()?;
+            for words in [&[&b"FLUSHALL"[..]][..], &[b"SCRIPT", b"FLUSH"], &[b"FUNCTION", b"FLUSH"]]
+            {
+                wire.send(&encoded(words))?;
+                wire.frame()?;
+            }
         }
         for _ in 0..lanes_max {
             let lane = stage.connect()?;

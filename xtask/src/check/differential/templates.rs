@@ -16,6 +16,7 @@
 use super::event::Kind;
 
 /// Templates that are alike in how their replies are read.
+#[derive(Clone, Copy)]
 pub struct Group {
     /// How often it comes.
     pub weight: u64,
@@ -34,6 +35,20 @@ const fn plain(weight: u64, templates: &'static [&'static str]) -> Group {
 /// What every epoch begins with.
 pub const PREAMBLE: &[&str] =
     &["SELECT 1", "SET w0 text", "RPUSH w1 a b", "SELECT 0", "SET w0 text", "RPUSH w1 a b"];
+
+/// Scripts and functions. The generator also puts other commands into scripts.
+#[rustfmt::skip]
+pub const SCRIPTS: [Group; 2] = [
+    plain(12, &[
+        "EVAL $A 1 $s $v", "EVAL $A 1 $s $v", "EVAL $A 1 $s $v", "EVAL $A 1 $s $v", "EVAL_RO $A 1 $s $v", "EVAL $Y <0|1|2|-1|x> $s", "SCRIPT LOAD $Y", "SCRIPT LOAD $Y",
+        "EVALSHA $Z 1 $s [$v]", "EVALSHA_RO $Z 1 $s", "SCRIPT EXISTS ($Z)", "FUNCTION LOAD [REPLACE] $F", "FUNCTION LOAD REPLACE $F",
+        "FCALL <f0|f1|f2|F1> 1 $s $v", "FCALL <f0|f1|f2> 1 $s $v", "FCALL_RO <f0|f1|f2> 1 $s $v", "FCALL f0 <0|3|-1|x> $s",
+    ]),
+    plain(1, &[
+        "SCRIPT FLUSH [SYNC|ASYNC|x]", "SCRIPT KILL", "SCRIPT HELP", "FUNCTION DELETE <lib0|lib1|lib2>", "FUNCTION FLUSH [SYNC|ASYNC|x]", "FUNCTION KILL", "FUNCTION HELP",
+        "FUNCTION LIST [LIBRARYNAME_<lib1|*2|x>] [WITHCODE]", "FUNCTION STATS", "FUNCTION DUMP", "DEL $s", "SET $s $i", "FUNCTION RESTORE $W [FLUSH|APPEND|REPLACE|x]",
+    ]),
+];
 
 #[rustfmt::skip]
 pub const GROUPS: &[Group] = &[
@@ -103,7 +118,7 @@ pub const GROUPS: &[Group] = &[
         "XGROUP CREATECONSUMER $K <g1|g2> <c1|c2>", "XGROUP DELCONSUMER $K <g1|g2> <c1|c2>", "XGROUP HELP", "XGROUP NOSUCH $K",
         "XREADGROUP GROUP <g1|g2> <c1|c2> [COUNT_$x] [NOACK] STREAMS $K $N", "XREADGROUP GROUP <g1|g2> <c1|c2> [COUNT_$n] STREAMS $K $N", "XREADGROUP GROUP g1 c1 [BLOCK_1] STREAMS $K $K $N $N",
         "XACK $K <g1|g2> ($I)", "XPENDING $K <g1|g2>", "XPENDING $K <g1|g2> IDLE 99999999 $R $R $x [c1|c2]", "XCLAIM $K <g1|g2> <c1|c2> <0|99999999> ($I) [IDLE_$n|TIME_$n] [RETRYCOUNT_$x] [FORCE] [JUSTID] [LASTID_$I]",
-        "XAUTOCLAIM $K <g1|g2> <c1|c2> <0|99999999> $R [COUNT_$x] [JUSTID]", "XINFO STREAM $K", "XINFO GROUPS $K", "XINFO GROUPS $K", "XINFO HELP", "XINFO NOSUCH $K",
+        "XAUTOCLAIM $K <g1|g2> <c1|c2> <0|99999999> $R [COUNT_$x] [JUSTID]", "XINFO STREAM $K", "XINFO GROUPS $K", "XINFO CONSUMERS $K <g1|g2>", "XINFO GROUPS $K", "XINFO HELP", "XINFO NOSUCH $K",
     ]),
     // Lexical ranges, over members of one score.
     plain(6, &[
@@ -131,6 +146,7 @@ pub const GROUPS: &[Group] = &[
         "GEORADIUSBYMEMBER $g $e $d <m|km> ASC [STORE_$G|STOREDIST_$z|WITHDIST]", "GEORADIUS $g $c $c $d km [STORE_$G|STOREDIST_$z]",
         "GEORADIUSBYMEMBER_RO $g $e $d <m|km> <ASC|DESC> [COUNT_$n] [WITHDIST] [WITHHASH] [WITHCOORD]", "GEORADIUS_RO $g $c $c $d km ASC store $G",
     ]),
+    SCRIPTS[0], SCRIPTS[1],
     // Blocking commands. In a transaction they never wait.
     plain(1, &["BLPOP $l <-1|x|inf|1e30|nan>", "BZPOPMIN $z <-1|x>", "BLMPOP <-1|x> 1 $l LEFT", "BLMOVE $l $l <LEFT|up> RIGHT <-1|x>"]),
     // What waits for a tick of the servers' clocks: seldom.
