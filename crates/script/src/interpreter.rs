@@ -12,10 +12,10 @@ use crate::host::{Budget, Host, Interruption};
 use crate::library::register::Registered;
 use crate::library::reply::{Field, write_result};
 use crate::library::{Purpose, install, loading_globals, put};
+use crate::lua::c_string::until_zero;
 use crate::lua::heap::{Closure, Function};
 use crate::lua::number::count;
 use crate::lua::op::Prototype;
-use crate::lua::value::until_zero;
 use crate::lua::{Raise, Table, TableId, Value, Vm};
 use crate::scripts::{Script, ScriptDigest};
 

@@ -1,5 +1,6 @@
 //! Lua 5.1 as Redis runs it, in safe Rust. Knows nothing of Redis but the host, which it asks whether to go on.
 
+pub mod c_string;
 pub mod compile;
 pub mod heap;
 mod lexer;

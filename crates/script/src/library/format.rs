@@ -1,8 +1,8 @@
 //! `string.format`: what C's `sprintf` does, as far as Lua 5.1 lets scripts use it.
 
 use crate::host::Host;
+use crate::lua::c_string::until_zero;
 use crate::lua::number::{self, to_i64};
-use crate::lua::value::until_zero;
 use crate::lua::vm::WHOLE;
 use crate::lua::{Args, Raise, Returned, Vm};
 

@@ -2,8 +2,8 @@
 
 use super::{Functions, natives};
 use crate::host::Host;
+use crate::lua::c_string::until_zero;
 use crate::lua::number::{self, count};
-use crate::lua::value::until_zero;
 use crate::lua::{Args, Raise, Returned, Value, Vm};
 
 /// The functions of `struct`.

@@ -5,8 +5,8 @@ use larder_protocol::{Reply, Version};
 
 use super::redis::error_table;
 use crate::host::Host;
+use crate::lua::c_string::until_zero;
 use crate::lua::number::{self, count, from_i64};
-use crate::lua::value::until_zero;
 use crate::lua::{Raise, Table, TableId, Value, Vm};
 
 /// Replies within each other that commands give.

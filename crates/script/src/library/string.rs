@@ -5,9 +5,10 @@ use std::ops::Range;
 use super::pattern::{Capture, Found, Matcher, Trouble};
 use super::{Functions, natives};
 use crate::host::Host;
+use crate::lua::c_string::until_zero;
 use crate::lua::heap::Closure;
 use crate::lua::number::{self, count};
-use crate::lua::value::{Native, Str, until_zero};
+use crate::lua::value::{Native, Str};
 use crate::lua::vm::WHOLE;
 use crate::lua::{Args, Raise, Returned, Value, Vm};
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use super::c_string::until_zero;
 use super::number;
-use super::value::until_zero;
 
 /// A token. Names and strings carry their bytes.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,6 +1,6 @@
 //! Numbers as C prints and reads them, and the casts that Lua's semantics ask for. All casts of the interpreter are here.
 
-use super::value::until_zero;
+use super::c_string::until_zero;
 
 /// A count or index as an identifier in the heap. The memory limit keeps all counts far below 2^32.
 #[inline]

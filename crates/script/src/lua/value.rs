@@ -82,8 +82,3 @@ impl Value {
         }
     }
 }
-
-/// A text as C sees it: Lua and Redis often take no more of it than this.
-pub fn until_zero(text: &[u8]) -> &[u8] {
-    text.split(|&byte| byte == 0).next().unwrap_or_default()
-}

@@ -128,8 +128,14 @@ fn canonical(words: &[Vec<u8>], value: &Value) -> String {
         ("FUNCTION|LIST", Value::Array(libraries)) => pairs(libraries, 1),
         // Compressed otherwise, and of libraries in any order.
         ("FUNCTION|DUMP", Value::Bulk(_)) => "a payload".to_owned(),
+        (name, value) => about_server(name, value).unwrap_or_else(|| render(value)),
+    }
+}
+
+/// Replies about the server itself, or in our own words, need only be of the same kind.
+fn about_server(name: &str, value: &Value) -> Option<String> {
+    Some(match (name, value) {
         ("CLIENT|ID", Value::Integer(_)) => "an id".to_owned(),
-        // Lines about the server itself, or in our own words: of the same kind.
         ("CLIENT|INFO" | "CLIENT|LIST", Value::Bulk(_)) => "$lines".to_owned(),
         ("CLIENT|INFO" | "CLIENT|LIST", Value::Verbatim(format, _)) => {
             format!("{} lines", format.escape_ascii())
@@ -140,8 +146,8 @@ fn canonical(words: &[Vec<u8>], value: &Value) -> String {
             _ => None,
         })),
         ("HELLO", Value::Map(items)) => format!("%{}", hello(items.iter().map(|(k, v)| (k, v)))),
-        _ => render(value),
-    }
+        _ => return None,
+    })
 }
 
 /// What was drawn at random: how much it is.
