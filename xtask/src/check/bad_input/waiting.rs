@@ -110,6 +110,7 @@ fn give_up(scene: &mut Scene) -> Result<()> {
         while Instant::now() < end {
             waits.send_all(&[words(&["PING"]), words(&["BZMPOP", "0", "1", &key, "MIN"])])?;
             waits.read(WAIT)?;
+            until_it_waits(&mut other, id)?;
             other.send_all(&comes_and_goes)?;
             for _ in &comes_and_goes {
                 other.read(WAIT)?;
@@ -122,6 +123,18 @@ fn give_up(scene: &mut Scene) -> Result<()> {
         }
         Ok(())
     })
+}
+
+/// Asks the server: that a request is answered does not say that the one behind it has run.
+fn until_it_waits(asker: &mut Client, id: i64) -> Result<()> {
+    let end = Instant::now() + WAIT;
+    while Instant::now() < end {
+        let line = asker.call(&["CLIENT", "LIST", "ID", &id.to_string()])?;
+        if String::from_utf8_lossy(line.as_bytes().unwrap_or_default()).contains(" flags=b") {
+            return Ok(());
+        }
+    }
+    bail!("client {id} does not begin to wait")
 }
 
 fn words(line: &[&str]) -> Vec<Vec<u8>> {
