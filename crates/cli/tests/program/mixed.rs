@@ -1,22 +1,13 @@
 //! A cluster of three Larder and three redis-server nodes: each pairing of primary and replica, each kind of failover, slots that
 //! move both ways, and messages across.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-mod harness;
-
-use harness::follower::Follower;
-use harness::{Client, Folder, PROGRAM, Server, until};
+use crate::harness::follower::Follower;
+use crate::harness::{Client, Folder, PROGRAM, Server, until};
 use larder_testing::free_ports;
 
 const KEYS: usize = 60;

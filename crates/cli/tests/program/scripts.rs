@@ -1,19 +1,10 @@
 //! Starts the real program with several workers and sends it scripts from several connections: they are atomic beside each other,
 //! and a slow one can be ended. It must never touch a server that it did not start.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::io::{BufRead, BufReader, Write};
 use std::time::{Duration, Instant};
 
-mod harness;
-
-use harness::{Client, Folder, Server};
+use crate::harness::{Client, Folder, Server};
 
 const BUSY: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
@@ -30,7 +21,7 @@ fn reply(client: &mut Client) -> String {
 
 /// Asks until the script is slow enough to be told of, on whichever worker it runs.
 fn wait_for_busy(server: &Server) {
-    harness::until("the server is busy", || server.ask("INFO")[0].starts_with("BUSY"));
+    crate::harness::until("the server is busy", || server.ask("INFO")[0].starts_with("BUSY"));
 }
 
 #[test]
@@ -160,8 +151,8 @@ fn waits_aside(server: &Server) {
         assert_eq!(replies.join(" "), *expected, "{request}");
         assert_eq!(reply(client), "later");
     }
-    harness::until("who has left has written", || free.ask("GET {held}left") == ["1"]);
-    harness::until("what was due is gone", || server.ask("DBSIZE") == ["4"]);
+    crate::harness::until("who has left has written", || free.ask("GET {held}left") == ["1"]);
+    crate::harness::until("what was due is gone", || server.ask("DBSIZE") == ["4"]);
 }
 
 #[test]
@@ -220,7 +211,7 @@ fn who_waits_for_a_slow_script_is_told_so() {
     for expected in [BUSY, "OK", "OK", "QUEUED", "QUEUED", &aborted, "1"] {
         assert_eq!(reply(&mut client), expected);
     }
-    harness::until("both are ended", || client.ask("SCRIPT KILL")[0].starts_with("NOTBUSY"));
+    crate::harness::until("both are ended", || client.ask("SCRIPT KILL")[0].starts_with("NOTBUSY"));
     assert!(running.iter_mut().all(|running| reply(running).starts_with("ERR Script killed")));
     // It waits until it may.
     let mut running = hold(&server, "one");
@@ -328,7 +319,9 @@ fn a_script_chooses_which_copies_get_its_writes() {
     let mut primary = Server::in_folder(&folder, &options);
     let port = primary.port.to_string();
     let replica = Server::in_folder(&other, &["--replicaof", "127.0.0.1", &port]);
-    harness::until("it follows", || replica.ask("INFO")[0].contains("master_link_status:up"));
+    crate::harness::until("it follows", || {
+        replica.ask("INFO")[0].contains("master_link_status:up")
+    });
     let write = |to: &str| format!("redis.set_repl(redis.REPL_{to}) redis.call('incr', '{to}') ");
     let each = ["ALL", "REPLICA", "NONE", "AOF"].map(write);
     // Under the locks of its slots and in the exclusive section; all together and each alone.
@@ -345,7 +338,7 @@ fn a_script_chooses_which_copies_get_its_writes() {
         assert_eq!(server.ask(&format!("MGET ALL {there}")), ["4", "4"]);
         assert_eq!(server.ask(&format!("EXISTS NONE {missing}")), ["0"]);
     };
-    harness::until("it has caught up", || offset(&replica) == offset(&primary));
+    crate::harness::until("it has caught up", || offset(&replica) == offset(&primary));
     holds(&replica, "REPLICA", "AOF");
     primary.signal("-KILL");
     primary.ended();

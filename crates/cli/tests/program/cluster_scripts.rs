@@ -1,18 +1,9 @@
 //! Scripts at a node that has lost the majority of its cluster.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::io::Write;
 
-mod harness;
-
-use harness::nodes::{ask, join};
-use harness::{Client, Folder, until};
+use crate::harness::nodes::{ask, join};
+use crate::harness::{Client, Folder, until};
 use larder_testing::free_ports;
 
 #[test]

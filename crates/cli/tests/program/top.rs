@@ -1,18 +1,9 @@
 //! `larder top` without a terminal, where it prints one table: of a server with a user and TLS, and of an encrypted cluster; and
 //! what it says where it gets no answer.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
-mod harness;
-
 use std::process::{Command, Stdio};
 
-use harness::{Folder, PROGRAM, Server, run, until};
+use crate::harness::{Folder, PROGRAM, Server, run, until};
 use larder_testing::{free_port, free_ports};
 
 /// What `larder top` prints, with these arguments and this password.

@@ -1,16 +1,7 @@
 //! Replicas of the real program that load their primary's data beside their own (`repl-diskless-load swapdb`). It must never talk
 //! to a server that it did not start.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
-mod harness;
-
-use harness::{Folder, Server, until};
+use crate::harness::{Folder, Server, until};
 
 fn has(server: &Server, words: &str) -> bool {
     server.ask("INFO")[0].lines().any(|line| line == words)

@@ -1,21 +1,12 @@
 //! Starts the real program and sends it pipelines whose replies are read late or never. It must never touch a server that it did
 //! not start.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-mod harness;
-
-use harness::{Client, Folder, Server, until};
+use crate::harness::{Client, Folder, Server, until};
 
 /// Many client libraries send a whole pipeline before they read its first reply. More of it than the kernel holds on its way.
 const REQUESTS: usize = 300_000;

@@ -1,21 +1,12 @@
 //! What the append-only file does over the life of the real program: with `appendfsync no`, rewritten by itself, moved in
 //! from Redis 6, torn, with times in it. What it holds in memory meanwhile, other tests know.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
-mod harness;
-
 use std::fs;
 use std::io::Write;
 use std::net::TcpListener;
 use std::time::Duration;
 
-use harness::{Client, Folder, Server, in_log, refusal, until};
+use crate::harness::{Client, Folder, Server, in_log, refusal, until};
 use larder_testing::free_port;
 
 /// A server with an append-only file in a folder, and more options.

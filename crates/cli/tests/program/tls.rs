@@ -1,20 +1,11 @@
 //! TLS as users meet it: redis-cli with and without certificates, large values, pipelines, messages, certificates that are
 //! exchanged while connections go on, and mistakes.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
-mod harness;
-
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use harness::{Client, Folder, Server, in_log, until};
+use crate::harness::{Client, Folder, Server, in_log, until};
 use larder_net::{KeyFile, ReadOutcome, Stream, TlsConfig, Until};
 use larder_testing::free_port;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};

@@ -1,20 +1,11 @@
 //! Clusters of the real program: started by one command, used by redis-cli, mixed with redis-server.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::fs;
 use std::io::Write;
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 
-mod harness;
-
-use harness::{Client, Folder, PROGRAM, Server, until};
+use crate::harness::{Client, Folder, PROGRAM, Server, until};
 use larder_testing::free_ports;
 
 /// A cluster that `larder up` runs.
@@ -203,7 +194,7 @@ fn a_redis_server_is_a_fellow_member() {
 fn sort_reads_no_keys_that_other_nodes_may_have() {
     let folder = Folder::new("sort");
     let port = free_ports(2);
-    let _nodes = harness::nodes::join(&folder, port, 2);
+    let _nodes = crate::harness::nodes::join(&folder, port, 2);
     let mut client = Client::to(port);
     assert_eq!(client.ask("RPUSH {b}list 1 2"), ["2"]);
     assert_eq!(client.ask("MSET {b}weight1 9 {b}weight2 8"), ["OK"]);
@@ -223,7 +214,7 @@ fn a_flood_of_messages_reaches_another_node_in_order() {
     const MESSAGES: usize = 100_000;
     let folder = Folder::new("flood");
     let port = free_ports(2);
-    let _nodes = harness::nodes::join(&folder, port, 2);
+    let _nodes = crate::harness::nodes::join(&folder, port, 2);
     let (mut publisher, mut subscriber) = (Client::to(port), Client::to(port + 1));
     assert_eq!(subscriber.ask("SUBSCRIBE news"), ["subscribe", "news", "1"]);
     let flood: String = (0..MESSAGES).map(|number| format!("PUBLISH news {number}\r\n")).collect();

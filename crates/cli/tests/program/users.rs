@@ -1,20 +1,11 @@
 //! Users of the real program: files that it must refuse as a whole, files that it writes and reads again, and rights that are
 //! gone on every worker at once.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
-mod harness;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use harness::{Client, Folder, Server, refusal};
+use crate::harness::{Client, Folder, Server, refusal};
 use larder_testing::free_port;
 
 const OPEN: &str = "user default on nopass ~* &* +@all";
@@ -162,7 +153,9 @@ fn what_a_user_may_not_do_any_more_ends_on_every_worker() {
     }
     assert_eq!(e.ask("MULTI"), ["OK"]);
     assert_eq!(e.ask("LLEN list"), ["QUEUED"]);
-    harness::until("two wait", || admin.ask("INFO clients")[0].contains("blocked_clients:2\r\n"));
+    crate::harness::until("two wait", || {
+        admin.ask("INFO clients")[0].contains("blocked_clients:2\r\n")
+    });
     assert_eq!(admin.ask("ACL SETUSER u resetkeys resetchannels ~other"), ["OK"]);
     for client in [&mut *a, &mut *b] {
         let mut reply = Vec::new();

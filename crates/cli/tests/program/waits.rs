@@ -1,19 +1,10 @@
 //! Starts the real program and lets its clients wait: for keys, and for a pause to end. It must never touch a server that it did
 //! not start.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
-mod harness;
-
 use std::io::Write;
 use std::time::Duration;
 
-use harness::{Client, Folder, Server, until};
+use crate::harness::{Client, Folder, Server, until};
 
 fn send(client: &mut Client, lines: &str) {
     client.0.get_mut().write_all(lines.as_bytes()).unwrap();

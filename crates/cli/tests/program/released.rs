@@ -2,14 +2,10 @@
 //! left (`dump.rdb` and `appendonlydir`, which hold the same), and what it answered of each key (`expected.tsv`: database,
 //! type, key, deadline, and the value's parts, all escaped as Rust escapes bytes).
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test stops where it is surprised")]
-
-mod harness;
-
 use std::fs;
 use std::path::Path;
 
-use harness::{Client, Folder, Server, until};
+use crate::harness::{Client, Folder, Server, until};
 
 /// A line for each key that a server holds, as `expected.tsv` has them.
 fn content(client: &mut Client) -> Vec<String> {

@@ -1,8 +1,6 @@
 //! What the tests of the real program share: a folder, a free port, a running server, a client. It must never talk to
 //! a server that it did not start.
 
-#![allow(dead_code, reason = "no test uses all of it")]
-
 pub mod follower;
 pub mod nodes;
 
@@ -11,6 +9,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use larder_testing::free_port;
@@ -22,7 +21,9 @@ pub struct Folder(pub PathBuf);
 
 impl Folder {
     pub fn new(name: &str) -> Folder {
-        let path = std::env::temp_dir().join(format!("larder-{name}-{}", std::process::id()));
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let path = std::env::temp_dir().join(format!("larder-{name}-{process}-{number}"));
         fs::create_dir_all(&path).unwrap();
         Folder(path)
     }

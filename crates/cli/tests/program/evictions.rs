@@ -1,18 +1,9 @@
 //! Starts the real program and watches which keys go at the memory limit: no more than the data is too much. It must never touch
 //! a server that it did not start.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::io::Write;
 
-mod harness;
-
-use harness::{Client, Folder, Server, until};
+use crate::harness::{Client, Folder, Server, until};
 
 /// A figure of INFO.
 fn figure(server: &Server, name: &str) -> i64 {

@@ -1,20 +1,11 @@
 //! Ends the real program while a replica lacks something: it is served on, changes nothing, and the end comes, fails or
 //! is called off. The replica is the test itself, which acknowledges when it likes.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::fs;
 use std::io::{BufRead, Read, Write};
 use std::time::Duration;
 
-mod harness;
-
-use harness::{Client, Folder, Server, in_log, until};
+use crate::harness::{Client, Folder, Server, in_log, until};
 
 const REFUSAL: &str = "ERR Errors trying to SHUTDOWN. Check logs.";
 

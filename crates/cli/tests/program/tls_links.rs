@@ -1,20 +1,11 @@
 //! Encrypted links between servers, real Redis among them: replicas, the cluster bus, keys on their way. Their certificates come from
 //! `larder tls-init`.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
-mod harness;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Output, Stdio};
 
-use harness::{Folder, PROGRAM, Server, in_log, until};
+use crate::harness::{Folder, PROGRAM, Server, in_log, until};
 use larder_testing::{free_port, free_ports};
 
 fn run(program: &str, args: &[&str]) -> Output {
@@ -178,7 +169,7 @@ fn one_command_starts_an_encrypted_cluster_and_redis_joins_it() {
 
     // Nothing of it is plain.
     assert!(std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
-    assert_eq!(harness::Client::to(port).ask("PING"), ["closed"]);
+    assert_eq!(crate::harness::Client::to(port).ask("PING"), ["closed"]);
 
     let (own, node) = (port + 3, (port + 3).to_string());
     let mut args = options(&files, own);

@@ -1,21 +1,12 @@
 //! A stream that was written on one server is the same on another, ours or redis-server, whichever way it came there: by replication,
 //! DUMP, the RDB file or the append-only file. It must never touch a server that it did not start.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::fs;
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 
-mod harness;
-
-use harness::{Client, Folder, PROGRAM, Server, until};
+use crate::harness::{Client, Folder, PROGRAM, Server, until};
 use larder_testing::free_port;
 
 const REDIS: &str = "redis-server";

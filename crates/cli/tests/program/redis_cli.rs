@@ -1,22 +1,13 @@
 //! `redis-cli --cluster` with each of its commands, on one cluster that a client writes to and reads from all the time: nothing is
 //! lost, and nothing old is read.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::fs;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-mod harness;
-
-use harness::follower::{Follower, check_all_the_time};
-use harness::{Client, Folder, PROGRAM, Server, until};
+use crate::harness::follower::{Follower, check_all_the_time};
+use crate::harness::{Client, Folder, PROGRAM, Server, until};
 use larder_testing::{free_port, free_ports};
 
 const KEYS: usize = 200;

@@ -1,19 +1,10 @@
 //! Starts the real program with several workers and sends it commands on several connections, without waiting for replies: what
 //! was sent first runs first. It must never touch a server that it did not start.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-mod harness;
-
-use harness::{Client, Folder, Server, until};
+use crate::harness::{Client, Folder, Server, until};
 
 fn send(client: &mut Client, text: &str) {
     client.0.get_mut().write_all(text.as_bytes()).unwrap();

@@ -1,21 +1,12 @@
 //! Slots that move whole (CLUSTER MIGRATESLOTS) between real processes: under load, and when a node dies on the way.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-mod harness;
-
-use harness::follower::{Follower, check_all_the_time};
-use harness::nodes::{ask, id_of, join, node};
-use harness::{Client, Folder, until};
+use crate::harness::follower::{Follower, check_all_the_time};
+use crate::harness::nodes::{ask, id_of, join, node};
+use crate::harness::{Client, Folder, until};
 use larder_testing::free_ports;
 
 const KEYS: usize = 200;

@@ -1,18 +1,9 @@
 //! What the program says of itself for shells, `man` and a first configuration: complete, and accepted by who reads it. Starts the
 //! real program, and bash where it is there.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::process::Command;
 
-mod harness;
-
-use harness::{Folder, PROGRAM, run};
+use crate::harness::{Folder, PROGRAM, run};
 
 fn printed(args: &[&str]) -> String {
     let output = run(args);
@@ -22,7 +13,7 @@ fn printed(args: &[&str]) -> String {
 
 /// All options that CONFIG GET shows, from the page that lists them.
 fn options() -> Vec<&'static str> {
-    let rows = include_str!("../../../docs/configuration.md").lines();
+    let rows = include_str!("../../../../docs/configuration.md").lines();
     let rows = rows.filter(|row| row.starts_with("| `") && !row.contains(", hidden |"));
     let names: Vec<&str> = rows.map(|row| row.split('`').nth(1).unwrap()).collect();
     assert!(names.len() > 150, "{}", names.len());

@@ -1,19 +1,10 @@
 //! FAILOVER of the real program to a replica that the test plays, and that does what no real one would do in time.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::time::Duration;
 
-mod harness;
-
-use harness::{Client, Folder, Server, until};
+use crate::harness::{Client, Folder, Server, until};
 
 /// A replica that follows, and where it can be reached.
 struct Replica {

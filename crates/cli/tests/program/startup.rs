@@ -1,13 +1,6 @@
 //! Starts the real program: configurations that it must refuse with a reason, and such that it must obey. Talks to
 //! it as a client does, and must never touch a server that it did not start.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::ffi::OsStr;
 use std::fs;
 use std::io::Write;
@@ -17,9 +10,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-mod harness;
-
-use harness::{Client, Folder, PROGRAM, Server, refusal, run, until};
+use crate::harness::{Client, Folder, PROGRAM, Server, refusal, run, until};
 use larder_testing::free_port;
 
 #[test]

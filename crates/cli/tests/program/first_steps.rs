@@ -1,18 +1,9 @@
 //! What a new user types first, and gets wrong: each is answered by what was meant. Starts the real program, and must never
 //! touch a server that it did not start.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::fs;
 
-mod harness;
-
-use harness::{Folder, Server, in_log, refusal, run};
+use crate::harness::{Folder, Server, in_log, refusal, run};
 
 #[test]
 fn help_and_version_are_found_wherever_they_are_looked_for() {

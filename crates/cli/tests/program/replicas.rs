@@ -1,21 +1,12 @@
 //! Replicas of the real program: those who wait share a copy, those who ask are shown out, and what clients write into
 //! one goes when it is due.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-mod harness;
-
-use harness::{Client, Folder, PROGRAM, Server, in_log, until};
+use crate::harness::{Client, Folder, PROGRAM, Server, in_log, until};
 use larder_testing::free_port;
 
 fn asking(server: &Server) -> Client {

@@ -1,19 +1,10 @@
 //! What happens to keys while MIGRATE waits for its target, between real processes.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
 use std::io::Write;
 
-mod harness;
-
-use harness::follower::Follower;
-use harness::nodes::{ask, id_of, join};
-use harness::{Client, Folder, Server, until};
+use crate::harness::follower::Follower;
+use crate::harness::nodes::{ask, id_of, join};
+use crate::harness::{Client, Folder, Server, until};
 use larder_testing::free_ports;
 
 /// A slot of the first node, that of `{b}`, is on its way to the second.

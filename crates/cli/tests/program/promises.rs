@@ -1,21 +1,12 @@
 //! Promises that only the whole program can keep or break: no secret is shown anywhere, a flush does not make a save
 //! fail, a save has no half transaction, an append-only file that only waits for its sync costs nothing, the log tells local time.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test stops where it is surprised"
-)]
-
-mod harness;
-
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use harness::{Folder, PROGRAM, Server};
+use crate::harness::{Folder, PROGRAM, Server};
 use larder_testing::free_port;
 
 #[test]

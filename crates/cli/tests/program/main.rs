@@ -1,0 +1,37 @@
+//! Tests of the real `larder` program, one module per topic. They form one test program, because linking one
+//! program per topic takes longer than running the tests.
+
+#![allow(
+    clippy::indexing_slicing,
+    clippy::panic,
+    clippy::unwrap_used,
+    reason = "a test stops where it is surprised"
+)]
+
+mod beside;
+mod cluster;
+mod cluster_scripts;
+mod ending;
+mod evictions;
+mod failover;
+mod first_steps;
+mod harness;
+mod manual;
+mod migrate;
+mod mixed;
+mod order;
+mod persistence;
+mod pipelines;
+mod promises;
+mod redis_cli;
+mod released;
+mod replicas;
+mod scripts;
+mod startup;
+mod streams;
+mod tls;
+mod tls_links;
+mod top;
+mod users;
+mod waits;
+mod whole_slots;
