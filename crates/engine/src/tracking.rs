@@ -453,7 +453,8 @@ mod tests {
             cached.add(reader, b"key");
         }
         assert_eq!(cached.items, MANY);
-        assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
+        let is_timed = larder_testing::checks_timing();
+        assert!(!is_timed || begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
     }
 
     #[test]

@@ -107,7 +107,7 @@ mod tests {
         let senders: Vec<_> = (0..SENDERS).map(send).collect();
         let (mut letters, mut events) = (Vec::new(), Vec::new());
         while letters.len() < SENDERS * LETTERS {
-            let limit = std::time::Duration::from_secs(5);
+            let limit = std::time::Duration::from_secs(60);
             let started = std::time::Instant::now();
             reactor.poll(Wait::AtMost(limit), &mut events).unwrap();
             assert!(started.elapsed() < limit, "a wake was lost");

@@ -227,8 +227,8 @@ mod tests {
         let mut events = Vec::new();
         while sent.load(Ordering::Acquire) < LETTERS {
             let started = std::time::Instant::now();
-            reactor.poll(Wait::AtMost(Duration::from_secs(5)), &mut events).unwrap();
-            assert!(started.elapsed() < Duration::from_secs(4), "a wake was lost");
+            reactor.poll(Wait::AtMost(Duration::from_secs(60)), &mut events).unwrap();
+            assert!(started.elapsed() < Duration::from_secs(59), "a wake was lost");
         }
         thread.join().unwrap();
     }

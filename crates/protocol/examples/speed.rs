@@ -1,6 +1,6 @@
 //! Nanoseconds of parsing a request, writing a reply and hashing a key, printed as a table.
 //!
-//! `cargo run --profile quick -p larder-protocol --example speed`
+//! `cargo run --release -p larder-protocol --example speed`
 
 use std::hint::black_box;
 use std::time::Instant;

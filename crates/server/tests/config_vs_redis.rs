@@ -10,11 +10,9 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use larder_server::config::{Config, options};
-use larder_testing::free_port;
+use larder_testing::{Peer, Server};
 
 /// Defaults that differ on purpose, and why.
 const DIFFERENT: &[(&str, &str)] = &[
@@ -113,45 +111,12 @@ const SETS: &[&[(&str, &str)]] = &[
     &[("requirepass", "")],
 ];
 
-struct Redis {
-    child: Child,
-    port: u16,
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
+struct Redis(Server);
 
 impl Redis {
-    /// A server of our own on a free port, or `None` without an installed 7.0.
-    fn start() -> Option<Redis> {
-        let version = Command::new("redis-server").arg("--version").output().ok()?;
-        if !String::from_utf8_lossy(&version.stdout).contains("v=7.0.") {
-            return None;
-        }
-        let port = free_port();
-        let child = Command::new("redis-server")
-            .args(["--save", "", "--port", &port.to_string(), "--dir", "/tmp"])
-            .stdout(Stdio::null())
-            .spawn()
-            .ok()?;
-        let mut redis = Redis { child, port };
-        for _ in 0..400 {
-            assert!(redis.child.try_wait().unwrap().is_none(), "redis-server ended at its start");
-            if TcpStream::connect(("127.0.0.1", port)).is_ok() {
-                return Some(redis);
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        panic!("redis-server does not answer");
-    }
-
     /// Sends one command and reads a status, an error or a list of texts.
     fn ask(&self, words: &[&str]) -> Vec<String> {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
+        let mut stream = TcpStream::connect(("127.0.0.1", self.0.port)).unwrap();
         let mut request = format!("*{}\r\n", words.len());
         for word in words {
             request.push_str(&format!("${}\r\n{word}\r\n", word.len()));
@@ -178,13 +143,8 @@ impl Redis {
 
 #[test]
 fn names_defaults_and_errors_agree() {
-    let Some(redis) = Redis::start() else {
-        // The gate sets it, where nothing may be skipped in silence.
-        let needed = std::env::var_os("LARDER_TESTS_NEED_REDIS").is_some();
-        assert!(!needed, "no redis-server 7.0 is installed");
-        println!("skipped: no redis-server 7.0 is installed");
-        return;
-    };
+    let Some(program) = Peer::Redis70.program() else { return };
+    let redis = Redis(Server::plain(&program, &[]).unwrap());
     let config = Config::default();
     let mut faults = Vec::new();
     for pair in redis.ask(&["CONFIG", "GET", "*"]).chunks(2) {

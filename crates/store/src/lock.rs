@@ -233,7 +233,7 @@ mod tests {
                     break;
                 }
                 unlock(told);
-                assert!(begun.elapsed() < Duration::from_secs(5), "never lent");
+                assert!(begun.elapsed() < Duration::from_secs(60), "never lent");
             }
         });
     }

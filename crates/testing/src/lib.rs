@@ -1,7 +1,15 @@
-//! What the tests of several crates share: free ports, and the Redis and Valkey programs that Larder is tested against.
+//! The one harness that starts servers for tests: free ports, temporary folders, server processes, the Redis and
+//! Valkey releases that Larder is tested against, and waiting for a condition. It must never signal a process that
+//! it did not start.
 
+mod folder;
 mod peer;
 mod ports;
+mod server;
+mod wait;
 
-pub use peer::Peer;
+pub use folder::Folder;
+pub use peer::{Peer, SKIPPED_VARIABLE, is_ci};
 pub use ports::{free_port, free_ports};
+pub use server::{Probe, Server, probe};
+pub use wait::{PATIENCE, TIMING_VARIABLE, checks_timing, until};

@@ -3,29 +3,21 @@
 use std::fs;
 use std::io::Write;
 use std::net::TcpListener;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use crate::harness::{Client, Folder, PROGRAM, Server, until};
-use larder_testing::free_ports;
+use larder_testing::{Peer, free_ports};
 
 /// A cluster that `larder up` runs.
-struct Up {
-    child: Child,
-    port: u16,
-}
+struct Up(larder_testing::Server);
 
 impl Up {
     fn start(folder: &Folder, port: u16, options: &[&str]) -> Up {
         let log = fs::File::create(folder.path("log")).unwrap();
-        let data = folder.path("nodes");
-        let child = Command::new(PROGRAM)
-            .args(["up", "--port", &port.to_string(), "--dir", data.to_str().unwrap()])
-            .args(options)
-            .stdin(Stdio::null())
-            .stdout(log)
-            .spawn()
-            .unwrap();
-        let up = Up { child, port };
+        let mut command = Command::new(PROGRAM);
+        command.args(["up", "--port", &port.to_string(), "--dir"]).arg(folder.path("nodes"));
+        command.args(options).stdin(Stdio::null()).stdout(log);
+        let up = Up(larder_testing::Server::launch_cluster(command, port).unwrap());
         until("the cluster is ready", || {
             fs::read_to_string(folder.path("log")).unwrap().contains("Ready after")
         });
@@ -34,17 +26,9 @@ impl Up {
 
     /// Ends it as Ctrl-C does.
     fn end(mut self) {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
-        assert!(self.child.wait().unwrap().success());
-        assert!(TcpListener::bind(("127.0.0.1", self.port)).is_ok(), "a node is left");
-    }
-}
-
-impl Drop for Up {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.0.signal("-INT").unwrap();
+        assert!(self.0.wait().unwrap().success());
+        assert!(TcpListener::bind(("127.0.0.1", self.0.port)).is_ok(), "a node is left");
     }
 }
 
@@ -67,17 +51,14 @@ fn process_of(port: u16) -> String {
 }
 
 fn redis_cli(args: &[&str]) -> String {
-    let output = Command::new("redis-cli").args(args).stdin(Stdio::null()).output().unwrap();
+    let output = Command::new(Peer::Redis70.tool("redis-cli"))
+        .args(args)
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success(), "{args:?}: {text}");
     text
-}
-
-/// Whether redis-server and redis-cli 7 are there; the gate insists on them.
-fn has_redis() -> bool {
-    let there = Command::new("redis-cli").arg("--version").output().is_ok();
-    assert!(there || std::env::var_os("LARDER_TESTS_NEED_REDIS").is_none(), "no redis-cli");
-    there
 }
 
 #[test]
@@ -128,7 +109,7 @@ fn clients_are_sent_where_they_can_go() {
 
 #[test]
 fn redis_cli_moves_slots_with_their_keys() {
-    if !has_redis() {
+    if Peer::Redis70.is_missing() {
         return;
     }
     let folder = Folder::new("reshard");
@@ -151,7 +132,7 @@ fn redis_cli_moves_slots_with_their_keys() {
 
 #[test]
 fn a_redis_server_is_a_fellow_member() {
-    if !has_redis() {
+    if Peer::Redis70.is_missing() {
         return;
     }
     let folder = Folder::new("mixed");
@@ -164,7 +145,7 @@ fn a_redis_server_is_a_fellow_member() {
     let options = ["--port", &number, "--cluster-enabled", "yes", "--save", ""];
     // It pings twice in that time.
     let options = [&options[..], &["--cluster-node-timeout", "2000"]].concat();
-    let redis = Server::start("redis-server", &options, own, None);
+    let redis = Server::start(&Peer::Redis70.tool("redis-server"), &options, own, None);
     let (any, theirs) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{own}"));
     let id = Client::to(owner).ask("CLUSTER MYID").remove(0);
     let part = ["--cluster-slave", "--cluster-master-id", &id];

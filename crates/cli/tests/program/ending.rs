@@ -6,6 +6,7 @@ use std::io::{BufRead, Read, Write};
 use std::time::Duration;
 
 use crate::harness::{Client, Folder, Server, in_log, until};
+use larder_testing::PATIENCE;
 
 const REFUSAL: &str = "ERR Errors trying to SHUTDOWN. Check logs.";
 
@@ -100,7 +101,7 @@ fn an_end_waits_for_replicas_and_serves_on() {
         assert_eq!(server.ask("GET key"), ["1"], "nothing is changed any more");
         replica.acknowledge(&server);
         assert_eq!(server.ended(), Some(0));
-        assert!(writer.is_closed_within(Duration::from_secs(1)), "it was never answered");
+        assert!(writer.is_closed_within(PATIENCE), "it was never answered");
         assert!(in_log(&folder, "1 of 1 replicas are in sync"));
         assert!(!in_log(&folder, "Lagging replica"));
     }

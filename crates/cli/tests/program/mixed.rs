@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::harness::follower::Follower;
 use crate::harness::{Client, Folder, PROGRAM, Server, until};
-use larder_testing::free_ports;
+use larder_testing::{PATIENCE, Peer, checks_timing, free_ports};
 
 const KEYS: usize = 60;
 
@@ -24,8 +24,9 @@ fn node(folder: &Folder, first: u16, number: usize) -> Server {
     let options = ["--port", &text, "--dir", &place, "--logfile", &log, "--save", ""];
     let cluster = ["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"];
     let sync = ["--repl-diskless-sync-delay", "0"];
+    let redis = Peer::Redis70.tool("redis-server");
     let (program, word) =
-        if number < 3 { (PROGRAM, &["server"][..]) } else { ("redis-server", &[][..]) };
+        if number < 3 { (PROGRAM, &["server"][..]) } else { (redis.as_str(), &[][..]) };
     Server::start(program, &[word, &options, &cluster, &sync].concat(), port, None)
 }
 
@@ -44,8 +45,9 @@ fn slot_map(port: u16) -> BTreeSet<(String, String)> {
     map.filter(|(_, slots)| !slots.is_empty()).collect()
 }
 
-/// One map everywhere within five seconds, and all slots served.
+/// One map everywhere, and all slots served; within five seconds where timing is checked.
 fn agree(first: u16, what: &str) {
+    let limit = if checks_timing() { Duration::from_secs(5) } else { PATIENCE };
     let begun = Instant::now();
     loop {
         let maps: BTreeSet<_> = (first..first + 6).map(slot_map).collect();
@@ -56,7 +58,7 @@ fn agree(first: u16, what: &str) {
         if maps.len() == 1 && served {
             return;
         }
-        assert!(begun.elapsed() < Duration::from_secs(5), "{what}: {maps:?}");
+        assert!(begun.elapsed() < limit, "{what}: {maps:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -90,7 +92,11 @@ fn reshard(first: u16, from: u16, to: u16) {
     let any = format!("127.0.0.1:{first}");
     let args = ["--cluster", "reshard", &any, "--cluster-yes", "--cluster-slots", "25"];
     let ends = ["--cluster-from", &source, "--cluster-to", &target];
-    let output = Command::new("redis-cli").args(args).args(ends).stdin(Stdio::null()).output();
+    let output = Command::new(Peer::Redis70.tool("redis-cli"))
+        .args(args)
+        .args(ends)
+        .stdin(Stdio::null())
+        .output();
     let output = output.unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
@@ -158,9 +164,7 @@ fn publish(first: u16) {
 
 #[test]
 fn both_kinds_of_nodes_make_one_cluster() {
-    let there = Command::new("redis-cli").arg("--version").output().is_ok();
-    assert!(there || std::env::var_os("LARDER_TESTS_NEED_REDIS").is_none(), "no redis-cli");
-    if !there {
+    if Peer::Redis70.is_missing() {
         return;
     }
     let folder = Folder::new("both");

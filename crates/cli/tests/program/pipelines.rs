@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::harness::{Client, Folder, Server, until};
+use larder_testing::{PATIENCE, checks_timing};
 
 /// Many client libraries send a whole pipeline before they read its first reply. More of it than the kernel holds on its way.
 const REQUESTS: usize = 300_000;
@@ -17,8 +18,8 @@ fn a_long_pipeline_is_served_before_its_replies_are_read() {
     let folder = Folder::new("pipeline");
     let server = Server::in_folder(&folder, &[]);
     let mut stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
-    stream.set_write_timeout(Some(Duration::from_secs(20))).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    stream.set_write_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let request = format!("*2\r\n$4\r\nECHO\r\n${}\r\n{TEXT}\r\n", TEXT.len());
     stream.write_all(request.repeat(REQUESTS).as_bytes()).unwrap();
     let reply = format!("${}\r\n{TEXT}\r\n", TEXT.len());
@@ -101,7 +102,7 @@ fn who_publishes_to_many_lets_others_in_between() {
         (0..MESSAGES).for_each(|_| publishing.reply(&mut Vec::new()));
     });
     assert_eq!(other.ask("PING"), ["PONG"]);
-    assert!(!publisher.is_finished());
+    assert!(!checks_timing() || !publisher.is_finished());
     publisher.join().unwrap();
 }
 
@@ -126,7 +127,7 @@ fn who_looks_at_the_configuration_waits_for_nobody() {
     (0..COUNTS).for_each(|_| counting.reply(&mut Vec::new()));
     let counted = Instant::now();
     let first = asking.into_iter().map(|answered| answered.join().unwrap()).min();
-    assert!(first.unwrap() < counted);
+    assert!(!checks_timing() || first.unwrap() < counted);
 }
 
 #[test]
@@ -136,15 +137,18 @@ fn who_was_held_back_goes_on_as_soon_as_the_pause_ends() {
         Server::in_folder(&folder, &["--workers", "2", "--spread-connections", "yes", "--hz", "1"]);
     let (mut pausing, mut held) = (server.connect(), [server.connect(), server.connect()]);
     for _ in 0..4 {
-        assert_eq!(pausing.ask("CLIENT PAUSE 20000 WRITE"), ["OK"]);
+        assert_eq!(pausing.ask("CLIENT PAUSE 1000000 WRITE"), ["OK"]);
         for client in &mut held {
             client.0.get_mut().write_all(b"SET key 1\r\n").unwrap();
         }
-        std::thread::sleep(Duration::from_millis(50));
+        until("both are held back", || {
+            pausing.ask("CLIENT LIST")[0].matches("flags=b").count() == 2
+        });
         let begun = Instant::now();
         assert_eq!(pausing.ask("CLIENT UNPAUSE"), ["OK"]);
         held.iter_mut().for_each(|client| client.reply(&mut Vec::new()));
-        assert!(begun.elapsed() < Duration::from_millis(400), "{:?}", begun.elapsed());
+        let limit = if checks_timing() { Duration::from_millis(400) } else { PATIENCE };
+        assert!(begun.elapsed() < limit, "{:?}", begun.elapsed());
     }
 }
 
@@ -203,7 +207,7 @@ fn many_keys_that_somebody_caches_are_deleted_at_once() {
     assert_eq!(ask(&mut caching, "MGET", "").len(), KEYS);
     let begun = Instant::now();
     assert_eq!(ask(&mut other, "DEL", ""), [KEYS.to_string()]);
-    assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
+    assert!(!checks_timing() || begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
 }
 
 /// Those of a TLS greeting come first on a connection, or are none.
@@ -222,20 +226,19 @@ fn any_bytes_may_stand_in_a_long_first_value() {
     assert_eq!(texts, ["OK"]);
 }
 
-/// What is sent while the server sleeps is read in one turn, in the order in which it came.
+/// What is sent while the server is stopped is read in one turn, in the order in which it came.
 #[test]
 fn who_is_killed_runs_nothing_more() {
     let folder = Folder::new("killed");
     let server = Server::in_folder(&folder, &["--workers", "1", "--enable-debug-command", "yes"]);
-    let (mut sleeping, mut killing, mut killed) =
-        (server.connect(), server.connect(), server.connect());
+    let (mut killing, mut killed) = (server.connect(), server.connect());
     let id = killed.ask("CLIENT ID").remove(0);
     assert_eq!(killing.ask("PING"), ["PONG"]);
-    sleeping.0.get_mut().write_all(b"DEBUG SLEEP 0.3\r\n").unwrap();
-    std::thread::sleep(Duration::from_millis(100));
+    server.signal("-STOP");
     killing.0.get_mut().write_all(format!("CLIENT KILL ID {id}\r\n").as_bytes()).unwrap();
     killed.0.get_mut().write_all(b"SET key 1\r\n").unwrap();
-    assert!(killed.is_closed_within(Duration::from_secs(20)));
+    server.signal("-CONT");
+    assert!(killed.is_closed_within(PATIENCE));
     assert_eq!(server.ask("EXISTS key"), ["0"]);
 }
 
@@ -247,7 +250,7 @@ fn nothing_runs_behind_a_reply_that_is_too_long() {
     assert_eq!(server.ask(&format!("SET key {}", "x".repeat(50_000))), ["OK"]);
     let mut client = server.connect();
     client.0.get_mut().write_all(b"MGET key key key key key\r\nDEL key\r\n").unwrap();
-    assert!(client.is_closed_within(Duration::from_secs(20)));
+    assert!(client.is_closed_within(PATIENCE));
     assert_eq!(server.ask("EXISTS key"), ["1"]);
 }
 

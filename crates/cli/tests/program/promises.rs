@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::harness::{Folder, PROGRAM, Server};
-use larder_testing::free_port;
+use larder_testing::{PATIENCE, checks_timing, free_port};
 
 #[test]
 fn no_secret_is_shown_whatever_the_commands_are_called() {
@@ -137,7 +137,7 @@ fn a_save_within_a_transaction_has_all_of_it() {
     assert_eq!(client.ask("EXEC"), ["OK", "Background saving scheduled", "OK"]);
     let begun = Instant::now();
     while !client.ask("INFO persistence").concat().contains("rdb_saves:1") {
-        assert!(begun.elapsed() < Duration::from_secs(20), "no save");
+        assert!(begun.elapsed() < PATIENCE, "no save");
         std::thread::sleep(Duration::from_millis(10));
     }
     drop((client, server));
@@ -183,7 +183,7 @@ fn a_log_that_waits_for_its_sync_costs_nothing() {
         std::thread::sleep(Duration::from_millis(300));
     }
     let ran = Duration::from_nanos(thread_time(server.child.id(), "aof") - before);
-    assert!(ran * 20 < begun.elapsed(), "{ran:?} of {:?}", begun.elapsed());
+    assert!(!checks_timing() || ran * 20 < begun.elapsed(), "{ran:?} of {:?}", begun.elapsed());
 }
 
 #[test]

@@ -8,20 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::harness::follower::{Follower, check_all_the_time};
 use crate::harness::{Client, Folder, PROGRAM, Server, until};
-use larder_testing::{free_port, free_ports};
+use larder_testing::{Peer, free_port, free_ports};
 
 const KEYS: usize = 200;
 
-/// Whether redis-server and redis-cli 7 are there; the gate insists on them.
-fn has_redis() -> bool {
-    let there = Command::new("redis-cli").arg("--version").output().is_ok();
-    assert!(there || std::env::var_os("LARDER_TESTS_NEED_REDIS").is_none(), "no redis-cli");
-    there
-}
-
 /// What redis-cli says, and whether it is content.
 fn try_cluster(words: &[&str]) -> (bool, String) {
-    let mut command = Command::new("redis-cli");
+    let mut command = Command::new(Peer::Redis70.tool("redis-cli"));
     let output = command.arg("--cluster").args(words).stdin(Stdio::null()).output().unwrap();
     (output.status.success(), String::from_utf8(output.stdout).unwrap())
 }
@@ -57,7 +50,7 @@ fn slots_of(asked: u16, id: &str) -> Vec<String> {
 
 #[test]
 fn redis_cli_does_all_that_it_can_do_to_a_cluster() {
-    if !has_redis() {
+    if Peer::Redis70.is_missing() {
         return;
     }
     let folder = Folder::new("redis-cli");
@@ -159,7 +152,8 @@ fn look_and_keep(folder: &Folder, any: &str) {
         files.filter(|path| path.extension().is_some_and(|e| e == "rdb")).collect();
     assert_eq!(snapshots.len(), 4);
     for snapshot in snapshots {
-        let checked = Command::new("redis-check-rdb").arg(snapshot).output().unwrap();
+        let checked =
+            Command::new(Peer::Redis70.tool("redis-check-rdb")).arg(snapshot).output().unwrap();
         assert!(checked.status.success(), "{checked:?}");
     }
 }
@@ -168,7 +162,7 @@ fn look_and_keep(folder: &Folder, any: &str) {
 fn bring_keys(any: &str, first: u16) {
     let port = free_port();
     let options = ["--port", &port.to_string(), "--save", ""];
-    let redis = Server::start("redis-server", &options, port, None);
+    let redis = Server::start(&Peer::Redis70.tool("redis-server"), &options, port, None);
     for number in 0..50 {
         assert_eq!(redis.ask(&format!("SET other:{number} {number}")), ["OK"]);
     }

@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use crate::harness::{Client, Folder, PROGRAM, Server, in_log, until};
-use larder_testing::free_port;
+use larder_testing::{checks_timing, free_port};
 
 fn asking(server: &Server) -> Client {
     let mut client = server.connect();
@@ -364,7 +364,7 @@ fn a_log_that_begins_anew_far_on_holds_nobody_back() {
             assert_eq!(client.ask("GET key"), ["1"]);
         }
         // A client that is held back waits for a tenth of a second each time.
-        assert!(begun.elapsed() < Duration::from_secs(10));
+        assert!(!checks_timing() || begun.elapsed() < Duration::from_secs(10));
     };
     // The new log's first base is not there for ten minutes.
     assert_eq!(server.ask("CONFIG SET rdb-key-save-delay 600000000"), ["OK"]);

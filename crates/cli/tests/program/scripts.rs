@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::time::{Duration, Instant};
 
 use crate::harness::{Client, Folder, Server};
+use larder_testing::checks_timing;
 
 const BUSY: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
@@ -194,7 +195,10 @@ fn eviction_passes_over_the_slot_of_a_script() {
     assert_eq!(server.ask(&format!("SET one {value}")), ["OK"]);
     let _running = hold(&server, "held");
     let beside = fill(1000);
-    assert!(beside < 5 * alone + Duration::from_secs(3), "{beside:?}, and {alone:?} alone");
+    assert!(
+        !checks_timing() || beside < 5 * alone + Duration::from_secs(3),
+        "{beside:?}, and {alone:?} alone"
+    );
 }
 
 #[test]

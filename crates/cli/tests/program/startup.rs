@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::harness::{Client, Folder, PROGRAM, Server, refusal, run, until};
-use larder_testing::free_port;
+use larder_testing::{PATIENCE, Peer, free_port};
 
 #[test]
 fn what_is_wrong_is_said_with_file_line_and_reason() {
@@ -397,7 +397,7 @@ fn who_is_idle_is_closed_and_nobody_else() {
     assert_eq!(server.ask("CLIENT PAUSE 1000000 WRITE"), ["OK"]);
     held.0.get_mut().write_all(b"RPUSH list a\r\n").unwrap();
     assert_eq!(server.ask("CONFIG SET timeout 1"), ["OK"]);
-    assert!(idle.is_closed_within(Duration::from_secs(5)));
+    assert!(idle.is_closed_within(PATIENCE));
     assert_eq!(server.ask("CLIENT UNPAUSE"), ["OK"]);
     let mut texts = Vec::new();
     held.reply(&mut texts);
@@ -569,20 +569,13 @@ fn durations_are_counted_as_configured() {
 /// Both servers rewrite the same file; what they make of it must set the same options to the same values.
 #[test]
 fn a_rewritten_file_means_the_same_to_redis_server() {
-    let version = Command::new("redis-server").arg("--version").output();
-    if !version.is_ok_and(|out| String::from_utf8_lossy(&out.stdout).contains("v=7.0.")) {
-        // The gate sets it, where nothing may be skipped in silence.
-        let needed = std::env::var_os("LARDER_TESTS_NEED_REDIS").is_some();
-        assert!(!needed, "no redis-server 7.0 is installed");
-        println!("skipped: no redis-server 7.0 is installed");
-        return;
-    }
+    let Some(redis) = Peer::Redis70.program() else { return };
     let folder = Folder::new("rewrite");
     let changes = "CONFIG SET maxmemory 123mb maxmemory-policy allkeys-lfu timeout 7 \
          notify-keyspace-events KEA client-output-buffer-limit \"pubsub 1mb 2mb 30\" masterauth secret \
          requirepass \"a \\\"b\"";
     let mut rewritten = Vec::new();
-    for program in [PROGRAM, "redis-server"] {
+    for program in [PROGRAM, &redis] {
         let port = free_port();
         let text = format!(
             "# first\nport {port}\n\n# second\nbind 127.0.0.1\nhz 20\nbio_cpulist 0\nsave \"\"\n# last\ntimeout 3\n"
@@ -601,7 +594,7 @@ fn a_rewritten_file_means_the_same_to_redis_server() {
     }
     let mut shown = Vec::new();
     for (port, text) in &rewritten {
-        for program in [PROGRAM, "redis-server"] {
+        for program in [PROGRAM, &redis] {
             let file = folder.file("again.conf", text);
             let server = Server::start(program, &[&file], *port, None);
             let mut client = server.connect();

@@ -4,12 +4,10 @@
 use std::fs;
 use std::io::Write;
 use std::path::Path;
-use std::process::Command;
 
 use crate::harness::{Client, Folder, PROGRAM, Server, until};
-use larder_testing::free_port;
+use larder_testing::{Peer, free_port};
 
-const REDIS: &str = "redis-server";
 const KEYS: [&str; 3] = ["jobs", "log", "empty"];
 
 fn start(program: &str, folder: &Folder, options: &[&str]) -> Server {
@@ -112,15 +110,8 @@ fn says(server: &Server, words: &str) -> bool {
     server.ask("INFO")[0].lines().any(|line| line == words)
 }
 
-/// Whether redis-server is there; the gate insists on it.
-fn has_redis() -> bool {
-    let there = Command::new(REDIS).arg("--version").output().is_ok();
-    assert!(there || std::env::var_os("LARDER_TESTS_NEED_REDIS").is_none(), "no {REDIS}");
-    there
-}
-
 fn every_way(writes: &str, reads: &str, name: &str) {
-    if !has_redis() {
+    if Peer::Redis70.is_missing() {
         return;
     }
     let folders = ["source", "copy", "rdb", "aof"].map(|way| Folder::new(&format!("{name}-{way}")));
@@ -161,10 +152,10 @@ fn every_way(writes: &str, reads: &str, name: &str) {
 
 #[test]
 fn streams_of_redis_are_the_same_here() {
-    every_way(REDIS, PROGRAM, "streams-here");
+    every_way(&Peer::Redis70.tool("redis-server"), PROGRAM, "streams-here");
 }
 
 #[test]
 fn streams_of_ours_are_the_same_in_redis() {
-    every_way(PROGRAM, REDIS, "streams-there");
+    every_way(PROGRAM, &Peer::Redis70.tool("redis-server"), "streams-there");
 }

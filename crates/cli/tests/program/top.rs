@@ -78,13 +78,10 @@ fn an_encrypted_cluster_is_found_from_one_node() {
     let first = free_ports(3);
     let dir = folder.path("cluster").display().to_string();
     let port = first.to_string();
-    let cluster = Command::new(PROGRAM)
-        .args(["up", "--tls", "--replicas", "0", "--save", "", "--port", &port, "--dir", &dir])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
-    let _cluster = Interrupted(cluster);
+    let mut up = Command::new(PROGRAM);
+    up.args(["up", "--tls", "--replicas", "0", "--save", "", "--port", &port, "--dir", &dir]);
+    up.stdin(Stdio::null()).stdout(Stdio::null());
+    let _cluster = larder_testing::Server::launch_cluster(up, first).unwrap();
     let file = |name: &str| format!("{dir}/tls/{name}");
     let (authority, client, key) = (file("ca.crt"), file("client.crt"), file("client.key"));
     let args = ["-p", &port, "--tls", "--cacert", &authority, "--cert", &client, "--key", &key];
@@ -96,14 +93,4 @@ fn an_encrypted_cluster_is_found_from_one_node() {
                 && table.matches(" primary ").count() == 3
         })
     });
-}
-
-/// A cluster that is ended as by Ctrl-C.
-struct Interrupted(std::process::Child);
-
-impl Drop for Interrupted {
-    fn drop(&mut self) {
-        let _ = Command::new("kill").args(["-INT", &self.0.id().to_string()]).status();
-        let _ = self.0.wait();
-    }
 }

@@ -2,11 +2,9 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
-use larder_testing::free_port;
+use larder_testing::{Folder, Peer, Server, free_port};
 
 /// A reply of RESP2.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,8 +26,8 @@ impl Reply {
 }
 
 pub struct Redis {
-    process: Child,
-    folder: PathBuf,
+    server: Server,
+    folder: Folder,
     pub port: u16,
 }
 
@@ -40,40 +38,29 @@ impl Redis {
 
     /// Starts one that finds this nodes.conf.
     pub fn start_with(port: u16, nodes_conf: Option<&str>) -> Redis {
-        let folder = std::env::temp_dir().join(format!("larder-bus-{}-{port}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
+        let folder = Folder::new("bus");
         if let Some(text) = nodes_conf {
-            std::fs::write(folder.join("nodes.conf"), text).unwrap();
+            folder.file("nodes.conf", text);
         }
-        Redis { process: spawn(port, &folder), folder, port }
+        Redis { server: Server::start(command(port, &folder), port).unwrap(), folder, port }
     }
 
     /// Kills the process as a crash does.
     pub fn kill(&mut self) {
-        self.process.kill().unwrap();
-        self.process.wait().unwrap();
+        self.server.kill().unwrap();
     }
 
     /// Starts it again with its nodes.conf and without data.
     pub fn restart(&mut self) {
-        self.process = spawn(self.port, &self.folder);
+        self.server.start_again().unwrap();
     }
 
     pub fn nodes_conf(&self) -> String {
-        std::fs::read_to_string(self.folder.join("nodes.conf")).unwrap()
+        std::fs::read_to_string(self.folder.path("nodes.conf")).unwrap()
     }
 
     pub fn call(&self, words: &str) -> Reply {
-        let started = Instant::now();
-        let mut stream = loop {
-            match TcpStream::connect(("127.0.0.1", self.port)) {
-                Ok(stream) => break stream,
-                Err(_) if started.elapsed() < Duration::from_secs(10) => {
-                    std::thread::sleep(Duration::from_millis(10));
-                }
-                Err(error) => panic!("redis-server does not listen: {error}"),
-            }
-        };
+        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
         stream.write_all(format!("{words}\r\n").as_bytes()).unwrap();
         read(&mut BufReader::new(stream))
     }
@@ -89,18 +76,7 @@ impl Redis {
     }
 }
 
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        if std::thread::panicking() {
-            println!("{}", std::fs::read_to_string(self.folder.join("log")).unwrap_or_default());
-        }
-        let _ = std::fs::remove_dir_all(&self.folder);
-    }
-}
-
-fn spawn(port: u16, folder: &PathBuf) -> Child {
+fn command(port: u16, folder: &Folder) -> Command {
     let port = port.to_string();
     let options = [
         ["--port", &port],
@@ -110,11 +86,11 @@ fn spawn(port: u16, folder: &PathBuf) -> Child {
         ["--repl-diskless-sync-delay", "0"],
         ["--save", ""],
     ];
-    let program = std::env::var("LARDER_INTEROP_SERVER").unwrap_or("redis-server".to_owned());
-    let mut command = Command::new(program);
-    let log = std::fs::File::create(folder.join("log")).unwrap();
-    command.args(options.concat()).current_dir(folder).stdout(Stdio::from(log));
-    command.spawn().expect("the server is installed")
+    let program = std::env::var("LARDER_INTEROP_SERVER");
+    let mut command = Command::new(program.unwrap_or(Peer::Redis70.tool("redis-server")));
+    let log = std::fs::File::create(folder.path("log")).unwrap();
+    command.args(options.concat()).current_dir(&folder.0).stdout(log);
+    command
 }
 
 fn read(stream: &mut BufReader<TcpStream>) -> Reply {

@@ -228,7 +228,9 @@ fn an_unknown_name_takes_as_long_as_a_wrong_password() {
     };
     let least = |name: &[u8]| (0..9).map(|_| took(name)).min().unwrap().as_secs_f64();
     let (known, unknown) = (least(b"known"), least(b"nobody"));
-    assert!((0.5..2.0).contains(&(unknown / known)), "{unknown} s instead of {known}");
+    // Without the hash it takes a thousandth of the time, which a busy machine cannot hide.
+    let bounds = if larder_testing::checks_timing() { 0.5..2.0 } else { 0.02..f64::INFINITY };
+    assert!(bounds.contains(&(unknown / known)), "{unknown} s instead of {known}");
     assert!(server.users.log_in(b"known", b"secret").is_some());
 }
 

@@ -1,5 +1,5 @@
-//! What the tests of the real program share: a folder, a free port, a running server, a client. It must never talk to
-//! a server that it did not start.
+//! What the tests of the real program add to `larder-testing`: a client that speaks inline commands, and shortcuts
+//! that stop the test on an error. It must never talk to a server that it did not start.
 
 pub mod follower;
 pub mod nodes;
@@ -7,104 +7,38 @@ pub mod nodes;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::ops::{Deref, DerefMut};
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use larder_testing::free_port;
+pub use larder_testing::{Folder, PATIENCE, until};
+use larder_testing::{Probe, free_port, probe};
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_larder");
-
-/// A folder of our own, removed at the end.
-pub struct Folder(pub PathBuf);
-
-impl Folder {
-    pub fn new(name: &str) -> Folder {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(format!("larder-{name}-{process}-{number}"));
-        fs::create_dir_all(&path).unwrap();
-        Folder(path)
-    }
-
-    pub fn file(&self, name: &str, text: &str) -> String {
-        let path = self.0.join(name);
-        fs::write(&path, text).unwrap();
-        path.display().to_string()
-    }
-
-    pub fn path(&self, name: &str) -> PathBuf {
-        self.0.join(name)
-    }
-}
 
 /// Whether the log of the server in the folder has these words.
 pub fn in_log(folder: &Folder, words: &str) -> bool {
     fs::read_to_string(folder.path("log")).unwrap().contains(words)
 }
 
-/// Patience with a busy machine and a slow disk: what is waited for is a state, which mostly comes at once.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Waits until it is so.
-pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < PATIENCE, "waited in vain: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        if std::thread::panicking()
-            && let Ok(log) = fs::read_to_string(self.path("log"))
-        {
-            let lines: Vec<&str> = log.lines().collect();
-            let last = lines.get(lines.len().saturating_sub(30)..).unwrap_or_default();
-            eprintln!("{} ends with:\n{}", self.path("log").display(), last.join("\n"));
-        }
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
 /// A running server, killed at the end if it still runs.
-pub struct Server {
-    pub child: Child,
-    pub port: u16,
-}
+pub struct Server(larder_testing::Server);
 
 impl Server {
     pub fn start(program: &str, args: &[&str], port: u16, input: Option<&str>) -> Server {
         let mut server = Server::launch(program, args, port, input);
-        let begun = Instant::now();
-        // The kernel connects before the server is ready, and that answers before it has looked whether there is
-        // anything to load. And there may be one more who listens, for a moment: a neighbour that was started while this
-        // test tried the port had a copy of that socket, and whoever asks there is cut off.
-        while !server.serves() {
-            assert!(begun.elapsed() < PATIENCE, "no answer on port {port}");
-            let ended = server.child.try_wait().unwrap();
-            assert!(ended.is_none(), "{program} ended at its start: {ended:?}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        server.wait_until_serving().unwrap();
         server
     }
 
     /// The same, and does not wait until it serves.
     pub fn launch(program: &str, args: &[&str], port: u16, input: Option<&str>) -> Server {
-        fs::create_dir_all(home(port)).unwrap();
-        let mut child = Command::new(program)
-            .args(args)
-            .current_dir(home(port))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            // What it has to say there is the reason of its end.
-            .stderr(Stdio::inherit())
-            .spawn()
-            .unwrap();
-        child.stdin.take().unwrap().write_all(input.unwrap_or_default().as_bytes()).unwrap();
-        Server { child, port }
+        let mut command = Command::new(program);
+        command.args(args).stdin(Stdio::piped()).stdout(Stdio::null());
+        let mut server = larder_testing::Server::launch(command, port).unwrap();
+        let input = input.unwrap_or_default().as_bytes();
+        server.child.stdin.take().unwrap().write_all(input).unwrap();
+        Server(server)
     }
 
     pub fn larder(args: &[&str], port: u16) -> Server {
@@ -129,13 +63,7 @@ impl Server {
     }
 
     pub fn signal(&self, signal: &str) {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
-    }
-
-    /// Whether it answers, and by more than that it loads.
-    fn serves(&self) -> bool {
-        self.hears().is_some_and(|answer| !answer.starts_with("LOADING"))
+        self.0.signal(signal).unwrap();
     }
 
     /// How often its event loops have turned.
@@ -147,37 +75,26 @@ impl Server {
 
     /// Whether it says that it loads.
     pub fn loads(&self) -> bool {
-        self.hears().is_some_and(|answer| answer.starts_with("LOADING"))
-    }
-
-    fn hears(&self) -> Option<String> {
-        let answer = Client::try_to(self.port).ok()?.try_ask("PING").ok()?.remove(0);
-        (answer != "closed").then_some(answer)
+        probe(self.port) == Probe::Loading
     }
 
     /// Waits for its end; the code it ends with.
     pub fn ended(&mut self) -> Option<i32> {
-        let begun = Instant::now();
-        while begun.elapsed() < PATIENCE {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status.code();
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        panic!("it does not end");
+        self.wait().unwrap().code()
     }
 }
 
-/// Where a server on this port puts what nobody gave it a folder for: another must not find it.
-fn home(port: u16) -> PathBuf {
-    std::env::temp_dir().join(format!("larder-test-{port}"))
+impl Deref for Server {
+    type Target = larder_testing::Server;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        let _ = fs::remove_dir_all(home(self.port));
+impl DerefMut for Server {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
     }
 }
 
