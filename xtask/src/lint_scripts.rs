@@ -9,7 +9,7 @@ use crate::foreign::{self, root};
 /// Runs all three, in the versions that tests/lints names.
 pub fn run() -> Result<()> {
     let tools = root().join("tests/lints");
-    let python = foreign::python("lints", &tools.join("requirements.txt"))?;
+    let python = foreign::python(foreign::LINTS)?;
     for line in [
         "ruff check --quiet --no-cache examples tests",
         // The examples' packages are installed elsewhere.

@@ -2,6 +2,8 @@
 //! their checksums, and the folder from which a container image is built.
 //! All texts come from the program itself and from `packaging`; nothing is installed here.
 
+mod licences;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -10,7 +12,9 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::foreign::{root, run as run_program};
+use licences::third_party;
 
+const THIRD_PARTY: &str = "THIRD-PARTY-LICENSES";
 const MAINTAINER: &str = "The Larder developers";
 /// Where the texts go that the program prints: its arguments, the place in the Debian package, the place in the archive.
 const TEXTS: &[(&[&str], &str, &str)] = &[
@@ -85,10 +89,10 @@ fn build(target: &str) -> Result<PathBuf> {
     let folder = root().join("target/static");
     let flags = std::env::var("RUSTFLAGS").unwrap_or_default();
     let mut cargo = Command::new("cargo");
-    cargo.current_dir(root()).args(["build", "--release", "--package", "larder-cli"]);
+    cargo.current_dir(root()).args(["build", "--profile", "dist", "--package", "larder-cli"]);
     cargo.args(["--target", target, "--target-dir"]).arg(&folder);
     run_program(cargo.env("RUSTFLAGS", format!("{flags} -C target-feature=+crt-static")))?;
-    Ok(folder.join(target).join("release/larder"))
+    Ok(folder.join(target).join("dist/larder"))
 }
 
 impl Program {
@@ -197,7 +201,9 @@ fn licences(staged: &Path) -> Result<()> {
         text.extend(fs::read(root().join(name))?);
         text.push(b'\n');
     }
-    put(staged, "usr/share/doc/larder/copyright", &text, 0o644).map(drop)
+    put(staged, "usr/share/doc/larder/copyright", &text, 0o644)?;
+    put(staged, &format!("usr/share/doc/larder/{THIRD_PARTY}"), third_party()?.as_bytes(), 0o644)
+        .map(drop)
 }
 
 fn control(program: &Program) -> Result<String> {
@@ -207,7 +213,7 @@ fn control(program: &Program) -> Result<String> {
     let (version, architecture) = (&program.version, program.machine.debian);
     Ok(format!(
         "Package: larder\nVersion: {version}\nArchitecture: {architecture}\nMaintainer: {MAINTAINER}\n\
-         Section: database\nPriority: optional\nHomepage: https://github.com/larder-cache/larder\n\
+         Section: database\nPriority: optional\n\
          Depends: {libraries}adduser, init-system-helpers\nSuggests: redis-tools\n\
          Description: distributed cache that speaks Redis\n \
          A cache server for existing Redis clients, with persistence, replication and\n clusters. The service listens on port 6379 of this host only.\n"
@@ -236,6 +242,7 @@ fn archive(program: &Program, target: &Path) -> Result<String> {
     for file in ["README.md", "LICENSE-MIT", "LICENSE-APACHE"] {
         put(&staged, file, &fs::read(root().join(file))?, 0o644)?;
     }
+    put(&staged, THIRD_PARTY, third_party()?.as_bytes(), 0o644)?;
     let file = format!("{name}.tar.gz");
     let mut tar = Command::new("tar");
     tar.current_dir(target).args(["--owner=0", "--group=0", "--sort=name", "-czf", &file, &name]);

@@ -13,7 +13,6 @@ const TARGETS: [&str; 2] = ["aarch64-unknown-linux-gnu", "aarch64-apple-darwin"]
 pub fn run(args: &[String]) -> Result<()> {
     let named = args.iter().map(String::as_str);
     let chosen: Vec<&str> = if args.is_empty() { TARGETS.to_vec() } else { named.collect() };
-    let crypto = crypto_library()?;
     for target in chosen {
         if !has_library(target)? {
             bail!("the standard library for {target} is missing: rustup target add {target}");
@@ -21,18 +20,23 @@ pub fn run(args: &[String]) -> Result<()> {
         let mut cargo = Command::new("cargo");
         cargo.current_dir(root()).args(["check", "--workspace", "--target", target]);
         cargo.arg("--target-dir").arg(root().join("target/targets")).env("RUSTFLAGS", "-Dwarnings");
-        // With these, cargo leaves out the scripts that build C.
-        let platform = target.replace('-', "_");
-        for (library, setting) in [
-            ("jemalloc", "rustc-link-lib=['jemalloc']".to_owned()),
-            (&crypto, format!("rustc-link-lib=['{crypto}_crypto']")),
-            (&crypto, format!("rustc-cfg=['{platform}']")),
-            (&crypto, "include=''".to_owned()),
-        ] {
-            cargo.arg("--config").arg(format!("target.{target}.{library}.{setting}"));
-        }
+        without_c_libraries(&mut cargo, target)?;
         run_program(&mut cargo)?;
         println!("{target}: it compiles");
+    }
+    Ok(())
+}
+
+/// Makes a `cargo check` for `target` leave out the build scripts that compile C.
+pub fn without_c_libraries(cargo: &mut Command, target: &str) -> Result<()> {
+    let (crypto, platform) = (crypto_library()?, target.replace('-', "_"));
+    for (library, setting) in [
+        ("jemalloc", "rustc-link-lib=['jemalloc']".to_owned()),
+        (&crypto, format!("rustc-link-lib=['{crypto}_crypto']")),
+        (&crypto, format!("rustc-cfg=['{platform}']")),
+        (&crypto, "include=''".to_owned()),
+    ] {
+        cargo.arg("--config").arg(format!("target.{target}.{library}.{setting}"));
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask tidy`: what the compiler does not check of our habits, read from the text: the head of each file, the
 //! lengths of files and functions, where `unsafe` stands, which crate uses which. ARCHITECTURE.md is the
-//! source of the last two. It runs no program but git and cargo.
+//! source of the last two. It runs no program but git.
 
 mod circles;
 
@@ -51,9 +51,15 @@ pub fn run() -> Result<()> {
     bail!("{}", wrong.join("\n"))
 }
 
-/// Every Rust file that git knows.
+/// Every Rust file that git does not ignore.
 fn files() -> Result<Vec<(String, String)>> {
-    let listed = output(Command::new("git").args(["ls-files", "*.rs"]))?;
+    let listed = output(Command::new("git").args([
+        "ls-files",
+        "--cached",
+        "--others",
+        "--exclude-standard",
+        "*.rs",
+    ]))?;
     let mut files = Vec::new();
     for path in listed.lines() {
         // Moved or deleted, and not committed yet.
@@ -167,38 +173,38 @@ fn edges(architecture: &str) -> Result<Vec<String>> {
     for line in architecture.lines() {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
         let [_, name, uses, _, _, _] = cells.as_slice() else { continue };
-        if !root().join("crates").join(name).join("Cargo.toml").exists() && *name != "xtask" {
+        let folder = match *name {
+            "xtask" => "xtask".to_owned(),
+            "checks" => "xtask/checks".to_owned(),
+            name => format!("crates/{name}"),
+        };
+        let Ok(manifest) = std::fs::read_to_string(root().join(folder).join("Cargo.toml")) else {
             continue;
-        }
+        };
         crates += 1;
         let said: BTreeSet<&str> = uses.split([',', ' ']).filter(|word| !word.is_empty()).collect();
-        let package = if *name == "xtask" { "xtask".to_owned() } else { format!("larder-{name}") };
-        let tree = [
-            "tree",
-            "--package",
-            &package,
-            "--depth",
-            "1",
-            "--edges",
-            "normal",
-            "--prefix",
-            "none",
-        ];
-        let tree = output(Command::new("cargo").args(tree).args(["--format", "{p}"]))?;
-        let used: BTreeSet<&str> = tree
-            .lines()
-            .skip(1)
-            .filter_map(|line| line.split(' ').next()?.strip_prefix("larder-"))
-            .collect();
+        let used = own_dependencies(&manifest);
         if said != used {
             wrong.push(format!("{name} uses {used:?}, ARCHITECTURE.md says {said:?}"));
         }
     }
     let there = std::fs::read_dir(Path::new(&root()).join("crates"))?.count();
-    if crates != there + 1 {
-        wrong.push(format!("ARCHITECTURE.md has {crates} rows for {there} crates and xtask"));
+    if crates != there + 2 {
+        wrong.push(format!(
+            "ARCHITECTURE.md has {crates} rows for {there} crates, xtask and checks"
+        ));
     }
     Ok(wrong)
+}
+
+/// The workspace's crates in the `[dependencies]` of a manifest, named as in the table.
+fn own_dependencies(manifest: &str) -> BTreeSet<&str> {
+    let section = manifest.lines().skip_while(|line| *line != "[dependencies]").skip(1);
+    let section = section.take_while(|line| !line.starts_with('['));
+    let names = section.filter_map(|line| line.split(['.', ' ']).next());
+    names
+        .filter_map(|name| name.strip_prefix("larder-").or((name == "xtask").then_some(name)))
+        .collect()
 }
 
 #[cfg(test)]

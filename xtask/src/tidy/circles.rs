@@ -41,14 +41,33 @@ fn uses(files: &[(String, String)]) -> Uses {
         if own.ends_with("tests") || own.ends_with("testing") {
             continue;
         }
-        let code = text.split("#[cfg(test)]").next().unwrap_or(text);
-        let used = used_paths(code, &own);
+        let used = used_paths(&without_test_items(text), &own);
         let known = used.iter().filter_map(|path| nearest(path, &modules));
         // A module and its parts are one thing: the parent declares them.
         let apart = |other: &String| !is_part(other, &own) && !is_part(&own, other);
         uses.entry(own.clone()).or_default().extend(known.filter(apart));
     }
     uses
+}
+
+/// The text without the items that are compiled for tests only. Product code may follow such an item.
+fn without_test_items(text: &str) -> String {
+    let mut code = String::new();
+    let mut lines = text.lines();
+    while let Some(line) = lines.next() {
+        if line.trim() != "#[cfg(test)]" {
+            code.extend([line, "\n"]);
+            continue;
+        }
+        // rustfmt starts the last line of an item at the indentation of its attribute.
+        let indent = |line: &str| line.len() - line.trim_start().len();
+        let is_last = |next: &&str| {
+            let is_comment = next.trim_start().starts_with("//");
+            indent(next) == indent(line) && !is_comment && next.ends_with([';', '}', ','])
+        };
+        lines.find(is_last);
+    }
+    code
 }
 
 /// `crates/store/src/value/packed.rs` is `store::value::packed`, and `lib.rs` is the crate.
@@ -146,5 +165,13 @@ mod tests {
         ];
         let found = in_circles(&uses(&files));
         assert_eq!(found.keys().collect::<Vec<_>>(), ["x::a", "x::b", "x::c"]);
+    }
+
+    #[test]
+    fn code_after_a_test_item_is_read() {
+        let text = "#[cfg(test)]\nmod tests;\nuse crate::a;\nimpl X {\n    #[cfg(test)]\n    fn f() {\n        \
+                    crate::b::f();\n    }\n    fn g() { crate::c::g() }\n}\n#[cfg(test)]\nmod more {\n    use crate::d;\n}\n";
+        let used = used_paths(&without_test_items(text), "x::own");
+        assert_eq!(used.iter().collect::<Vec<_>>(), ["x::a", "x::c::g"]);
     }
 }

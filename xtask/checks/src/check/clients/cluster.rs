@@ -1,0 +1,104 @@
+//! Clients in cluster mode, while a node of the cluster is killed.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use larder_protocol::response::Value;
+use larder_testing::{Peer, Server, free_ports};
+
+use super::{last_line, output};
+use crate::foreign;
+use crate::process::Client;
+
+/// Drives the cluster that begins at a port for as long as is said.
+type Check = fn(u16, &str) -> Result<String>;
+
+/// The clients.
+pub const CHECKS: &[(&str, Check)] = &[
+    ("ioredis-cluster", ioredis),
+    ("redis-py-cluster", redis_py),
+    ("redis-rs-cluster", redis_rs),
+    ("benchmark-cluster", benchmark),
+];
+
+/// Nodes of `larder up`.
+const NODES: u16 = 6;
+/// How long a client works, and when a node dies meanwhile.
+const SECONDS: &str = "6";
+const DEATH: Duration = Duration::from_secs(2);
+
+/// Runs a client against a fresh cluster, of which a primary is killed meanwhile.
+pub fn run(subject: &str, check: Check) -> Result<String> {
+    let port = free_ports(NODES);
+    let mut up = Command::new(subject);
+    up.args(["up", "--port", &port.to_string(), "--save", "", "--dir", "nodes"]);
+    up.stdin(Stdio::null()).stdout(Stdio::null());
+    let _cluster = Server::launch_cluster(up, port)?;
+    wait_until_ready(port)?;
+    std::thread::scope(|scope| {
+        let client = scope.spawn(move || check(port, SECONDS));
+        // What the client needs may have to be built first. Its first key shows that it works.
+        while !client.is_finished() && !has_keys(port)? {
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        std::thread::sleep(DEATH);
+        // The second primary: clients know the first by name.
+        let info = text(port + 1, &["INFO", "server"])?;
+        let pid = info.lines().find_map(|line| line.strip_prefix("process_id:"));
+        let pid = pid.context("no process_id in INFO")?;
+        ensure!(Command::new("kill").args(["-KILL", pid]).status()?.success(), "kill {pid}");
+        client.join().unwrap_or_else(|_| bail!("the check panicked"))
+    })
+}
+
+fn has_keys(port: u16) -> Result<bool> {
+    let infos: Result<Vec<String>> =
+        (port..port + NODES).map(|port| text(port, &["INFO", "keyspace"])).collect();
+    Ok(infos?.iter().any(|info| info.contains("db0:")))
+}
+
+fn text(port: u16, words: &[&str]) -> Result<String> {
+    match Client::connect(port)?.call(words)? {
+        Value::Bulk(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
+        other => bail!("{words:?}: {other:?}"),
+    }
+}
+
+fn wait_until_ready(port: u16) -> Result<()> {
+    for _ in 0..600 {
+        let serves = |port: u16| {
+            text(port, &["CLUSTER", "INFO"]).is_ok_and(|text| text.starts_with("cluster_state:ok"))
+        };
+        if (port..port + NODES).all(serves) {
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    bail!("the cluster does not serve")
+}
+
+fn ioredis(port: u16, seconds: &str) -> Result<String> {
+    let folder = foreign::node_clients()?;
+    let script = folder.join("ioredis_cluster.mjs");
+    last_line(Command::new("node").arg(script).args([&port.to_string(), seconds]))
+}
+
+fn redis_py(port: u16, seconds: &str) -> Result<String> {
+    let mut command = super::python_command(foreign::REDIS_PY, "redis_py_cluster.py")?;
+    last_line(command.args([&port.to_string(), seconds]))
+}
+
+fn redis_rs(port: u16, seconds: &str) -> Result<String> {
+    last_line(super::redis_rs_program("cluster")?.args([&port.to_string(), seconds]))
+}
+
+/// It asks for the map of the slots once, and so works up to the death of a node only.
+fn benchmark(port: u16, _: &str) -> Result<String> {
+    let port = port.to_string();
+    let mut command = Command::new(Peer::Redis70.tool("redis-benchmark"));
+    command.args(["--cluster", "-p", &port, "-t", "set,get", "-n", "20000", "-q", "-P", "4"]);
+    let said = output(&mut command, b"")?;
+    ensure!(said.matches("requests per second").count() >= 2, "redis-benchmark: {said}");
+    Ok("20,000 SET and GET each".to_owned())
+}

@@ -1,0 +1,54 @@
+//! Checks and measurements of the real program. `cargo xtask TASK` builds and runs this; usage.txt lists the tasks.
+
+mod check;
+mod measure;
+mod process;
+mod volume;
+
+use anyhow::{Result, bail, ensure};
+use xtask::foreign;
+
+use measure::{compare, failover, hit_ratio, memory, overcommit, resync, saving, stall};
+
+fn main() -> Result<()> {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let Some((task, args)) = args.split_first() else { bail!("`cargo xtask` lists the tasks") };
+    match task.as_str() {
+        "conformance" => {
+            let tally = check::conformance::run(args)?;
+            println!("{} passed, {} failed", tally.passed, tally.failed);
+            ensure!(tally.failed == 0, "Larder and redis-server differ");
+            Ok(())
+        }
+        "differential" => {
+            let outcome = check::differential::run(args)?;
+            ensure!(outcome.failures == 0, "Larder and redis-server differ");
+            Ok(())
+        }
+        "aof-matrix" => check::aof_matrix::run(args),
+        "bad-input" => check::bad_input::run(args),
+        "cities" => check::cities::run(args),
+        "clients" => check::clients::run(args),
+        "crash" => check::crash::run(args),
+        "crash-points" => check::crash_points::run(args),
+        "endure" => check::endure::run(args),
+        "faults" => check::faults::run(args),
+        "field-ttl" => check::field_ttl::run(args),
+        "flips" => check::flips::run(args),
+        "propagation" => check::propagation::run(args),
+        "rdb-matrix" => check::rdb_matrix::run(args),
+        "replication" => check::replication::run(args),
+        "sentinel" => check::sentinel::run(args),
+        "slot-moves" => check::slot_moves::run(args),
+        "installed" => check::installed::run(),
+        "compare" => compare::run(args),
+        "failover" => failover::run(args),
+        "hit-ratio" => hit_ratio::run(args),
+        "memory" => memory::run(args),
+        "overcommit" => overcommit::run(args),
+        "resync" => resync::run(args),
+        "saving" => saving::run(args),
+        "stall" => stall::run(args),
+        _ => bail!("unknown task {task}: `cargo xtask` lists the tasks"),
+    }
+}

@@ -1,0 +1,188 @@
+//! Runs a tier of tests step by step, and ends with a summary of what passed, failed or was skipped.
+
+mod tiers;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use larder_testing::{SKIPPED_VARIABLE, TIMING_VARIABLE};
+
+use crate::foreign::{self, built, root};
+use crate::setup::{self, Need, Unmet};
+pub use tiers::{CHECK, CI, LONG};
+
+/// One of `check`, `ci` and `long`.
+pub struct Tier {
+    steps: &'static [Step],
+    /// The build of the program that checks run, below target/.
+    subject: Option<&'static str>,
+    /// Whether bounds on time are checked, and a failed test lets the others run.
+    is_long: bool,
+}
+
+struct Step {
+    /// The name by which the step can be run alone.
+    name: &'static str,
+    needs: &'static [Need],
+    actions: &'static [Action],
+}
+
+enum Action {
+    /// A cargo command line. Leading words with `=` are environment variables, in which `SUBJECT` stands for the
+    /// program's path.
+    Cargo(&'static str),
+    /// A task of `larder-checks` with its arguments.
+    Check(&'static str),
+    Call(fn() -> Result<()>),
+}
+
+enum Outcome {
+    Passed,
+    Failed,
+    Skipped(Vec<Need>),
+}
+
+/// The step that all later steps depend on. It also runs when only some steps are named.
+const BUILD: &str = "build";
+
+/// Runs the steps that `args` name, or all.
+pub fn run(tier: &Tier, args: &[String]) -> Result<()> {
+    let keeps_going = tier.is_long || args.iter().any(|arg| arg == "--keep-going");
+    let steps = tier.choose(args)?;
+    let begun = Instant::now();
+    let to_test = if tier.subject.is_some() { setup::TO_TEST } else { &[] };
+    setup::require(&[setup::TO_BUILD, to_test].concat())?;
+    let unmet = setup::provide(&steps.iter().flat_map(|step| step.needs).copied().collect())?;
+    for (need, reason) in &unmet {
+        println!("{need} is missing, so its checks will be skipped: {reason}");
+    }
+    fs::create_dir_all(built(""))?;
+    fs::write(skipped_tests_file(), "")?;
+    let mut results = vec![("setup", Outcome::Passed, begun.elapsed())];
+    for step in steps {
+        println!("== {} {}", clock(begun.elapsed()), step.name);
+        let step_begun = Instant::now();
+        let outcome = tier.run_step(step, &unmet);
+        let stops = matches!(outcome, Outcome::Failed) && (!keeps_going || step.name == BUILD);
+        results.push((step.name, outcome, step_begun.elapsed()));
+        if stops {
+            break;
+        }
+    }
+    summarize(&results, &unmet, begun.elapsed())
+}
+
+impl Tier {
+    fn choose(&self, args: &[String]) -> Result<Vec<&Step>> {
+        let named: Vec<&String> = args.iter().filter(|arg| *arg != "--keep-going").collect();
+        let all: Vec<&str> = self.steps.iter().map(|step| step.name).collect();
+        if let Some(unknown) = named.iter().find(|name| !all.contains(&name.as_str())) {
+            bail!("there is no step {unknown}; the steps are: {}", all.join(" "));
+        }
+        let is_named =
+            |step: &Step| named.is_empty() || named.iter().any(|name| *name == step.name);
+        let last = self.steps.iter().rposition(is_named).unwrap_or(0);
+        let steps = self.steps.iter().take(last + 1);
+        Ok(steps.filter(|step| is_named(step) || step.name == BUILD).collect())
+    }
+
+    fn run_step(&self, step: &Step, unmet: &Unmet) -> Outcome {
+        let missing: Vec<Need> =
+            step.needs.iter().filter(|need| unmet.contains_key(need)).copied().collect();
+        if !missing.is_empty() {
+            return Outcome::Skipped(missing);
+        }
+        match step.actions.iter().try_for_each(|action| self.perform(action)) {
+            Ok(()) => Outcome::Passed,
+            Err(error) => {
+                println!("{}: {error:#}", step.name);
+                Outcome::Failed
+            }
+        }
+    }
+
+    fn perform(&self, action: &Action) -> Result<()> {
+        let subject = self.subject.map(built).unwrap_or_default();
+        let mut command = match action {
+            Action::Call(function) => return function(),
+            Action::Cargo(line) => {
+                let mut cargo = Command::new("cargo");
+                let mut words = line.split(' ').peekable();
+                while let Some((name, value)) = words.peek().and_then(|word| word.split_once('=')) {
+                    cargo.env(name, value.replace("SUBJECT", &subject));
+                    words.next();
+                }
+                cargo.args(words);
+                cargo
+            }
+            Action::Check(line) => {
+                let mut check = Command::new(built("debug/larder-checks"));
+                check.args(line.split(' ')).args(["--subject", &subject]);
+                check
+            }
+        };
+        // The same random inputs each time, so that only a change can make a step fail.
+        command.env("PROPTEST_RNG_SEED", "1").env("SEED", "1");
+        command.current_dir(root()).env(SKIPPED_VARIABLE, skipped_tests_file());
+        if self.is_long {
+            command.env(TIMING_VARIABLE, "1");
+        }
+        foreign::run(&mut command)
+    }
+}
+
+fn skipped_tests_file() -> String {
+    built("skipped-tests.txt")
+}
+
+fn summarize(results: &[(&str, Outcome, Duration)], unmet: &Unmet, total: Duration) -> Result<()> {
+    println!("\n== summary");
+    for (name, outcome, took) in results {
+        let word = match outcome {
+            Outcome::Passed => "passed".to_owned(),
+            Outcome::Failed => "FAILED".to_owned(),
+            Outcome::Skipped(needs) => {
+                let needs: Vec<String> = needs.iter().map(Need::to_string).collect();
+                format!("skipped (needs {})", needs.join(", "))
+            }
+        };
+        println!("{} {name:<18} {word}", clock(*took));
+    }
+    println!("{} in all", clock(total));
+    let skipped = fs::read_to_string(skipped_tests_file())?;
+    for test in skipped.lines().collect::<BTreeSet<_>>() {
+        println!("skipped: {test}");
+    }
+    for (need, reason) in unmet {
+        println!("to get {need}: {reason}");
+    }
+    let failed = results.iter().filter(|(_, outcome, _)| matches!(outcome, Outcome::Failed));
+    let failed: Vec<&str> = failed.map(|(name, _, _)| *name).collect();
+    ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
+    Ok(())
+}
+
+fn clock(time: Duration) -> String {
+    format!("{:>3}:{:02}", time.as_secs() / 60, time.as_secs() % 60)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chosen(args: &[&str]) -> Result<Vec<&'static str>> {
+        let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
+        Ok(CI.choose(&args)?.iter().map(|step| step.name).collect())
+    }
+
+    #[test]
+    fn a_named_step_brings_the_build_only_if_it_comes_later() {
+        assert_eq!(chosen(&["sentinel"]).unwrap(), ["build", "sentinel"]);
+        assert_eq!(chosen(&["format"]).unwrap(), ["format"]);
+        assert_eq!(chosen(&["--keep-going"]).unwrap().len(), CI.steps.len());
+        assert!(chosen(&["nonsense"]).unwrap_err().to_string().contains("sentinel"));
+    }
+}

@@ -1,0 +1,166 @@
+//! The steps of `cargo xtask check`, `ci` and `long`. Cheap steps come first, and everything is compiled before the
+//! first server starts, because a compiler beside a test takes away its cores.
+
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use larder_testing::Peer;
+
+use super::Action::{Call, Cargo, Check};
+use super::{Action, BUILD, Step, Tier};
+use crate::foreign::{self, root};
+use crate::setup::Need::{self, CargoDeny, Node, PythonPackages};
+use crate::{lint_scripts, targets, tidy};
+
+const REDIS_70: Need = Need::Peer(Peer::Redis70);
+const REDIS_74: Need = Need::Peer(Peer::Redis74);
+const REDIS_88: Need = Need::Peer(Peer::Redis88);
+const VALKEY_91: Need = Need::Peer(Peer::Valkey91);
+
+const FORMAT: Step = step("format", &[], &[Cargo("fmt --all --check")]);
+const TIDY: Step = step("tidy", &[], &[Call(tidy::run)]);
+const CLIPPY: Step =
+    step("clippy", &[], &[Cargo("clippy --workspace --all-targets -- -D warnings")]);
+// Every cargo command names the whole workspace. With fewer packages, cargo would choose other features of the
+// dependencies and compile them again.
+const UNIT_TESTS: Step =
+    step("unit-tests", &[], &[Cargo("test --workspace --lib --bins --no-fail-fast")]);
+const PROGRAM_TESTS: Step = step(
+    "program-tests",
+    &[],
+    &[Cargo(
+        "test --workspace --no-fail-fast --test program --test commands --test config_vs_redis",
+    )],
+);
+const BUILD_ALL: Action = Cargo("build --workspace --all-targets");
+
+/// Before each commit.
+pub const CHECK: Tier =
+    Tier { steps: &[FORMAT, TIDY, CLIPPY, UNIT_TESTS], subject: None, is_long: false };
+
+/// The gate. No step depends on the machine's speed, and each random test plays a fixed number of cases.
+pub const CI: Tier = Tier {
+    subject: Some("debug/larder"),
+    is_long: false,
+    steps: &[
+        FORMAT,
+        TIDY,
+        step("dependencies", &[CargoDeny], &[Cargo("deny check licenses bans sources")]),
+        step("script-lints", &[PythonPackages, Node], &[Call(lint_scripts::run)]),
+        CLIPPY,
+        step("fuzz-targets", &[], &[Call(check_fuzz_targets)]),
+        step(BUILD, &[], &[BUILD_ALL, Call(build_redis_rs)]),
+        step("doc-tests", &[], &[Cargo("test --workspace --doc")]),
+        UNIT_TESTS,
+        PROGRAM_TESTS,
+        step("conformance", &[REDIS_74, REDIS_88], &[Check("conformance")]),
+        step("propagation", &[REDIS_74], &[Check("propagation")]),
+        step(
+            "differential",
+            &[REDIS_74],
+            &[
+                Check("differential --seed 1 --commands 1000000"),
+                Check("differential --seed 1 --commands 100000 --fields"),
+            ],
+        ),
+        step("field-ttl", &[REDIS_88, VALKEY_91], &[Check("field-ttl")]),
+        step("slot-moves", &[VALKEY_91], &[Check("slot-moves")]),
+        step("rdb-matrix", &[REDIS_70], &[Check("rdb-matrix --sets 20")]),
+        step("aof-matrix", &[REDIS_70], &[Check("aof-matrix --sets 4")]),
+        step(
+            "replication",
+            &[REDIS_70],
+            &[Check("replication --chains 3 --rounds 3"), Check("replication --restarts 6")],
+        ),
+        step("sentinel", &[REDIS_70, PythonPackages], &[Check("sentinel --rounds 1")]),
+        step(
+            "crashes",
+            &[],
+            &[Check("crash-points 20000 1"), Check("crash --rounds 5"), Check("faults --count 25")],
+        ),
+        step("bad-input", &[REDIS_70], &[Check("bad-input")]),
+        step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
+        step(
+            "client-crate",
+            &[REDIS_70],
+            &[
+                Cargo("test --workspace --test servers"),
+                Cargo(
+                    "SERVER=SUBJECT test --workspace --test servers -- leases cache races cluster",
+                ),
+            ],
+        ),
+        step("cities", &[PythonPackages], &[Check("cities --seconds 3")]),
+    ],
+};
+
+/// The heavy suites against the release build, and the bounds on time that the gate leaves out.
+pub const LONG: Tier = Tier {
+    subject: Some("release/larder"),
+    is_long: true,
+    steps: &[
+        step(BUILD, &[], &[BUILD_ALL, Cargo("build --release"), Call(build_redis_rs)]),
+        UNIT_TESTS,
+        PROGRAM_TESTS,
+        step("bad-input", &[REDIS_70], &[Check("bad-input")]),
+        step("conformance", &[REDIS_74, REDIS_88], &[Check("conformance")]),
+        step(
+            "differential",
+            &[REDIS_74],
+            &[
+                Check("differential --seed 2 --commands 2000000"),
+                Check("differential --seed 3 --commands 500000 --workers 2 --tiny"),
+                Check("differential --seed 4 --commands 500000 --scripts"),
+                Check("differential --seed 5 --commands 500000 --fields"),
+            ],
+        ),
+        step("rdb-matrix", &[REDIS_70], &[Check("rdb-matrix")]),
+        step("aof-matrix", &[REDIS_70], &[Check("aof-matrix")]),
+        step(
+            "replication",
+            &[REDIS_70],
+            &[Check("replication --chains 20"), Check("replication --restarts 50")],
+        ),
+        step("sentinel", &[REDIS_70, PythonPackages], &[Check("sentinel")]),
+        step("crashes", &[], &[Check("crash-points 200000 2"), Check("crash"), Check("faults")]),
+        step("flips", &[], &[Check("flips")]),
+        step("endure", &[], &[Check("endure")]),
+        step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
+        step("bus-interop", &[REDIS_70], &[Cargo("test --workspace --test interop -- --ignored")]),
+        step(
+            "client-crate",
+            &[REDIS_70],
+            &[Cargo(
+                "SERVER=SUBJECT ENDURE=0.1 test --workspace --test servers -- --include-ignored --skip worker",
+            )],
+        ),
+        step(
+            "simulator",
+            &[],
+            &[Cargo(
+                "LARDER_SIM_SEEDS=5000 test --release --package larder-cluster --lib random_faults",
+            )],
+        ),
+        step("installed", &[], &[Check("installed")]),
+    ],
+};
+
+const fn step(name: &'static str, needs: &'static [Need], actions: &'static [Action]) -> Step {
+    Step { name, needs, actions }
+}
+
+fn build_redis_rs() -> Result<()> {
+    foreign::redis_rs().map(drop)
+}
+
+/// Type-checks the fuzz targets. Nothing is linked, so neither libFuzzer nor the C libraries are built.
+fn check_fuzz_targets() -> Result<()> {
+    let host = Command::new("rustc").args(["--print", "host-tuple"]).current_dir(root()).output();
+    let host = String::from_utf8(host.context("rustc does not start")?.stdout)?;
+    let mut cargo = Command::new("cargo");
+    cargo.current_dir(root()).env("CUSTOM_LIBFUZZER_PATH", "/unused/libfuzzer.a");
+    // A folder of its own: fuzz/target holds the instrumented build.
+    cargo.args("check --quiet --manifest-path fuzz/Cargo.toml --target-dir target/fuzz".split(' '));
+    targets::without_c_libraries(&mut cargo, host.trim())?;
+    foreign::run(&mut cargo)
+}

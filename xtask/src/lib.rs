@@ -1,0 +1,3 @@
+//! What the task runner shares with the checks and measurements of `larder-checks`.
+
+pub mod foreign;

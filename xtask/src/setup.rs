@@ -1,0 +1,166 @@
+//! What the tests need besides the workspace, and how each of those things is found or fetched. Everything is fetched
+//! into target/: nothing is installed on the system.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail, ensure};
+use larder_testing::{Peer, is_ci};
+
+use crate::foreign::{self, path, root, tool_folder};
+
+/// A program that must be installed: a command line that works if it is there, and how to get it.
+type Requirement = (&'static [&'static str], &'static str);
+
+/// Needed to build and lint the workspace.
+pub const TO_BUILD: &[Requirement] = &[
+    (&["cc", "--version"], "a C compiler (Debian: gcc, libc6-dev)"),
+    (&["make", "--version"], "make, which builds jemalloc (Debian: make)"),
+    (&["git", "--version"], "git (Debian: git)"),
+    (&["cargo", "fmt", "--version"], "rustfmt (rustup component add rustfmt)"),
+    (&["cargo", "clippy", "--version"], "clippy (rustup component add clippy)"),
+];
+
+/// Needed in addition by the tests that start servers.
+pub const TO_TEST: &[Requirement] = &[
+    (&["python3", "-c", "import venv, ensurepip"], "Python 3 with venv (Debian: python3-venv)"),
+    (&["kill", "-l"], "kill (Debian: procps)"),
+    (&["ps", "-o", "pid=", "-p", "1"], "ps (Debian: procps)"),
+    (&["openssl", "version"], "openssl (Debian: openssl)"),
+];
+
+/// Something that a step uses and that can be fetched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    /// A release of Redis or Valkey.
+    Peer(Peer),
+    /// Node with the clients and eslint.
+    Node,
+    /// The Python clients and linters.
+    PythonPackages,
+    /// The checker of licences and duplicate dependencies.
+    CargoDeny,
+}
+
+/// The needs that cannot be met on this machine, each with the reason.
+pub type Unmet = BTreeMap<Need, String>;
+
+/// `cargo xtask setup`.
+pub fn run() -> Result<()> {
+    let all = Peer::ALL.map(Need::Peer).into_iter();
+    let all = all.chain([Need::Node, Need::PythonPackages, Need::CargoDeny]);
+    require(&[TO_BUILD, TO_TEST].concat())?;
+    for (need, reason) in provide(&all.collect())? {
+        println!("missing: {need}: {reason}");
+    }
+    Ok(())
+}
+
+/// Fails with the names of all missing programs at once.
+pub fn require(requirements: &[Requirement]) -> Result<()> {
+    let missing = requirements.iter().filter(|(line, _)| !works(line));
+    let missing: Vec<&str> = missing.map(|(_, name)| *name).collect();
+    ensure!(missing.is_empty(), "install these first:\n  {}", missing.join("\n  "));
+    Ok(())
+}
+
+/// Fetches what is not here yet. In CI a need that stays unmet is an error.
+pub fn provide(needs: &BTreeSet<Need>) -> Result<Unmet> {
+    let failure = |need: &Need| Some((*need, format!("{:#}", need.provide().err()?)));
+    let unmet: Unmet = needs.iter().filter_map(failure).collect();
+    if is_ci() && !unmet.is_empty() {
+        let lines: Vec<String> = unmet.iter().map(|(need, why)| format!("{need}: {why}")).collect();
+        bail!("CI skips nothing, and these are missing:\n  {}", lines.join("\n  "));
+    }
+    Ok(unmet)
+}
+
+impl Need {
+    fn provide(self) -> Result<()> {
+        match self {
+            Need::Peer(peer) => provide_peer(peer),
+            Need::Node => {
+                if !works(&["npm", "--version"]) {
+                    conda("nodejs=22", &tool_folder("nodejs")).context("install Node with npm")?;
+                }
+                foreign::node_clients()?;
+                foreign::node("lints/node", &root().join("tests/lints")).map(drop)
+            }
+            Need::PythonPackages => {
+                use foreign::{CITIES, HIREDIS, JOBS, LINTS, REDIS_PY};
+                let all = [LINTS, REDIS_PY, HIREDIS, JOBS, CITIES];
+                all.into_iter().try_for_each(|environment| foreign::python(environment).map(drop))
+            }
+            Need::CargoDeny if works(&["cargo", "deny", "--version"]) => Ok(()),
+            // Compiling it takes minutes, so a built one comes first.
+            Need::CargoDeny => conda("cargo-deny", &tool_folder("cargo-deny")).or_else(|_| {
+                let install = ["install", "--locked", "--debug", "cargo-deny", "--root"];
+                foreign::run(Command::new("cargo").args(install).arg(tool_folder("cargo-deny")))
+            }),
+        }
+    }
+}
+
+impl fmt::Display for Need {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Need::Peer(peer) => peer.fmt(out),
+            Need::Node => out.write_str("Node"),
+            Need::PythonPackages => out.write_str("Python packages"),
+            Need::CargoDeny => out.write_str("cargo-deny"),
+        }
+    }
+}
+
+fn provide_peer(peer: Peer) -> Result<()> {
+    if peer.find().is_some() {
+        return Ok(());
+    }
+    let variable = peer.variable();
+    ensure!(std::env::var_os(variable).is_none(), "{variable} names no {peer}");
+    // Exact releases, because replies are compared byte by byte.
+    let patch = match peer {
+        Peer::Redis70 => 12,
+        Peer::Redis74 => 7,
+        Peer::Redis88 | Peer::Valkey91 => 0,
+    };
+    let package = format!("{}={}.{patch}", peer.name(), peer.version());
+    conda(&package, &peer.folder()).with_context(|| format!("set {variable} to its path"))?;
+    ensure!(peer.find().is_some(), "the program in {} does not run", peer.folder().display());
+    Ok(())
+}
+
+/// Installs a package of conda-forge into a folder of its own.
+fn conda(package: &str, folder: &Path) -> Result<()> {
+    let installer =
+        ["micromamba", "mamba", "conda"].into_iter().find(|name| works(&[name, "--version"]));
+    let installer =
+        installer.context("or install micromamba, which fetches it from conda-forge")?;
+    println!("fetching {package} from conda-forge");
+    let create = "create --yes --quiet --override-channels --channel conda-forge --prefix";
+    let mut command = Command::new(installer);
+    foreign::fetch(command.args(create.split(' ')).arg(folder).arg(package).stdout(Stdio::null()))
+}
+
+fn works(line: &[&str]) -> bool {
+    let Some((program, args)) = line.split_first() else { return false };
+    let output = Command::new(program).args(args).env("PATH", path()).output();
+    output.is_ok_and(|output| output.status.success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_missing_programs_are_named_at_once() {
+        let wanted: &[Requirement] =
+            &[(&["larder-no-such-program"], "one"), (&["true"], "two"), (&["false"], "three")];
+        assert_eq!(
+            require(wanted).unwrap_err().to_string(),
+            "install these first:\n  one\n  three"
+        );
+    }
+}
