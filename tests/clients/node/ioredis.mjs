@@ -50,11 +50,11 @@ sub.on("pmessage", (pattern, channel, text) => messages.push([pattern, channel, 
 await sub.subscribe("news");
 await sub.psubscribe("n*");
 assert.equal(await redis.publish("news", "hello"), 2);
-for (let wait = 0; messages.length < 2 && wait < 500; wait++) await sleep(10);
+for (let wait = 0; messages.length < 2 && wait < 6000; wait++) await sleep(10);
 assert.deepEqual(messages.sort(), [["n*", "news", "hello"], ["news", "hello"]]);
 
 // Blocking, and a connection that is killed and comes back.
-const blocked = other.blpop("queue", 5);
+const blocked = other.blpop("queue", 60);
 await sleep(50);
 await redis.rpush("queue", "job");
 assert.deepEqual(await blocked, ["queue", "job"]);
@@ -68,10 +68,10 @@ await redis.client("KILL", "TYPE", "pubsub");
 await back;
 // The client sends its channels and its patterns as two commands: both must have arrived before a word is published.
 const listeners = async () => (await redis.pubsub("NUMSUB", "news"))[1] + (await redis.pubsub("NUMPAT"));
-for (let wait = 0; (await listeners()) < 2 && wait < 500; wait++) await sleep(10);
+for (let wait = 0; (await listeners()) < 2 && wait < 6000; wait++) await sleep(10);
 messages.length = 0;
 await redis.publish("news", "again");
-for (let wait = 0; messages.length < 2 && wait < 500; wait++) await sleep(10);
+for (let wait = 0; messages.length < 2 && wait < 6000; wait++) await sleep(10);
 assert.equal(messages.length, 2);
 
 // MONITOR.

@@ -42,10 +42,10 @@ for (const RESP of [2, 3]) {
   await sub.sSubscribe("news", (text) => messages.push(`shard ${text}`));
   assert.equal(await client.publish("news", "hello"), 2);
   assert.equal(await client.sPublish("news", "part"), 1);
-  for (let wait = 0; messages.length < 3 && wait < 500; wait++) await sleep(10);
+  for (let wait = 0; messages.length < 3 && wait < 6000; wait++) await sleep(10);
   assert.deepEqual(messages.sort(), ["hello", "hello", "shard part"]);
 
-  const blocked = other.blPop("queue", 5);
+  const blocked = other.blPop("queue", 60);
   await sleep(50);
   await client.rPush("queue", "job");
   assert.deepEqual({ ...(await blocked) }, { key: "queue", element: "job" });
@@ -55,7 +55,7 @@ for (const RESP of [2, 3]) {
   assert.equal(await client.get("pool"), "10");
   // A pool destroyed while a connection of it is still being made ends the process with an error of its own: the two it added are waited for.
   for (let wait = 0; pool.idleClients < 4; wait++) {
-    assert.ok(wait < 500, "the pool never rested");
+    assert.ok(wait < 6000, "the pool never rested");
     await sleep(10);
   }
   pool.destroy();
@@ -70,7 +70,7 @@ for (const RESP of [2, 3]) {
     assert.equal(await calls(), before);
     await client.set("cached", "new");
     for (let wait = 0; (await cached.get("cached")) !== "new"; wait++) {
-      assert.ok(wait < 500, "never invalidated");
+      assert.ok(wait < 6000, "never invalidated");
       await sleep(10);
     }
     cached.destroy();

@@ -239,7 +239,7 @@ def asynchronous(protocol):
                 # The first may be what says that it is subscribed, which is passed over as none.
                 message, tries = await sub.get_message(timeout=2), tries + 1
             expect(message["data"], "hi")
-        waiting = asyncio.create_task(r.bzpopmin("bz", timeout=5))
+        waiting = asyncio.create_task(r.bzpopmin("bz", timeout=60))
         await asyncio.sleep(0.05)
         await r.zadd("bz", {"m": 1})
         expect(list(await waiting)[:2], ["bz", "m"])

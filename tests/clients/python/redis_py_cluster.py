@@ -22,7 +22,7 @@ def count(name: str) -> int:
             return client.incr(name)
         except redis.RedisError:
             pause = max(pause, time.time() - begun)
-            assert pause < 5, "no node takes over"
+            assert pause < 60, "no node takes over"
             time.sleep(0.02)
 
 

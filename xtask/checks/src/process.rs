@@ -46,6 +46,11 @@ impl Server {
         Ok(self.process().start_again()?)
     }
 
+    /// Waits until it has exited.
+    pub fn wait(&self) -> Result<()> {
+        Ok(self.process().wait().map(drop)?)
+    }
+
     fn process(&self) -> MutexGuard<'_, larder_testing::Server> {
         self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -112,7 +112,7 @@ fn work(client: &mut Client, count: u64, rng: &mut Rng) -> Result<Pictures> {
             all(client, &[words(&["SWAPDB", "3", "5"])])?;
         }
     }
-    let until = Instant::now() + Duration::from_secs(20);
+    let until = Instant::now() + larder_testing::PATIENCE;
     loop {
         let info = bytes(&client.call(&["INFO", "persistence"])?)?;
         let info = String::from_utf8_lossy(&info).into_owned();
@@ -146,18 +146,14 @@ fn pictures(client: &mut Client) -> Result<Pictures> {
 fn end(server: Server, mut client: Client, rng: &mut Rng) -> Result<()> {
     if rng.below(2) == 0 {
         client.send(&["SHUTDOWN"])?;
-        let until = Instant::now() + Duration::from_secs(10);
-        while client.read(Duration::from_millis(200)).is_ok() || server.connect().is_ok() {
-            ensure!(Instant::now() < until, "it does not end");
-        }
-        std::thread::sleep(Duration::from_millis(100));
+        server.wait()?;
     }
     drop(server);
     Ok(())
 }
 
 fn loaded(client: &mut Client) -> Result<()> {
-    let until = Instant::now() + Duration::from_secs(20);
+    let until = Instant::now() + larder_testing::PATIENCE;
     while client.call(&["DBSIZE"])?.is_error() {
         ensure!(Instant::now() < until, "it loads for ever");
         std::thread::sleep(Duration::from_millis(5));

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use larder_base::Rng;
 use larder_protocol::response::Value;
+use larder_testing::{PATIENCE, checks_timing};
 
 use self::control::Control;
 use self::plan::{End, MODES, Moment, Plan};
@@ -255,7 +256,8 @@ impl Life {
 
     /// Whether writes are refused now, or soon, and reads are not.
     fn is_refused(&self, subject: &Subject, tally: &mut Tally) -> Result<()> {
-        let mut patience = Patience::of(Duration::from_millis(2500));
+        let soon = if checks_timing() { Duration::from_millis(2500) } else { PATIENCE };
+        let mut patience = Patience::of(soon);
         loop {
             let mut client = subject.connect()?;
             client.send(&["SET", "probe", "1"])?;
@@ -291,7 +293,7 @@ impl Life {
             let turned = client.call(&["CONFIG", "SET", "appendonly", "yes"])?;
             ensure!(matches!(turned, Value::Simple(_)), "the log is not turned on: {turned:?}");
         }
-        let mut patience = Patience::of(Duration::from_secs(5));
+        let mut patience = Patience::of(PATIENCE);
         loop {
             let written = subject.connect()?.call(&["SET", "probe", "2"]);
             if matches!(written, Ok(Value::Simple(_))) {

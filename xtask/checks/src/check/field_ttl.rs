@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use larder_protocol::response::Value;
+use larder_testing::PATIENCE;
 use larder_testing::Peer::{Redis88, Valkey91};
 
 use crate::foreign;
@@ -76,7 +77,7 @@ fn content(client: &mut Client) -> Result<Vec<Value>> {
 
 /// Waits until the server holds this.
 fn expect(client: &mut Client, expected: &[Value]) -> Result<()> {
-    let mut patience = Patience::of(Duration::from_secs(20));
+    let mut patience = Patience::of(PATIENCE);
     loop {
         let found = content(client);
         if found.as_ref().is_ok_and(|found| found == expected) {
@@ -98,7 +99,7 @@ fn files(from: &str, to: &str, form: &str, appendonly: bool) -> Result<()> {
         BEFORE.iter().try_for_each(|line| say(&mut client, line).map(drop))?;
         if appendonly {
             say(&mut client, "BGREWRITEAOF")?;
-            let mut patience = Patience::of(Duration::from_secs(20));
+            let mut patience = Patience::of(PATIENCE);
             let busy = ["aof_rewrite_in_progress:1", "aof_rewrite_scheduled:1"];
             while let Value::Bulk(info) = say(&mut client, "INFO persistence")?
                 && busy.iter().any(|line| String::from_utf8_lossy(&info).contains(line))

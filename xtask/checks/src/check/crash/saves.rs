@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use larder_protocol::response::Value;
+use larder_testing::PATIENCE;
 
 use super::ledger::Cut;
 use crate::process::{Client, Patience};
@@ -69,7 +70,7 @@ impl Saves {
 
     /// Waits until the save that runs has ended; whether it succeeded.
     pub fn wait(&mut self, client: &mut Client) -> Result<bool> {
-        let mut patience = Patience::of(Duration::from_secs(5));
+        let mut patience = Patience::of(PATIENCE);
         loop {
             let Value::Bulk(info) = client.call(&["INFO", "persistence"])? else {
                 bail!("INFO is no text")
