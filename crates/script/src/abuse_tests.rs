@@ -10,7 +10,7 @@ use crate::{Budget, Interpreter};
 const BUDGET: Budget = Budget { instructions: 3_000_000, memory_bytes: 16 << 20 };
 
 const NO_INSTRUCTIONS: &str = "-ERR Script used up its instructions script: ";
-const NO_MEMORY: &str = "-ERR Script used up its memory script: ";
+const NO_MEMORY: &str = "-ERR Script used up its memory (see script-memory-limit) script: ";
 
 fn play(source: &str) -> String {
     let mut interpreter = Interpreter::new("7.0.15", 1);

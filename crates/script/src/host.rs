@@ -23,6 +23,12 @@ pub trait Host {
     /// the answer should cost no more than reading the clock or an atomic. Also the place to notice that the script has become slow.
     fn interruption(&mut self) -> Option<Interruption>;
 
+    /// The bytes that the script may take by now, if the host lets [`Budget::memory_bytes`] grow. Asked after each command, before
+    /// its reply becomes a value. A budget never shrinks during a run.
+    fn memory_budget(&mut self) -> Option<usize> {
+        None
+    }
+
     /// A steady clock in nanoseconds, for `os.clock`.
     fn nanos(&mut self) -> u64;
 }

@@ -46,6 +46,8 @@ struct LoadedLibrary {
     library: Arc<Library>,
     vm: Vm,
     functions: Vec<Registered>,
+    /// The largest memory budget that one of its calls has had.
+    largest_budget: usize,
 }
 
 /// Keys and arguments of a call.
@@ -141,17 +143,21 @@ impl Interpreter {
         let is_current = |loaded: &LoadedLibrary| Arc::ptr_eq(&loaded.library, library);
         if !self.libraries.get(library.name()).is_some_and(is_current) {
             let (vm, functions) = load_library(&self.version, &library.prototype, host)?;
-            let loaded = LoadedLibrary { library: Arc::clone(library), vm, functions };
-            self.libraries.insert(library.name().to_vec(), loaded);
+            let library = Arc::clone(library);
+            let name = library.name().to_vec();
+            self.libraries
+                .insert(name, LoadedLibrary { library, vm, functions, largest_budget: 0 });
         }
         let found = self.libraries.get_mut(library.name()).and_then(|loaded| {
             let known = loaded.functions.iter().find(|known| known.name == function)?;
-            Some((known.callback, &mut loaded.vm))
+            Some((known.callback, &mut loaded.vm, &mut loaded.largest_budget))
         });
-        let Some((callback, vm)) = found else {
+        let Some((callback, vm, largest_budget)) = found else {
             return Err(ScriptError::new(Cause::Load, "ERR Function not found"));
         };
         vm.begin(budget);
+        // An earlier call may have kept data that only its larger budget had room for. That must not end this call.
+        vm.heap.raise_budget(vm.heap.charged().saturating_mul(2).min(*largest_budget));
         vm.session.renew(&mut self.seeds);
         let start = reply.len();
         let done = call_function(vm, host, callback, arguments)
@@ -160,6 +166,7 @@ impl Interpreter {
             .and_then(|error| error.map_or(Ok(()), Err));
         vm.clear_run();
         vm.session.arguments = Default::default();
+        *largest_budget = vm.heap.budget().max(*largest_budget);
         let is_abort =
             |cause| matches!(cause, Cause::Memory | Cause::Instructions | Cause::Interrupted);
         if done.as_ref().is_err_and(|error| is_abort(error.cause())) {
@@ -344,7 +351,7 @@ fn error_text(vm: &Vm, raise: Raise) -> (Vec<u8>, Cause) {
             let message = match (cause, interruption) {
                 (_, Some(Interruption::Killed)) => "ERR Script killed by user with SCRIPT KILL...",
                 (_, Some(Interruption::TimeLimit)) => "ERR Script ran for too long",
-                (Cause::Memory, None) => "ERR Script used up its memory",
+                (Cause::Memory, None) => "ERR Script used up its memory (see script-memory-limit)",
                 _ => "ERR Script used up its instructions",
             };
             (text(message), cause)

@@ -395,6 +395,7 @@ impl Server {
         self.maxclients.store(maxclients, Ordering::Release);
         let busy_after_ms = u64::try_from(config.busy_reply_threshold).unwrap_or(0);
         self.scripts.slow.threshold_ms.store(busy_after_ms, Ordering::Relaxed);
+        self.scripts.memory_limit.store(config.script_memory_limit, Ordering::Relaxed);
         let events = EventFlags::parse(&config.notify_keyspace_events.render()).unwrap_or_default();
         self.events.store(events.0, Ordering::Release);
         self.latency.configure(config.latency_monitor_threshold, config.latency_tracking);

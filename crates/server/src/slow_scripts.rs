@@ -58,6 +58,8 @@ pub struct AllScripts {
     pub stand_ins: AtomicUsize,
     /// A request of another worker has waited for one.
     pub is_awaited: AtomicBool,
+    /// `script-memory-limit`.
+    pub memory_limit: AtomicUsize,
     /// What the interpreters of all threads hold.
     pub interpreter_bytes: Arc<InterpreterBytes>,
 }

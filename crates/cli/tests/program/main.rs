@@ -26,6 +26,7 @@ mod promises;
 mod redis_cli;
 mod released;
 mod replicas;
+mod script_memory;
 mod scripts;
 mod startup;
 mod streams;

@@ -103,6 +103,12 @@ pub(super) static ROWS: &[Row] = &[
         "60000",
         "Milliseconds after which a slow script is ended that has written nothing; others have ten times as long. 0 = no limit.",
     ),
+    Row::new(
+        "script-memory-limit",
+        Kind::Memory(0, LONG),
+        "64mb",
+        "Bytes that a script or function may allocate, in addition to 64 times the size of the arguments and replies that it receives. After its first write it may allocate ten times this limit. No script gets more than half of the free memory of the machine or container; 0 = only that bound. Larder's own.",
+    ),
     Row::new("lua-enable-deprecated-api", Kind::Bool, "no", "Old functions in scripts.")
         .alias("lua-enable-insecure-api")
         .immutable()

@@ -17,7 +17,7 @@ use super::vm::{Raise, Thread};
 /// Bytes beyond the contents that any object takes, about.
 const OBJECT_BYTES: usize = 48;
 /// The collector does not run before so many bytes are in use.
-const COLLECT_BYTES_MIN: usize = 1 << 20;
+const COLLECT_BYTES_MIN: usize = 2 << 20;
 /// Garbage that any library of functions may keep between two calls.
 const GARBAGE_BYTES_KEPT: usize = 64 << 10;
 /// Empty places that an arena keeps for the next run.
@@ -323,6 +323,22 @@ impl Heap {
         self.plan_collection(self.live);
     }
 
+    /// Makes the budget at least `bytes`.
+    pub fn raise_budget(&mut self, bytes: usize) {
+        if bytes > self.budget() {
+            self.set_budget(bytes);
+        }
+    }
+
+    pub fn budget(&self) -> usize {
+        self.limit.saturating_sub(self.exempt)
+    }
+
+    /// Bytes that count against the budget.
+    pub fn charged(&self) -> usize {
+        self.used.saturating_sub(self.exempt)
+    }
+
     pub fn used(&self) -> usize {
         self.used
     }
@@ -334,7 +350,7 @@ impl Heap {
     fn plan_collection(&mut self, live: usize) {
         let comfortable = live.saturating_mul(2).max(live.saturating_add(COLLECT_BYTES_MIN));
         let soon = live.saturating_add(self.collect_step);
-        self.collect_at = comfortable.min(usize::midpoint(live, self.limit)).max(soon);
+        self.collect_at = comfortable.min(usize::midpoint(live, self.limit).max(soon));
     }
 
     #[inline]

@@ -214,10 +214,13 @@ impl Vm {
         if self.heap.strings.meter() < 0 { self.look(host) } else { Ok(()) }
     }
 
-    /// A command may have taken any time, so the host is asked after each.
+    /// A command may have taken any time, and brought any amount of data, so the host is asked after each.
     pub fn look_after_call(&mut self, host: &mut dyn Host) -> Result<(), Raise> {
         if let Some(interruption) = host.interruption() {
             return Err(Raise::Abort(Cause::Interrupted, Some(interruption)));
+        }
+        if let Some(bytes) = host.memory_budget() {
+            self.heap.raise_budget(bytes);
         }
         self.charge(host, WORK_PER_COMMAND)
     }

@@ -3,6 +3,7 @@
 mod attendant;
 mod host;
 mod interpreter;
+mod memory;
 mod reach;
 
 use std::cell::Cell;

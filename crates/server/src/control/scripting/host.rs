@@ -15,6 +15,7 @@ use larder_store::Settings;
 
 use super::Code;
 use super::attendant::Attendant;
+use super::memory::MemoryBudget;
 use crate::clock::Ticks;
 use crate::control::Session;
 use crate::dispatch::{self, OUT_OF_MEMORY};
@@ -116,6 +117,7 @@ pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
     slot: Option<u16>,
     keeps_to_slot: bool,
     has_written: bool,
+    memory: MemoryBudget,
     copies: Copies,
     what: (&'h Code, Args<'h>),
     began: Ticks,
@@ -152,6 +154,9 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let is_short = session.client.lacks_memory && !flags.has(ScriptFlags::ALLOW_OOM);
         let declared = what.1.at(3);
         let has_keys = !what.1.is(2, "0");
+        let mut memory = MemoryBudget::of(server);
+        // Each argument counts with the framing that a reply would have: an empty one takes memory, too.
+        memory.receive(what.1.from(3).iter().map(|argument| argument.len() + 6).sum());
         ScriptHost {
             session,
             locked,
@@ -161,6 +166,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             slot: has_keys.then(|| server.keyspace.locate(declared).slot),
             keeps_to_slot: server.cluster.is_on() && !crosses,
             has_written: false,
+            memory,
             copies: Copies::All,
             what,
             began: Ticks::now(),
@@ -361,6 +367,7 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
             let failed = locked.run(session, &request);
             let said = locked.context.reply.written_since(0);
             enter(session, &request, begun, failed, said);
+            self.memory.receive(said.len());
             return reply.raw(said);
         }
         // Commands write to the client: what they say to a script is taken from there.
@@ -371,6 +378,7 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
         let said = std::mem::replace(&mut session.client.out, kept);
         session.client.version = version;
         enter(session, &request, begun, failed, &said);
+        self.memory.receive(said.len());
         reply.raw(&said);
     }
 
@@ -401,6 +409,10 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
     fn interruption(&mut self) -> Option<Interruption> {
         let took = Duration::from_nanos(Ticks::now().nanos_since(self.began));
         if took >= LONG.min(self.threshold) { self.be_long(took) } else { None }
+    }
+
+    fn memory_budget(&mut self) -> Option<usize> {
+        Some(self.memory.bytes(self.has_written))
     }
 
     fn nanos(&mut self) -> u64 {

@@ -4,7 +4,6 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use larder_base::limits::MIB;
 use larder_protocol::Reply;
 use larder_script::{Arguments, Budget, Host, Interpreter, ScriptError};
 
@@ -12,9 +11,6 @@ use super::Code;
 use crate::config::REDIS_VERSION;
 use crate::server::{Server, now};
 use crate::slow_scripts::InterpreterBytes;
-
-/// Bytes that a script may take where the data has room.
-const SCRIPT_BYTES_MAX: usize = 64 * MIB;
 
 thread_local! {
     /// Made when the thread's first script comes.
@@ -38,8 +34,8 @@ pub(super) fn interpret(
     host: &mut dyn Host,
     reply: &mut Reply<'_>,
 ) -> Result<(), ScriptError> {
-    let maxmemory = server.maxmemory.load(Ordering::Relaxed);
-    let budget = Budget { memory_bytes: memory_for(maxmemory), ..Budget::default() };
+    let mut budget = Budget::default();
+    budget.memory_bytes = host.memory_budget().unwrap_or(budget.memory_bytes);
     INTERPRETER.with_borrow_mut(|own| {
         let own = own.get_or_insert_with(|| ThreadInterpreter::new(server));
         let done = match code {
@@ -99,13 +95,5 @@ impl ThreadInterpreter {
 impl Drop for ThreadInterpreter {
     fn drop(&mut self) {
         self.count([0; 2]);
-    }
-}
-
-/// Bytes that a script may take: a twentieth of what the data may, within bounds.
-fn memory_for(maxmemory: usize) -> usize {
-    match maxmemory / 20 {
-        0 => SCRIPT_BYTES_MAX,
-        bytes => bytes.clamp(SCRIPT_BYTES_MAX / 16, SCRIPT_BYTES_MAX),
     }
 }
