@@ -2,6 +2,7 @@
 //! [`Config`]. The only part of the configuration that reads files; it must never know what options mean.
 
 use std::fmt;
+use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,7 @@ use larder_base::glob;
 
 use super::split::{quote, split_words};
 use super::typed::Config;
-use super::{meant, options};
+use super::{lacking, meant, options, text};
 
 /// Most files inside files.
 const NESTING_MAX: usize = 16;
@@ -64,6 +65,8 @@ pub struct RawConfig {
     pub path: Option<PathBuf>,
     /// What came from the standard input, which can be read once only.
     pub input: Vec<u8>,
+    /// Patterns of includes that matched no file.
+    unmatched: Vec<String>,
 }
 
 /// A line that cannot be used.
@@ -102,6 +105,10 @@ impl std::error::Error for LoadError {}
 /// The line without the secret that it may hold.
 fn shown(text: &str) -> String {
     let name = text.split_whitespace().next().unwrap_or_default().trim_matches(['"', '\'']);
+    if text.contains('\0') {
+        // A part of the file is UTF-16, in which no name is recognised.
+        return "a line with zero bytes: save the whole file as UTF-8".to_owned();
+    }
     if !meant::is_secret(name) {
         return text.to_owned();
     }
@@ -114,13 +121,21 @@ impl RawConfig {
     /// # Errors
     /// If a file cannot be read, or a line has open quotes or a bad include.
     pub fn from_arguments(arguments: &[String]) -> Result<RawConfig, LoadError> {
-        let mut raw = RawConfig::default();
+        RawConfig::default().with_arguments(arguments)
+    }
+
+    /// Reads arguments as [`RawConfig::from_arguments`] does, after the lines that are here. A file among them becomes the main file.
+    ///
+    /// # Errors
+    /// As [`RawConfig::from_arguments`].
+    pub fn with_arguments(self, arguments: &[String]) -> Result<RawConfig, LoadError> {
+        let mut raw = self;
         let mut rest = arguments;
         if let Some((first, tail)) = rest.split_first()
             && first != "-"
             && !first.starts_with("--")
         {
-            raw = RawConfig::from_file(Path::new(first))?;
+            raw.read_main_file(Path::new(first))?;
             rest = tail;
         }
         let reads_stdin = match rest {
@@ -146,10 +161,8 @@ impl RawConfig {
     /// # Errors
     /// If one of them cannot be read, or a line has open quotes or a bad include.
     pub fn from_file(path: &Path) -> Result<RawConfig, LoadError> {
-        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let mut raw = RawConfig::default();
-        raw.read_file(&path, 0)?;
-        raw.path = Some(path);
+        raw.read_main_file(path)?;
         Ok(raw)
     }
 
@@ -163,6 +176,13 @@ impl RawConfig {
         Ok(raw)
     }
 
+    fn read_main_file(&mut self, path: &Path) -> Result<(), LoadError> {
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        self.read_file(&path, 0)?;
+        self.path = Some(path);
+        Ok(())
+    }
+
     fn read_file(&mut self, path: &Path, depth: usize) -> Result<(), LoadError> {
         let source = path.display().to_string();
         match std::fs::read(path) {
@@ -172,9 +192,8 @@ impl RawConfig {
     }
 
     fn read_text(&mut self, source: &str, text: &[u8], depth: usize) -> Result<(), LoadError> {
-        if let Some(reason) = no_configuration(text) {
-            return Err(LoadError { line: 1, ..whole(source, reason.to_owned()) });
-        }
+        let text = no_configuration(text).map_or_else(|| text::decode(text), Err);
+        let text = text.map_err(|reason| whole(source, reason.to_owned()))?;
         for (at, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = line.trim_ascii();
             if line.is_empty() || line.starts_with(b"#") {
@@ -207,7 +226,11 @@ impl RawConfig {
                 if depth >= NESTING_MAX {
                     return Err(line.fault("Includes are nested too deeply".to_owned()));
                 }
-                for path in included(pattern) {
+                let paths = included(Path::new(pattern)).map_err(|reason| line.fault(reason))?;
+                if paths.is_empty() {
+                    self.unmatched.push(pattern.clone());
+                }
+                for path in paths {
                     self.read_file(&path, depth + 1)?;
                 }
             }
@@ -275,14 +298,15 @@ impl RawConfig {
         let mut seen = Vec::new();
         for line in &self.lines {
             let Some((name, words)) = line.words.split_first() else { continue };
+            if let Some(reason) = lacking::directive(name) {
+                return Err(line.fault(reason.to_owned()));
+            }
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             let taken = match name.to_ascii_lowercase().as_str() {
                 "rename-command" => take_rename(&mut config, &words),
                 // What it says is for whoever knows the commands: see `each_user`.
                 "user" if !words.is_empty() => Ok(()),
                 "user" => Err("Bad directive or wrong number of arguments".to_owned()),
-                "loadmodule" => Err("modules are not part of this version".to_owned()),
-                "sentinel" => Err("sentinel is not part of this version".to_owned()),
                 retired if RETIRED.contains(&retired) && words.len() == 1 => Ok(()),
                 _ => {
                     let id = options::find(name).map(|(id, _, _)| id);
@@ -327,17 +351,18 @@ impl RawConfig {
     pub fn notices(&self) -> Vec<String> {
         let names = self.lines.iter().filter_map(|line| line.words.first());
         let retired = names.filter(|name| RETIRED.iter().any(|old| old.eq_ignore_ascii_case(name)));
-        retired.map(|name| format!("The option '{name}' has no effect: Redis gave it up")).collect()
+        let retired =
+            retired.map(|name| format!("The option '{name}' has no effect: Redis gave it up"));
+        let unmatched = self.unmatched.iter();
+        retired
+            .chain(unmatched.map(|pattern| format!("'include {pattern}' matches no file")))
+            .collect()
     }
 }
 
-/// Why no line of a file can be read, by what it begins with. Some of that nobody sees in an editor.
+/// Why a file is no configuration at all, by what it begins with.
 fn no_configuration(text: &[u8]) -> Option<&'static str> {
     match text {
-        [0xef, 0xbb, 0xbf, ..] => {
-            Some("The file begins with a byte order mark (EF BB BF): save it as UTF-8 without one")
-        }
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Some("The file is UTF-16: save it as UTF-8"),
         [b'R', b'E', b'D', b'I', b'S', digit, ..] if digit.is_ascii_digit() => Some(
             "This is an RDB file with data: name its folder by --dir, and the file by --dbfilename",
         ),
@@ -360,24 +385,35 @@ fn take_rename(config: &mut Config, words: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
-/// The files an include names. Only the last part of the path may hold a pattern; a pattern may match nothing.
-fn included(pattern: &str) -> Vec<PathBuf> {
-    let path = Path::new(pattern);
-    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    if glob::is_literal(name.as_bytes()) {
-        return vec![path.to_owned()];
+/// The files that an include names, in order. Any part of the path may hold a pattern, and a pattern may match nothing. A folder
+/// that cannot be read is an error: the password may be in it.
+fn included(pattern: &Path) -> Result<Vec<PathBuf>, String> {
+    let is_literal = |path: &Path| glob::is_literal(path.as_os_str().as_encoded_bytes());
+    let (Some(parent), Some(name)) = (pattern.parent(), pattern.file_name()) else {
+        return Ok(vec![pattern.to_owned()]);
+    };
+    if is_literal(pattern) || (is_literal(Path::new(name)) && parent.is_dir()) {
+        return Ok(vec![pattern.to_owned()]);
     }
-    let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let folder = folder.unwrap_or(Path::new("."));
-    let mut found: Vec<PathBuf> = Vec::new();
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-        let entry_name = entry.file_name();
-        let bytes = entry_name.as_encoded_bytes();
-        let hidden = bytes.starts_with(b".") && !name.starts_with('.');
-        if !hidden && glob::matches(name.as_bytes(), bytes) {
-            found.push(entry.path());
+    // A folder may have a name that looks like a pattern.
+    let folders = if parent.is_dir() { vec![parent.to_owned()] } else { included(parent)? };
+    let mut found = Vec::new();
+    for folder in folders {
+        let folder = if folder.as_os_str().is_empty() { PathBuf::from(".") } else { folder };
+        let unreadable = |error| format!("Can't read the folder {}: {error}", folder.display());
+        let entries = match std::fs::read_dir(&folder) {
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => continue,
+            entries => entries.map_err(unreadable)?,
+        };
+        for entry in entries {
+            let path = entry.map_err(unreadable)?.path();
+            let (wanted, own) = (name.as_encoded_bytes(), path.file_name().unwrap_or_default());
+            let hidden = own.as_encoded_bytes().starts_with(b".") && !wanted.starts_with(b".");
+            if !hidden && glob::matches(wanted, own.as_encoded_bytes()) {
+                found.push(path);
+            }
         }
     }
     found.sort();
-    found
+    Ok(found)
 }

@@ -3,12 +3,14 @@
 
 pub mod file;
 pub mod folder;
+mod lacking;
 pub mod machine;
 pub mod meant;
 pub mod options;
 pub mod reference;
 pub mod rewrite;
 pub mod split;
+pub mod text;
 mod typed;
 pub mod values;
 

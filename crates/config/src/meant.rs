@@ -1,6 +1,7 @@
 //! What was probably meant by a word that means nothing here: misspelt names, and the ways in which other programs take
 //! their options. It must never show a value: that may be a password.
 
+use super::lacking;
 use super::options::{self, Kind};
 
 /// Longer names are not compared.
@@ -26,8 +27,10 @@ pub fn option(typed: &str) -> Option<&'static str> {
 /// Whether a line of a configuration may begin with this word.
 pub fn is_directive(word: &str) -> bool {
     /// Lines that are no options.
-    const OTHERS: [&str; 5] = ["include", "rename-command", "user", "loadmodule", "sentinel"];
-    options::find(word).is_some() || OTHERS.iter().any(|known| known.eq_ignore_ascii_case(word))
+    const OTHERS: [&str; 3] = ["include", "rename-command", "user"];
+    options::find(word).is_some()
+        || lacking::directive(word).is_some()
+        || OTHERS.iter().any(|known| known.eq_ignore_ascii_case(word))
 }
 
 /// Whether a name, or the one that was probably meant, is that of an option with a secret.
@@ -55,6 +58,10 @@ pub fn advice(words: &[String], typed_here: bool) -> Option<String> {
         }
         _ => {}
     }
+    if let Some(odd) = name.chars().find(|c| !c.is_ascii() && !c.is_alphanumeric()) {
+        // Copied from a web page or a word processor, where it looks like a space, a dash or nothing.
+        return Some(format!("The name contains U+{:04X}: type the line again", u32::from(odd)));
+    }
     let known = |name: &str| options::find(name).map(|(.., name)| name);
     if let Some((before, _)) = name.split_once(['=', ':'])
         && let Some(name) = known(before).or_else(|| option(before))
@@ -65,6 +72,9 @@ pub fn advice(words: &[String], typed_here: bool) -> Option<String> {
     if let Some(name) = known(name) {
         if is_assigned {
             return Some(format!("Write '{dashes}{name}', a blank, and the value"));
+        }
+        if let Some(reason) = lacking::value(name, rest) {
+            return Some(reason.to_owned());
         }
         let is_short = |word: &String| {
             word.strip_prefix('-').is_some_and(|word| word.starts_with(|c: char| c.is_alphabetic()))

@@ -32,7 +32,8 @@ pub fn page() -> String {
         "# Configuration\n\n\
          <!-- Made from the option table by a test; change the table, not this page. -->\n\n\
          Larder reads `redis.conf`: `larder [file] [-] [--option value ...]`; a later line wins. Every option of \
-         Redis 7.0 and Valkey 9.1 is known.\n\n\
+         Redis 7.0 to 8.8, Valkey 9.1 and KeyDB 6.3 is known. The file may have LF, CRLF or CR line ends, and may be UTF-8 or \
+         UTF-16, with or without a byte order mark; CONFIG REWRITE writes UTF-8 with LF.\n\n\
          - **works**: as described.\n\
          - **no effect**: accepted, checked and shown, and a line in the log says that nothing obeys it.\n\
          - **refused**: only the default is accepted, because the feature behind it is not there.\n\n\
@@ -41,9 +42,10 @@ pub fn page() -> String {
          `pidfile` is shown as empty with `daemonize yes`, too, though `/var/run/redis.pid` is written as by Redis; `syslog-ident` is `larder`; `dir` is shown as typed. `maxmemory-clients` and the output limit of normal \
          clients stay off as in Redis, so that no client is closed by a limit that nobody set. `databases` ends at \
          256.\n\n\
-         Lines that are no options: `include` (nested 16 deep; the last part of the path may hold a pattern), \
+         Lines that are no options: `include` (nested 16 deep; the path may hold patterns), \
          `rename-command NAME NEW` (an empty name takes the command away), \
-         `user NAME RULES` ([users](security.md)); `loadmodule` and `sentinel` are refused. Values with control characters are refused, passwords apart. CONFIG SET cannot change options marked *at start*, \
+         `user NAME RULES` ([users](security.md)); `loadmodule`, the options of modules, `sentinel`, and KeyDB's `storage-provider`, `scratch-file-path`, `tls-allowlist`, \
+         `tls-auditlog-blocklist` and `version-override` are refused. Values with control characters are refused, passwords apart. CONFIG SET cannot change options marked *at start*, \
          and those marked *protected* only if `enable-protected-configs` allows it.\n",
     );
     for (theme, rows) in options::THEMES {
@@ -74,7 +76,8 @@ fn table_row(row: &Row) -> String {
         Support::Harmless(reason) => format!("no effect: {reason}"),
         Support::Later(reason) => format!("refused: {reason}"),
     };
-    let (name, takes, about) = (row.name, takes(row.kind), row.about);
+    let (name, mut takes, about) = (row.name, takes(row.kind), row.about);
+    takes.extend(row.synonyms.iter().map(|(other, own)| format!("; `{other}` = {own}")));
     format!("| `{name}`{alias} | {takes} | {default} | {change}{hidden} | {here} | {about} |\n")
 }
 

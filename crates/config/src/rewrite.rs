@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::options::{self, OptionId};
 use super::split::split_words;
+use super::text;
 use super::typed::Config;
 use crate::folder::sync_folder;
 
@@ -154,7 +155,7 @@ fn as_it_was(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// Rewrites a configuration file in one step. `everything`: defaults are written, too.
+/// Rewrites a configuration file in one step, as UTF-8 with LF line ends. `everything`: defaults are written, too.
 /// `current` is asked for the configuration and the lines `user` when nobody else writes: who comes last must not bring an older
 /// configuration.
 ///
@@ -167,7 +168,8 @@ pub fn rewrite_file(
 ) -> io::Result<()> {
     replace_file(path, |old| {
         let (config, users) = current()?;
-        Ok(as_it_was(&rewrite_to(&readable(old), &config, &users, everything)))
+        let old = text::decode(old).map_err(io::Error::other)?;
+        Ok(as_it_was(&rewrite_to(&readable(&old), &config, &users, everything)))
     })
 }
 

@@ -88,6 +88,33 @@ fn bad_lines_name_their_place() {
 }
 
 #[test]
+fn options_of_other_servers_load_or_say_what_is_missing() {
+    let config = load(
+        "array-slice-size 4096\narray-sparse-kmax 10\narray-sparse-kmin 5\nserver-threads 3\n\
+         replica-weighting-factor 2\nactive-replica no\nrepl-diskless-load flushdb\n\
+         cluster-slot-stats-enabled \"cpu net\"\n",
+    );
+    assert_eq!((config.workers, config.repl_diskless_load), (3, DisklessLoad::FlushBeforeLoad));
+    assert!(config.cluster_slot_stats_enabled && config.notices().is_empty());
+    assert_eq!(load("array-slice-size 8192").notices().len(), 1);
+    for (line, reason) in [
+        ("active-replica yes", "active replication is not implemented"),
+        ("multi-master yes", "active replication is not implemented"),
+        ("storage-provider flash /data", "no flash storage"),
+        ("tls-allowlist a.example b.example", "tls-auth-clients-user"),
+        ("aof-load-corrupt-tail-max-size 4096", "never dropped"),
+        ("slowlog-entry-max-argc 64", "32 arguments"),
+        ("search-workers 4", "option of a module"),
+        ("maxmemory-policy allkeys-lrm", "when a key was modified"),
+        ("cluster-slot-stats-enabled 'cpu mem'", "memory by slot"),
+        ("notify-keyspace-events KEo", "overwritten keys"),
+        ("log-format json", "plain lines"),
+    ] {
+        assert!(refused(line).contains(reason), "{line}");
+    }
+}
+
+#[test]
 fn a_refusal_tells_no_secret() {
     for line in ["requirepass geheim zwei", "sentinel auth-pass mymaster geheim"] {
         let text = refused(line);

@@ -528,7 +528,7 @@ impl Config {
             Kind::OutputLimits => self.values.get(id.0).cloned(),
             _ => None,
         };
-        let value = parse(row.kind, &base.unwrap_or(Value::Bool(false)), &words)?;
+        let value = parse_for(row, base, &words)?;
         accept(row, value)
     }
 
@@ -610,7 +610,7 @@ impl Config {
             Kind::Save if first => None,
             _ => self.values.get(id.0).cloned(),
         };
-        let value = parse(row.kind, &base.unwrap_or(Value::Bool(false)), &parted)?;
+        let value = parse_for(row, base, &parted)?;
         if let Some(slot) = self.values.get_mut(id.0) {
             *slot = value;
         }
@@ -644,6 +644,14 @@ impl Config {
         }
         (value.lines(), is_default)
     }
+}
+
+/// Reads an option's value, in Larder's words or another server's. `base` is the value that it adds to.
+fn parse_for(row: &Row, base: Option<Value>, words: &[&str]) -> Result<Value, Reason> {
+    let typed = words.join(" ");
+    let synonym = row.synonyms.iter().find(|(other, _)| other.eq_ignore_ascii_case(&typed));
+    let words = synonym.map_or(words, |(_, own)| std::slice::from_ref(own));
+    parse(row.kind, &base.unwrap_or(Value::Bool(false)), words)
 }
 
 /// Refuses values that ask for what is not there.

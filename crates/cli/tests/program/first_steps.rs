@@ -68,9 +68,9 @@ fn a_wrong_word_is_answered_by_what_was_meant() {
 fn a_file_that_cannot_be_meant_is_named_for_what_it_is() {
     let folder = Folder::new("first-files");
     for (text, reason) in [
-        (&b"\xef\xbb\xbfport 1\nrequirepass hidden\n"[..], "byte order mark"),
-        (b"\xef\xbb\xbfrequirepass hidden\n", "byte order mark"),
-        (b"\xff\xfep\0o\0r\0t\0", "UTF-16"),
+        (&b"\xff\xfe\0\0p\0\0\0"[..], "UTF-32"),
+        (b"port 1\nr\0e\0q\0 \0h\0i\0d\0d\0e\0n\0", "zero bytes"),
+        (b"requirepass\xc2\xa0hidden\n", "U+00A0"),
         (b"REDIS0011\xfa\x09redis-ver", "RDB file with data"),
         (b"port=21100\n", "Write 'port', a blank, and the value"),
         (b"port = 21100\n", "Write 'port', a blank, and the value"),
@@ -118,7 +118,7 @@ fn a_check_says_what_a_file_is_and_which_key_breaks() {
     let (sound, said) = checked(&folder, "redis.conf", b"port 1\nmaxmemry 1gb\n");
     assert!(!sound && said.contains("at line 2") && said.contains("'maxmemory'"), "{said}");
     let (sound, said) = checked(&folder, "redis.conf", b"\xef\xbb\xbfport 1\n");
-    assert!(!sound && said.contains("byte order mark"), "{said}");
+    assert!(sound, "{said}");
     // An append-only file begins with notes that look like comments.
     let log = b"#TS:1700000000\r\n*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n";
     let (sound, said) = checked(&folder, "appendonly.aof", log);

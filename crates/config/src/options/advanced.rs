@@ -13,8 +13,9 @@ pub(super) static ROWS: &[Row] = &[
         "workers",
         Kind::Integer(0, 1024),
         "0",
-        "Threads that serve clients; 0 = one for each core. Larder's own.",
+        "Threads that serve clients; 0 = one for each core. Larder's own; KeyDB calls it `server-threads`.",
     )
+    .alias("server-threads")
     .immutable(),
     Row::new(
         "spread-connections",
@@ -29,7 +30,7 @@ pub(super) static ROWS: &[Row] = &[
         "Puts the data into huge pages, where the system has them. Larder's own.",
     )
     .immutable(),
-    Row::new("io-threads", Kind::Integer(1, 128), "1", "Threads for reading and writing.")
+    Row::new("io-threads", Kind::Integer(1, 256), "1", "Threads for reading and writing.")
         .immutable()
         .harmless("'workers' says how many threads run"),
     Row::new("io-threads-do-reads", Kind::Bool, "no", "Whether those threads read, too.")

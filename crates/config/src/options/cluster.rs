@@ -160,7 +160,8 @@ pub(super) static ROWS: &[Row] = &[
         Kind::Bool,
         "no",
         "Counts what the commands of each slot take, for CLUSTER SLOT-STATS.",
-    ),
+    )
+    .synonyms(&[("cpu", "yes"), ("net", "yes"), ("cpu net", "yes"), ("net cpu", "yes")]),
     Row::new(
         "cluster-manual-failover-timeout",
         Kind::Integer(1, INT),

@@ -4,9 +4,11 @@
 mod advanced;
 mod clients;
 mod cluster;
+mod keydb;
 mod memory;
 mod network;
 mod persistence;
+mod redis8;
 mod replication;
 mod users;
 
@@ -116,6 +118,8 @@ pub struct Row {
     pub support: Support,
     /// For `Later`: values accepted besides the default.
     pub inert: &'static [&'static str],
+    /// What other servers call a value, and its name here.
+    pub synonyms: &'static [(&'static str, &'static str)],
     /// One sentence for the reference page.
     pub about: &'static str,
 }
@@ -136,6 +140,7 @@ impl Row {
             hidden: false,
             support: Support::Supported,
             inert: &[],
+            synonyms: &[],
             about,
         }
     }
@@ -165,6 +170,10 @@ impl Row {
     }
     const fn inert(mut self, values: &'static [&'static str]) -> Row {
         self.inert = values;
+        self
+    }
+    const fn synonyms(mut self, pairs: &'static [(&'static str, &'static str)]) -> Row {
+        self.synonyms = pairs;
         self
     }
 
@@ -205,6 +214,8 @@ pub static THEMES: &[(&str, &[Row])] = &[
     ("Persistence", persistence::ROWS),
     ("Replication", replication::ROWS),
     ("Cluster", cluster::ROWS),
+    ("Options of Redis 8", redis8::ROWS),
+    ("Options of KeyDB", keydb::ROWS),
 ];
 
 /// All options with their places.

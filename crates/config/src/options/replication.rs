@@ -62,7 +62,8 @@ pub(super) static ROWS: &[Row] = &[
         Kind::Choice(&["disabled", "on-empty-db", "swapdb", "flush-before-load"]),
         "disabled",
         "A replica loads straight from the socket; swapdb: beside its data.",
-    ),
+    )
+    .synonyms(&[("flushdb", "flush-before-load")]),
     Row::new(
         "dual-channel-replication-enabled",
         Kind::Bool,
