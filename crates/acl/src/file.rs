@@ -99,7 +99,7 @@ pub fn declare(
     name: &[u8],
     rules: &[&[u8]],
 ) -> Result<(), SetError> {
-    users.put(User::new(name, catalog, defaults));
+    users.put(User::declared(name, catalog, defaults));
     users.set(catalog, defaults, name, rules)
 }
 

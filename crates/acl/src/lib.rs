@@ -4,6 +4,7 @@
 //!
 //! A user without limits costs nothing: [`User::is_unlimited`] is known when the user changes, not at each request.
 
+mod absent;
 mod catalog;
 mod error;
 mod file;
@@ -15,6 +16,7 @@ mod users;
 #[cfg(test)]
 mod tests;
 
+pub use absent::is_known_elsewhere;
 pub use catalog::{CATEGORIES, Catalog, CatalogRow, CommandId, category};
 pub use error::{PATTERN_BYTES_MAX, RuleError};
 pub use file::{FileError, declare, read_file, write_file};

@@ -3,11 +3,12 @@
 
 use larder_base::glob;
 
+use crate::absent::is_known_elsewhere;
 use crate::catalog::{Catalog, CommandId, CommandSet, category};
 use crate::error::{PATTERN_BYTES_MAX, RuleError};
 
-/// Rules about commands are kept as they were given, less those that a later one overrides: so they mean the same to a
-/// later version, which has more commands.
+/// Rules about commands are kept as they were given, less those that a later one of the same name replaces: so they mean the
+/// same to a server with more commands, or with other members in a category.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct CommandRule {
     allows: bool,
@@ -21,6 +22,8 @@ enum Target {
     Command(CommandId),
     /// The command with this first argument alone.
     Argument(CommandId, Vec<u8>),
+    /// A command, subcommand or `@category` that only other servers have.
+    Absent(String),
 }
 
 /// Keys that may be used, and how.
@@ -47,6 +50,8 @@ pub struct Selector {
     /// The rules begin at `+@all`, not at `-@all`.
     from_all: bool,
     rules: Vec<CommandRule>,
+    /// The first arguments that are allowed for commands which are not.
+    arguments: Vec<(CommandId, Vec<u8>)>,
     all_keys: bool,
     keys: Vec<KeyPattern>,
     all_channels: bool,
@@ -63,6 +68,7 @@ impl Selector {
             all_commands: false,
             from_all: false,
             rules: Vec::new(),
+            arguments: Vec::new(),
             all_keys: false,
             keys: Vec::new(),
             all_channels,
@@ -116,6 +122,7 @@ impl Selector {
         self.all_commands = all;
         self.from_all = all;
         self.rules.clear();
+        self.arguments.clear();
     }
 
     fn add_key_pattern(&mut self, rule: &[u8]) -> Result<(), RuleError> {
@@ -166,13 +173,18 @@ impl Selector {
         allows: bool,
         name: &[u8],
     ) -> Result<(), RuleError> {
-        if let Some(name) = name.strip_prefix(b"@") {
-            let category = category(name).ok_or(RuleError::Unknown)?;
+        if let Some(category) = name.strip_prefix(b"@").and_then(category) {
             self.set_category(catalog, allows, category);
             return Ok(());
         }
         if let Some(id) = catalog.find(name) {
             self.set_command(catalog, allows, id);
+            return Ok(());
+        }
+        let lower = String::from_utf8_lossy(name).to_ascii_lowercase();
+        if is_known_elsewhere(&lower) {
+            self.forget_absent(&lower);
+            self.note(allows, Target::Absent(lower));
             return Ok(());
         }
         let bar = name.iter().position(|byte| *byte == b'|').filter(|_| allows);
@@ -190,28 +202,21 @@ impl Selector {
         if !catalog.subcommands(id).is_empty() {
             return Err(RuleError::Unknown);
         }
-        if argument.is_empty() {
+        // With a blank in it, the rule would be read back from a file as several rules, or as another user.
+        if argument.is_empty() || has_blank(argument) {
             return Err(RuleError::Syntax);
         }
-        if !self.commands.has(id) && !self.allows_argument(id, argument) {
-            let target = Target::Argument(id, argument.to_vec());
-            self.rules.push(CommandRule { allows, target });
+        if !self.allows_argument(id, argument) {
+            self.arguments.push((id, argument.to_vec()));
         }
+        self.note(allows, Target::Argument(id, argument.to_ascii_lowercase()));
         Ok(())
     }
 
     fn set_category(&mut self, catalog: &Catalog, allows: bool, category: usize) {
         let Some(members) = catalog.set_of(category) else { return };
-        // What speaks only of commands in the category says nothing any more.
-        self.rules.retain(|rule| match &rule.target {
-            Target::Category(other) => *other != category,
-            Target::Command(id) => {
-                !(members.has(*id) && catalog.subcommands(*id).iter().all(|sub| members.has(*sub)))
-            }
-            Target::Argument(id, _) => !members.has(*id),
-        });
-        self.rules.push(CommandRule { allows, target: Target::Category(category) });
-        self.drop_idle_rules();
+        self.note(allows, Target::Category(category));
+        self.arguments.retain(|(id, _)| !members.has(*id));
         self.commands.set_all(members, allows);
         self.all_commands &= allows;
     }
@@ -219,36 +224,32 @@ impl Selector {
     fn set_command(&mut self, catalog: &Catalog, allows: bool, id: CommandId) {
         let subcommands = catalog.subcommands(id);
         self.rules.retain(|rule| match &rule.target {
-            Target::Category(_) => true,
+            Target::Category(_) | Target::Absent(_) => true,
             Target::Command(other) | Target::Argument(other, _) => {
                 *other != id && !subcommands.contains(other)
             }
         });
-        let all = || std::iter::once(&id).chain(subcommands);
-        if all().any(|each| self.is_allowed_by_rules(catalog, *each) != allows) {
-            self.rules.push(CommandRule { allows, target: Target::Command(id) });
+        self.forget_absent(catalog.name(id));
+        self.note(allows, Target::Command(id));
+        self.arguments.retain(|(other, _)| *other != id);
+        for each in std::iter::once(&id).chain(subcommands) {
+            self.commands.set(*each, allows);
         }
-        self.drop_idle_rules();
-        all().for_each(|each| self.commands.set(*each, allows));
         self.all_commands &= allows;
     }
 
-    /// The first rule can only add to nothing, or take from everything.
-    fn drop_idle_rules(&mut self) {
-        let idle = self.rules.iter().take_while(|rule| rule.allows == self.from_all).count();
-        self.rules.drain(..idle);
+    /// Appends a rule, in place of an earlier one about the same target.
+    fn note(&mut self, allows: bool, target: Target) {
+        self.rules.retain(|rule| rule.target != target);
+        self.rules.push(CommandRule { allows, target });
     }
 
-    /// What the rules that are left say of a command.
-    fn is_allowed_by_rules(&self, catalog: &Catalog, id: CommandId) -> bool {
-        let speaks_of_it = |rule: &&CommandRule| match &rule.target {
-            Target::Category(category) => {
-                catalog.set_of(*category).is_some_and(|members| members.has(id))
-            }
-            Target::Command(other) => *other == id || catalog.subcommands(*other).contains(&id),
-            Target::Argument(..) => false,
-        };
-        self.rules.iter().rfind(speaks_of_it).map_or(self.from_all, |rule| rule.allows)
+    /// Drops the rules about what is absent and has this name, or is a subcommand of it.
+    fn forget_absent(&mut self, name: &str) {
+        self.rules.retain(|rule| {
+            let Target::Absent(absent) = &rule.target else { return true };
+            !absent.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
+        });
     }
 
     /// Whether the command may run, whatever its arguments.
@@ -259,10 +260,9 @@ impl Selector {
 
     /// Whether the command may run with this first argument.
     pub(crate) fn allows_argument(&self, id: CommandId, argument: &[u8]) -> bool {
-        self.rules.iter().any(|rule| match &rule.target {
-            Target::Argument(of, allowed) => *of == id && allowed.eq_ignore_ascii_case(argument),
-            Target::Category(_) | Target::Command(_) => false,
-        })
+        self.arguments
+            .iter()
+            .any(|(of, allowed)| *of == id && allowed.eq_ignore_ascii_case(argument))
     }
 
     /// Whether a key may be used so. As in Redis, one pattern must allow all of it.
@@ -305,6 +305,7 @@ impl Selector {
                     text.extend_from_slice(crate::CATEGORIES.get(*at).unwrap_or(&"").as_bytes());
                 }
                 Target::Command(id) => text.extend_from_slice(catalog.name(*id).as_bytes()),
+                Target::Absent(name) => text.extend_from_slice(name.as_bytes()),
                 Target::Argument(id, argument) => {
                     text.extend_from_slice(catalog.name(*id).as_bytes());
                     text.push(b'|');

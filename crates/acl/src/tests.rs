@@ -43,20 +43,20 @@ fn described(rules: &str) -> String {
 }
 
 #[test]
-fn users_are_described_in_their_shortest_form() {
+fn users_are_described_by_the_rules_that_were_given() {
     for (rules, wanted) in [
         ("", "off resetchannels -@all"),
         ("on nopass allkeys allchannels allcommands", "on nopass ~* &* +@all"),
-        ("+get +set -get", "off resetchannels -@all +set"),
-        ("+get -@write +@read -get", "off resetchannels -@all +@read -get"),
-        ("+@read +get", "off resetchannels -@all +@read"),
+        ("+get +set -get", "off resetchannels -@all +set -get"),
+        ("+get -@write +@read -get", "off resetchannels -@all -@write +@read -get"),
+        ("+@read +get", "off resetchannels -@all +@read +get"),
         ("+@all -config|get -config", "off resetchannels +@all -config"),
         ("+config -config|get", "off resetchannels -@all +config -config|get"),
-        ("+config|get +config|set -config|get", "off resetchannels -@all +config|set"),
-        ("+select|1 +select|1 +SELECT|Ab", "off resetchannels -@all +select|1 +select|Ab"),
+        ("+config|get +config|set -config|get", "off resetchannels -@all +config|set -config|get"),
+        ("+select|1 +select|1 +SELECT|Ab", "off resetchannels -@all +select|1 +select|ab"),
         ("+select|1 +select", "off resetchannels -@all +select"),
-        ("+select +select|1", "off resetchannels -@all +select"),
-        ("+select|1 +@connection", "off resetchannels -@all +@connection"),
+        ("+select +select|1", "off resetchannels -@all +select +select|1"),
+        ("+select|1 +@connection", "off resetchannels -@all +select|1 +@connection"),
         ("+@all -@dangerous +config|get", "off resetchannels +@all -@dangerous +config|get"),
         // A category stays, though all that it has now is allowed by another rule: more may come into it.
         ("+@all -@scripting", "off resetchannels +@all -@scripting"),
@@ -73,6 +73,36 @@ fn users_are_described_in_their_shortest_form() {
         ("skip-sanitize-payload nopass resetpass", "off skip-sanitize-payload resetchannels -@all"),
     ] {
         assert_eq!(described(rules), wanted, "{rules}");
+    }
+}
+
+#[test]
+fn rules_about_what_only_other_servers_have_are_kept_and_decide_nothing() {
+    for (rules, wanted) in [
+        ("+@all -XNACK -@array -hotkeys|start", "+@all -xnack -@array -hotkeys|start"),
+        // Whether a category has the command is for the other server to know.
+        ("+@write -vadd +@read -@json", "-@all +@write -vadd +@read -@json"),
+        ("-vadd", "-@all -vadd"),
+        ("+JSON.GET +ft.config|get -json.get", "-@all +ft.config|get -json.get"),
+        ("+hotkeys|get +vsim -hotkeys", "-@all +vsim -hotkeys"),
+        ("-arset +@all", "+@all"),
+    ] {
+        assert_eq!(described(rules), format!("off resetchannels {wanted}"), "{rules}");
+        assert_eq!(described(wanted), described(rules), "{rules}");
+    }
+    assert_eq!(judged("+@array +json.get ~*", "get r:a"), Err(Denial::Command));
+    assert_eq!(judged("+@all -@array -json.get ~*", "get r:a"), Ok(()));
+    for misspelt in ["-xnak", "-@arrays", "-hotkeys|strat", "-jsn.get", "-json.", "-json.a)"] {
+        assert!(described(misspelt).ends_with("Unknown command or category name in ACL"));
+    }
+}
+
+#[test]
+fn a_first_argument_cannot_write_lines_into_a_file() {
+    let (catalog, mut users) = (catalog(), Users::new(&catalog()));
+    for rule in [b"+select|0 +@all".as_slice(), b"+select|0\ruser"] {
+        let refused = Err(SetError::Rule(rule.to_vec(), RuleError::Syntax));
+        assert_eq!(users.set(&catalog, Defaults::default(), b"u", &[rule]), refused);
     }
 }
 
@@ -186,6 +216,8 @@ fn a_request_needs_one_set_of_rights_that_allows_all_of_it() {
         ("+get ~a (+set ~b)", "del w:a", Err(Command)),
         ("+select|1", "select 1", Ok(())),
         ("+select|1", "select 2", Err(Command)),
+        ("+select|1 -@connection", "select 1", Err(Command)),
+        ("+select +select|1 -select", "select 1", Err(Command)),
         ("+select|AB", "select ab", Ok(())),
         ("+config|get", "config|get", Ok(())),
         ("+config|get", "config|set", Err(Command)),

@@ -93,6 +93,12 @@ impl User {
         }
     }
 
+    /// The start of a user that a file declares. It has a flag about payloads only if its line has one, so that ACL LIST shows the
+    /// lines of older files as they are.
+    pub(crate) fn declared(name: &[u8], catalog: &Catalog, defaults: Defaults) -> User {
+        User { sanitizes: None, ..User::new(name, catalog, defaults) }
+    }
+
     /// Its name.
     pub fn name(&self) -> &[u8] {
         &self.name

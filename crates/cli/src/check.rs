@@ -3,14 +3,14 @@
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufReader, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use larder_persist::check::{CheckError, Summary, check};
-use larder_server::config::{RawConfig, meant};
-use larder_server::registry;
+use larder_server::config::{RawConfig, meant, text};
+use larder_server::{registry, users};
 
 const USAGE: &str = "\
 Usage: larder check [--fix] FILE
@@ -70,7 +70,7 @@ fn is_configuration(path: &Path) -> bool {
         return false;
     }
     let is_text = |line: &&[u8]| !line.is_empty() && !line.starts_with(b"#");
-    let text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&head);
+    let text = text::decode(&head).unwrap_or_default();
     let first = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).find(is_text);
     let name = first.and_then(|line| line.split(u8::is_ascii_whitespace).next());
     let name = name.and_then(|name| std::str::from_utf8(name).ok());
@@ -78,28 +78,38 @@ fn is_configuration(path: &Path) -> bool {
 }
 
 fn verify_configuration(path: &Path) -> ExitCode {
-    let read = || {
-        let raw = RawConfig::from_file(path)?;
-        let config = raw.parse()?;
-        Ok((raw.notices(), config))
-    };
-    let (notices, config) = match read() {
-        Ok(read) => read,
-        Err(error) => {
-            let error: larder_server::config::LoadError = error;
-            eprintln!("{error}");
-            return ExitCode::from(1);
+    match notices_of(path) {
+        Ok(notices) => {
+            let sound =
+                format!("{}: sound. A configuration that Larder starts with", path.display());
+            // The reader may be `head`, which closes the pipe early.
+            let _ = writeln!(io::stdout(), "{}", [vec![sound], notices].concat().join("\n"));
+            ExitCode::SUCCESS
         }
-    };
-    if let Err(reason) = registry::check(&config.renamed_commands) {
-        eprintln!("{reason}");
-        return ExitCode::from(1);
+        Err(reason) => {
+            eprintln!("{reason}");
+            ExitCode::from(1)
+        }
     }
-    println!("{}: sound. A configuration that Larder starts with", path.display());
-    for notice in notices.into_iter().chain(config.notices()) {
-        println!("{notice}");
+}
+
+/// What a server would log about a configuration, or why it would not start.
+fn notices_of(path: &Path) -> Result<Vec<String>, String> {
+    let raw = RawConfig::from_file(path).map_err(|error| error.to_string())?;
+    let config = raw.parse().map_err(|error| error.to_string())?;
+    registry::check(&config.renamed_commands)?;
+    let mut all = users::check_lines(&raw, &config)?;
+    let mut notices = [raw.notices(), config.notices()].concat();
+    if let Some(name) = &config.aclfile {
+        let file = Path::new(&config.dir).join(name).display().to_string();
+        // A configuration is often checked on another machine than the one that has its files.
+        match File::open(&file) {
+            Ok(_) => all = users::read(&config, &file, all.default_user())?,
+            Err(error) => notices.push(format!("The ACL file {file} was not checked: {error}")),
+        }
     }
-    ExitCode::SUCCESS
+    notices.extend(users::overridden_password(&config, &all));
+    Ok(notices)
 }
 
 fn beside(path: &Path, name: &[u8]) -> PathBuf {

@@ -13,6 +13,10 @@ pub fn check(renamed: &[(String, String)]) -> Result<(), String> {
     let mut names: HashSet<&str> = known.iter().map(|entry| entry.command.name).collect();
     for (from, to) in renamed {
         let reason = if !names.remove(from.as_str()) {
+            // A command that Larder lacks is as unreachable as such a line wants it.
+            if larder_acl::is_known_elsewhere(from) {
+                continue;
+            }
             "No such command in rename-command"
         } else if !to.is_empty() && !names.insert(to) {
             "Target command name already exists"

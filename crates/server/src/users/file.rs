@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use larder_acl::{DEFAULT, User, Users, declare, read_file, write_file};
+use larder_acl::{DEFAULT, Digest, User, Users, declare, read_file, write_file};
 
 use super::{catalog, defaults, with_default_password};
 use crate::config::split::quote;
-use crate::config::{Config, RawConfig, rewrite};
-use crate::log::notice;
+use crate::config::{Config, RawConfig, rewrite, text};
+use crate::log::{notice, warning};
 use crate::server::Server;
 
 /// The users that the lines of the configuration declare, beside the default user with the password of `requirepass`.
@@ -50,9 +50,30 @@ pub fn load_at_start(server: &Server, raw: &RawConfig) -> Result<(), String> {
             .map_err(|reason| format!("The ACL file cannot be used. {reason}"))?;
         notice(&format!("{} users are loaded from {path}", users.iter().count()));
     }
+    if let Some(line) = overridden_password(&config, &users) {
+        warning(&line);
+    }
     server.protected.store(!super::is_open(users.default_user()), Ordering::Release);
     server.users.set(Arc::new(users));
     Ok(())
+}
+
+/// A warning if `requirepass` is set and the declaration of the default user takes its place, as it does in Redis.
+pub fn overridden_password(config: &Config, users: &Users) -> Option<String> {
+    let default = users.default_user();
+    let password = Digest::of(config.requirepass.reveal().as_bytes());
+    if config.requirepass.is_empty() || default.passwords().contains(&password) {
+        return None;
+    }
+    let place = config.aclfile.as_deref().unwrap_or("the configuration");
+    let result = match super::is_open(default) {
+        true => "clients need NO password",
+        false => "its password does not log in",
+    };
+    Some(format!(
+        "WARNING: 'requirepass' is overridden by the line 'user default' in {place}, so {result}. Set the password in that line, \
+         or remove the line"
+    ))
 }
 
 /// Reads an ACL file. A default user that it does not name stays as it is: a file without it must not open the server.
@@ -62,6 +83,7 @@ pub fn load_at_start(server: &Server, raw: &RawConfig) -> Result<(), String> {
 pub fn read(config: &Config, path: &str, default: &User) -> Result<Users, String> {
     let text = std::fs::read(path)
         .map_err(|error| format!("Error loading ACLs, opening file '{path}': {error}"))?;
+    let text = text::decode(&text).map_err(|reason| format!("{path}: {reason}"))?;
     read_file(catalog(), defaults(config), default, &text).map_err(|errors| {
         let lines: Vec<String> = errors.iter().map(|error| format!("{path}:{error}. ")).collect();
         format!(

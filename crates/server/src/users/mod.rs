@@ -4,7 +4,6 @@
 //! Each connection holds the user as which it logged in. Users change in the exclusive section only, which gives every
 //! connection its user anew: so a right that was taken away is gone at once, and a request asks no lock.
 
-mod absent;
 mod certificate;
 mod change;
 mod file;
@@ -21,7 +20,7 @@ use crate::control;
 
 pub use certificate::log_in_by_certificate;
 pub use change::{enact, set_default_password};
-pub use file::{check_lines, lines_for_config, load_at_start, read, save};
+pub use file::{check_lines, lines_for_config, load_at_start, overridden_password, read, save};
 pub use judge::{
     Refusal, check_queued, check_request, check_script_call, judge, note_wrong_password,
 };
@@ -76,18 +75,10 @@ pub fn defaults(config: &Config) -> Defaults {
 pub fn catalog() -> &'static Catalog {
     static CATALOG: OnceLock<Catalog> = OnceLock::new();
     CATALOG.get_or_init(|| {
-        let own: Vec<CatalogRow> = control::table()
-            .map(|(name, command)| CatalogRow { name, categories: command.all_categories() })
-            .collect();
-        let is_own = |name: &str| own.iter().any(|row| row.name == name);
-        let mut absent = Vec::new();
-        for (categories, names) in absent::ABSENT {
-            for name in names.iter().filter(|name| !is_own(name)) {
-                let categories = categories.split(' ').collect();
-                absent.push(CatalogRow { name: (*name).to_owned(), categories });
-            }
-        }
-        Catalog::new(own.into_iter().chain(absent))
+        let rows = control::table();
+        Catalog::new(
+            rows.map(|(name, command)| CatalogRow { name, categories: command.all_categories() }),
+        )
     })
 }
 

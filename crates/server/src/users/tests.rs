@@ -36,9 +36,10 @@ fn rules_and_requests_mean_the_same_commands() {
     }
     assert_eq!(seen, registry.numbers());
     // A rule about what is missing here is kept.
-    assert!(catalog().find(b"delex").is_some());
-    let text = user("+@all -@scripting").describe(catalog());
-    assert!(text.ends_with(b"+@all -@scripting"));
+    let text = user("+@all -@scripting -cluster|migration").describe(catalog());
+    assert!(text.ends_with(b"+@all -@scripting -cluster|migration"));
+    let text = user("+@all -cluster|migration +cluster").describe(catalog());
+    assert!(text.ends_with(b"+@all +cluster"));
 }
 
 /// A request with two keys wherever there may be several. Keys are called `key` and their place.
