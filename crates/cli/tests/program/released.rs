@@ -1,20 +1,34 @@
 //! Data that earlier releases stored opens whole. `released` has a folder for each release, named by its commit: the files that it
-//! left (`dump.rdb` and `appendonlydir`, which hold the same), and what it answered of each key (`expected.tsv`: database,
-//! type, key, deadline, and the value's parts, all escaped as Rust escapes bytes).
+//! left (`dump.rdb` and `appendonlydir`, which hold the same, and perhaps `users.acl`), and what it answered of each key
+//! (`expected.tsv`: database, type, key, deadline, and the value's parts, all escaped as Rust escapes bytes). Libraries of functions
+//! and users have lines there, too. `cluster`, where a release has it, is a folder of `larder up` with its own `expected.tsv`.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use crate::harness::{Client, Folder, Server, until};
+use larder_testing::free_ports;
 
-/// A line for each key that a server holds, as `expected.tsv` has them.
-fn content(client: &mut Client) -> Vec<String> {
+use crate::harness::nodes::{ask, id_of};
+use crate::harness::{Client, Folder, PROGRAM, Server, until};
+
+/// The first port of a stored cluster, and the number of its nodes.
+const STORED_PORT: u16 = 7300;
+const NODES: u16 = 6;
+
+/// A line for each library, user and key that a server holds, as `expected.tsv` has them.
+fn content(client: &mut Client, databases: u16) -> Vec<String> {
     let mut lines = Vec::new();
-    for db in 0..16 {
+    let libraries = client.ask("FUNCTION LIST WITHCODE");
+    let field = |name| libraries.windows(2).filter(move |pair| pair[0] == name);
+    for (name, code) in field("library_name").zip(field("library_code")) {
+        lines.push(format!("-\tlibrary\t{}\t{}", name[1], code[1].as_bytes().escape_ascii()));
+    }
+    for user in client.ask("ACL LIST").iter().filter(|user| !user.starts_with("user default ")) {
+        lines.push(format!("-\tuser\t{}\t{user}", user.split(' ').nth(1).unwrap()));
+    }
+    for db in 0..databases {
         client.ask(&format!("SELECT {db}"));
-        let mut keys = client.ask("KEYS *");
-        keys.sort();
-        for key in keys {
+        for key in client.ask("KEYS *") {
             let kind = client.ask(&format!("TYPE {key}")).concat();
             let deadline = client.ask(&format!("PEXPIRETIME {key}")).concat();
             let parts = parts(client, &key, &kind);
@@ -49,8 +63,21 @@ fn parts(client: &mut Client, key: &str, kind: &str) -> Vec<Vec<u8>> {
             }
             parts
         }
+        "stream" => [client.ask_bytes(&format!("XRANGE {key} - +")), groups(client, key)].concat(),
         other => panic!("{key} is a {other}"),
     }
+}
+
+/// Of each group of a stream: name, number of consumers, last ID, and the pending entries with consumer and number of deliveries.
+fn groups(client: &mut Client, key: &str) -> Vec<Vec<u8>> {
+    let mut parts = Vec::new();
+    for group in client.ask(&format!("XINFO GROUPS {key}")).chunks(12) {
+        parts.extend([1, 3, 7].map(|at| group[at].clone()));
+        for entry in client.ask(&format!("XPENDING {key} {} - + 1000", group[1])).chunks(4) {
+            parts.extend([0, 1, 3].map(|at| entry[at].clone()));
+        }
+    }
+    parts.into_iter().map(String::into_bytes).collect()
 }
 
 /// The test may change the files: it gets a copy of them.
@@ -65,25 +92,93 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
+fn releases() -> impl Iterator<Item = PathBuf> {
+    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
+    fs::read_dir(releases).unwrap().map(|entry| entry.unwrap().path())
+}
+
+fn assert_holds(mut found: Vec<String>, stored: &Path, file: &str) {
+    let expected = fs::read_to_string(stored.join("expected.tsv")).unwrap();
+    let mut expected: Vec<&str> = expected.lines().collect();
+    expected.sort_unstable();
+    found.sort_unstable();
+    let place = format!("{file} of {}", stored.display());
+    for (found, expected) in found.iter().zip(&expected) {
+        assert_eq!(found, expected, "in {place}");
+    }
+    assert_eq!(found.len(), expected.len(), "keys in {place}");
+}
+
 #[test]
 fn what_earlier_releases_stored_opens_whole() {
-    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
     let mut count = 0;
-    for release in fs::read_dir(releases).unwrap().map(|entry| entry.unwrap().path()) {
-        let expected = fs::read_to_string(release.join("expected.tsv")).unwrap();
+    for release in releases() {
         for (appendonly, file) in [("no", "dump.rdb"), ("yes", "appendonlydir")] {
             let folder = Folder::new(&format!("released-{appendonly}"));
             copy(&release, &folder.0);
-            let server = Server::in_folder(&folder, &["--appendonly", appendonly]);
+            let users = if release.join("users.acl").exists() { "users.acl" } else { "" };
+            let options = ["--appendonly", appendonly, "--aclfile", users];
+            let server = Server::in_folder(&folder, &options);
             until("it has loaded", || server.ask("DBSIZE").concat().parse::<u64>().is_ok());
-            let found = content(&mut server.connect());
-            let place = format!("{} of {}", file, release.display());
-            assert_eq!(found.len(), expected.lines().count(), "keys in {place}");
-            for (found, expected) in found.iter().zip(expected.lines()) {
-                assert_eq!(found, expected, "in {place}");
-            }
+            assert_holds(content(&mut server.connect(), 16), &release, file);
             count += 1;
         }
     }
-    assert!(count >= 2, "no release was looked at");
+    assert!(count >= 4, "a release was not looked at");
+}
+
+/// Copies a stored cluster so that its ports begin at `first`: they are in the names of its folders and in each nodes.conf.
+fn copy_cluster(stored: &Path, folder: &Folder, first: u16) {
+    let address = |port: u16| format!(":{port}@{}", port + 10_000);
+    for node in 0..NODES {
+        let own = folder.path(&(first + node).to_string());
+        copy(&stored.join((STORED_PORT + node).to_string()), &own);
+        let mut text = fs::read_to_string(own.join("nodes.conf")).unwrap();
+        for other in 0..NODES {
+            text = text.replace(&address(STORED_PORT + other), &address(first + other));
+        }
+        fs::write(own.join("nodes.conf"), text).unwrap();
+    }
+}
+
+/// Whether the node has loaded its data, serves, and is linked to its primary if it has one.
+fn is_ready(port: u16) -> bool {
+    std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
+        && ask(port, "CLUSTER INFO").contains("cluster_state:ok")
+        && ask(port, "DBSIZE").parse::<u64>().is_ok()
+        && !ask(port, "INFO replication").contains("master_link_status:down")
+}
+
+#[test]
+fn a_cluster_that_an_earlier_release_stored_starts_again() {
+    let mut count = 0;
+    for stored in releases().map(|release| release.join("cluster")).filter(|path| path.is_dir()) {
+        let (folder, first) = (Folder::new("released-cluster"), free_ports(NODES));
+        copy_cluster(&stored, &folder, first);
+        let (port, place) = (first.to_string(), folder.0.display().to_string());
+        let args = ["up", "--port", &port, "--dir", &place, "--appendonly", "yes"];
+        // A busy machine must not cause a failover.
+        let args = [&args[..], &["--cluster-node-timeout", "15000"]].concat();
+        let mut up = Server::launch(PROGRAM, &args, first, None);
+        until("all nodes serve", || (first..first + NODES).all(is_ready));
+
+        let (mut of_primaries, mut of_replicas) = (Vec::new(), Vec::new());
+        for node in 0..NODES {
+            let file = stored.join(format!("{}/nodes.conf", STORED_PORT + node));
+            let text = fs::read_to_string(file).unwrap();
+            let own = text.lines().find(|line| line.contains("myself")).unwrap();
+            assert!(own.starts_with(&id_of(first + node)), "{own}");
+            let mut client = Client::to(first + node);
+            assert_eq!(client.ask("READONLY"), ["OK"]);
+            let is_primary = client.ask("ROLE")[0] == "master";
+            let lines = if is_primary { &mut of_primaries } else { &mut of_replicas };
+            lines.extend(content(&mut client, 1));
+        }
+        assert_holds(of_primaries, &stored, "the primaries");
+        assert_holds(of_replicas, &stored, "the replicas");
+        up.signal("-TERM");
+        assert_eq!(up.ended(), Some(0));
+        count += 1;
+    }
+    assert!(count >= 1, "no cluster was looked at");
 }
