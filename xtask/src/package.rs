@@ -186,6 +186,9 @@ fn configure(program: &Program, staged: &Path, lines: &[&str]) -> Result<()> {
 /// All that `packaging/Containerfile` copies.
 fn image(program: &Program, staged: &Path) -> Result<()> {
     program.put(staged, "usr/bin/larder")?;
+    for name in ["redis-server", "valkey-server", "keydb-server"] {
+        std::os::unix::fs::symlink("larder", staged.join("usr/bin").join(name))?;
+    }
     // A container is reached from outside only. Protected mode still refuses clients until there is a password.
     configure(program, staged, &["dir /data", "bind * -::*"])?;
     licences(staged)?;

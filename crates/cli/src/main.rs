@@ -4,6 +4,7 @@
 mod alloc;
 mod broken;
 mod check;
+mod container;
 mod hints;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 mod hosts;
@@ -19,6 +20,7 @@ mod up;
 
 use std::ffi::OsString;
 use std::io::Write;
+use std::path::Path;
 use std::process::ExitCode;
 
 use larder_server::MemoryProbe;
@@ -49,6 +51,7 @@ fn main() -> ExitCode {
         args.remove(0);
         up::end_with_parent();
     }
+    let base = container::take_base_file(&program, &mut args);
     match args.first().and_then(|first| first.to_str()) {
         Some("--version" | "-v" | "-V" | "version") => {
             println!("{}", reference::version());
@@ -60,18 +63,19 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    serve(args)
+    serve(base.as_deref(), args)
 }
 
-/// Runs the server with a file and options as redis-server takes them.
-fn serve(args: Vec<OsString>) -> ExitCode {
+/// Runs the server with a file and options as redis-server takes them, after the lines of `base`.
+fn serve(base: Option<&Path>, args: Vec<OsString>) -> ExitCode {
     let args: Result<Vec<String>, _> = args.into_iter().map(OsString::into_string).collect();
     let Ok(args) = args else {
         // It is not shown: it may be a password.
         complain(&"An argument is not valid UTF-8");
         return ExitCode::from(1);
     };
-    let raw = match RawConfig::from_arguments(&args) {
+    let base = base.map_or_else(|| Ok(RawConfig::default()), RawConfig::from_file);
+    let raw = match base.and_then(|base| base.with_arguments(&args)) {
         Ok(raw) => raw,
         Err(error) => {
             complain(&error);

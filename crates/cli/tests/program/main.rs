@@ -20,6 +20,7 @@ mod manual;
 mod migrate;
 mod mixed;
 mod order;
+mod other_servers;
 mod persistence;
 mod pipelines;
 mod promises;
