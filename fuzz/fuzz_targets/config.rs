@@ -2,11 +2,11 @@
 //! rewriting the text a second time changes nothing. Includes are left out: a fuzzer must not read files.
 #![no_main]
 
-use larder_server::config::{RawConfig, rewrite::rewrite, split::quote};
+use larder_server::config::{RawConfig, rewrite::rewrite, split::quote, text::decode};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
-    let mut bare = data.to_ascii_lowercase();
+    let mut bare = decode(data).unwrap_or_default().to_ascii_lowercase();
     bare.retain(|byte| !b"'\"".contains(byte));
     if bare.windows(7).any(|part| part == b"include") || bare.contains(&b'\\') {
         return;
