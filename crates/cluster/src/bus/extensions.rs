@@ -48,9 +48,11 @@ pub enum ExtensionSet {
     /// The host name alone: Redis 7.0.
     #[default]
     Hostname,
-    /// Also node names, forgotten nodes and shards: Redis 7.2 and later, Valkey 7.2 and 8.0.
+    /// Also node names, forgotten nodes and shards: Redis 7.2 and later, and Valkey 7.2.
     Shards,
-    /// Also client addresses and zones: Valkey 9.
+    /// Also client addresses: Valkey 8.
+    ClientAddresses,
+    /// Also client ports and zones: Valkey 9.
     All,
 }
 
@@ -67,8 +69,8 @@ impl Extensions {
         let port = |port: u16| if port == 0 { Vec::new() } else { port.to_be_bytes().to_vec() };
         add(ExtensionSet::Hostname, HOSTNAME, &terminated(&self.hostname));
         add(ExtensionSet::Shards, NODENAME, &terminated(&self.nodename));
-        add(ExtensionSet::All, CLIENT_IPV4, &terminated(&self.client_ipv4));
-        add(ExtensionSet::All, CLIENT_IPV6, &terminated(&self.client_ipv6));
+        add(ExtensionSet::ClientAddresses, CLIENT_IPV4, &terminated(&self.client_ipv4));
+        add(ExtensionSet::ClientAddresses, CLIENT_IPV6, &terminated(&self.client_ipv6));
         add(ExtensionSet::All, CLIENT_PORT, &port(self.client_port));
         add(ExtensionSet::All, CLIENT_TLS_PORT, &port(self.client_tls_port));
         add(ExtensionSet::All, ZONE, &terminated(&self.zone));

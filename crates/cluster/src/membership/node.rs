@@ -230,6 +230,8 @@ impl Node {
     pub const fn extension_set(&self) -> ExtensionSet {
         if self.peer_flags & flags::LIGHT_MODULE != 0 {
             ExtensionSet::All
+        } else if self.peer_flags & flags::LIGHT_PUBLISH != 0 {
+            ExtensionSet::ClientAddresses
         } else if self.peer_flags & flags::EXTENSIONS != 0 || self.about.shard_id.is_some() {
             ExtensionSet::Shards
         } else {
