@@ -5,8 +5,17 @@
 //!
 //! `id host:port@busport[,hostname[,name=value]...] flags primary|- ping-ms pong-ms epoch connected|disconnected [slots]...`
 //!
-//! and at the end `vars currentEpoch N lastVoteEpoch N [import NAME:SOURCE:SLOTS]...`. Redis 7.0 takes all that follows the first comma for the host name; the
+//! and at the end `vars currentEpoch N lastVoteEpoch N`. Redis 7.0 takes all that follows the first comma for the host name; the
 //! first heartbeat of the node corrects it.
+//!
+//! Redis and Valkey refuse unknown fields behind the address, and skip unknown variables. So everything else is a variable:
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `nodeFields ID,name=value...` | the fields of a node that only Valkey knows, on a `vars` line of its own |
+//! | `import NAME:SOURCE:SLOTS` | slots that come here whole |
+//! | `importComplete NAME` | all data of that import is here |
+//! | `departed SLOTS` | slots that have left the shard, and whose keys are to be deleted |
 
 use std::fmt::Write as _;
 
@@ -15,7 +24,7 @@ use thiserror::Error;
 
 use crate::bus::{flags, is_address, is_name};
 use crate::node_id::NodeId;
-use crate::slot_import::SlotImport;
+use crate::slot_import::{SlotImport, parse_slots, render_slots};
 use crate::slot_set::SlotSet;
 
 /// Longest file that is read: 10,000 nodes that share all slots in the worst order.
@@ -32,6 +41,10 @@ pub struct NodesConf {
     pub last_vote_epoch: u64,
     /// Slots that come here whole: the variables `import`, which Redis and Valkey pass over.
     pub imports: Vec<SlotImport>,
+    /// Names of the imports whose data is all here.
+    pub complete_imports: Vec<NodeId>,
+    /// Slots that have left the shard, and whose keys are to be deleted.
+    pub departed: SlotSet,
     /// Variables that this version does not know. They are not kept.
     pub skipped: Vec<String>,
 }
@@ -154,6 +167,18 @@ impl NodesConf {
                 self.last_vote_epoch = number()?;
             } else if name == "import" {
                 self.imports.push(SlotImport::parse(value).ok_or("a bad import of slots")?);
+            } else if name == "importComplete" {
+                let name = NodeId::parse(value.as_bytes()).ok_or("a bad name of an import")?;
+                self.complete_imports.push(name);
+            } else if name == "departed" {
+                self.departed = parse_slots(value).ok_or("a bad list of slots")?;
+            } else if name == "nodeFields" {
+                let mut parts = value.split(',');
+                let id = parts.next().and_then(|id| NodeId::parse(id.as_bytes()));
+                // An operator may have removed the line of the node.
+                if let Some(node) = self.nodes.iter_mut().find(|node| Some(node.id) == id) {
+                    node.extra.read(parts)?;
+                }
             } else {
                 self.skipped.push(name.to_owned());
             }
@@ -187,17 +212,29 @@ impl NodesConf {
         for import in &self.imports {
             let _ = write!(text, " import {import}");
         }
+        for name in &self.complete_imports {
+            let _ = write!(text, " importComplete {name}");
+        }
+        if !self.departed.is_empty() {
+            let _ = write!(text, " departed {}", render_slots(&self.departed));
+        }
         text.push('\n');
         text
     }
 
-    /// The lines of the nodes alone.
+    /// The lines about the nodes alone.
     #[must_use]
     pub fn render_nodes(&self) -> String {
         let mut text = String::new();
         for node in &self.nodes {
             node.write(&mut text, true);
             text.push('\n');
+        }
+        for node in &self.nodes {
+            let fields = node.extra.render_valkey_only();
+            if !fields.is_empty() {
+                let _ = writeln!(text, "vars nodeFields {}{fields}", node.id);
+            }
         }
         text
     }
@@ -248,25 +285,42 @@ fn write_flags(node_flags: u16, out: &mut String) {
     out.push_str(&if names.is_empty() { "noflags".to_owned() } else { names.join(",") });
 }
 
+fn render_fields(fields: &[(&str, &str)]) -> String {
+    let present = fields.iter().filter(|(_, value)| !value.is_empty());
+    present.fold(String::new(), |out, (name, value)| format!("{out},{name}={value}"))
+}
+
+fn render_port(port: u16) -> String {
+    if port == 0 { String::new() } else { port.to_string() }
+}
+
 impl ExtraFields {
+    /// The fields that both Redis and Valkey know.
     fn render(&self) -> String {
-        let mut out = String::new();
-        let mut text = |name: &str, value: &str| {
-            if !value.is_empty() {
-                let _ = write!(out, ",{name}={value}");
-            }
-        };
-        text("shard-id", self.shard_id.as_ref().map_or("", NodeId::as_str));
-        text("nodename", &self.nodename);
-        let port = |port: u16| if port == 0 { String::new() } else { port.to_string() };
-        text("tcp-port", &port(self.tcp_port));
-        text("tls-port", &port(self.tls_port));
-        text("client-ipv4", &self.client_ipv4);
-        text("client-ipv6", &self.client_ipv6);
-        text("client-tcp-port", &port(self.client_port));
-        text("client-tls-port", &port(self.client_tls_port));
-        text("availability-zone", &self.zone);
-        out
+        render_fields(&[
+            ("shard-id", self.shard_id.as_ref().map_or("", NodeId::as_str)),
+            ("nodename", &self.nodename),
+            ("tcp-port", &render_port(self.tcp_port)),
+            ("tls-port", &render_port(self.tls_port)),
+        ])
+    }
+
+    fn render_valkey_only(&self) -> String {
+        render_fields(&[
+            ("client-ipv4", &self.client_ipv4),
+            ("client-ipv6", &self.client_ipv6),
+            ("client-tcp-port", &render_port(self.client_port)),
+            ("client-tls-port", &render_port(self.client_tls_port)),
+            ("availability-zone", &self.zone),
+        ])
+    }
+
+    fn read<'a>(&mut self, fields: impl Iterator<Item = &'a str>) -> Result<(), &'static str> {
+        for field in fields {
+            let (name, value) = field.split_once('=').ok_or("a field without a value")?;
+            self.set(name, value)?;
+        }
+        Ok(())
     }
 
     fn set(&mut self, name: &str, value: &str) -> Result<(), &'static str> {
@@ -341,10 +395,7 @@ fn parse_address(field: &str) -> Result<Address, &'static str> {
         return Err("a bad host name");
     }
     let mut extra = ExtraFields::default();
-    for part in parts {
-        let (name, value) = part.split_once('=').ok_or("a field without a value")?;
-        extra.set(name, value)?;
-    }
+    extra.read(parts)?;
     let (host, ports) = address.rsplit_once(':').ok_or("an address without a port")?;
     if !is_address(host) {
         return Err("a bad address");
@@ -417,6 +468,17 @@ mod tests {
         assert_eq!(conf.nodes[1].migrating, [(5, conf.nodes[0].id)]);
         assert_eq!(conf.nodes[2].host, "::1");
         assert_eq!(conf.nodes[2].hostname, "db.example");
+    }
+
+    #[test]
+    fn fields_that_only_valkey_knows_are_read_in_both_places_and_written_as_variables() {
+        let fields = ",client-ipv4=10.0.0.9,client-tcp-port=80,availability-zone=eu-1a";
+        let inline = FILE.replace("tls-port=7102", &format!("tls-port=7102{fields}"));
+        let conf = NodesConf::parse(&inline).unwrap().unwrap();
+        assert_eq!(conf.nodes[0].extra.zone, "eu-1a");
+        let variable = format!("vars nodeFields {}{fields}\nvars", conf.nodes[0].id);
+        assert_eq!(conf.render(), FILE.replace("vars", &variable));
+        assert_eq!(NodesConf::parse(&conf.render()), Ok(Some(conf)));
     }
 
     #[test]

@@ -7,11 +7,14 @@ use std::sync::Arc;
 use larder_base::Slot;
 
 use crate::node_id::NodeId;
-use crate::slot_import::SlotImport;
+use crate::slot_import::{SlotImport, parse_slots, render_slots};
 use crate::slot_set::SlotSet;
 
 /// Marks a slot without an owner in [`RoutingTable::owners`].
 pub(crate) const NOBODY: u16 = u16::MAX;
+
+/// Begins the word of [`RoutingTable::slot_imports`] that lists the departed slots.
+const DEPARTED: &str = "departed=";
 
 /// Why a node does not serve its slots (`CLUSTERDOWN`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,6 +120,8 @@ pub struct RoutingTable {
     pub importing: BTreeMap<u16, u16>,
     /// Slots that come to this shard whole. Their keys are here, and nobody sees them yet.
     pub imports: Vec<SlotImport>,
+    /// Slots that have moved to another shard. Keys that are still here are hidden until they are deleted.
+    pub departed: SlotSet,
     pub(crate) owners: Box<[u16; Slot::COUNT]>,
     pub(crate) myself: u16,
 }
@@ -134,6 +139,7 @@ impl RoutingTable {
             migrating: BTreeMap::new(),
             importing: BTreeMap::new(),
             imports: Vec::new(),
+            departed: SlotSet::new(),
             owners: Box::new([NOBODY; Slot::COUNT]),
             myself: 0,
         }
@@ -207,11 +213,20 @@ impl RoutingTable {
         list(&self.importing, '<') + &list(&self.migrating, '>')
     }
 
-    /// The slots that come to this shard whole, for a full copy.
+    /// The slots that come to this shard whole and those that have left it, for a full copy.
     #[must_use]
     pub fn slot_imports(&self) -> String {
-        let imports: Vec<String> = self.imports.iter().map(SlotImport::to_string).collect();
-        imports.join(" ")
+        let mut words: Vec<String> = self.imports.iter().map(SlotImport::to_string).collect();
+        if !self.departed.is_empty() {
+            words.push(format!("{DEPARTED}{}", render_slots(&self.departed)));
+        }
+        words.join(" ")
+    }
+
+    /// The departed slots in a text of [`RoutingTable::slot_imports`].
+    #[must_use]
+    pub fn departed_in(text: &str) -> Option<SlotSet> {
+        text.split_whitespace().find_map(|word| parse_slots(word.strip_prefix(DEPARTED)?))
     }
 
     /// Takes over how clients are told to reach the nodes, and nothing else.

@@ -29,29 +29,36 @@ impl SlotImport {
         let mut parts = text.split(':');
         let mut id = || NodeId::parse(parts.next()?.as_bytes());
         let (name, source) = (id()?, id()?);
-        let mut slots = SlotSet::new();
-        for range in parts.next()?.split(',') {
-            let (first, last) = range.split_once('-').unwrap_or((range, range));
-            let slot = |text: &str| text.parse().ok().and_then(Slot::new);
-            let (first, last) = (slot(first)?.get(), slot(last)?.get());
-            slots.extend((first..=last).filter_map(Slot::new));
-        }
+        let slots = parse_slots(parts.next()?)?;
         (parts.next().is_none() && !slots.is_empty()).then_some(SlotImport { name, source, slots })
     }
 }
 
 impl fmt::Display for SlotImport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}:", self.name, self.source)?;
-        for (index, range) in self.slots.ranges().enumerate() {
-            let comma = if index == 0 { "" } else { "," };
-            match (range.start(), range.end()) {
-                (first, last) if first == last => write!(f, "{comma}{first}")?,
-                (first, last) => write!(f, "{comma}{first}-{last}")?,
-            }
-        }
-        Ok(())
+        write!(f, "{}:{}:{}", self.name, self.source, render_slots(&self.slots))
     }
+}
+
+/// Reads a list of slots such as `0-100,150`.
+pub(crate) fn parse_slots(text: &str) -> Option<SlotSet> {
+    let mut slots = SlotSet::new();
+    for range in text.split(',') {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let slot = |text: &str| text.parse().ok().and_then(Slot::new);
+        let (first, last) = (slot(first)?.get(), slot(last)?.get());
+        slots.extend((first..=last).filter_map(Slot::new));
+    }
+    Some(slots)
+}
+
+/// Writes what [`parse_slots`] reads.
+pub(crate) fn render_slots(slots: &SlotSet) -> String {
+    let ranges = slots.ranges().map(|range| match (range.start(), range.end()) {
+        (first, last) if first == last => first.to_string(),
+        (first, last) => format!("{first}-{last}"),
+    });
+    ranges.collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]

@@ -75,7 +75,8 @@ impl Engine {
         event: &str,
         key: &[u8],
     ) {
-        if !flags.wants(class) {
+        // Keys that move with their slot are neither created nor deleted, as clients see them.
+        if !flags.wants(class) || self.keyspace.is_hidden(self.keyspace.locate(key).slot) {
             return;
         }
         if flags.0 & KEYSPACE != 0 {

@@ -36,7 +36,7 @@ impl Server {
             self.registry.find(args.at(0)).is_some_and(|entry| self.may_write(entry.command, args))
         };
         let writes = self.may_write(command, args) || *is_exec && queued().any(queued_writes);
-        self.is_paused(writes, now)
+        self.is_paused(writes, now) || self.cluster.slot_jobs.pauses_reads(now)
     }
 
     /// Whether a request may add to the journal.

@@ -84,9 +84,7 @@ impl Layout {
         let conf = NodesConf {
             nodes: self.nodes.iter().map(line).collect(),
             current_epoch: self.shards as u64,
-            last_vote_epoch: 0,
-            imports: Vec::new(),
-            skipped: Vec::new(),
+            ..NodesConf::default()
         };
         conf.render()
     }

@@ -2,6 +2,7 @@
 
 use larder_base::time::Millis;
 
+use super::event::LinkId;
 use crate::slot_import::SlotImport;
 
 /// How far an import is.
@@ -9,12 +10,37 @@ use crate::slot_import::SlotImport;
 pub(super) enum Stage {
     /// Data comes.
     Arriving,
-    /// All data is here, and the source answers no writes: the owner changes at any moment. Only replicas see this stage.
+    /// All data is here. The slots may be requested on this bus link only, which the source closes if it keeps them.
+    Prepared(LinkId),
+    /// The source was asked for the slots, and its answer to this ping is the decision.
+    Requested(Ping),
+    /// On a replica: all data is here, and the source may release the slots at any moment.
     Complete,
-    /// This replica took over in that stage: the source decides whether the slots are its own.
-    Undecided(Millis),
+    /// All data is here, and the source's decision is not known.
+    Undecided {
+        /// When this stage began.
+        since: Millis,
+        /// The source may still accept a request until this moment.
+        open_until: Millis,
+        /// A ping that was sent to the source after that moment.
+        probe: Option<Ping>,
+    },
     /// It came to nothing, and the data plane deletes its keys.
     Dropped,
+}
+
+impl Stage {
+    /// Whether the source may have released the slots, so that the keys here must be kept.
+    pub const fn is_complete(self) -> bool {
+        matches!(self, Stage::Requested(_) | Stage::Complete | Stage::Undecided { .. })
+    }
+}
+
+/// A ping, identified by its outbound link and its number on that link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ping {
+    pub link: LinkId,
+    pub number: u64,
 }
 
 #[derive(Clone, Debug)]

@@ -50,8 +50,10 @@ impl Core {
                 ok()
             }
             Command::BeginImport(about) => self.begin_import(about),
-            Command::FinishImport(name) => self.finish_import(name),
-            Command::DropImport(name) => self.drop_import(name),
+            Command::PrepareImport(name) => self.prepare_import(name),
+            Command::FinishImport(name) => self.request_slots(name),
+            Command::DropImport(name) => self.abort_import(name),
+            Command::KeepSlots { target, slots } => self.keep_slots(target, &slots),
         }
     }
 

@@ -7,6 +7,7 @@ use larder_base::{Rng, Slot};
 
 use super::action::{Action, CommandError, LogLevel};
 use super::arriving::Import;
+use super::departed::Departed;
 use super::election::Election;
 use super::event::{Command, DataReport, Event};
 use super::faults::Faults;
@@ -60,6 +61,8 @@ pub struct Core {
     pub(super) abandoned: BTreeMap<Slot, Millis>,
     /// Slots that come here, or to this replica's primary, whole.
     pub(super) imports: Vec<Import>,
+    /// Slots that have left this shard, while their keys may still be here.
+    pub(super) departed: Departed,
     /// Set if nothing but its keys says that this node owns its slots.
     pub(super) presumed: Option<Presumed>,
     pub(super) election: Option<Election>,
@@ -104,6 +107,7 @@ impl Core {
             forgotten: BTreeMap::new(),
             abandoned: BTreeMap::new(),
             imports: Vec::new(),
+            departed: Departed::default(),
             presumed: None,
             election: None,
             lost_elections: 0,
@@ -169,6 +173,7 @@ impl Core {
             Event::PrimaryOpenSlots(text) => self.take_open_slots(&text),
             Event::PrimaryImports(about) => self.primary_imports(about),
             Event::PrimaryEndsImport { name, complete } => self.primary_ends_import(name, complete),
+            Event::PrimaryDeparted(slots) => self.slots_departed(&slots),
             Event::ImportDropped(name) => self.import_dropped(name),
             Event::ResetStats => self.stats = Stats::default(),
             Event::Fault(fault) => self.begin_fault(&fault),

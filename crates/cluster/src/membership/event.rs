@@ -77,6 +77,8 @@ pub enum Event {
         /// The slots are the primary's.
         complete: bool,
     },
+    /// On a replica: a full sync may have brought keys of these slots, which had already left the shard.
+    PrimaryDeparted(SlotSet),
     /// The keys of [`Action::DropImport`](super::Action::DropImport) are deleted.
     ImportDropped(NodeId),
     /// A test wants something to go wrong.
@@ -151,10 +153,19 @@ pub enum Command {
     SaveConfig,
     /// Slots begin to come here whole. The runtime copies their keys once this has succeeded.
     BeginImport(SlotImport),
-    /// All their data is here, and their owner has let them go: they are this node's.
+    /// All their data is here. The runtime asks the source to grant the move once this has succeeded.
+    PrepareImport(NodeId),
+    /// The source has granted the move: request the slots. The routing table shows when they are this node's.
     FinishImport(NodeId),
     /// It comes to nothing.
     DropImport(NodeId),
+    /// On the source: call off a move that was granted. Writes may resume once this has succeeded.
+    KeepSlots {
+        /// The node that was to get the slots.
+        target: NodeId,
+        /// The slots.
+        slots: SlotSet,
+    },
 }
 
 /// What SETSLOT does with a slot.

@@ -44,6 +44,15 @@ impl Core {
             SlotChange::Importing(_) if is_own => {
                 return fail(format!("I'm already the owner of hash slot {number}"));
             }
+            // The old values would be served again.
+            SlotChange::Importing(_)
+                if self.departed.slots.contains(slot)
+                    && self.data.slots_with_keys.contains(slot) =>
+            {
+                return fail(format!(
+                    "The old keys of hash slot {number} are still being deleted here. Try again."
+                ));
+            }
             SlotChange::Migrating(id) | SlotChange::Importing(id) => {
                 match self.target(id, "I don't know about node")? {
                     // Clients would be sent here again and again.
@@ -208,6 +217,7 @@ impl Core {
         }
         self.members.migrating.clear();
         self.members.importing.clear();
+        self.imports.clear();
         for entry in text.split(',') {
             let Some(at) = entry.find(['<', '>']) else { continue };
             let (number, rest) = entry.split_at(at);

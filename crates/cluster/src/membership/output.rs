@@ -130,6 +130,7 @@ impl Core {
     /// Ends an event: derives what follows from the new state, and releases the actions.
     pub(super) fn settle(&mut self) {
         self.review_imports();
+        self.review_departed();
         self.update_state();
         self.persist();
         let changed = self.replication_source() != self.followed();
@@ -260,6 +261,7 @@ impl Core {
         table.migrating = open(&self.members.migrating);
         table.importing = open(&self.members.importing);
         table.imports = self.imports.iter().map(|import| import.about.clone()).collect();
+        table.departed = self.departed.slots.clone();
         match me.primary().and_then(|key| self.members.get(key)) {
             Some(primary) => {
                 let may_discard_data = self.may_discard_data();

@@ -3,9 +3,9 @@
 
 use larder_base::Slot;
 
-use super::action::{Action, LogLevel};
+use super::action::LogLevel;
 use super::core::Core;
-use super::node::{NodeKey, NodeRole};
+use super::node::{Node, NodeKey, NodeRole};
 use crate::bus::{Body, Header};
 use crate::node_id::NodeId;
 use crate::slot_set::SlotSet;
@@ -31,7 +31,8 @@ impl Core {
         let claimant = node.primary().unwrap_or(sender);
         let known = self.members.get(claimant).map(|node| &node.slots);
         let is_primary = node.is_primary();
-        if known != Some(&header.slots) {
+        let reclaims = is_primary && self.members.unclaimed.intersects(&header.slots);
+        if known != Some(&header.slots) || reclaims {
             if is_primary {
                 let claim = Claim { epoch: header.config_epoch, slots: &header.slots, followed };
                 self.claims_received(sender, &claim);
@@ -108,7 +109,9 @@ impl Core {
                 );
                 self.log(LogLevel::Notice, line);
             }
-            self.push(Action::DeleteSlots(lost));
+            self.slots_departed(&lost);
+        } else if !lost.is_empty() {
+            self.slots_departed(&lost);
         }
         self.leave_replica_chain();
     }
@@ -265,8 +268,7 @@ impl Core {
         let old = self.members.get(old);
         let slots = old.map(|node| node.slots.clone()).unwrap_or_default();
         // The shard is the same one, whoever leads it.
-        let shard = old.and_then(|node| node.about.shard_id);
-        self.members.me.about.shard_id = shard.or(self.members.me.about.shard_id);
+        self.members.me.about.shard_id = Some(self.shard_id_under(old));
         for slot in slots.iter() {
             self.members.assign(slot, Some(me));
             self.members.importing.remove(&slot);
@@ -280,6 +282,12 @@ impl Core {
         self.topology_changed();
         self.update_state();
         self.broadcast_pong();
+    }
+
+    /// The ID of this node's shard while `primary` leads it. Redis 7.0 has no shard IDs: its node ID stands in, as in CLUSTER SHARDS.
+    pub(super) fn shard_id_under(&self, primary: Option<&Node>) -> NodeId {
+        let primary = primary.unwrap_or(&self.members.me);
+        primary.about.shard_id.unwrap_or(primary.id)
     }
 
     /// Takes a new epoch without asking anybody, unless this node has the greatest already.

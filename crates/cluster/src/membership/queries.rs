@@ -41,10 +41,7 @@ impl Core {
                 int(u64::try_from(count).unwrap_or(u64::MAX))
             }
             Query::MyId => text(self.members.me.id.as_str()),
-            Query::MyShardId => {
-                let shard = self.members.my_primary().and_then(|node| node.about.shard_id);
-                shard.map_or(Value::Null, |id| text(id.as_str()))
-            }
+            Query::MyShardId => text(self.shard_id_under(self.members.my_primary()).as_str()),
         })
     }
 

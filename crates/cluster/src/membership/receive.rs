@@ -169,6 +169,9 @@ impl Core {
         let followed = self.members.get(key).and_then(Node::primary);
         self.learn_role(key, header);
         self.learn_claims(key, header, followed);
+        if kind == Kind::Pong {
+            self.delete_departed(key, header);
+        }
         self.leave_replica_chain();
         self.gossip_received(key, gossip);
         if let LinkId::Outbound(_) = link {
@@ -176,16 +179,23 @@ impl Core {
         }
     }
 
-    /// Peers tell this node its address by connecting to it. MEET is more trustworthy than PING: it uses an address that a
-    /// user has chosen.
+    /// Peers tell this node its address by connecting to it. MEET uses an address that a user has chosen, so it always counts. A
+    /// member's PING replaces a known address only when no working member uses that address any more.
     fn learn_own_address(&mut self, link: LinkId, kind: Kind) {
-        let me = &self.members.me;
-        if !self.settings.announce_ip.is_empty() || (kind == Kind::Ping && !me.host.is_empty()) {
+        let Some(link) = self.links.get(link) else { return };
+        let Some((_, local)) = link.addresses else { return };
+        let (known, host) = (self.members.me.host, Address::from(local));
+        if known == host || !self.settings.announce_ip.is_empty() {
             return;
         }
-        let Some((_, local)) = self.links.get(link).and_then(|link| link.addresses) else { return };
-        let host = Address::from(local);
-        if me.host != host {
+        let uses_known = |node: &Node| {
+            let addresses = node.inbound.and_then(|id| self.links.get(id)?.addresses);
+            node.is_ok() && addresses.is_some_and(|(_, local)| Address::from(local) == known)
+        };
+        if kind == Kind::Meet
+            || known.is_empty()
+            || (link.node.is_some() && !self.members.others().any(uses_known))
+        {
             self.log(LogLevel::Warning, format!("IP address for this node updated to {local}"));
             self.members.me.host = host;
             self.topology_changed();

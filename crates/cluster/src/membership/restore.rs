@@ -11,7 +11,7 @@ use super::query::Asker;
 use crate::bus::{Address, Extensions, flags};
 use crate::node_id::NodeId;
 use crate::nodes_conf::{ExtraFields, NodeLine, NodesConf};
-use crate::slot_import::IMPORTS_MAX;
+use crate::slot_import::{IMPORTS_MAX, SlotImport};
 
 impl Core {
     /// What is to be remembered.
@@ -21,13 +21,22 @@ impl Core {
         NodesConf { nodes, ..self.variables() }
     }
 
-    /// The same without the nodes.
+    /// The present text of nodes.conf, for a runtime that is shutting down.
+    #[must_use]
+    pub fn render_nodes_conf(&self) -> String {
+        self.nodes_conf().render()
+    }
+
+    /// What is to be remembered besides the nodes.
     pub(super) fn variables(&self) -> NodesConf {
+        let complete = self.imports.iter().filter(|import| import.stage.is_complete());
         NodesConf {
             nodes: Vec::new(),
             current_epoch: self.current_epoch,
             last_vote_epoch: self.last_vote_epoch,
             imports: self.imports.iter().map(|import| import.about.clone()).collect(),
+            complete_imports: complete.map(|import| import.about.name).collect(),
+            departed: self.departed.slots.clone(),
             skipped: Vec::new(),
         }
     }
@@ -99,9 +108,18 @@ impl Core {
         }
         self.current_epoch = conf.current_epoch.max(self.members.epoch_max());
         self.last_vote_epoch = conf.last_vote_epoch;
-        let import = |about| Import { about, stage: Stage::Arriving };
+        let import = |about: SlotImport| match conf.complete_imports.contains(&about.name) {
+            true => Import { about, stage: Stage::Complete },
+            false => Import { about, stage: Stage::Arriving },
+        };
         self.imports = conf.imports.into_iter().take(IMPORTS_MAX).map(import).collect();
-        if self.members.me.about.shard_id.is_none() {
+        self.departed.slots = conf.departed;
+        self.departed.grown = Some(self.now);
+        if self.members.others().next().is_none() {
+            // No peer would correct an outdated address. Without one, clients keep using the address that they connected to.
+            self.members.me.host = Address::default();
+        }
+        if self.members.me.is_primary() && self.members.me.about.shard_id.is_none() {
             self.members.me.about.shard_id = Some(NodeId::random(&mut self.rng));
         }
         let line = format!("Node configuration loaded, I'm {}", self.members.me.id);
@@ -177,6 +195,8 @@ impl Core {
                 Some(owner) if owner == me => {}
                 // They came with slots that were to follow.
                 _ if self.is_arriving(slot) => {}
+                // Their deletion was interrupted, and will go on.
+                _ if self.departed.slots.contains(slot) => {}
                 _ if self.members.importing.contains_key(&slot) => {}
                 Some(owner) => {
                     let line = format!(

@@ -1,21 +1,32 @@
 //! Slots that come here whole: their keys are here, hidden, until the last step makes this node their owner. Its replicas know of
 //! them, so that one that takes over ends what was begun. The data plane copies the keys.
+//!
+//! The source alone decides the last step. The target requests the slots with a claim that only the source receives, which is
+//! how Valkey sources expect it too. It serves and announces them only after the source has stopped claiming them. So a target that
+//! crashes, pauses or is cut off never returns with a claim to slots that the source has gone on serving.
+
+use std::sync::Arc;
 
 use larder_base::Slot;
 
 use super::action::{Action, CommandError, LogLevel};
-use super::arriving::{Import, Stage};
+use super::arriving::{Import, Ping, Stage};
 use super::commands::{Reply, fail, ok};
 use super::core::Core;
+use super::event::LinkId;
+use super::node::{Node, NodeKey};
+use crate::bus::{self, Kind, Message};
 use crate::node_id::NodeId;
 use crate::slot_import::{IMPORTS_MAX, SlotImport};
 use crate::slot_set::SlotSet;
 
 /// As for a slot that is moved by SETSLOT: whoever got it instead says so at once.
 const ABANDONED_MS: i64 = 300;
-/// A replica that takes over while the last step is under way waits for so long to see whether the source has let the slots go.
-/// That answers again after a pause of a few seconds if it has not heard of a new owner.
+/// A node that inherits a complete import waits this long before it believes that the source keeps the slots: the request of
+/// the former primary may still be on its way.
 const UNDECIDED_MS: i64 = 30_000;
+
+const NO_SUCH_IMPORT: &str = "There is no such slot migration any more";
 
 impl Core {
     /// Whether these slots may begin to come here from `source`.
@@ -70,44 +81,114 @@ impl Core {
         ok()
     }
 
-    /// The last step: all data is here, and the source has let the slots go.
-    pub(super) fn finish_import(&mut self, name: NodeId) -> Reply {
-        let found = self.imports.iter().position(|import| {
-            import.about.name == name
-                && matches!(import.stage, Stage::Arriving | Stage::Undecided(_))
-        });
-        let Some(at) = found.filter(|_| self.members.me.is_primary()) else {
-            return fail("There is no such slot migration any more");
-        };
-        let about = self.imports.remove(at).about;
-        let me = self.members.me.key;
-        for slot in about.slots.iter() {
-            self.members.assign(slot, Some(me));
+    fn import_named(&self, name: NodeId) -> Option<&Import> {
+        self.imports.iter().find(|import| import.about.name == name)
+    }
+
+    fn set_stage(&mut self, name: NodeId, stage: Stage) {
+        if let Some(import) = self.imports.iter_mut().find(|import| import.about.name == name) {
+            import.stage = stage;
         }
+    }
+
+    fn source_of(&self, import: &Import) -> Option<&Node> {
+        self.members.get(self.members.key_of(import.about.source)?)
+    }
+
+    /// All data is here. Chooses the link for the request before the source grants it, so the source knows which link to close.
+    pub(super) fn prepare_import(&mut self, name: NodeId) -> Reply {
+        let import = self.import_named(name).filter(|import| import.stage == Stage::Arriving);
+        let Some(import) = import else { return fail(NO_SUCH_IMPORT) };
+        // The source knows whose link it is once it has answered on it.
+        let is_known = |id: &LinkId| self.links.get(*id).is_some_and(|link| link.answers > 0);
+        let link = self.source_of(import).and_then(|node| node.outbound).filter(is_known);
+        let Some(link) = link else {
+            return fail("There is no cluster bus link to the source node");
+        };
+        self.set_stage(name, Stage::Prepared(link));
+        ok()
+    }
+
+    /// The source holds writes back and has granted the move: requests the slots from it.
+    pub(super) fn request_slots(&mut self, name: NodeId) -> Reply {
+        let import = self.import_named(name).filter(|_| self.members.me.is_primary());
+        let Some(Import { about, stage: Stage::Prepared(link) }) = import.cloned() else {
+            return fail(NO_SUCH_IMPORT);
+        };
+        let source = self.links.get(link).and_then(|link| self.members.get(link.node?));
+        let Some((source, extensions)) = source.map(|node| (node.key, node.extension_set())) else {
+            return fail("The cluster bus link to the source node broke during the last step");
+        };
+        if !self.is_in_majority() {
+            return fail("This node does not reach a majority of the primaries");
+        }
+        self.take_greatest_epoch(name);
+        let mut header = self.header();
+        header.slots.extend(about.slots.iter());
+        let body = self.heartbeat(Kind::Ping, Some(source));
+        let frame: Arc<[u8]> = bus::encode(&Message { header, body }, extensions).into();
+        // A node answers a ping before it reads the claim in it, so the second answer shows the decision.
+        self.send_frame(link, Kind::Ping, Arc::clone(&frame));
+        self.send_frame(link, Kind::Ping, frame);
+        self.members.await_answer(source, self.now);
+        if let Some(counts) = self.links.get_mut(link) {
+            counts.pings += 2;
+            let number = counts.pings;
+            self.set_stage(name, Stage::Requested(Ping { link, number }));
+        }
+        self.save_now();
+        ok()
+    }
+
+    /// Whether this node's view is recent enough to take a new epoch or delete keys. A primary that was away may have been replaced.
+    pub(super) fn is_in_majority(&self) -> bool {
+        self.now < self.write_deadline()
+    }
+
+    fn take_greatest_epoch(&mut self, name: NodeId) {
         let greatest = self.members.others().map(|node| node.config_epoch).max().unwrap_or(0);
         if self.members.me.config_epoch <= greatest {
             let epoch = self.take_next_epoch();
             let line = format!("configEpoch set to {epoch} after slot migration {name}");
             self.log(LogLevel::Notice, line);
         }
-        self.save_now();
-        self.topology_changed();
-        self.broadcast_pong();
-        ok()
     }
 
-    /// It comes to nothing: its keys are to go.
-    pub(super) fn drop_import(&mut self, name: NodeId) -> Reply {
-        let import = self.imports.iter_mut().find(|import| import.about.name == name);
-        if let Some(import) = import.filter(|import| import.stage != Stage::Dropped) {
-            import.stage = Stage::Dropped;
-            let about = import.about.clone();
-            self.push(Action::DropImport(about));
+    /// The last step: the source has released the slots.
+    fn take_slots(&mut self, about: &SlotImport) {
+        self.assign_import(about, self.members.me.key);
+        self.take_greatest_epoch(about.name);
+        self.update_state();
+        self.broadcast_pong();
+    }
+
+    fn assign_import(&mut self, about: &SlotImport, owner: NodeKey) {
+        for slot in about.slots.iter() {
+            self.members.assign(slot, Some(owner));
+        }
+        self.import_dropped(about.name);
+    }
+
+    /// The data plane gives up. Once the slots were requested, only the source can end the import.
+    pub(super) fn abort_import(&mut self, name: NodeId) -> Reply {
+        if self.import_named(name).is_some_and(|import| !import.stage.is_complete()) {
+            self.drop_import(name);
         }
         ok()
     }
 
-    /// The keys of a dropped import are gone.
+    /// It comes to nothing: its keys are to go.
+    fn drop_import(&mut self, name: NodeId) {
+        let import = self.import_named(name).filter(|import| import.stage != Stage::Dropped);
+        if let Some(about) = import.map(|import| import.about.clone()) {
+            self.set_stage(name, Stage::Dropped);
+            // A restart must not take half-deleted keys for a complete import.
+            self.save_unsynced();
+            self.push(Action::DropImport(about));
+        }
+    }
+
+    /// An import is over: its slots have an owner, or the keys of a dropped one are gone.
     pub(super) fn import_dropped(&mut self, name: NodeId) {
         self.imports.retain(|import| import.about.name != name);
         self.save_unsynced();
@@ -130,86 +211,138 @@ impl Core {
         if !self.members.me.is_replica() {
             return;
         }
-        match self.imports.iter_mut().find(|import| import.about.name == name) {
-            Some(import) if complete => import.stage = Stage::Complete,
-            Some(_) => self.import_dropped(name),
-            None => {}
+        if complete {
+            self.set_stage(name, Stage::Complete);
+            self.save_unsynced();
+        } else {
+            self.import_dropped(name);
         }
     }
 
     /// Ends what a primary left behind that this node has replaced, or its own earlier process.
     pub(super) fn inherit_imports(&mut self) {
-        let now = self.now;
-        for name in self.imports.iter().map(|import| import.about.name).collect::<Vec<_>>() {
-            let import = self.imports.iter_mut().find(|import| import.about.name == name);
-            let Some(import) = import else { continue };
-            match import.stage {
-                Stage::Complete => import.stage = Stage::Undecided(now),
-                Stage::Arriving => {
-                    // It cannot be refused.
-                    let _ = self.drop_import(name);
-                }
-                Stage::Undecided(_) | Stage::Dropped => {}
+        for Import { about, stage } in self.imports.clone() {
+            if stage.is_complete() {
+                self.set_stage(about.name, self.undecided(UNDECIDED_MS));
+            } else {
+                self.drop_import(about.name);
             }
         }
+    }
+
+    fn undecided(&self, open_ms: i64) -> Stage {
+        let (since, open_until) = (self.now, self.now.saturating_add(open_ms));
+        Stage::Undecided { since, open_until, probe: None }
     }
 
     /// Looks after the imports when anything may have changed.
     pub(super) fn review_imports(&mut self) {
-        if self.imports.is_empty() {
-            return;
-        }
-        let members = &self.members;
-        if members.me.is_replica() {
-            // Once the source does not own them any more they are slots as any others, whether the primary has them or not.
-            let before = self.imports.len();
-            let settled = |import: &Import| {
-                let source = members.key_of(import.about.source);
-                import.about.slots.iter().any(|slot| members.owner(slot) != source)
-            };
-            let left: Vec<Import> =
-                self.imports.iter().filter(|import| !settled(import)).cloned().collect();
-            if left.len() < before {
-                self.imports = left;
-                self.save_unsynced();
-                self.topology_changed();
+        for import in self.imports.clone() {
+            match self.members.me.is_replica() {
+                true => self.review_on_replica(&import),
+                false => self.review_on_primary(&import),
             }
-            return;
-        }
-        let judged: Vec<(NodeId, Option<bool>)> = self
-            .imports
-            .iter()
-            .map(|import| (import.about.name, self.judge_import(import)))
-            .collect();
-        for (name, verdict) in judged {
-            // Neither can be refused for an import that is there.
-            let _ = match verdict {
-                Some(true) => self.finish_import(name),
-                Some(false) => self.drop_import(name),
-                None => continue,
-            };
         }
     }
 
-    /// Whether the slots of an import are this node's now; `None`: that is open.
-    fn judge_import(&self, import: &Import) -> Option<bool> {
-        let members = &self.members;
-        let source = members.key_of(import.about.source);
-        let mut slots = import.about.slots.iter();
-        let is_theirs = slots.all(|slot| source.is_some() && members.owner(slot) == source);
+    fn review_on_replica(&mut self, import: &Import) {
+        let failed = self.members.my_primary().filter(|node| node.is_failed()).map(|node| node.key);
+        if self.has_other_owner(import) {
+            // They are slots as any others now, whether the primary has them or not.
+            self.import_dropped(import.about.name);
+        } else if let Some(primary) = failed
+            && import.stage.is_complete()
+            && self.is_released(import)
+        {
+            // The primary failed before it could announce them. If they are its first slots, nobody would replace it otherwise.
+            self.assign_import(&import.about, primary);
+        }
+    }
+
+    fn review_on_primary(&mut self, import: &Import) {
+        let name = import.about.name;
+        let may_take = self.is_released(import) && self.is_in_majority();
         match import.stage {
-            Stage::Dropped => None,
-            _ if !is_theirs => Some(false),
-            Stage::Arriving | Stage::Complete => None,
-            Stage::Undecided(since) => {
-                let mut slots = import.about.slots.iter();
-                let given_up = slots.all(|slot| members.unclaimed.contains(slot));
-                match self.since(since) {
-                    ABANDONED_MS.. if given_up => Some(true),
-                    UNDECIDED_MS.. => Some(false),
-                    _ => None,
+            Stage::Dropped => {}
+            _ if self.has_other_owner(import) => self.drop_import(name),
+            Stage::Arriving | Stage::Prepared(_) | Stage::Complete => {
+                let source = self.source_of(import).map(|node| node.key);
+                if import
+                    .about
+                    .slots
+                    .iter()
+                    .any(|slot| source.is_none() || self.members.owner(slot) != source)
+                {
+                    self.drop_import(name);
+                }
+            }
+            Stage::Requested(request) => match self.is_answered(request) {
+                Some(false) => {}
+                Some(true) if may_take => self.take_slots(&import.about),
+                Some(true) | None => self.set_stage(name, self.undecided(0)),
+            },
+            Stage::Undecided { since, .. } if may_take => {
+                if self.since(since) >= ABANDONED_MS {
+                    self.take_slots(&import.about);
+                }
+            }
+            Stage::Undecided { open_until, .. }
+                if self.now < open_until || !self.is_claimed_by_source(import) => {}
+            // Silence is no proof: the keys go only when the source still claims the slots in a fresh answer.
+            Stage::Undecided { since, open_until, probe } => {
+                match probe.and_then(|probe| self.is_answered(probe)) {
+                    Some(true) => self.drop_import(name),
+                    Some(false) => {}
+                    None => {
+                        let probe = self.ping_source(import);
+                        self.set_stage(name, Stage::Undecided { since, open_until, probe });
+                    }
                 }
             }
         }
+    }
+
+    /// `None` if the link of the ping is gone.
+    fn is_answered(&self, ping: Ping) -> Option<bool> {
+        self.links.get(ping.link).map(|link| link.answers >= ping.number)
+    }
+
+    fn ping_source(&mut self, import: &Import) -> Option<Ping> {
+        let source = self.source_of(import)?;
+        let (key, link) = (source.key, source.outbound?);
+        self.links.get(link).filter(|link| link.established)?;
+        self.send_ping(key, Kind::Ping);
+        Some(Ping { link, number: self.links.get(link)?.pings })
+    }
+
+    fn has_other_owner(&self, import: &Import) -> bool {
+        let source = self.members.key_of(import.about.source);
+        let mut owners = import.about.slots.iter().filter_map(|slot| self.members.owner(slot));
+        owners.any(|owner| Some(owner) != source)
+    }
+
+    fn is_claimed_by_source(&self, import: &Import) -> bool {
+        let Some(source) = self.source_of(import) else { return false };
+        let mut slots = import.about.slots.iter();
+        slots.any(|slot| source.slots.contains(slot) && !self.members.unclaimed.contains(slot))
+    }
+
+    /// Whether the shard of the source has stopped claiming the slots. The caller knows that no other node owns them.
+    fn is_released(&self, import: &Import) -> bool {
+        let Some(source) = self.source_of(import) else { return false };
+        // A replica that replaced the source would have claimed them with its other slots.
+        let is_successor = |node: &Node| {
+            let in_shard =
+                source.about.shard_id.is_some() && node.about.shard_id == source.about.shard_id;
+            (in_shard || source.primary() == Some(node.key))
+                && node.is_voter()
+                && node.config_epoch > source.config_epoch
+        };
+        let is_given_up = match source.primary() {
+            // With its last slot gone, the source follows the target.
+            Some(primary) => self.shares_shard(primary),
+            None => source.is_primary() && !self.is_claimed_by_source(import),
+        };
+        is_given_up || self.members.others().any(is_successor)
     }
 }

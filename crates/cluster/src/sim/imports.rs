@@ -3,14 +3,18 @@
 
 use larder_base::Slot;
 
-use super::scenarios::form;
+use super::scenarios::{form, variable};
 use super::world::World;
-use crate::membership::{Command, Event};
+use crate::membership::{Command, Event, FailoverKind, SlotChange};
 use crate::node_id::NodeId;
 use crate::slot_import::SlotImport;
+use crate::slot_set::SlotSet;
 
 const SOURCE: usize = 0;
 const TARGET: usize = 1;
+/// The replica of the source.
+const SOURCE_HEIR: usize = 3;
+/// The replica of the target.
 const HEIR: usize = 4;
 
 fn id(world: &World, node: usize) -> NodeId {
@@ -21,11 +25,14 @@ fn run(world: &mut World, ms: i64) {
     world.run_until(world.now + ms);
 }
 
+fn moved_slots() -> SlotSet {
+    (0..10).filter_map(Slot::new).collect()
+}
+
 /// Begins to move the slots 0 to 9 from node 0 to node 1, and tells the replica of that one, node 4.
 fn begin(world: &mut World) -> NodeId {
     let name = NodeId::parse(&[b'7'; 40]).unwrap();
-    let slots = (0..10).filter_map(Slot::new).collect();
-    let import = SlotImport { name, source: id(world, SOURCE), slots };
+    let import = SlotImport { name, source: id(world, SOURCE), slots: moved_slots() };
     world.command(TARGET, Command::BeginImport(import.clone()));
     world.handle(HEIR, Event::PrimaryImports(import));
     run(world, 20);
@@ -40,8 +47,37 @@ fn begin(world: &mut World) -> NodeId {
     name
 }
 
+/// The source pauses its writes, the last of them reach the target's shard, and the source grants the move.
 fn complete(world: &mut World, name: NodeId) {
+    world.nodes[SOURCE].paused_until = Some(i64::MAX);
+    run(world, 40);
+    let writes = writes(world, SOURCE);
+    for node in [TARGET, HEIR] {
+        world.nodes[node].data.writes.insert(0, writes);
+    }
+    world.command(TARGET, Command::PrepareImport(name));
     world.handle(HEIR, Event::PrimaryEndsImport { name, complete: true });
+}
+
+/// The source stops waiting for the target, and resumes its writes.
+fn resume(world: &mut World, target: NodeId) {
+    world.command(SOURCE, Command::KeepSlots { target, slots: moved_slots() });
+    world.nodes[SOURCE].paused_until = None;
+}
+
+/// How many writes to slot 0 a node holds.
+fn writes(world: &World, node: usize) -> u64 {
+    world.nodes[node].data.writes.get(&0).copied().unwrap_or(0)
+}
+
+/// Runs until the source has released the slots. Its answer is still on its way then.
+fn run_until_released(world: &mut World) {
+    let end = world.now + 100;
+    while world.nodes[SOURCE].core.as_ref().unwrap().routing().own_slots.intersects(&moved_slots())
+    {
+        assert!(world.now < end, "the source keeps the slots");
+        run(world, 1);
+    }
 }
 
 /// The primary of the second shard that has replaced node 1.
@@ -67,6 +103,7 @@ fn slots_arrive_whole() {
     complete(&mut world, name);
     world.command(TARGET, Command::FinishImport(name));
     run(&mut world, 200);
+    world.nodes[SOURCE].paused_until = None;
     assert!(world.serves(TARGET, 0) && world.serves(TARGET, 9) && world.serves(SOURCE, 10));
     assert!(!has_data(&world, SOURCE), "they are another node's");
     world.check_agreement().unwrap();
@@ -99,29 +136,202 @@ fn what_has_not_arrived_goes_with_the_target() {
 
 #[test]
 fn the_source_decides_who_has_slots_whose_target_died_at_the_last_step() {
-    // The target had claimed them, and only the source had heard of it.
+    // The source had released them, and the target died before it learned of that.
     let mut world = form(33, 3, 6, false);
     let name = begin(&mut world);
     complete(&mut world, name);
-    world.weather.cuts.extend([(TARGET, HEIR), (TARGET, 2), (TARGET, 3), (TARGET, 5)]);
     world.command(TARGET, Command::FinishImport(name));
-    run(&mut world, 50);
-    assert!(!has_data(&world, SOURCE));
-    world.weather.cuts.clear();
+    run_until_released(&mut world);
+    assert!(has_data(&world, SOURCE), "the source keeps its copy until the slots are claimed");
+    world.nodes[SOURCE].paused_until = None;
     replace_target(&mut world);
     run(&mut world, 1000);
-    assert!(world.serves(HEIR, 0) && has_data(&world, HEIR));
+    assert!(world.serves(HEIR, 0) && has_data(&world, HEIR) && !has_data(&world, SOURCE));
     world.check_coverage().unwrap();
 
     // It had not: the source goes on with them.
     let mut world = form(34, 3, 6, false);
-    let name = begin(&mut world);
+    let (name, target) = (begin(&mut world), id(&world, TARGET));
     complete(&mut world, name);
     replace_target(&mut world);
+    resume(&mut world, target);
     assert!(world.serves(SOURCE, 0) && has_data(&world, HEIR), "nothing is decided yet");
     run(&mut world, 31_000);
     assert!(world.serves(SOURCE, 0) && has_data(&world, SOURCE));
     assert!(!has_data(&world, HEIR) && no_imports(&world));
+}
+
+/// What goes wrong in the last step of a move.
+#[derive(Clone, Copy, Debug)]
+enum Mishap {
+    /// The node's process ends, and starts again later.
+    Crash(usize),
+    /// The target's last messages are lost, then its machine fails. It starts again later.
+    TargetCrashesUnheard,
+    /// The target's process is paused before it requests the slots.
+    TargetPauses,
+    /// Nothing passes between source and target.
+    Cut,
+    /// Nothing passes from the source to the target.
+    AnswersLost,
+}
+
+/// Watches slot 0: one node at most serves it, and that node has every write that a whole shard has held.
+#[derive(Default)]
+struct Watch {
+    replicated: u64,
+}
+
+impl Watch {
+    fn run(&mut self, world: &mut World, ms: i64) -> Result<(), String> {
+        let end = world.now + ms;
+        while world.now < end {
+            run(world, 10.min(end - world.now));
+            let serving: Vec<usize> = (0..6).filter(|node| world.serves(*node, 0)).collect();
+            match serving[..] {
+                [] => {}
+                [node] if writes(world, node) >= self.replicated => {
+                    let both = writes(world, node).min(writes(world, (node + 3) % 6));
+                    self.replicated = self.replicated.max(both);
+                }
+                [node] => return Err(format!("node {node} serves the slot without some writes")),
+                _ => return Err(format!("nodes {serving:?} serve the slot")),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn last_step(mut world: World, mishap: Mishap) -> Result<(), String> {
+    let (name, target) = (begin(&mut world), id(&world, TARGET));
+    complete(&mut world, name);
+    let mut watch = Watch { replicated: writes(&world, SOURCE) };
+    let all_but_target = (0..6).filter(|node| *node != TARGET);
+    match mishap {
+        Mishap::TargetCrashesUnheard => {
+            world.weather.cuts.extend(all_but_target.map(|node| (TARGET, node)));
+        }
+        Mishap::TargetPauses => {
+            // Shorter than a standstill that the target would notice.
+            world.nodes[TARGET].frozen_until = world.now + 400;
+            watch.run(&mut world, 100)?;
+            resume(&mut world, target);
+            watch.run(&mut world, 299)?;
+        }
+        Mishap::Cut => world.weather.cuts.extend([(SOURCE, TARGET), (TARGET, SOURCE)]),
+        Mishap::AnswersLost => world.weather.cuts.extend([(SOURCE, TARGET)]),
+        Mishap::Crash(_) => {}
+    }
+    world.command(TARGET, Command::FinishImport(name));
+    let moment = world.rng.below(8).cast_signed();
+    watch.run(&mut world, moment)?;
+    let (crashed, silently) = match mishap {
+        Mishap::Crash(node) => (Some(node), world.rng.below(2) == 0),
+        Mishap::TargetCrashesUnheard => (Some(TARGET), true),
+        Mishap::TargetPauses | Mishap::Cut | Mishap::AnswersLost => (None, false),
+    };
+    if let Some(node) = crashed {
+        world.stop(node, silently);
+    }
+    watch.run(&mut world, 100)?;
+    let has_moved = world.serves(TARGET, 0);
+    resume(&mut world, target);
+    if matches!(mishap, Mishap::TargetPauses) && has_moved {
+        return Err("the source accepted a request after it had resumed its writes".to_owned());
+    }
+    let away = world.rng.below(4000).cast_signed();
+    watch.run(&mut world, away)?;
+    world.weather.cuts.clear();
+    if let Some(node) = crashed {
+        world.start(node);
+    }
+    watch.run(&mut world, 6000)?;
+    world.check_coverage()?;
+    world.check_agreement()?;
+    let owner = (0..6).find(|node| world.serves(*node, 0)).unwrap();
+    match [SOURCE, SOURCE_HEIR].iter().find(|node| owner % 3 != SOURCE && has_data(&world, **node))
+    {
+        Some(node) => Err(format!("node {node} keeps the keys of a slot that has moved")),
+        None => Ok(()),
+    }
+}
+
+#[test]
+fn no_write_is_lost_when_the_last_step_goes_wrong() {
+    let mishaps = [
+        Mishap::Crash(TARGET),
+        Mishap::Crash(SOURCE),
+        Mishap::TargetCrashesUnheard,
+        Mishap::TargetPauses,
+        Mishap::Cut,
+        Mishap::AnswersLost,
+    ];
+    let first = variable("LARDER_SIM_FIRST").unwrap_or(0);
+    let mut failed = Vec::new();
+    for seed in first..first + variable("LARDER_SIM_SEEDS").unwrap_or(10) {
+        let world = form(seed, 3, 6, false);
+        for mishap in mishaps {
+            if let Err(error) = last_step(world.clone(), mishap) {
+                failed.push(format!("seed {seed}, {mishap:?}: {error}"));
+            }
+        }
+    }
+    assert!(failed.is_empty(), "{failed:#?}");
+}
+
+#[test]
+fn a_target_keeps_a_complete_import_while_the_source_is_silent() {
+    let mut world = form(36, 3, 6, false);
+    let name = begin(&mut world);
+    complete(&mut world, name);
+    world.command(TARGET, Command::FinishImport(name));
+    run_until_released(&mut world);
+    world.stop(TARGET, false);
+    world.weather.cuts.extend([(SOURCE, TARGET), (SOURCE, HEIR)]);
+    world.start(TARGET);
+    run(&mut world, 35_000);
+    world.weather.cuts.clear();
+    run(&mut world, 3000);
+    assert!(world.serves(TARGET, 0) && has_data(&world, TARGET));
+}
+
+#[test]
+fn moved_keys_are_deleted_after_a_restart_or_a_failover_of_the_source() {
+    for restarts in [true, false] {
+        let mut world = form(37, 3, 6, false);
+        let name = begin(&mut world);
+        complete(&mut world, name);
+        world.command(TARGET, Command::FinishImport(name));
+        run(&mut world, 50);
+        assert!(world.serves(TARGET, 0));
+        // The source dies in the middle of the deletion, and its replica restarts too.
+        for node in [SOURCE, SOURCE_HEIR] {
+            world.stop(node, false);
+            world.nodes[node].data.writes.insert(0, 1);
+        }
+        world.start(SOURCE_HEIR);
+        if restarts {
+            world.start(SOURCE);
+        } else {
+            run(&mut world, 200);
+            world.command(SOURCE_HEIR, Command::Failover(FailoverKind::Force));
+        }
+        run(&mut world, 5000);
+        let primary = if restarts { SOURCE } else { SOURCE_HEIR };
+        assert!(world.serves(primary, 10) && !has_data(&world, primary), "restarts: {restarts}");
+        let table = world.nodes[primary].core.as_ref().unwrap().routing();
+        assert!(table.importing.is_empty() && table.departed.is_empty());
+    }
+}
+
+#[test]
+fn keys_of_a_slot_that_the_shard_never_owned_are_kept() {
+    let mut world = form(38, 3, 6, false);
+    world.nodes[TARGET].data.writes.insert(0, 1);
+    run(&mut world, 100);
+    replace_target(&mut world);
+    run(&mut world, 3000);
+    assert!(has_data(&world, HEIR), "an interrupted MIGRATE may have left the only copy");
 }
 
 #[test]
@@ -149,6 +359,6 @@ fn imports_are_refused_where_they_make_no_sense() {
     for (node, source, from, reason) in refused {
         assert_eq!(check(&world, node, source, from), Err(reason.to_owned()));
     }
-    world.command(TARGET, Command::SetSlot(5, crate::membership::SlotChange::Stable));
+    world.command(TARGET, Command::SetSlot(5, SlotChange::Stable));
     assert_eq!(world.refused, ["Slot import in progress."]);
 }

@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use crate::blocking::Waiter;
 use crate::client::Client;
+use crate::dispatch::Ready;
 use crate::request::Request;
 use crate::server::Server;
 use crate::transactions;
@@ -257,6 +258,20 @@ pub fn of_waiting(server: &Server, client: &Client, waiter: &Waiter) -> Result<(
         return Ok(());
     }
     Err(table.owner(slot).map_or(UNSERVED, |owner| sent_to("MOVED", client, slot, owner)))
+}
+
+/// The error for a client that waits for keys of which MIGRATE has moved those in `moved`; `None` if it may go on waiting.
+pub fn of_waiting_for_moved(
+    table: &RoutingTable,
+    client: &Client,
+    waiter: &Waiter,
+    moved: &[Ready],
+) -> Option<CommandError> {
+    let is_moved = |key: &&Vec<u8>| moved.iter().any(|one| one.db == waiter.db && one.key == **key);
+    let slot = Slot::of_key(waiter.keys.iter().find(is_moved)?);
+    let target = table.migrating_to(slot)?;
+    let are_all_moved = waiter.keys.iter().all(|key| is_moved(&key));
+    Some(if are_all_moved { sent_to("ASK", client, slot, target) } else { TRY_AGAIN })
 }
 
 /// `MOVED slot host:port` and `ASK slot host:port`.

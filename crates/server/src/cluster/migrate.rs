@@ -1,4 +1,4 @@
-//! MIGRATE: keys go to another server, by its own RESTORE, and are deleted here once it has them. Nobody waits meanwhile: a key
+//! MIGRATE: keys go to another server, by its own RESTORE, and are deleted here once it and its replicas have them. Nobody waits meanwhile: a key
 //! that was changed on the way is sent again, the second time with its slot locked, so a key that is written all the time
 //! moves, too. It runs in a thread of its own, and its client waits for the answer; only within a transaction it holds
 //! everybody up.
@@ -17,6 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::in_flight::Claim;
 use super::peer::{Peer, PeerError};
+use super::slots;
 use crate::by_slot;
 use crate::execution::{self, Recording};
 use crate::request::Request;
@@ -102,6 +103,11 @@ pub enum MigrateError {
     /// The target did not take them.
     #[error(transparent)]
     Peer(#[from] PeerError),
+    /// A replica of the target did not confirm the keys.
+    #[error(
+        "NOREPLICAS A replica of the target did not confirm the keys within the timeout, so they stay here. Check the target's replicas, or use a longer timeout"
+    )]
+    NoReplicas,
     /// A transaction cannot wait for another MIGRATE.
     #[error("TRYAGAIN Another MIGRATE is moving one of the keys")]
     Claimed,
@@ -187,12 +193,23 @@ impl<'m> Migration<'m> {
         let mut peer = server.cluster.migrations.take(server, wanted)?;
         let (sent, refusal) = peer.restore(&wanted.db.to_string(), first)?;
         if !wanted.copy {
-            let arrived: Vec<&Moving<'_>> =
-                moving.iter().zip(&sent).filter(|(_, sent)| **sent).map(|(one, _)| one).collect();
+            let arrived = arrived(moving.iter(), &sent);
+            self.await_replicas(&mut peer, &arrived)?;
             finish(&mut peer, &arrived)?;
         }
         server.cluster.migrations.keep(peer);
         refusal.map_or(Ok(true), |text| Err(PeerError::Refused(text).into()))
+    }
+
+    /// Waits until the target's replicas have the keys: after a failover there, the keys would be lost otherwise. If a replica does
+    /// not confirm in time, the keys stay here and are deleted at the target, where they would become stale.
+    fn await_replicas(&self, peer: &mut Peer, sent: &[&Moving<'_>]) -> Result<(), MigrateError> {
+        if sent.is_empty() || peer.replicas_confirm()? {
+            return Ok(());
+        }
+        let deletions = sent.iter().map(|one| Some(deletion(self.server, one.key)));
+        peer.restore(&self.wanted.db.to_string(), deletions.collect())?;
+        Err(MigrateError::NoReplicas)
     }
 
     /// What creates the keys there; `None` for one that is not here.
@@ -231,7 +248,9 @@ impl<'m> Migration<'m> {
                 request.or_else(|| Some(deletion(server, one.key)))
             });
             let (sent, refusal) = peer.restore(&again.db.to_string(), requests.collect())?;
-            for (one, _) in moving.iter().zip(sent).filter(|(_, sent)| *sent) {
+            let arrived = arrived(moving.iter().copied(), &sent);
+            self.await_replicas(peer, &arrived)?;
+            for one in arrived {
                 self.delete(context, one.key);
             }
             refusal.map_or(Ok(()), |text| Err(PeerError::Refused(text).into()))
@@ -256,6 +275,15 @@ impl<'m> Migration<'m> {
         let mut context = context(server, self.view_of(moving.iter().copied()), &mut rng, &mut out);
         let result = work(&mut context);
         execution::commit(server, &mut context.keys, 0, &mut applier_state.stats, &mut ready);
+        drop(context);
+        if !ready.is_empty() {
+            if server.cluster.is_on() {
+                MutexGuard::unlocked(&mut applier_state, || {
+                    slots::redirect_waiting_for(server, &ready);
+                });
+            }
+            server.serve_ready(&mut ready, now(), &mut applier_state.stats, &mut rng);
+        }
         result
     }
 
@@ -276,6 +304,11 @@ impl<'m> Migration<'m> {
         let places: Vec<_> = moving.map(|one| server.keyspace.locate(one.key)).collect();
         server.keyspace.view(&server.settings, db, &places, now())
     }
+}
+
+/// The keys that the target has accepted.
+fn arrived<T>(moving: impl Iterator<Item = T>, accepted: &[bool]) -> Vec<T> {
+    moving.zip(accepted).filter(|(_, accepted)| **accepted).map(|(one, _)| one).collect()
 }
 
 /// What a data command needs to run outside of any worker.

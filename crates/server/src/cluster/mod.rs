@@ -1,7 +1,7 @@
 //! This server as a node of a cluster. What nodes tell each other and who owns which slot, `larder_cluster` knows; here is what
 //! connects that to the data, the clients and the disk:
 //!
-//! - [`bus`]: the thread that drives the core, with its connections to the other nodes;
+//! - [`bus`]: the thread that drives the core, with its connections to the other nodes, whose host names `resolver` looks up;
 //! - [`outbox`]: published messages that wait for it;
 //! - [`migrate`]: keys that go to another server, over a connection of [`peer`], and are [`in_flight`] meanwhile;
 //! - [`moves`]: replicas hear of slots on the move before that begins;
@@ -228,6 +228,9 @@ impl Cluster {
         for import in imports.split_whitespace().filter_map(SlotImport::parse) {
             self.tell(Event::PrimaryImports(import));
         }
+        if let Some(slots) = RoutingTable::departed_in(imports) {
+            self.tell(Event::PrimaryDeparted(slots));
+        }
     }
 
     /// Has the core do something, and waits for its answer. Not for workers, nor for the thread of the bus itself.
@@ -268,10 +271,20 @@ impl Cluster {
         }
     }
 
+    /// Whether the cluster bus runs. It starts when the data is loaded.
+    pub fn is_started(&self) -> bool {
+        self.inbox.get().is_some()
+    }
+
+    /// The number of open bus connections.
+    pub fn link_count(&self) -> usize {
+        self.links.load(Ordering::Relaxed)
+    }
+
     /// Bytes of the connections to other nodes, and of what waits to be sent on them.
     pub fn link_bytes(&self) -> usize {
         let waiting: usize = self.backlogs.lock().values().sum();
-        self.links.load(Ordering::Relaxed) * bus::LINK_BYTES + waiting + self.outbox.bytes()
+        self.link_count() * bus::LINK_BYTES + waiting + self.outbox.bytes()
     }
 
     /// Runs a command within a transaction, which answers at once; the bus thread does what follows from it right behind.

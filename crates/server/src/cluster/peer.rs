@@ -127,6 +127,32 @@ impl Peer {
         Ok((succeeded, refusal))
     }
 
+    /// Waits until the server's connected replicas have what was written on this connection; false if one does not in time. A server
+    /// that refuses ROLE or WAIT cannot be asked, and counts as one without replicas.
+    ///
+    /// # Errors
+    /// The connection broke.
+    pub fn replicas_confirm(&mut self) -> Result<bool, PeerError> {
+        let Value::Array(role) = self.ask(&["ROLE"], self.timeout)? else { return Ok(true) };
+        // Only a primary has a list in this place.
+        let count = match role.get(2) {
+            Some(Value::Array(replicas)) if !replicas.is_empty() => replicas.len(),
+            _ => return Ok(true),
+        };
+        let words = ["WAIT", &count.to_string(), &self.timeout.as_millis().to_string()];
+        Ok(match self.ask(&words, self.timeout.saturating_mul(2))? {
+            Value::Integer(confirmed) => usize::try_from(confirmed).is_ok_and(|n| n >= count),
+            _ => true,
+        })
+    }
+
+    fn ask(&mut self, words: &[&str], timeout: Duration) -> Result<Value, PeerError> {
+        let mut request = Vec::new();
+        encode_command(&mut request, words);
+        self.send(&request)?;
+        self.reply(timeout)
+    }
+
     /// The connection as it is, for whoever speaks otherwise on it from now on.
     pub fn into_stream(self) -> Stream {
         self.stream
@@ -148,6 +174,13 @@ impl Peer {
 
     /// The next reply, if it is an error.
     fn refusal(&mut self) -> Result<Option<String>, PeerError> {
+        Ok(match self.reply(self.timeout)? {
+            Value::Error(text) => Some(String::from_utf8_lossy(&text).into_owned()),
+            _ => None,
+        })
+    }
+
+    fn reply(&mut self, timeout: Duration) -> Result<Value, PeerError> {
         const FAILED: PeerError = PeerError::Exchange("reading");
         let begun = Instant::now();
         let mut buffer = [0; 4096];
@@ -155,22 +188,19 @@ impl Peer {
             match response::parse(&self.input) {
                 Ok(Some((value, used))) => {
                     self.input.drain(..used);
-                    return Ok(match value {
-                        Value::Error(text) => Some(String::from_utf8_lossy(&text).into_owned()),
-                        _ => None,
-                    });
+                    return Ok(value);
                 }
                 Ok(None) => {}
                 Err(_) => return Err(FAILED),
             }
-            if begun.elapsed() > self.timeout {
+            if begun.elapsed() > timeout {
                 return Err(FAILED);
             }
             match self.stream.read(&mut buffer) {
                 ReadOutcome::Bytes(count) => {
                     self.input.extend_from_slice(buffer.get(..count).unwrap_or(&[]));
                 }
-                ReadOutcome::WouldBlock => self.stream.wait(Until::Readable, self.timeout),
+                ReadOutcome::WouldBlock => self.stream.wait(Until::Readable, timeout),
                 ReadOutcome::Closed | ReadOutcome::Failed(_) => return Err(FAILED),
             }
         }

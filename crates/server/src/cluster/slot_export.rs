@@ -1,6 +1,6 @@
 //! The source's side of a move of whole slots (CLUSTER MIGRATESLOTS): a thread connects to the target as any client would, sends the
 //! keys as of one moment and then what happens to them, holds writes back for the last step, and hands the slots over. The target
-//! claims them on the bus; this node learns of it there, and deletes its keys. Until then it answers for them.
+//! requests them on the bus, and this node releases them there. Until then it answers for them.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -8,6 +8,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use larder_base::rng::Rng;
+use larder_base::time::Millis;
+use larder_cluster::membership::Command;
 use larder_cluster::replication::Offset;
 use larder_cluster::routing::Role;
 use larder_cluster::slot_set::SlotSet;
@@ -20,6 +22,7 @@ use super::peer::{Peer, PeerError};
 use super::slot_jobs::{SlotJob, Stage};
 use super::slot_stream::{Garbled, Requests, Selection, Unfit};
 use super::slot_words::word;
+use super::slots;
 use crate::durability::cut::{Cut, cut};
 use crate::durability::journal::{OutOfReach, Reader};
 use crate::durability::{aof_base, rdb_file};
@@ -36,8 +39,10 @@ const LOOK: Duration = Duration::from_millis(5);
 const PORTION: usize = 1 << 20;
 /// Between two signs of life.
 const BEAT: Duration = Duration::from_secs(1);
-/// The target has at least so long to claim the slots.
-const GRANTED_MS: i64 = 2000;
+/// After the grant, a request on the bus may still come for this long when the target's connection has closed.
+const CLOSED: Duration = Duration::from_secs(1);
+/// While writes are paused, the target may be silent for at least this long.
+const SILENT_MS_MIN: i64 = 2000;
 
 /// Why it ends before the slots have moved.
 #[derive(Debug, thiserror::Error)]
@@ -134,8 +139,8 @@ fn run(server: &Arc<Server>, job: &SlotJob) {
     let (name, count) = (job.about.name, job.about.slots.len());
     notice(&format!("Slot migration {name}: {count} slots go to node {}", job.target));
     let result = Export::connect(server, job).and_then(|mut export| {
-        let result = export.run();
-        export.resume_writes();
+        let result = export.run().or_else(|end| export.call_off(end));
+        slots::pause_clients(server, job, Millis(0));
         result
     });
     match &result {
@@ -164,6 +169,10 @@ struct Export<'s> {
     wants: Wants,
     /// When something was sent last.
     sent: Instant,
+    /// When the target closed the connection after the grant.
+    closed: Option<Instant>,
+    /// When writes must resume, once they are held back.
+    pause_ends: Option<Millis>,
     lag: Lag,
 }
 
@@ -196,7 +205,8 @@ impl<'s> Export<'s> {
         job.heard();
         let (heard, wants) = (Requests::default(), Wants::default());
         let stream = peer.into_stream();
-        Ok(Export { server, job, stream, heard, wants, sent: Instant::now(), lag: Lag::default() })
+        let (sent, lag) = (Instant::now(), Lag::default());
+        Ok(Export { server, job, stream, heard, wants, sent, closed: None, pause_ends: None, lag })
     }
 
     fn run(&mut self) -> Result<(), End> {
@@ -277,11 +287,7 @@ impl<'s> Export<'s> {
                 Stage::Granted if self.is_taken() => return Ok(()),
                 _ => {}
             }
-            if matches!(job.stage(), Stage::Paused | Stage::Granted)
-                && !server.cluster.slot_jobs.pauses_writes(now())
-            {
-                return End::failed("Unpaused before migration completed");
-            }
+            self.check_pause()?;
             match job.stage() {
                 // Every moment counts: writes are held back.
                 Stage::Paused => self.stream.wait(Until::Readable, Duration::from_millis(1)),
@@ -304,41 +310,71 @@ impl<'s> Export<'s> {
         }
     }
 
+    /// `cluster-manual-failover-timeout`, by which the last step is timed.
+    fn failover_ms(&self) -> i64 {
+        i64::try_from(self.server.config().cluster_manual_failover_timeout).unwrap_or(i64::MAX)
+    }
+
     /// Lets no client write to this node any more; where the journal ends then.
-    fn hold_writes(&self) -> Offset {
+    fn hold_writes(&mut self) -> Offset {
         let (server, job) = (self.server, self.job);
-        let ms = i64::try_from(server.config().cluster_manual_failover_timeout).unwrap_or(i64::MAX);
+        self.pause_ends = Some(now().saturating_add(self.failover_ms().saturating_mul(2)));
         // In the exclusive section: no write is between its judgement and its end.
         server.exclusively(|_| {
-            server.cluster.slot_jobs.pause(job, now().saturating_add(ms.saturating_mul(2)));
-            server.refresh_pause();
+            // This thread ends the pause, not the clock: a granted move must be called off before writes resume.
+            slots::pause_clients(server, job, Millis::MAX);
             server.journal.end()
         })
     }
 
-    fn resume_writes(&self) {
-        let server = self.server;
-        server.cluster.slot_jobs.pause(self.job, larder_base::time::Millis(0));
-        server.refresh_pause();
-        server.wake_all();
+    /// Ends the move if the pause has lasted too long, or the target seems to be gone: all writers of this node wait meanwhile.
+    fn check_pause(&self) -> Result<(), End> {
+        let Some(pause_ends) = self.pause_ends else { return Ok(()) };
+        if self.closed.is_some_and(|at| at.elapsed() > CLOSED) {
+            return End::failed("Connection lost to target");
+        }
+        // A working target sends something every second.
+        if self.job.silent_ms() > (self.failover_ms() / 2).max(SILENT_MS_MIN) {
+            return End::failed("The target node went silent while writes were paused");
+        }
+        if now() >= pause_ends {
+            return End::failed("Unpaused before migration completed");
+        }
+        Ok(())
     }
 
-    /// From now on the target may claim the slots at any moment.
+    /// From now on the target may request the slots at any moment.
     fn grant(&mut self) -> Result<(), End> {
-        let (server, job) = (self.server, self.job);
-        let table = server.cluster.table();
-        if job.about.slots.iter().any(|slot| !table.is_own(slot)) {
+        if !self.owns_all() {
             return End::failed("Slots are no longer owned by myself");
         }
-        let least = now().saturating_add(GRANTED_MS);
-        if !server.cluster.slot_jobs.pauses_writes(least) {
-            server.cluster.slot_jobs.pause(job, least);
-        }
-        job.enter(Stage::Granted);
-        if job.is_cancelled() {
+        self.job.enter(Stage::Granted);
+        if self.job.is_cancelled() {
             return Err(End::Cancelled);
         }
         self.send(&word("FAILOVER-GRANTED"))
+    }
+
+    /// Makes sure that a granted move cannot succeed any more, unless it just has.
+    fn call_off(&self, end: End) -> Result<(), End> {
+        let (server, job) = (self.server, self.job);
+        if job.stage() != Stage::Granted {
+            return Err(end);
+        }
+        let keep = Command::KeepSlots { target: job.target, slots: job.about.slots.clone() };
+        if server.cluster.command_at_once(server, keep).is_ok() {
+            return Err(end);
+        }
+        // The workers' routing table follows the core by a moment.
+        while self.owns_all() && !server.stopping.load(Ordering::Acquire) {
+            std::thread::sleep(LOOK);
+        }
+        if self.is_taken() { Ok(()) } else { Err(end) }
+    }
+
+    fn owns_all(&self) -> bool {
+        let table = self.server.cluster.table();
+        self.job.about.slots.iter().all(|slot| table.is_own(slot))
     }
 
     /// Whether another node has claimed the slots.
@@ -369,7 +405,10 @@ impl<'s> Export<'s> {
             }
             ReadOutcome::WouldBlock => {}
             // What was granted is decided on the bus.
-            _ if job.stage() == Stage::Granted => return Ok(()),
+            _ if job.stage() == Stage::Granted => {
+                self.closed.get_or_insert_with(Instant::now);
+                return Ok(());
+            }
             ReadOutcome::Closed | ReadOutcome::Failed(_) => {
                 return End::failed("Connection lost to target");
             }
@@ -421,6 +460,7 @@ impl<'s> Export<'s> {
                     if self.job.is_cancelled() {
                         return Err(End::Cancelled);
                     }
+                    self.check_pause()?;
                     if moved.elapsed() > patience {
                         return End::failed("The target node takes nothing (repl-timeout)");
                     }

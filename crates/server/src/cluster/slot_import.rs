@@ -1,5 +1,5 @@
 //! The target's side of a move of whole slots: the connection that brings them leaves its worker for a thread. What comes is applied
-//! as from a primary, under slots that nobody is served from yet. The last step claims them on the bus.
+//! as from a primary, under slots that nobody is served from yet. The last step requests them on the bus.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use larder_base::Slot;
 use larder_base::rng::Rng;
+use larder_base::time::Millis;
 use larder_cluster::membership::{Command, Event};
 use larder_cluster::routing::Role;
 use larder_cluster::{NodeId, SlotImport};
@@ -24,6 +25,7 @@ use super::slot_words::word;
 use super::{migrate, moves, slot_export, slots};
 use crate::client::Client;
 use crate::clock::Ticks;
+use crate::config::AppendFsync;
 use crate::execution::{self, Recording};
 use crate::log::notice;
 use crate::request::Request;
@@ -33,8 +35,12 @@ use crate::server::{Server, now};
 const LOOK: Duration = Duration::from_millis(50);
 /// Between two signs of life.
 const BEAT: Duration = Duration::from_secs(1);
-/// Replicas may take so long to confirm that they have all data before the slots are claimed. Writes are held back meanwhile.
-const REPLICAS: Duration = Duration::from_millis(500);
+/// How long the thread sleeps while clients wait for it.
+const HURRY: Duration = Duration::from_micros(200);
+/// Clients wait this long at most for the source's decision, so that they are not redirected back and forth.
+const DECISION_MS: i64 = 1000;
+/// An import stops when less than this part of `maxmemory` is free, before anything has to be evicted.
+const HEADROOM_SHARE: usize = 50;
 /// Replicas that say a lower version do not know these words.
 const FIRST_VERSION: u32 = 0x0009_0000;
 
@@ -55,18 +61,14 @@ impl From<Garbled> for End {
     }
 }
 
-/// Tells the replicas that a move has ended; where, and how many are to confirm it.
-pub fn tell_end(
-    server: &Server,
-    name: NodeId,
-    complete: bool,
-) -> (larder_cluster::replication::Offset, usize) {
+/// Tells the replicas that all data of a move is here, or that the move has failed.
+fn tell_end(server: &Server, name: NodeId, complete: bool) {
     let state = if complete { "SUCCESS" } else { "FAILED" };
     let mut bytes = Vec::new();
     let words =
         ["CLUSTER", "SYNCSLOTS", "FINISH", "STATE", state, "NAME", name.as_str(), "MESSAGE", ""];
     encode_command(&mut bytes, &words);
-    moves::put_into_stream(server, &bytes, FIRST_VERSION)
+    moves::put_into_stream(server, &bytes, FIRST_VERSION);
 }
 
 /// Takes a connection over that brings slots; it has left its worker.
@@ -163,7 +165,7 @@ impl<'s> Import<'s> {
             }
             let is_held = self.server.switches.holds_imports.load(Ordering::Relaxed);
             if self.job.stage() == Stage::Granted && !is_held {
-                return self.claim();
+                return self.request_slots();
             }
             self.check()?;
             match self.client.stream.read(&mut buffer) {
@@ -236,9 +238,15 @@ impl<'s> Import<'s> {
             _ if args.is(2, "ACK") && self.job.stage() != Stage::WaitingForAck => return Ok(()),
             Stage::WaitingForAck if args.is(2, "ACK") => (Stage::ReceivingSnapshot, "ACK"),
             Stage::ReceivingSnapshot if args.is(2, "SNAPSHOT-EOF") => {
+                // The changes behind the snapshot are a stream of their own. Valkey begins it in database 0 without a SELECT.
+                self.db = DbIndex(0);
+                // The source is not paused yet, so the bulk of the data has time to reach the replicas and the disk.
+                let timeout = Duration::from_secs(self.server.config().repl_timeout.into());
+                self.secure_data(timeout, true)?;
                 (Stage::WaitingForPaused, "REQUEST-PAUSE")
             }
             Stage::WaitingForPaused if args.is(2, "PAUSED") => {
+                self.prepare()?;
                 (Stage::FailoverRequested, "REQUEST-FAILOVER")
             }
             Stage::FailoverRequested if args.is(2, "FAILOVER-GRANTED") => {
@@ -269,15 +277,12 @@ impl<'s> Import<'s> {
             return End::because("The source node sends keys of other slots");
         }
         self.wait_for_pause()?;
+        if entry.command.flags.has(Flags::DENYOOM) {
+            self.check_room(args.from(0).iter().map(|arg| arg.len()).sum())?;
+        }
         let begun = Ticks::now();
         let (mut ready, mut out) = (Vec::new(), Vec::new());
         let mut applier_state = server.applier_state.lock();
-        if entry.command.flags.has(Flags::DENYOOM)
-            && server.is_out_of_memory()
-            && !server.make_room(now(), &mut self.rng, &mut applier_state.stats, &mut ready)
-        {
-            return End::because("OOM command not allowed when used memory > 'maxmemory'.");
-        }
         let places: Vec<Located> = request.keys.iter().map(|key| key.at).collect();
         let view = server.keyspace.view(&self.settings, self.db, &places, now());
         let mut context = migrate::context(server, view, &mut self.rng, &mut out);
@@ -300,6 +305,24 @@ impl<'s> Import<'s> {
         })
     }
 
+    /// An import never evicts: imported keys cannot be evicted yet, so a target that is too small would lose all its own keys and
+    /// fail all the same.
+    fn check_room(&self, bytes: usize) -> Result<(), End> {
+        let server = self.server;
+        let limit = server.maxmemory.load(Ordering::Relaxed);
+        if limit == 0 {
+            return Ok(());
+        }
+        let used = (server.memory.used)().saturating_sub(server.uncounted());
+        // The value is stored, and copied into the replication backlog.
+        if used.saturating_add(bytes.saturating_mul(2)) > limit - limit / HEADROOM_SHARE {
+            return End::because(
+                "OOM command not allowed when used memory > 'maxmemory'. An import evicts no keys: raise maxmemory on the target, or move fewer slots.",
+            );
+        }
+        Ok(())
+    }
+
     /// While writes are held back here nothing changes.
     fn wait_for_pause(&mut self) -> Result<(), End> {
         while self.server.restrictions.has(Restriction::Paused)
@@ -311,16 +334,78 @@ impl<'s> Import<'s> {
         Ok(())
     }
 
-    /// The source answers no writes, and all data is here.
-    fn claim(&mut self) -> Result<(), End> {
-        let (server, name) = (self.server, self.job.about.name);
-        // A replica that takes over after this moment knows that it may have to claim the slots.
-        let (end, count) = tell_end(server, name, true);
-        let begun = Instant::now();
-        while server.replication.replicas.have(end) < count && begun.elapsed() < REPLICAS {
-            std::thread::sleep(Duration::from_micros(200));
+    /// Waits until the replicas have all that was imported so far, and if `synced` the AOF too. The source deletes its copy next.
+    fn secure_data(&mut self, timeout: Duration, synced: bool) -> Result<(), End> {
+        let (server, begun) = (self.server, Instant::now());
+        let applier_state = server.applier_state.lock();
+        let end = server.journal.end();
+        server.replication.waits.ask(server, end);
+        drop(applier_state);
+        server.journal.wake();
+        loop {
+            let behind = if server.replication.replicas.some_lag(end) {
+                "A replica of the target node does not confirm the data"
+            } else if synced && server.durable().is_some_and(|durable| durable < end) {
+                "The target node cannot write the data to its append-only file"
+            } else {
+                return Ok(());
+            };
+            if begun.elapsed() > timeout {
+                return End::because(behind);
+            }
+            // The source's messages are not read meanwhile.
+            self.job.heard();
+            self.check()?;
+            std::thread::sleep(HURRY);
         }
-        server.cluster.ask(Command::FinishImport(name)).map(|_| ()).map_err(End)
+    }
+
+    /// The source is paused and all data is here: gets ready to own the slots, whichever node of this shard survives.
+    fn prepare(&mut self) -> Result<(), End> {
+        let (server, name, begun) = (self.server, self.job.about.name, Instant::now());
+        let config = server.config();
+        let timeout = Duration::from_millis(config.cluster_manual_failover_timeout / 2);
+        // Nodes that have only just met may need a moment for their bus link.
+        while let Err(reason) = server.cluster.ask(Command::PrepareImport(name)) {
+            if begun.elapsed() > timeout {
+                return End::because(reason);
+            }
+            self.check()?;
+            std::thread::sleep(LOOK);
+        }
+        // A replica that takes over after this moment knows that it may have to claim the slots.
+        tell_end(server, name, true);
+        self.secure_data(timeout, config.appendfsync == AppendFsync::Always)
+    }
+
+    /// The source has granted the move. It redirects its clients here a moment before this node learns of that, so they are held.
+    fn request_slots(&mut self) -> Result<(), End> {
+        let server = self.server;
+        slots::pause_clients(server, &self.job, now().saturating_add(DECISION_MS));
+        let requested = server.cluster.ask(Command::FinishImport(self.job.about.name));
+        let result = requested.map_err(End).and_then(|_| self.await_decision());
+        slots::pause_clients(server, &self.job, Millis(0));
+        result
+    }
+
+    fn await_decision(&self) -> Result<(), End> {
+        let (server, begun) = (self.server, Instant::now());
+        let timeout = Duration::from_millis(server.config().cluster_manual_failover_timeout);
+        loop {
+            let table = server.cluster.table();
+            if self.job.about.slots.iter().all(|slot| table.is_own(slot)) {
+                return Ok(());
+            }
+            if self.job.is_cancelled() {
+                return End::because("The source node has not released the slots");
+            }
+            if begun.elapsed() > timeout {
+                return End::because(
+                    "The source node does not answer on the cluster bus. The keys are kept until it does, and this node takes the slots if it has released them.",
+                );
+            }
+            std::thread::sleep(HURRY);
+        }
     }
 
     fn send(&mut self, bytes: &[u8]) -> Result<(), End> {

@@ -212,6 +212,8 @@ pub struct SlotJobs {
     all: Mutex<VecDeque<Arc<SlotJob>>>,
     /// Until when writes are held back for any of them.
     paused_until: AtomicI64,
+    /// Until when reads are held back as well, for the last step of an import.
+    reads_paused_until: AtomicI64,
 }
 
 impl SlotJobs {
@@ -278,12 +280,22 @@ impl SlotJobs {
         !jobs.is_empty()
     }
 
-    /// Holds writes back for a job up to a moment; 0: not any more. The caller lets clients know (`Server::refresh_pause`).
+    /// Holds writes back for a job up to a moment, and reads too for an import; 0: not any more. The caller lets clients know
+    /// (`Server::refresh_pause`).
     pub fn pause(&self, job: &SlotJob, until: Millis) {
         let all = self.all.lock();
         job.paused_until.store(until.0, Ordering::Relaxed);
-        let latest = all.iter().map(|job| job.paused_until.load(Ordering::Relaxed)).max();
-        self.paused_until.store(latest.unwrap_or(0), Ordering::Relaxed);
+        let latest = |is_export: bool| {
+            let jobs = all.iter().filter(|job| job.is_export == is_export);
+            jobs.map(|job| job.paused_until.load(Ordering::Relaxed)).max().unwrap_or(0)
+        };
+        self.paused_until.store(latest(true).max(latest(false)), Ordering::Relaxed);
+        self.reads_paused_until.store(latest(false), Ordering::Relaxed);
+    }
+
+    /// Whether reads are held back.
+    pub fn pauses_reads(&self, now: Millis) -> bool {
+        now.0 < self.reads_paused_until.load(Ordering::Relaxed)
     }
 
     /// Whether writes are held back.

@@ -6,15 +6,18 @@ use std::sync::atomic::Ordering;
 
 use larder_base::Slot;
 use larder_base::rng::Rng;
+use larder_base::time::Millis;
 use larder_cluster::routing::RoutingTable;
 use larder_cluster::slot_set::SlotSet;
-use larder_commands::Args;
+use larder_commands::{Args, CommandError};
 use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
 
 use super::judge;
+use super::slot_jobs::SlotJob;
+use crate::blocking::Waiter;
 use crate::client::Client;
-use crate::dispatch::Others;
+use crate::dispatch::{Others, Ready};
 use crate::log::warning;
 use crate::pubsub::Address;
 use crate::server::{Server, now};
@@ -33,7 +36,8 @@ pub fn in_background(server: &Server, work: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// Deletes the keys of slots that belong to others now. Replicas, caches and listeners hear of it as of any deletion.
+/// Deletes the keys of slots that belong to others now. Replicas and client-side caches learn of it as of any deletion. Keyspace
+/// events are not raised while the slots are hidden.
 pub fn delete(server: &Server, gone: &SlotSet) {
     let is_foreign = |table: &RoutingTable, slot: Slot| {
         let comes = table.imports.iter().any(|import| import.slots.contains(slot));
@@ -113,10 +117,18 @@ pub fn delete_all(server: &Server) {
     });
 }
 
+/// Holds clients back for the last step of a move until a moment; 0 lets them go on at once.
+pub fn pause_clients(server: &Server, job: &SlotJob, until: Millis) {
+    server.cluster.slot_jobs.pause(job, until);
+    server.refresh_pause();
+    server.workers.iter().for_each(|worker| worker.mailbox.wake());
+}
+
 /// Takes a new routing table over, and tells clients which it concerns. In the exclusive section.
 pub fn reroute(server: &Server, states: &mut Others<'_>, table: Arc<RoutingTable>) {
     let mut hidden = [0u64; Slot::COUNT / 64];
-    for slot in table.imports.iter().flat_map(|import| import.slots.iter()) {
+    let arriving = table.imports.iter().flat_map(|import| import.slots.iter());
+    for slot in arriving.chain(table.departed.iter()) {
         if let Some(word) = hidden.get_mut(slot.index() / 64) {
             *word |= 1 << (slot.index() % 64);
         }
@@ -144,7 +156,27 @@ pub fn reroute(server: &Server, states: &mut Others<'_>, table: Arc<RoutingTable
 /// A client that waits for keys of a slot which this node does not serve any more would wait for ever.
 fn redirect_waiting(server: &Server, client: &Client) {
     let Some(waiter) = &client.waiting else { return };
-    let Err(fault) = judge::of_waiting(server, client, waiter) else { return };
+    if let Err(fault) = judge::of_waiting(server, client, waiter) {
+        unblock(server, client, waiter, &fault);
+    }
+}
+
+/// Redirects the clients that wait for keys which MIGRATE has moved out of a migrating slot. The caller holds no lock.
+pub fn redirect_waiting_for(server: &Server, moved: &[Ready]) {
+    server.exclusively(|states| {
+        let table = server.cluster.table();
+        let client_slots = states.iter().flat_map(|state| state.clients.iter());
+        for client in client_slots.filter_map(|client_slot| client_slot.client.as_deref()) {
+            if let Some(waiter) = &client.waiting
+                && let Some(fault) = judge::of_waiting_for_moved(&table, client, waiter, moved)
+            {
+                unblock(server, client, waiter, &fault);
+            }
+        }
+    });
+}
+
+fn unblock(server: &Server, client: &Client, waiter: &Arc<Waiter>, fault: &CommandError) {
     if waiter.end() {
         server.blocked.remove(waiter);
         let mut out = Vec::new();

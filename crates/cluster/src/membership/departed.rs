@@ -1,0 +1,17 @@
+//! What a node remembers of slots that have moved from its shard to another one.
+
+use larder_base::time::Millis;
+
+use crate::slot_set::SlotSet;
+
+/// Slots that another shard took over while their keys may still be here.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Departed {
+    pub slots: SlotSet,
+    /// The part of `slots` that the data plane was told to delete.
+    pub deleting: SlotSet,
+    /// When slots were last added.
+    pub grown: Option<Millis>,
+    /// When the new owners were last pinged for a confirmation.
+    pub pinged: Option<Millis>,
+}

@@ -1,0 +1,106 @@
+//! The source's side of a slot move: calling a move off, and removing the keys of slots that have left.
+//!
+//! Every node of the shard records the slots that left, in nodes.conf too. Their keys are hidden at once. The primary deletes
+//! them when the new owner has confirmed its claim, so a restart or a failover in between leaves none behind. Keys of other
+//! foreign slots are never deleted: they may be the only copy, left by an interrupted MIGRATE.
+
+use std::collections::BTreeSet;
+
+use larder_base::Slot;
+
+use super::action::Action;
+use super::commands::{Reply, fail, ok};
+use super::core::Core;
+use super::event::LinkId;
+use super::node::NodeKey;
+use crate::bus::{Header, Kind};
+use crate::node_id::NodeId;
+use crate::slot_set::SlotSet;
+
+/// A slot without keys stays recorded for this long: reports of the data and the replication stream lag behind the bus.
+const SETTLE_MS: i64 = 2000;
+/// Time between two pings to a new owner that has not confirmed its claim.
+const PING_MS: i64 = 1000;
+
+impl Core {
+    /// Calls off a move after the target was allowed to request the slots. The request can come on one link only, so closing that
+    /// link ensures that a late request is never read.
+    pub(super) fn keep_slots(&mut self, target: NodeId, slots: &SlotSet) -> Reply {
+        let me = self.members.me.key;
+        if slots.iter().any(|slot| self.members.owner(slot) != Some(me)) {
+            return fail("Slots are no longer owned by myself");
+        }
+        let target = self.members.key_of(target);
+        for link in self.links.find(|link| target.is_some() && link.node == target) {
+            if let LinkId::Inbound(_) = link {
+                self.close_link(link);
+            }
+        }
+        ok()
+    }
+
+    /// Records slots that this node's shard has lost to another shard.
+    pub(super) fn slots_departed(&mut self, slots: &SlotSet) {
+        self.departed.slots.extend(slots.iter());
+        self.departed.grown = Some(self.now);
+        self.departed.pinged = Some(self.now);
+        self.save_unsynced();
+        self.topology_changed();
+    }
+
+    /// Deletes the keys of departed slots that the sender of a PONG owns. A PING is no proof of ownership, because a target
+    /// requests slots with one.
+    pub(super) fn delete_departed(&mut self, sender: NodeKey, header: &Header) {
+        if !self.departed.slots.intersects(&header.slots)
+            || !self.members.me.is_primary()
+            || !self.is_in_majority()
+        {
+            return;
+        }
+        let confirmed: SlotSet = self
+            .unconfirmed_slots()
+            .filter(|slot| header.slots.contains(*slot))
+            .filter(|slot| self.members.owner(*slot) == Some(sender))
+            .collect();
+        if !confirmed.is_empty() {
+            self.departed.deleting.extend(confirmed.iter());
+            self.push(Action::DeleteSlots(confirmed));
+        }
+    }
+
+    fn unconfirmed_slots(&self) -> impl Iterator<Item = Slot> + '_ {
+        self.departed.slots.iter().filter(|slot| !self.departed.deleting.contains(*slot))
+    }
+
+    /// Forgets departed slots that have no keys any more or are coming back, and asks the owners of the others to confirm.
+    pub(super) fn review_departed(&mut self) {
+        if self.departed.slots.is_empty() {
+            return;
+        }
+        let is_primary = self.members.me.is_primary();
+        let primary = self.members.my_primary().map(|node| node.key);
+        let is_settled = self.departed.grown.is_none_or(|at| self.since(at) >= SETTLE_MS)
+            && (is_primary || self.data.primary_link_up);
+        let is_over = |slot: &Slot| {
+            (is_settled && !self.data.slots_with_keys.contains(*slot))
+                || (primary.is_some() && self.members.owner(*slot) == primary)
+                || self.members.importing.contains_key(slot)
+                || self.is_arriving(*slot)
+        };
+        for slot in self.departed.slots.iter().filter(is_over).collect::<Vec<_>>() {
+            self.departed.slots.remove(slot);
+            self.departed.deleting.remove(slot);
+            self.topology_changed();
+        }
+        if !is_primary {
+            self.departed.deleting = SlotSet::new();
+        } else if self.departed.pinged.is_none_or(|at| self.since(at) >= PING_MS) {
+            self.departed.pinged = Some(self.now);
+            let owners: BTreeSet<NodeKey> =
+                self.unconfirmed_slots().filter_map(|slot| self.members.owner(slot)).collect();
+            for owner in owners {
+                self.send_ping(owner, Kind::Ping);
+            }
+        }
+    }
+}
