@@ -83,24 +83,25 @@ fn run(
     server.restrictions.set(Restriction::Loading, true);
     replication::prepare(&server);
     let signalled = watch_signals()?;
-    let workers = start_workers(&server, reactors)?;
     notice(&format!("PID: {} - Server initialized", std::process::id()));
     if background {
         daemon::tell_starter();
     }
-    let has_loaded = load_unless_ended(&server, &signalled)?;
+    let mut workers = Workers { idle: reactors, running: Vec::new() };
+    let has_loaded = load_unless_ended(&server, &signalled, &mut workers)?;
+    let mut bus = None;
     if has_loaded {
+        // Before `replication::begin` ends the loading state: a node that answers PING must know its cluster.
+        bus = server.cluster.is_on().then(|| cluster::bus::start(&server)).transpose()?;
         replication::begin(&server)
             .map_err(|error| format!("No thread to follow a primary: {error}"))?;
-        if server.cluster.is_on() {
-            cluster::bus::start(&server)?;
-        }
+        workers.start(&server)?;
         announce(&server);
         supervisor.ready();
         keep_running(&server, &signalled);
     }
     supervisor.stopping();
-    for worker in workers {
+    for worker in workers.running {
         match worker.join() {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return Err(format!("A worker's event loop broke: {error}")),
@@ -109,6 +110,10 @@ fn run(
     }
     if has_loaded {
         keep_data(&server);
+    }
+    // Its last act is to write nodes.conf.
+    if bus.is_some_and(|bus| bus.join().is_err()) {
+        return Err("The cluster bus panicked".to_owned());
     }
     drop(pid_file);
     notice("Larder is now ready to exit, bye bye...");
@@ -176,23 +181,29 @@ fn settle(server: &Server, supervisor: Supervisor) {
     }
 }
 
-fn start_workers(
-    server: &Arc<Server>,
-    reactors: Vec<Reactor>,
-) -> Result<Vec<JoinHandle<io::Result<()>>>, String> {
-    let start = |(number, reactor)| {
-        let worker = Worker::new(Arc::clone(server), number, reactor, random()?);
-        let server = Arc::clone(server);
-        let thread = std::thread::Builder::new().name(format!("worker-{number}"));
-        let thread = thread.spawn(move || {
-            let result = worker.run();
-            // One worker that breaks ends the server: half a server answers half its clients.
-            server.stop();
-            result
-        });
-        thread.map_err(|error| format!("No thread for a worker: {error}"))
-    };
-    reactors.into_iter().enumerate().map(start).collect()
+/// The worker threads. Until they run, new connections wait in the listen queue.
+struct Workers {
+    idle: Vec<Reactor>,
+    running: Vec<JoinHandle<io::Result<()>>>,
+}
+
+impl Workers {
+    /// Starts them, unless they run already.
+    fn start(&mut self, server: &Arc<Server>) -> Result<(), String> {
+        for (number, reactor) in self.idle.drain(..).enumerate() {
+            let worker = Worker::new(Arc::clone(server), number, reactor, random()?);
+            let server = Arc::clone(server);
+            let thread = std::thread::Builder::new().name(format!("worker-{number}"));
+            let thread = thread.spawn(move || {
+                let result = worker.run();
+                // One worker that breaks ends the server: half a server answers half its clients.
+                server.stop();
+                result
+            });
+            self.running.push(thread.map_err(|error| format!("No thread for a worker: {error}"))?);
+        }
+        Ok(())
+    }
 }
 
 /// What has changed goes to the replicas and to the disk, once nobody changes anything any more.
@@ -236,8 +247,15 @@ fn keep_running(server: &Arc<Server>, signalled: &AtomicUsize) {
 
 /// Loads in a thread of its own: whoever wants the server to end meanwhile need not wait, since nothing is to be saved
 /// yet. False if it is to end; the thread ends with the process then.
-fn load_unless_ended(server: &Arc<Server>, signalled: &AtomicUsize) -> Result<bool, String> {
+///
+/// The workers are started early, to answer `-LOADING`, only if there is a data file and it takes a while to load.
+fn load_unless_ended(
+    server: &Arc<Server>,
+    signalled: &AtomicUsize,
+    workers: &mut Workers,
+) -> Result<bool, String> {
     const LOOK: Duration = Duration::from_millis(100);
+    let has_files = has_data_files(&server.config());
     let (done, result) = sync_channel(1);
     let theirs = Arc::clone(server);
     let thread = std::thread::Builder::new().name("load".to_owned());
@@ -261,7 +279,16 @@ fn load_unless_ended(server: &Arc<Server>, signalled: &AtomicUsize) -> Result<bo
         if server.stopping.load(Ordering::Acquire) {
             return Ok(false);
         }
+        if has_files {
+            workers.start(server)?;
+        }
     }
+}
+
+fn has_data_files(config: &Config) -> bool {
+    let exists = |name: &str| Path::new(name).exists();
+    let has_log = || exists(&config.appenddirname) || exists(&config.appendfilename);
+    exists(&config.dbfilename) || (config.appendonly && has_log())
 }
 
 /// Fills the keyspace from the log or the snapshot, as configured, and lets the log be written on.

@@ -3,11 +3,12 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use larder_base::time::Millis;
@@ -24,6 +25,7 @@ use larder_protocol::reply::Reply;
 use super::conf_file::ConfFile;
 use super::moves::{self, Events, Moves};
 use super::outbox::Published;
+use super::resolver::{Attempt, Resolver};
 use super::{Request, report, slot_import, slots};
 use crate::blocking::Waiter;
 use crate::config::{self, Config, EndpointType};
@@ -55,6 +57,8 @@ struct Link {
     /// When it was made.
     since: Instant,
     watches: Interest,
+    /// The peer's other addresses, while the link is still connecting.
+    attempt: Option<Attempt>,
 }
 
 /// What a connection takes without anything to send.
@@ -68,6 +72,7 @@ pub struct Bus {
     links: HashMap<u64, Link>,
     tokens: HashMap<LinkId, u64>,
     next_token: u64,
+    resolver: Resolver,
     conf: ConfFile,
     waiters: HashMap<u64, Waiting>,
     next_ticket: u64,
@@ -116,11 +121,11 @@ pub fn port(config: &Config) -> Result<u16, String> {
     }
 }
 
-/// Opens the bus and starts its thread. The data is loaded, and no client is served yet.
+/// Opens the bus and starts its thread, which ends with the server. The data is loaded, and no client is served yet.
 ///
 /// # Errors
 /// What to tell the operator.
-pub fn start(server: &Arc<Server>) -> Result<(), String> {
+pub fn start(server: &Arc<Server>) -> Result<JoinHandle<()>, String> {
     let config = server.config();
     let (conf, text) = ConfFile::open(PathBuf::from(&config.cluster_config_file))?;
     let port = port(&config)?;
@@ -162,6 +167,7 @@ pub fn start(server: &Arc<Server>) -> Result<(), String> {
     let _ = cluster.inbox.set(Mailbox::new(reactor.waker()));
     let mut bus = Bus {
         server: Arc::clone(server),
+        resolver: Resolver::new(reactor.waker()),
         reactor,
         listeners,
         links: HashMap::new(),
@@ -181,10 +187,7 @@ pub fn start(server: &Arc<Server>) -> Result<(), String> {
     bus.obey();
     notice(&format!("The cluster bus listens on port {port}"));
     let thread = std::thread::Builder::new().name("cluster".to_owned());
-    thread
-        .spawn(move || bus.run())
-        .map_err(|error| format!("No thread for the cluster: {error}"))?;
-    Ok(())
+    thread.spawn(move || bus.run()).map_err(|error| format!("No thread for the cluster: {error}"))
 }
 
 /// What the core needs of the configuration.
@@ -244,6 +247,9 @@ impl Bus {
             for request in requests.drain(..) {
                 self.take(request);
             }
+            for attempt in self.resolver.take_resolved() {
+                self.connect(attempt);
+            }
             for event in happened.drain(..) {
                 let token = event.token.0;
                 if token < LISTENERS_MAX {
@@ -271,6 +277,18 @@ impl Bus {
             }
             self.send_messages();
             server.wake_all();
+        }
+        self.save_at_shutdown();
+    }
+
+    /// Brings nodes.conf up to date: start scripts and other servers read that file alone.
+    fn save_at_shutdown(&mut self) {
+        let text = self.server.cluster.core.lock().as_ref().map(Core::render_nodes_conf);
+        match text.map(|text| self.conf.replace(&text, Lasting::PowerCut)) {
+            Some(Err(error)) => {
+                warning(&format!("Could not save the cluster configuration: {error}"))
+            }
+            Some(Ok(())) | None => self.conf.remove_newest(),
         }
     }
 
@@ -407,7 +425,11 @@ impl Bus {
         let server = Arc::clone(&self.server);
         match action {
             Action::Persist { text, lasting } => self.persist(&text, lasting),
-            Action::Connect { link, host, port } => self.connect(link, &host, port),
+            Action::Connect { link, host, port } => {
+                if let Some(attempt) = self.resolver.resolve(link, host, port) {
+                    self.connect(attempt);
+                }
+            }
             Action::Close(link) => self.close(link),
             Action::Send { link, frame } => self.send(link, frame),
             Action::Follow { host, port, .. } => follow(&server, Primary { host, port }),
@@ -501,21 +523,21 @@ impl Bus {
         self.server.wake_all();
     }
 
-    fn connect(&mut self, link: LinkId, host: &str, port: u16) {
+    /// Begins to connect to the next address of a peer, or reports that none is left.
+    fn connect(&mut self, mut attempt: Attempt) {
         let source = self.server.config().bind_source_addr.clone();
-        let source = source.and_then(|text| text.parse::<IpAddr>().ok());
-        let address = host.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, port));
-        let stream = address
-            .map_err(io::Error::other)
-            .and_then(|address| Stream::begin_connect(address, source))
-            .and_then(|stream| self.encrypt(stream, Stream::begin_tls));
-        match stream {
-            Ok(stream) => self.add(link, stream, true),
-            Err(error) => {
-                crate::log::verbose(&format!("Unable to connect to {host}:{port}: {error}"));
-                self.events.push(failed(link, &error));
+        let source = source.and_then(|text| text.parse().ok());
+        while let Some(address) = attempt.next_address() {
+            let stream = Stream::begin_connect(address, source);
+            match stream.and_then(|stream| self.encrypt(stream, Stream::begin_tls)) {
+                Ok(stream) => return self.add(attempt.link, stream, Some(attempt)),
+                Err(error) => {
+                    crate::log::verbose(&format!("Unable to connect to {address}: {error}"));
+                    attempt.note_failure(&error);
+                }
             }
         }
+        self.events.push(attempt.failure());
     }
 
     /// The same connection with TLS, if the bus is to have it: one of both ways to begin it.
@@ -531,7 +553,8 @@ impl Bus {
         begin(stream, &tls.ok_or_else(|| io::Error::other("there are no certificates for TLS"))?)
     }
 
-    fn add(&mut self, id: LinkId, stream: Stream, begun: bool) {
+    fn add(&mut self, id: LinkId, stream: Stream, attempt: Option<Attempt>) {
+        let begun = attempt.is_some();
         let token = self.next_token;
         self.next_token += 1;
         let watches = if begun { Interest::Write } else { Interest::Read };
@@ -542,12 +565,14 @@ impl Bus {
         }
         let queue = SendQueue::new(self.queue_max);
         let (shakes, since) = (stream.is_handshaking(), Instant::now());
-        self.links.insert(token, Link { id, stream, queue, begun, shakes, since, watches });
+        self.links
+            .insert(token, Link { id, stream, queue, begun, shakes, since, watches, attempt });
         self.tokens.insert(id, token);
         self.server.cluster.links.store(self.links.len(), Ordering::Relaxed);
     }
 
     fn close(&mut self, id: LinkId) {
+        self.resolver.cancel(id);
         if let Some(token) = self.tokens.remove(&id) {
             self.links.remove(&token);
             self.server.cluster.links.store(self.links.len(), Ordering::Relaxed);
@@ -584,7 +609,7 @@ impl Bus {
             };
             stream.set_keepalive(self.server.config().tcp_keepalive);
             let link = LinkId::Inbound(self.next_token);
-            self.add(link, stream, false);
+            self.add(link, stream, None);
             self.events.push(Event::Accepted { link, peer: peer.ip(), local });
         }
     }
@@ -667,11 +692,12 @@ impl Bus {
     /// A connection that was begun stands now, or has failed.
     fn finish_connecting(&mut self, token: u64) {
         let Some(link) = self.links.get_mut(&token).filter(|link| link.begun) else { return };
-        if let Err(error) = link.stream.take_error() {
-            let id = link.id;
-            self.close(id);
-            self.events.push(failed(id, &error));
-            return;
+        if let Some(mut attempt) = link.attempt.take()
+            && let Err(error) = link.stream.take_error()
+        {
+            attempt.note_failure(&error);
+            self.close(attempt.link);
+            return self.connect(attempt);
         }
         link.begun = false;
         if link.shakes {
@@ -707,14 +733,6 @@ impl Bus {
             0 => backlogs.remove(&id),
             _ => backlogs.insert(id, waiting),
         };
-    }
-}
-
-/// What the core hears of a connection that could not be made.
-fn failed(link: LinkId, error: &io::Error) -> Event {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => Event::Refused(link),
-        _ => Event::Closed(link),
     }
 }
 

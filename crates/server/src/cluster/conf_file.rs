@@ -76,6 +76,14 @@ impl ConfFile {
         written
     }
 
+    /// Removes the second file. The caller has just replaced nodes.conf, so the second file is out of date.
+    pub fn remove_newest(&mut self) {
+        if self.newest.take().is_some() {
+            // If it stays it is ignored.
+            let _ = std::fs::remove_file(self.newest_path());
+        }
+    }
+
     fn beside(&self, ending: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(ending);

@@ -21,6 +21,7 @@ pub mod migrate;
 pub mod moves;
 pub mod outbox;
 pub mod peer;
+mod resolver;
 pub mod slot_export;
 pub mod slot_import;
 pub mod slot_jobs;

@@ -100,6 +100,9 @@ fn cluster(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
         "getkeysinslot" => return keys_in_slot(session, args),
         _ => {}
     }
+    if !server.cluster.is_started() {
+        return Err(crate::dispatch::LOADING);
+    }
     if name == "slot-stats" {
         return slot_stats::run(session, args);
     }

@@ -95,8 +95,8 @@ pub const CLIENTS: &[Metric] = &[
     Metric::gauge("connected_clients", "Connections now.", |s| of(s.clients.connected)),
     Metric::gauge(
         "cluster_connections",
-        "Connections of a cluster's bus; there is no cluster.",
-        |_| Count(0),
+        "Open connections of the cluster bus, inbound and outbound.",
+        |s| of(s.server.cluster.link_count()),
     ),
     Metric::gauge("maxclients", "Connections allowed.", |s| {
         of(usize::try_from(s.options.maxclients).unwrap_or(usize::MAX))
