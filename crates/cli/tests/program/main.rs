@@ -8,6 +8,7 @@
     reason = "a test stops where it is surprised"
 )]
 
+mod addresses;
 mod beside;
 mod cluster;
 mod cluster_scripts;
@@ -29,6 +30,7 @@ mod released;
 mod replicas;
 mod script_memory;
 mod scripts;
+mod slot_failures;
 mod startup;
 mod streams;
 mod tls;

@@ -12,7 +12,7 @@ use larder_testing::free_ports;
 const KEYS: usize = 200;
 
 /// How the newest move of a node stands: its state and message.
-fn newest(port: u16) -> (String, String) {
+pub fn newest(port: u16) -> (String, String) {
     let fields = Client::to(port).ask("CLUSTER GETSLOTMIGRATIONS");
     let value = |name: &str| {
         let at = fields.iter().position(|field| field == name);
@@ -21,12 +21,12 @@ fn newest(port: u16) -> (String, String) {
     (value("state"), value("message"))
 }
 
-fn begin(from: u16, slots: &str, to: u16) {
+pub fn begin(from: u16, slots: &str, to: u16) {
     let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slots} NODE {}", id_of(to));
     assert_eq!(ask(from, &line), "OK");
 }
 
-fn wait_for_end(port: u16) -> (String, String) {
+pub fn wait_for_end(port: u16) -> (String, String) {
     let mut last = newest(port);
     // A node without slots becomes a replica then, and loads for a moment.
     until("the move ends", || {
