@@ -37,7 +37,7 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: "up",
-        arguments: "[--shards N] [--replicas N] [--zones N] [--port PORT] [--dir FOLDER] [--tls] [--OPTION VALUE ...]",
+        arguments: "[CONFIG-FILE] [--shards N] [--replicas N] [--zones N] [--port PORT] [--dir FOLDER] [--tls] [--OPTION VALUE ...]",
         about: "Runs a whole cluster on this machine.",
         flags: &[
             ("--shards", "N", "Number of shards (3)."),
@@ -52,7 +52,7 @@ pub static COMMANDS: &[Command] = &[
     },
     Command {
         name: "top",
-        arguments: "[-h HOST] [-p PORT] [--user NAME] [--pass PASSWORD] [--tls --cacert FILE [--cert FILE --key FILE]]",
+        arguments: "[-h HOST] [-p PORT] [--user NAME] [--pass PASSWORD] [--tls --cacert FILE [--cert FILE [--key FILE] [--key-pass PHRASE]]]",
         about: "Shows what a server or a whole cluster is doing. The password is taken from the environment variable REDISCLI_AUTH.",
         flags: &[
             ("-h", "HOST", "Host of any server (127.0.0.1)."),
@@ -66,7 +66,8 @@ pub static COMMANDS: &[Command] = &[
                 "Authority of the servers' certificates, or a folder with several.",
             ),
             ("--cert", "FILE", "Certificate to show."),
-            ("--key", "FILE", "Its private key."),
+            ("--key", "FILE", "Its private key, unless that is in the same file."),
+            ("--key-pass", "PHRASE", "Pass phrase of the key."),
         ],
         ..NONE
     },

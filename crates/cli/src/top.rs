@@ -23,12 +23,12 @@ use fleet::{Access, Fleet};
 use terminal::{Event, Terminal};
 
 const USAGE: &str = "\
-Usage: larder top [-h HOST] [-p PORT] [--user NAME] [--pass PASSWORD] [--tls --cacert FILE [--cert FILE --key FILE]]
+Usage: larder top [-h HOST] [-p PORT] [--user NAME] [--pass PASSWORD] [--tls --cacert FILE [--cert FILE [--key FILE] [--key-pass PHRASE]]]
 
 Shows a server with its replicas, or a whole cluster, given any of its nodes (127.0.0.1 port 6379), and renews that each second;
 q or Ctrl-C ends it. Without a terminal it prints one table. A password is best given by the environment variable REDISCLI_AUTH.
 With --tls it connects by TLS to all of them: --cacert names the authority of their certificates, or a folder with several, and
---cert and --key what it shows itself.";
+--cert and --key what it shows itself. Without --key, the key is in the file of --cert; --key-pass opens an encrypted key.";
 
 /// Between two looks.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -64,6 +64,7 @@ const OPTIONS: &[(&[&str], bool)] = &[
     (&["--cacert", "--cacertdir"], true),
     (&["--cert"], true),
     (&["--key"], true),
+    (&["--key-pass"], true),
 ];
 
 impl<'a> Given<'a> {
@@ -90,7 +91,9 @@ impl<'a> Given<'a> {
 
     fn tls(&self) -> Result<Option<TlsConfig>, String> {
         if self.get("--tls").is_none() {
-            let idle = ["--cacert", "--cert", "--key"].iter().find(|name| self.get(name).is_some());
+            let idle = ["--cacert", "--cert", "--key", "--key-pass"]
+                .iter()
+                .find(|name| self.get(name).is_some());
             return idle
                 .map_or(Ok(None), |name| Err(format!("{name} is for --tls, which is missing")));
         }
@@ -99,14 +102,16 @@ impl<'a> Given<'a> {
         let trusted = self.get("--cacert").ok_or(
             "--tls needs --cacert FILE, the authority that issued the servers' certificates",
         )?;
+        let pass = self.get("--key-pass");
+        let _ = blot_out(pass.as_slice());
         let shown = match (self.get("--cert"), self.get("--key")) {
-            (None, None) => None,
-            (Some(certificate), Some(key)) => Some(KeyFile {
+            (None, None) if pass.is_none() => None,
+            (Some(certificate), key) => Some(KeyFile {
                 certificate: certificate.into(),
-                key: key.into(),
-                pass: String::new(),
+                key: key.unwrap_or(certificate).into(),
+                pass: pass.unwrap_or_default().to_owned(),
             }),
-            _ => return Err("--cert and --key belong together".to_owned()),
+            (None, _) => return Err("--key and --key-pass need --cert".to_owned()),
         };
         TlsConfig::to_connect(Path::new(trusted), shown.as_ref()).map(Some)
     }

@@ -1,8 +1,11 @@
 //! TLS of a connection: what stands between its socket and its plain bytes. It must never know what those bytes mean.
 
 mod certificate;
-mod ciphers;
+pub mod ciphers;
 mod files;
+pub mod formats;
+pub mod leaf;
+mod pem;
 mod sessions;
 mod trust;
 
@@ -331,5 +334,7 @@ impl Write for Socket<'_> {
     }
 }
 
+#[cfg(test)]
+mod openssl_tests;
 #[cfg(test)]
 mod tests;

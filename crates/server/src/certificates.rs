@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
+use larder_net::tls::ciphers::is_obsolete_version;
 use larder_net::{ClientCertificates, KeyFile, SessionLimits, TlsConfig, TlsFiles};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
@@ -174,5 +175,9 @@ pub fn read(config: &Config) -> Result<Option<TlsConfig>, String> {
             age: Duration::from_secs(config.tls_session_cache_timeout),
         }),
     };
-    TlsConfig::read(&files).map(Some)
+    TlsConfig::read(&files).map(Some).inspect(|_| {
+        for name in config.tls_protocols.split_whitespace().filter(|it| is_obsolete_version(it)) {
+            warning(&format!("WARNING: tls-protocols names {name}, which is not offered"));
+        }
+    })
 }

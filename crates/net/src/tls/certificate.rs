@@ -17,6 +17,11 @@ pub enum CertificateField {
 
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 0x11];
+const KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x0f];
+pub(super) const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x13];
+const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01];
+const P_384: &[u8] = &[0x2b, 0x81, 0x04, 0x00, 0x22];
+const P_521: &[u8] = &[0x2b, 0x81, 0x04, 0x00, 0x23];
 
 /// The names there. A subject with several common names has none: which of them is meant, another reader might see differently.
 /// So might one that ends at a zero byte, so names with control characters are left out.
@@ -70,31 +75,116 @@ pub fn check_time(certificate: &CertificateDer<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// The signed part of a certificate (RFC 5280, TBSCertificate).
-struct Fields<'c> {
+/// The bits of security of its key (NIST SP 800-57, table 2); 0 if the certificate is malformed.
+pub(super) fn security_bits(certificate: &[u8]) -> u16 {
+    Fields::of(certificate).and_then(|fields| fields.security_bits()).unwrap_or(0)
+}
+
+/// The fields of a certificate (RFC 5280).
+pub(super) struct Fields<'c> {
+    /// The TBSCertificate, which holds all fields but `signature`.
+    pub signed: AnyRef<'c>,
+    /// The algorithm and the value of the issuer's signature.
+    pub signature: [AnyRef<'c>; 2],
+    /// The SubjectPublicKeyInfo.
+    pub key: AnyRef<'c>,
+    has_version: bool,
     serial: AnyRef<'c>,
+    issuer: AnyRef<'c>,
     validity: AnyRef<'c>,
     subject: AnyRef<'c>,
-    /// The key, and whatever follows.
+    /// Whatever follows the key.
     rest: Vec<AnyRef<'c>>,
 }
 
+/// An extension of a certificate.
+pub(super) struct Extension<'c> {
+    pub whole: AnyRef<'c>,
+    pub id: &'c [u8],
+    content: &'c [u8],
+}
+
 impl<'c> Fields<'c> {
-    fn of(certificate: &'c CertificateDer<'_>) -> der::Result<Fields<'c>> {
+    pub fn of(certificate: &'c [u8]) -> der::Result<Fields<'c>> {
         let whole = AnyRef::from_der(certificate)?;
-        let signed = parts(whole)?.into_iter().next().ok_or(der::ErrorKind::Failed)?;
+        whole.tag().assert_eq(Tag::Sequence)?;
+        let [signed, algorithm, signature] = *parts(whole)? else {
+            return Err(der::ErrorKind::Failed.into());
+        };
+        signed.tag().assert_eq(Tag::Sequence)?;
         let mut fields = parts(signed)?.into_iter().peekable();
         // The version is left out in those of version 1.
-        let _ = fields.next_if(|field| field.tag() != Tag::Integer);
-        let serial = fields.next().ok_or(der::ErrorKind::Failed)?;
-        // Behind the kind of signature and the issuer.
-        let mut fields = fields.skip(2);
+        let has_version = fields.next_if(|field| field.tag() != Tag::Integer).is_some();
         let mut next = || fields.next().ok_or(der::ErrorKind::Failed);
-        let (validity, subject) = (next()?, next()?);
-        Ok(Fields { serial, validity, subject, rest: fields.collect() })
+        let (serial, _algorithm, issuer) = (next()?, next()?, next()?);
+        let (validity, subject, key) = (next()?, next()?, next()?);
+        let (signature, rest) = ([algorithm, signature], fields.collect());
+        Ok(Fields { signed, signature, key, has_version, serial, issuer, validity, subject, rest })
     }
 
-    fn times(&self) -> der::Result<(DateTime, DateTime)> {
+    pub fn is_version_1(&self) -> bool {
+        !self.has_version && self.rest.is_empty()
+    }
+
+    /// What the basic constraints say, if the certificate has that extension.
+    pub fn is_ca(&self) -> der::Result<Option<bool>> {
+        let Some(constraints) = self.extension(BASIC_CONSTRAINTS)? else { return Ok(None) };
+        let flag = parts(constraints)?.into_iter().find(|part| part.tag() == Tag::Boolean);
+        Ok(Some(flag.is_some_and(|flag| flag.value() == [0xff])))
+    }
+
+    /// Whether a trusted certificate vouches for others too. Old root certificates have no basic constraints.
+    pub fn may_issue(&self) -> bool {
+        self.is_ca().is_ok_and(|is_ca| is_ca.unwrap_or(self.issuer == self.subject))
+    }
+
+    /// Whether the key usage, if there is one, includes digitalSignature.
+    pub fn may_sign_handshakes(&self) -> der::Result<bool> {
+        // The first byte of a bit string counts its unused bits.
+        let allows = |usage: AnyRef<'_>| usage.value().get(1).is_some_and(|bits| bits & 0x80 != 0);
+        Ok(self.extension(KEY_USAGE)?.is_none_or(allows))
+    }
+
+    /// The field that holds the extensions.
+    pub fn extension_list(&self) -> Option<AnyRef<'c>> {
+        self.rest.iter().copied().find(|field| has_tag_number(field, TagNumber(3)))
+    }
+
+    pub fn extensions(&self) -> der::Result<Vec<Extension<'c>>> {
+        let Some(list) = self.extension_list() else { return Ok(Vec::new()) };
+        let extension = |whole| match *parts(whole)? {
+            // The flag `critical` may stand between them.
+            [id, .., content] => Ok(Extension { whole, id: id.value(), content: content.value() }),
+            _ => Err(der::ErrorKind::Failed.into()),
+        };
+        parts(AnyRef::from_der(list.value())?)?.into_iter().map(extension).collect()
+    }
+
+    fn extension(&self, id: &[u8]) -> der::Result<Option<AnyRef<'c>>> {
+        let found = self.extensions()?.into_iter().find(|extension| extension.id == id);
+        found.map(|extension| AnyRef::from_der(extension.content)).transpose()
+    }
+
+    fn security_bits(&self) -> der::Result<u16> {
+        let [algorithm, key] = *parts(self.key)? else { return Ok(0) };
+        let algorithm: Vec<&[u8]> = parts(algorithm)?.into_iter().map(AnyRef::value).collect();
+        Ok(match *algorithm {
+            [RSA, ..] => {
+                let numbers = parts(AnyRef::from_der(key.value().get(1..).unwrap_or_default())?)?;
+                match numbers.first().map_or(0, |modulus| modulus.value().len() * 8) {
+                    7680.. => 192,
+                    3072.. => 128,
+                    _ => 112,
+                }
+            }
+            [_, P_521] => 256,
+            [_, P_384] => 192,
+            // Nothing else that signatures can be verified with is weaker than P-256 and Ed25519.
+            _ => 128,
+        })
+    }
+
+    pub fn times(&self) -> der::Result<(DateTime, DateTime)> {
         let time = |field: &AnyRef<'_>| match field.tag() {
             Tag::UtcTime => Ok(field.decode_as::<UtcTime>()?.to_date_time()),
             _ => field.decode_as::<GeneralizedTime>().map(|time| time.to_date_time()),
@@ -129,32 +219,20 @@ impl<'c> Fields<'c> {
     }
 
     fn uris(&self) -> der::Result<Vec<String>> {
-        /// Tags of the extensions, and of a URI among names.
-        const EXTENSIONS: TagNumber = TagNumber(3);
+        /// The tag of a URI among names.
         const URI: TagNumber = TagNumber(6);
-        let is = |field: &AnyRef<'_>, wanted: TagNumber| matches!(field.tag(), Tag::ContextSpecific { number, .. } if number == wanted);
-        let Some(list) = self.rest.iter().find(|field| is(field, EXTENSIONS)) else {
-            return Ok(Vec::new());
-        };
-        let list = parts(*list)?.into_iter().next().ok_or(der::ErrorKind::Failed)?;
-        let mut uris = Vec::new();
-        for extension in parts(list)? {
-            // What it is, whether it has to be understood, and its content.
-            let extension = parts(extension)?;
-            if let (Some(kind), Some(content)) = (extension.first(), extension.last())
-                && kind.value() == ALTERNATIVE_NAMES
-            {
-                let names = parts(AnyRef::from_der(content.value())?)?;
-                let names = names.iter().filter(|name| is(name, URI));
-                uris.extend(names.filter_map(|name| String::from_utf8(name.value().to_vec()).ok()));
-            }
-        }
-        Ok(uris)
+        let Some(names) = self.extension(ALTERNATIVE_NAMES)? else { return Ok(Vec::new()) };
+        let uris = parts(names)?.into_iter().filter(|name| has_tag_number(name, URI));
+        Ok(uris.filter_map(|name| String::from_utf8(name.value().to_vec()).ok()).collect())
     }
 }
 
+fn has_tag_number(field: &AnyRef<'_>, wanted: TagNumber) -> bool {
+    matches!(field.tag(), Tag::ContextSpecific { number, .. } if number == wanted)
+}
+
 /// What a value consists of.
-fn parts(whole: AnyRef<'_>) -> der::Result<Vec<AnyRef<'_>>> {
+pub(super) fn parts(whole: AnyRef<'_>) -> der::Result<Vec<AnyRef<'_>>> {
     let mut reader = SliceReader::new(whole.value())?;
     let mut parts = Vec::new();
     while !reader.is_finished() {

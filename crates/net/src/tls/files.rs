@@ -6,19 +6,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use pkcs8::EncryptedPrivateKeyInfoRef;
-use pkcs8::der::SecretDocument;
+use pkcs8::der::Encode;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoClientAuth, NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::server::{NoClientAuth, NoServerSessionStorage};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ServerConfig};
 
-use super::certificate::{CertificateExpiry, check_time};
-use super::ciphers;
+use super::certificate::{CertificateExpiry, Fields, check_time, security_bits};
+use super::ciphers::Policy;
+use super::formats::{self, PassPhrase};
 use super::sessions::{SessionCache, SessionLimits};
-use super::trust::OfAuthorities;
+use super::trust::{Authorities, Verifier, WEAK_KEY};
 
 /// Whether clients show certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,36 +119,31 @@ pub struct Expiries {
     pub authority: Option<CertificateExpiry>,
 }
 
-/// The trusted authorities.
-struct Authorities {
-    roots: RootCertStore,
-    first_to_end: Option<CertificateExpiry>,
-}
-
 impl TlsConfig {
     /// Reads the files.
     ///
     /// # Errors
     /// A text that names the file and what is wrong with it.
     pub fn read(files: &TlsFiles) -> Result<TlsConfig, String> {
-        let provider = Arc::new(ciphers::provider(&files.ciphers, &files.suites)?);
-        let (roots, authority) = match files.links || files.clients != ClientCertificates::Ignored {
-            true => {
-                let found = authorities_of_servers(files)?;
-                (Some(Arc::new(found.roots)), found.first_to_end)
-            }
-            false => (None, None),
-        };
-        let own = Identity::read(&files.own)?;
-        let accepting = |clients| accept(files, &provider, roots.clone(), clients, &own);
-        let mut sides = Sides { clients: Some(accepting(files.clients)?), ..Sides::default() };
-        sides.expiries = Expiries { own: own.expiry(), towards_servers: None, authority };
-        if let Some(roots) = roots.clone().filter(|_| files.links) {
-            let other = files.towards_servers.as_ref().map(Identity::read).transpose()?;
-            sides.expiries.towards_servers = other.as_ref().and_then(Identity::expiry);
-            let shown = Some(other.as_ref().unwrap_or(&own));
-            sides.servers = Some(accepting(ClientCertificates::Required)?);
-            sides.connect = Some(connect(&files.protocols, &provider, roots, shown)?);
+        let crypto = Crypto::new(Policy::parse(&files.protocols, &files.ciphers, &files.suites)?);
+        let mut sides = Sides::default();
+        let mut verifier = None;
+        if files.links || files.clients != ClientCertificates::Ignored {
+            let authorities = authorities_of_servers(files)?;
+            sides.expiries.authority = authorities.first_expiry();
+            verifier = Some(crypto.verifier(authorities));
+        }
+        let own = crypto.identity(&files.own, "tls-key-file-pass")?;
+        sides.expiries.own = expiry(&own);
+        sides.clients = Some(crypto.accept(files, verifier.as_ref(), files.clients, &own)?);
+        if let Some(verifier) = verifier.filter(|_| files.links) {
+            let other = files.towards_servers.as_ref();
+            let other =
+                other.map(|it| crypto.identity(it, "tls-client-key-file-pass")).transpose()?;
+            sides.expiries.towards_servers = other.as_deref().and_then(expiry);
+            let required = ClientCertificates::Required;
+            sides.servers = Some(crypto.accept(files, Some(&verifier), required, &own)?);
+            sides.connect = Some(crypto.connect(verifier, Some(other.unwrap_or(own)))?);
         }
         Ok(TlsConfig(Arc::new(sides)))
     }
@@ -159,15 +154,15 @@ impl TlsConfig {
     /// # Errors
     /// A text that names the file and what is wrong with it.
     pub fn to_connect(trusted: &Path, shown: Option<&KeyFile>) -> Result<TlsConfig, String> {
-        let provider = Arc::new(ciphers::provider("", "")?);
+        let crypto = Crypto::new(Policy::parse("", "", "")?);
         let (file, folder) =
             if trusted.is_dir() { (None, Some(trusted)) } else { (Some(trusted), None) };
-        let roots = authorities(file, folder)?.roots;
-        if roots.is_empty() {
+        let authorities = authorities(file, folder)?;
+        if authorities.is_empty() {
             return Err(about(trusted, "there is no authority in it"));
         }
-        let shown = shown.map(Identity::read).transpose()?;
-        let connect = Some(connect("", &provider, Arc::new(roots), shown.as_ref())?);
+        let shown = shown.map(|files| crypto.identity(files, "--key-pass")).transpose()?;
+        let connect = Some(crypto.connect(crypto.verifier(authorities), shown)?);
         Ok(TlsConfig(Arc::new(Sides { connect, ..Sides::default() })))
     }
 
@@ -196,137 +191,120 @@ fn known<T>(side: Option<&Arc<T>>) -> io::Result<Arc<T>> {
     side.cloned().ok_or_else(|| io::Error::other("these certificates are for other connections"))
 }
 
-/// A certificate with its key, as read.
-struct Identity<'f> {
-    files: &'f KeyFile,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
+/// The allowed versions and ciphers, from which the configurations of rustls are built.
+struct Crypto {
+    policy: Policy,
+    provider: Arc<CryptoProvider>,
 }
 
-impl Identity<'_> {
-    fn read(files: &KeyFile) -> Result<Identity<'_>, String> {
+impl Crypto {
+    fn new(policy: Policy) -> Crypto {
+        Crypto { provider: Arc::new(policy.provider()), policy }
+    }
+
+    fn verifier(&self, authorities: Authorities) -> Verifier {
+        let algorithms = self.provider.signature_verification_algorithms;
+        Verifier::new(authorities, algorithms, self.policy.security_bits)
+    }
+
+    /// Reads a certificate chain and its key. `pass_option` is the option that sets the key's pass phrase.
+    fn identity(&self, files: &KeyFile, pass_option: &str) -> Result<Arc<CertifiedKey>, String> {
         let chain = certificates(&files.certificate)?;
-        if let Some(first) = chain.first() {
-            // No peer that looks would accept it, and that would be found out from each of them.
-            check_time(first).map_err(|error| about(&files.certificate, error))?;
+        let leaf = chain.first().ok_or_else(|| about(&files.certificate, "it is empty"))?;
+        // No peer that looks would accept it, and that would be found out from each of them.
+        check_time(leaf).map_err(|error| about(&files.certificate, error))?;
+        if security_bits(leaf) < self.policy.security_bits {
+            return Err(about(&files.certificate, WEAK_KEY));
         }
-        Ok(Identity { files, chain, key: key(files)? })
+        let pass = PassPhrase { text: &files.pass, option: pass_option };
+        let key = formats::private_key(&read(&files.key)?, &files.key, pass)
+            .and_then(|key| {
+                let loaded = self.provider.key_provider.load_private_key(key);
+                loaded.map_err(|_| formats::unsupported_key())
+            })
+            .map_err(|error| about(&files.key, error))?;
+        // rustls would compare them too, but it cannot read version 1 certificates.
+        let certified = Fields::of(leaf).and_then(|fields| fields.key.to_der());
+        if key.public_key().is_some_and(|own| certified.ok().as_deref() != Some(&*own)) {
+            let (certificate, key) = (files.certificate.display(), files.key.display());
+            return Err(format!(
+                "{certificate} with the key {key}: the first certificate in the file is for another key. \
+                 Compare: openssl x509 -noout -pubkey -in {certificate}; openssl pkey -pubout -in {key}"
+            ));
+        }
+        Ok(Arc::new(CertifiedKey::new(chain, key)))
     }
 
-    fn expiry(&self) -> Option<CertificateExpiry> {
-        CertificateExpiry::of(self.chain.first()?)
+    fn accept(
+        &self,
+        files: &TlsFiles,
+        verifier: Option<&Verifier>,
+        clients: ClientCertificates,
+        own: &Arc<CertifiedKey>,
+    ) -> Result<Arc<ServerConfig>, String> {
+        let verifier: Arc<dyn ClientCertVerifier> = match verifier.cloned() {
+            Some(mut verifier) if clients != ClientCertificates::Ignored => {
+                verifier.is_mandatory = clients == ClientCertificates::Required;
+                Arc::new(verifier)
+            }
+            _ => Arc::new(NoClientAuth),
+        };
+        let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
+            .with_protocol_versions(&self.policy.versions)
+            .map_err(|error| format!("tls-protocols: {error}"))?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(own))));
+        config.ignore_client_order = files.own_order;
+        if let Some(limits) = files.sessions {
+            config.session_storage = Arc::new(SessionCache::new(limits));
+        } else {
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+        }
+        Ok(Arc::new(config))
     }
 
-    fn refused(&self, error: impl Display) -> String {
-        let (certificate, key) = (self.files.certificate.display(), self.files.key.display());
-        format!("{certificate} with the key {key}: {error}")
+    fn connect(
+        &self,
+        verifier: Verifier,
+        shown: Option<Arc<CertifiedKey>>,
+    ) -> Result<Arc<ClientConfig>, String> {
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
+            .with_protocol_versions(&self.policy.versions)
+            .map_err(|error| format!("tls-protocols: {error}"))?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        let mut config = match shown {
+            Some(shown) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown)))
+            }
+            None => builder.with_no_client_auth(),
+        };
+        // Links are few and last. Several servers at one address would be taken for one.
+        config.resumption = rustls::client::Resumption::disabled();
+        Ok(Arc::new(config))
     }
 }
 
-fn accept(
-    files: &TlsFiles,
-    provider: &Arc<CryptoProvider>,
-    roots: Option<Arc<RootCertStore>>,
-    clients: ClientCertificates,
-    own: &Identity<'_>,
-) -> Result<Arc<ServerConfig>, String> {
-    let verifier: Arc<dyn ClientCertVerifier> = match roots {
-        Some(roots) if clients != ClientCertificates::Ignored => {
-            let builder = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider));
-            let builder = match clients {
-                ClientCertificates::Optional => builder.allow_unauthenticated(),
-                ClientCertificates::Ignored | ClientCertificates::Required => builder,
-            };
-            builder.build().map_err(|error| format!("The authorities of clients: {error}"))?
-        }
-        _ => Arc::new(NoClientAuth),
-    };
-    let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
-        .with_protocol_versions(&ciphers::versions(&files.protocols)?)
-        .map_err(|error| format!("tls-protocols: {error}"))?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(own.chain.clone(), own.key.clone_key())
-        .map_err(|error| own.refused(error))?;
-    config.ignore_client_order = files.own_order;
-    if let Some(limits) = files.sessions {
-        config.session_storage = Arc::new(SessionCache::new(limits));
-    } else {
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-    }
-    Ok(Arc::new(config))
-}
-
-fn connect(
-    protocols: &str,
-    provider: &Arc<CryptoProvider>,
-    roots: Arc<RootCertStore>,
-    shown: Option<&Identity<'_>>,
-) -> Result<Arc<ClientConfig>, String> {
-    let trusted = OfAuthorities { roots, provider: Arc::clone(provider) };
-    let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
-        .with_protocol_versions(&ciphers::versions(protocols)?)
-        .map_err(|error| format!("tls-protocols: {error}"))?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(trusted));
-    let mut config = match shown {
-        Some(shown) => builder
-            .with_client_auth_cert(shown.chain.clone(), shown.key.clone_key())
-            .map_err(|error| shown.refused(error))?,
-        None => builder.with_no_client_auth(),
-    };
-    // Links are few and last. Several servers at one address would be taken for one.
-    config.resumption = rustls::client::Resumption::disabled();
-    Ok(Arc::new(config))
+fn expiry(identity: &CertifiedKey) -> Option<CertificateExpiry> {
+    CertificateExpiry::of(identity.cert.first()?)
 }
 
 fn about(path: &Path, error: impl Display) -> String {
     format!("{}: {error}", path.display())
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| about(path, error))?;
-    if found.is_empty() {
-        return Err(about(path, "there is no certificate in it"));
-    }
-    Ok(found)
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    std::fs::read(path).map_err(|error| about(path, error))
 }
 
-/// The private key in a file, with a pass phrase or without.
-fn key(files: &KeyFile) -> Result<PrivateKeyDer<'static>, String> {
-    const LOCKED: &str = "-----BEGIN ENCRYPTED PRIVATE KEY-----";
-    let path = &files.key;
-    let text = std::fs::read(path).map_err(|error| about(path, error))?;
-    let text = String::from_utf8_lossy(&text);
-    if let Some(at) = text.find(LOCKED) {
-        if files.pass.is_empty() {
-            return Err(about(path, "the key has a pass phrase: set tls-key-file-pass"));
-        }
-        let pem = text.get(at..).unwrap_or_default();
-        let (_, locked) = SecretDocument::from_pem(pem).map_err(|error| about(path, error))?;
-        let locked = EncryptedPrivateKeyInfoRef::try_from(locked.as_bytes()).map_err(|error| {
-            about(path, format!("a form of encryption that is unknown: {error}"))
-        })?;
-        let key = locked
-            .decrypt(&files.pass)
-            .map_err(|_| about(path, "tls-key-file-pass does not open the key"))?;
-        return Ok(PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into());
-    }
-    if text.contains("Proc-Type: 4,ENCRYPTED") {
-        let hint = "the key is encrypted in an old form: convert it by openssl pkcs8 -topk8";
-        return Err(about(path, hint));
-    }
-    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
-        rustls::pki_types::pem::Error::NoItemsFound => about(path, "there is no private key in it"),
-        error => about(path, error),
-    })
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    formats::certificates(&read(path)?, path).map_err(|error| about(path, error))
 }
 
 fn authorities_of_servers(files: &TlsFiles) -> Result<Authorities, String> {
     let found = authorities(files.authorities.as_deref(), files.authorities_dir.as_deref())?;
-    if found.roots.is_empty() {
+    if found.is_empty() {
         return Err("Others have to show certificates (tls-auth-clients, tls-replication, tls-cluster), but neither \
                     tls-ca-cert-file nor tls-ca-cert-dir gives an authority to judge them by"
             .to_owned());
@@ -336,22 +314,21 @@ fn authorities_of_servers(files: &TlsFiles) -> Result<Authorities, String> {
 
 /// Those of a file and of all files in a folder.
 fn authorities(file: Option<&Path>, folder: Option<&Path>) -> Result<Authorities, String> {
-    let (mut roots, mut ends) = (RootCertStore::empty(), Vec::new());
+    let mut authorities = Authorities::default();
     if let Some(path) = file {
         for certificate in certificates(path)? {
-            ends.extend(CertificateExpiry::of(&certificate));
-            roots.add(certificate).map_err(|error| about(path, error))?;
+            authorities.add(certificate).map_err(|error| about(path, error))?;
         }
     }
     if let Some(folder) = folder {
         let entries = std::fs::read_dir(folder).map_err(|error| about(folder, error))?;
         for entry in entries {
             let path = entry.map_err(|error| about(folder, error))?.path();
-            // Such a folder holds lists of revoked certificates and notes, too, and each file a second time as a link.
-            let Ok(found) = certificates(&path) else { continue };
-            ends.extend(found.iter().filter_map(CertificateExpiry::of));
-            roots.add_parsable_certificates(found);
+            // Such a folder also holds revocation lists and notes, so what cannot be read is skipped.
+            for certificate in certificates(&path).unwrap_or_default() {
+                let _ = authorities.add(certificate);
+            }
         }
     }
-    Ok(Authorities { roots, first_to_end: ends.into_iter().min_by_key(|end| end.until) })
+    Ok(authorities)
 }

@@ -200,7 +200,7 @@ fn bad_files_are_named_with_the_reason() {
     let lost = TlsFiles { clients: ClientCertificates::Required, ..good.clone() };
     assert!(refusal(&lost).contains("tls-ca-cert-file"));
     let old = TlsFiles { protocols: "TLSv1.1".to_owned(), ..good.clone() };
-    assert!(refusal(&old).contains("'TLSv1.1' is neither"));
+    assert!(refusal(&old).contains("add TLSv1.2 or TLSv1.3"));
     let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
     params.not_after = rcgen::date_time_ymd(2020, 2, 3);
     let expired = params.self_signed(&KeyPair::generate().unwrap()).unwrap();

@@ -1,0 +1,114 @@
+//! The certificate of a peer in a form that webpki accepts. OpenSSL accepts two more forms, and its commands make both by
+//! default: version 1, and a certificate marked `CA:TRUE`.
+//!
+//! Such a certificate is encoded again, with a version field or without the mark, and all other fields unchanged. webpki
+//! then performs every check on that copy, except that the issuer's signature is verified over the original bytes.
+
+use pkcs8::der::asn1::AnyRef;
+use pkcs8::der::{self, Encode, Tag, Tagged};
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
+};
+
+use super::certificate::{BASIC_CONSTRAINTS, Fields};
+
+/// The DER of `[0] EXPLICIT INTEGER 2`, which means version 3.
+const VERSION_3: &[u8] = &[0xa0, 0x03, 0x02, 0x01, 0x02];
+
+/// The certificate with which a peer identifies itself.
+pub struct Leaf<'c> {
+    /// What webpki gets.
+    pub certificate: CertificateDer<'c>,
+    signed: Option<SignedParts>,
+}
+
+/// The signed part (TBSCertificate) of a certificate that was encoded again.
+#[derive(Debug)]
+struct SignedParts {
+    original: Vec<u8>,
+    copy: Vec<u8>,
+}
+
+impl<'c> Leaf<'c> {
+    /// Any other certificate stays as it is, and so does a malformed one, which webpki refuses.
+    pub fn new(shown: &'c [u8]) -> Leaf<'c> {
+        match Fields::of(shown).and_then(|fields| reencode(&fields)) {
+            Ok(Some((certificate, signed))) => {
+                Leaf { certificate: certificate.into(), signed: Some(signed) }
+            }
+            Ok(None) | Err(_) => Leaf { certificate: shown.into(), signed: None },
+        }
+    }
+
+    /// The algorithm with which signatures in the chain of this certificate have to be verified.
+    pub(super) fn algorithm(
+        &self,
+        inner: &'static dyn SignatureVerificationAlgorithm,
+    ) -> OverOriginal<'_> {
+        OverOriginal { inner, signed: self.signed.as_ref() }
+    }
+}
+
+fn reencode(fields: &Fields<'_>) -> der::Result<Option<(Vec<u8>, SignedParts)>> {
+    let content = if fields.is_version_1() {
+        [VERSION_3, fields.signed.value()].concat()
+    } else if fields.is_ca()? == Some(true) && fields.may_sign_handshakes()? {
+        without_basic_constraints(fields)?
+    } else {
+        return Ok(None);
+    };
+    let copy = encode(Tag::Sequence, &content)?;
+    let [algorithm, signature] = fields.signature;
+    let whole = [copy.clone(), algorithm.to_der()?, signature.to_der()?].concat();
+    let original = fields.signed.to_der()?;
+    Ok(Some((encode(Tag::Sequence, &whole)?, SignedParts { original, copy })))
+}
+
+/// The content of the signed part, whose last field is the list of extensions.
+fn without_basic_constraints(fields: &Fields<'_>) -> der::Result<Vec<u8>> {
+    let list = fields.extension_list().ok_or(der::ErrorKind::Failed)?;
+    let before = fields.signed.value().strip_suffix(list.to_der()?.as_slice());
+    let mut kept = Vec::new();
+    for extension in fields.extensions()? {
+        if extension.id != BASIC_CONSTRAINTS {
+            kept.extend(extension.whole.to_der()?);
+        }
+    }
+    let list = encode(list.tag(), &encode(Tag::Sequence, &kept)?)?;
+    Ok([before.ok_or(der::ErrorKind::Failed)?, &list].concat())
+}
+
+fn encode(tag: Tag, content: &[u8]) -> der::Result<Vec<u8>> {
+    AnyRef::new(tag, content)?.to_der()
+}
+
+/// Verifies a signature over the original bytes when webpki asks about the copy. A peer gains nothing by sending the copy as
+/// an intermediate certificate: the copy has no basic constraints, so it cannot be an issuer.
+#[derive(Debug)]
+pub(super) struct OverOriginal<'l> {
+    inner: &'static dyn SignatureVerificationAlgorithm,
+    signed: Option<&'l SignedParts>,
+}
+
+impl SignatureVerificationAlgorithm for OverOriginal<'_> {
+    fn verify_signature(
+        &self,
+        public_key: &[u8],
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), InvalidSignature> {
+        let message = match self.signed {
+            Some(signed) if signed.copy == message => &signed.original,
+            _ => message,
+        };
+        self.inner.verify_signature(public_key, message, signature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.inner.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.inner.signature_alg_id()
+    }
+}
