@@ -1,7 +1,7 @@
 //! A connection to a running server: commands out, replies back, with a deadline for each. It must never know what is asked.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use larder_net::{ReadOutcome, Stream, TlsConfig, Until, WriteOutcome};
@@ -11,14 +11,6 @@ use larder_protocol::response::{self, Value};
 
 /// A node that takes longer counts as silent.
 const PATIENCE: Duration = Duration::from_millis(500);
-
-/// Connects to a server on this machine, by TLS if certificates are given, sends one command and returns its reply as text.
-///
-/// # Errors
-/// The node does not answer in time, or refuses.
-pub fn ask(port: u16, tls: Option<&TlsConfig>, words: &[&str]) -> io::Result<String> {
-    Link::open(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), tls)?.text(words)
-}
 
 /// An open connection.
 pub struct Link {

@@ -18,6 +18,7 @@ pub mod eviction;
 pub mod functions;
 pub mod input;
 pub mod latency;
+pub mod launcher;
 pub mod listening;
 pub mod log;
 pub mod memory_limit;

@@ -98,6 +98,7 @@ fn run(
         workers.start(&server)?;
         announce(&server);
         supervisor.ready();
+        crate::launcher::start_reports(&server)?;
         keep_running(&server, &signalled);
     }
     supervisor.stopping();

@@ -1,14 +1,60 @@
 //! Which nodes a cluster has, and what each of them is to know at its first start. It starts nothing.
 
+use std::fmt;
+
 use larder_base::{Rng, Slot};
 use larder_cluster::bus::flags;
 use larder_cluster::nodes_conf::{ExtraFields, NodeLine, NodesConf};
 use larder_cluster::{NodeId, SlotSet};
 
+use super::network::{Network, Ports};
+
+/// How many shards a cluster has, and how many nodes each of them.
+#[derive(Clone)]
+pub struct Shape {
+    pub nodes_by_shard: Vec<u16>,
+}
+
+impl Shape {
+    pub fn new(shards: u16, replicas: u16) -> Shape {
+        Shape { nodes_by_shard: vec![replicas + 1; usize::from(shards)] }
+    }
+
+    pub fn shards(&self) -> u16 {
+        self.nodes_by_shard.iter().map(|_| 1).sum()
+    }
+
+    pub fn nodes(&self) -> u16 {
+        self.nodes_by_shard.iter().sum()
+    }
+}
+
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (shards, replicas) = (self.shards(), self.nodes() - self.shards());
+        let (replicas, how) =
+            match self.nodes_by_shard.iter().min() == self.nodes_by_shard.iter().max() {
+                true => (replicas / shards.max(1), "each"),
+                false => (replicas, "in all"),
+            };
+        write!(
+            f,
+            "{}, {} {how}",
+            plural(shards.into(), "shard"),
+            plural(replicas.into(), "replica")
+        )
+    }
+}
+
+/// A count with its noun.
+pub fn plural(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// A node.
 pub struct Node {
-    /// Its client port.
-    pub port: u16,
+    /// Its ports.
+    pub ports: Ports,
     /// Its zone.
     pub zone: String,
     id: NodeId,
@@ -17,7 +63,7 @@ pub struct Node {
     shard: usize,
 }
 
-/// See the head of this file.
+/// The nodes of a cluster. Of an existing cluster only the ports and zones are used.
 pub struct Layout {
     /// All nodes: the primaries first, then their first replicas, and so on.
     pub nodes: Vec<Node>,
@@ -25,27 +71,27 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Nodes on successive ports. Each replica is in another zone than its primary, as far as there are others.
+    /// Nodes on successive ports. Each replica is in another zone than its primary, as far as there are others:
+    /// `zone` turns a running number into a name.
     ///
     /// # Errors
     /// There are not so many ports.
-    pub fn new(shards: u16, replicas: u16, zones: u16, port: u16) -> Result<Layout, String> {
+    pub fn new(
+        shape: &Shape,
+        network: &Network,
+        zone: impl Fn(u16) -> String,
+    ) -> Result<Layout, String> {
         let seed =
             getrandom::u64().map_err(|error| format!("The system gives no randomness: {error}"))?;
         let mut rng = Rng::new(seed);
-        let count = u32::from(shards) * (u32::from(replicas) + 1);
-        if u32::from(port) + count - 1 > 55_535 {
-            return Err(format!(
-                "{count} nodes from port {port} on need ports above 55535: choose a lower --port"
-            ));
-        }
+        let shards = shape.shards();
         let mut nodes: Vec<Node> = Vec::new();
-        for (number, port) in (0..u16::try_from(count).unwrap_or(u16::MAX)).zip(port..) {
+        for number in 0..shape.nodes() {
             let (shard, round) = (number % shards, number / shards);
             let id = NodeId::random(&mut rng);
             nodes.push(Node {
-                port,
-                zone: format!("zone-{}", (shard + round) % zones + 1),
+                ports: network.ports(number)?,
+                zone: zone(shard + round),
                 id,
                 primary: nodes.get(usize::from(shard)).map_or(id, |node| node.id),
                 shard: usize::from(shard),
@@ -55,15 +101,15 @@ impl Layout {
     }
 
     /// What a node is to know: all others, with their slots. So nobody has to introduce them.
-    pub fn nodes_conf(&self, own: &Node) -> String {
+    pub fn nodes_conf(&self, own: &Node, network: &Network) -> String {
         let line = |node: &Node| {
             let is_primary = node.primary == node.id;
             let role = if is_primary { flags::PRIMARY } else { flags::REPLICA };
-            NodeLine {
+            let mut line = NodeLine {
                 id: node.id,
-                host: "127.0.0.1".to_owned(),
-                port: node.port,
-                bus_port: node.port + 10_000,
+                host: String::new(),
+                port: 0,
+                bus_port: 0,
                 hostname: String::new(),
                 extra: ExtraFields {
                     shard_id: self.nodes.get(node.shard).map(|primary| primary.id),
@@ -79,7 +125,9 @@ impl Layout {
                 slots: if is_primary { self.slots_of(node.shard) } else { SlotSet::new() },
                 migrating: Vec::new(),
                 importing: Vec::new(),
-            }
+            };
+            set_address(&mut line, network, node.ports);
+            line
         };
         let conf = NodesConf {
             nodes: self.nodes.iter().map(line).collect(),
@@ -102,16 +150,36 @@ impl Layout {
     }
 }
 
+/// Puts the address of a node into its line of nodes.conf; false if the line has it already.
+pub fn set_address(line: &mut NodeLine, network: &Network, ports: Ports) -> bool {
+    let host = network.host.to_string();
+    // The client port of the cluster's own kind comes first, and the other one is an extra field.
+    let (port, other) = match network.tls_cluster {
+        true => (ports.tls, (ports.plain, 0)),
+        false => (ports.plain, (0, ports.tls)),
+    };
+    if (&line.host, line.port, line.bus_port) == (&host, port, ports.bus) {
+        return false;
+    }
+    (line.host, line.port, line.bus_port) = (host, port, ports.bus);
+    (line.extra.tcp_port, line.extra.tls_port) = other;
+    true
+}
+
 #[cfg(test)]
 mod tests {
+    use larder_server::config::Config;
+
     use super::*;
 
     #[test]
     fn every_slot_has_one_primary_and_every_replica_another_zone() {
         for (shards, replicas, zones) in [(1, 0, 1), (3, 1, 3), (5, 2, 3), (7, 3, 4)] {
-            let layout = Layout::new(shards, replicas, zones, 7000).unwrap();
+            let network = Network::new(&Config::default(), 7000, 0).unwrap();
+            let zone = |number| format!("zone-{}", number % zones);
+            let layout = Layout::new(&Shape::new(shards, replicas), &network, zone).unwrap();
             for own in &layout.nodes {
-                let conf = NodesConf::parse(&layout.nodes_conf(own)).unwrap().unwrap();
+                let conf = NodesConf::parse(&layout.nodes_conf(own, &network)).unwrap().unwrap();
                 let owned: usize = conf.nodes.iter().map(|node| node.slots.len()).sum();
                 assert_eq!((owned, conf.nodes.len()), (Slot::COUNT, layout.nodes.len()));
                 let primary = layout.nodes.iter().find(|node| node.id == own.primary).unwrap();

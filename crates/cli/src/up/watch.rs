@@ -1,131 +1,114 @@
-//! What happens to the nodes of a cluster, told as it happens: which end, and which take over. It changes nothing.
+//! Shows what happens to the nodes of a cluster: which are ready, which exit, and which take over. It changes nothing.
 
-use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::Running;
-use crate::link;
+use larder_server::launcher::{Report, Role};
 
-const LOOK: Duration = Duration::from_millis(100);
+use super::options::Options;
+use super::process::{Process, say, way};
 
-/// The slots of each primary, by port.
-type Owners = BTreeMap<u16, String>;
+const LOOK: Duration = Duration::from_millis(50);
+/// How long the nodes may take to serve once all have loaded their data, besides the time of an election.
+const AGREEMENT_MAX: Duration = Duration::from_secs(30);
+/// How long a cluster that serves waits for its replicas before it is called ready.
+const SYNC_MAX: Duration = Duration::from_secs(5);
 
-/// Waits until all nodes serve and agree.
+/// Waits until all nodes serve, or until `ended` is set.
 ///
 /// # Errors
-/// A node ended, or the time is over; with what its log says last.
+/// A node has exited, or the time is over.
 pub fn until_ready(
-    nodes: &mut [Running],
-    folder: &Path,
-    until: Instant,
+    nodes: &mut [Process],
+    options: &Options,
     ended: &AtomicBool,
 ) -> Result<(), String> {
+    let election = Duration::from_millis(options.config.cluster_node_timeout).saturating_mul(4);
+    let (mut loaded, mut serving) = (None, None);
     while !ended.load(Ordering::Acquire) {
         for node in nodes.iter_mut() {
-            if let Ok(Some(status)) = node.child.try_wait() {
-                node.over = true;
-                let log = folder.join(node.port.to_string()).join("log");
-                let text = std::fs::read_to_string(&log).unwrap_or_default();
-                let last = text.lines().next_back().unwrap_or_default();
-                return Err(format!(
-                    "127.0.0.1:{} ended at its start ({}): {last}",
-                    node.port,
-                    way(status)
-                ));
+            if let Some(status) = node.poll() {
+                let (address, reason) = (node.address, node.last_words());
+                return Err(format!("{address} ended at its start ({}): {reason}", way(status)));
             }
         }
-        let serves = |node: &Running| {
-            link::ask(node.port, node.tls.as_ref(), &["CLUSTER", "INFO"])
-                .is_ok_and(|text| text.starts_with("cluster_state:ok"))
-        };
-        if nodes.iter().all(serves) {
-            return Ok(());
-        }
-        if Instant::now() > until {
-            return Err(format!(
-                "The nodes do not agree in time; their logs are in {}",
-                folder.display()
-            ));
+        let is_down = |node: &&Process| !node.report.as_ref().is_some_and(|report| report.serves);
+        if let Some(node) = nodes.iter().find(is_down) {
+            if nodes.iter().all(|node| node.report.is_some())
+                && loaded.get_or_insert_with(Instant::now).elapsed()
+                    > AGREEMENT_MAX.saturating_add(election)
+            {
+                let (address, log) = (node.address, node.log.display());
+                let reason = node.last_warning("").unwrap_or_default();
+                return Err(format!("{address} does not get ready; see {log}: {reason}"));
+            }
+        } else if !nodes.iter().any(lags)
+            || serving.get_or_insert_with(Instant::now).elapsed() > SYNC_MAX
+        {
+            break;
         }
         std::thread::sleep(LOOK);
     }
     Ok(())
 }
 
-/// Shows the nodes with their parts.
-pub fn show(nodes: &mut [Running]) {
-    let Some(text) = nodes_text(nodes) else { return };
-    let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split(' ').collect()).collect();
-    let port_of =
-        |id: &str| lines.iter().find(|line| line.first() == Some(&id)).and_then(|line| port(line));
-    for node in nodes.iter() {
-        let Some(line) = lines.iter().find(|line| port(line) == Some(node.port)) else { continue };
-        let part = match line.get(3).copied().filter(|primary| *primary != "-").and_then(port_of) {
-            Some(primary) => format!("replica of {primary}"),
-            None => format!("primary, slots {}", line.get(8..).unwrap_or_default().join(" ")),
+/// Lists the nodes with their roles, and says why replicas are not in sync.
+pub fn show(nodes: &[Process], options: &Options) {
+    for node in nodes {
+        let role = match role(node) {
+            Some(Role::Primary { slots }) if slots.is_empty() => "primary without slots".to_owned(),
+            Some(Role::Primary { slots }) => format!("primary, slots {slots}"),
+            Some(Role::Replica { primary_port, in_sync }) => {
+                format!("replica of {primary_port}{}", if *in_sync { "" } else { ", NOT in sync" })
+            }
+            None => "loading".to_owned(),
         };
-        let zone = link::ask(node.port, node.tls.as_ref(), &["INFO", "server"]).unwrap_or_default();
-        let zone =
-            zone.lines().find_map(|line| line.strip_prefix("availability_zone:")).unwrap_or("");
-        println!("  127.0.0.1:{}  {zone}  {part}", node.port);
+        say(&format!("  {}  {}  {role}", node.address, node.zone));
+    }
+    if let Some(node) = nodes.iter().find(|node| lags(node)) {
+        let reason = node.last_warning("link to the primary");
+        let reason = reason.unwrap_or_else(|| format!("see {}", node.log.display()));
+        say(&format!("\nWARNING: {} does not replicate yet: {reason}", node.address));
+        if options.needs_login {
+            say(
+                "Replicas log in with --masteruser and --masterauth; that user needs +psync +replconf +ping.",
+            );
+        }
     }
 }
 
-/// Tells which nodes end and which take over, until the cluster is to end or no node is left.
-pub fn tell_changes(nodes: &mut [Running], ended: &AtomicBool) {
-    let mut owners = nodes_text(nodes).map(|text| owners_in(&text)).unwrap_or_default();
+/// Shows which nodes exit and which take over, until `ended` is set or no node is left.
+pub fn tell_changes(nodes: &mut [Process], ended: &AtomicBool) {
     let mut lost = None;
-    while !ended.load(Ordering::Acquire) && nodes.iter().any(|node| !node.over) {
+    let mut was_warned: Vec<bool> = nodes.iter().map(lags).collect();
+    while !ended.load(Ordering::Acquire) && nodes.iter().any(Process::is_running) {
         std::thread::sleep(LOOK);
-        for node in nodes.iter_mut().filter(|node| !node.over) {
-            if let Ok(Some(status)) = node.child.try_wait() {
-                node.over = true;
+        for (node, was_warned) in nodes.iter_mut().zip(&mut was_warned) {
+            let before = role(node).cloned();
+            if let Some(status) = node.poll() {
                 lost = lost.or(Some(Instant::now()));
-                println!("127.0.0.1:{} died ({})", node.port, way(status));
+                say(&format!("{} died ({})", node.address, way(status)));
+            }
+            match role(node).filter(|role| before.as_ref() != Some(role)) {
+                Some(Role::Primary { slots }) if !slots.is_empty() => {
+                    let after = lost.take().map_or(String::new(), |since: Instant| {
+                        format!(" after {:.1} s", since.elapsed().as_secs_f64())
+                    });
+                    say(&format!("{} has the slots {slots} now{after}", node.address));
+                }
+                Some(Role::Replica { in_sync: true, .. }) if std::mem::take(was_warned) => {
+                    say(&format!("{} is in sync now", node.address));
+                }
+                _ => {}
             }
         }
-        let Some(text) = nodes_text(nodes) else { continue };
-        let present = owners_in(&text);
-        for (port, slots) in present.iter().filter(|(port, slots)| owners.get(port) != Some(slots))
-        {
-            let after = lost.take().map_or(String::new(), |since: Instant| {
-                format!(" after {:.1} s", since.elapsed().as_secs_f64())
-            });
-            println!("127.0.0.1:{port} has the slots {slots} now{after}");
-        }
-        owners = present;
     }
 }
 
-/// CLUSTER NODES of the first node that answers.
-fn nodes_text(nodes: &[Running]) -> Option<String> {
-    let mut living = nodes.iter().filter(|node| !node.over);
-    living.find_map(|node| link::ask(node.port, node.tls.as_ref(), &["CLUSTER", "NODES"]).ok())
+fn role(node: &Process) -> Option<&Role> {
+    node.report.as_ref().map(|Report { role, .. }| role)
 }
 
-fn owners_in(text: &str) -> Owners {
-    let lines = text.lines().map(|line| line.split(' ').collect::<Vec<_>>());
-    let owner = |line: Vec<&str>| {
-        let slots = line.get(8..).filter(|slots| !slots.is_empty())?.join(" ");
-        Some((port(&line)?, slots))
-    };
-    lines.filter_map(owner).collect()
-}
-
-/// The client port in a line of CLUSTER NODES: `id host:port@busport flags ...`.
-fn port(line: &[&str]) -> Option<u16> {
-    line.get(1)?.rsplit_once(':')?.1.split('@').next()?.parse().ok()
-}
-
-fn way(status: ExitStatus) -> String {
-    use std::os::unix::process::ExitStatusExt;
-    match (status.signal(), status.code()) {
-        (Some(signal), _) => format!("signal {signal}"),
-        (None, Some(code)) => format!("exit status {code}"),
-        (None, None) => "for an unknown reason".to_owned(),
-    }
+fn lags(node: &Process) -> bool {
+    matches!(role(node), Some(Role::Replica { in_sync: false, .. }))
 }

@@ -1,0 +1,141 @@
+//! The folder of a cluster: one subfolder for each node, named by its port. It is created for a new cluster, and tells the
+//! shape of an existing one.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{ErrorKind, Write};
+
+use larder_cluster::NodeId;
+use larder_cluster::bus::flags;
+use larder_cluster::membership::Lasting;
+use larder_cluster::nodes_conf::{NodeLine, NodesConf};
+use larder_server::cluster::conf_file::ConfFile;
+
+use super::arguments::Wanted;
+use super::layout::{self, Layout, Shape};
+use super::network::Ports;
+use super::options::Options;
+
+/// The cluster that a folder holds.
+pub struct Stored {
+    pub shape: Shape,
+    /// The cluster configuration file of each node, locked until the nodes start.
+    files: Vec<(ConfFile, NodesConf)>,
+}
+
+impl Stored {
+    /// Reads the folder; `None` if it has no nodes. The cluster must be the one that is asked for.
+    pub fn read(wanted: &Wanted, options: &Options) -> Result<Option<Stored>, String> {
+        let found = node_ports(options)?;
+        let Some(first) = found.first() else { return Ok(None) };
+        let (folder, count) = (wanted.folder.display(), found.len());
+        let mut files = Vec::new();
+        for (index, port) in (0..).zip(&found) {
+            let ports = options.network.ports(index)?;
+            if ports.name() != *port {
+                return Err(format!(
+                    "{folder} holds another cluster: {count} nodes from port {first} on, and none on port {}. Start it with \
+                     the --port that it was made with, or choose another folder with --dir.",
+                    ports.name()
+                ));
+            }
+            files.push(open(options, ports)?);
+        }
+        // A primary that was replaced while it was down still has the ID of its shard.
+        let mut shards: BTreeMap<NodeId, u16> = BTreeMap::new();
+        for node in files.iter().filter_map(|(_, conf)| myself(conf)) {
+            *shards.entry(node.extra.shard_id.or(node.primary).unwrap_or(node.id)).or_default() +=
+                1;
+        }
+        let shape = Shape { nodes_by_shard: shards.into_values().collect() };
+        let (nodes, shards) = (shape.nodes(), shape.shards());
+        if wanted.shards.is_some_and(|wanted| wanted != shards)
+            || wanted.replicas.is_some_and(|wanted| shards.checked_mul(wanted + 1) != Some(nodes))
+        {
+            return Err(format!(
+                "{folder} holds another cluster: {shape}. Leave out --shards and --replicas to start it as it is, or choose \
+                 another folder with --dir."
+            ));
+        }
+        Ok(Some(Stored { shape, files }))
+    }
+
+    /// Gives the nodes each other's addresses of this start. After a change of `bind` or of the bus ports, no node could
+    /// reach another to tell it.
+    pub fn update_addresses(self, options: &Options) -> Result<(), String> {
+        let mut ports = BTreeMap::new();
+        for (index, (_, conf)) in (0..).zip(&self.files) {
+            let own = options.network.ports(index)?;
+            ports.extend(myself(conf).map(|node| (node.id, own)));
+        }
+        for (mut file, mut conf) in self.files {
+            let mut has_moved = false;
+            for node in &mut conf.nodes {
+                if let Some(ports) = ports.get(&node.id) {
+                    has_moved |= layout::set_address(node, &options.network, *ports);
+                }
+            }
+            if has_moved {
+                file.replace(&conf.render(), Lasting::PowerCut).map_err(|error| {
+                    format!("Can't update the addresses in {}: {error}", options.folder.display())
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Creates the folders of a new cluster.
+pub fn create(layout: &Layout, options: &Options) -> Result<(), String> {
+    let mut paths = layout.nodes.iter().map(|node| options.nodes_conf(node.ports));
+    if let Some(path) = paths.find(|path| path.exists()) {
+        return Err(format!("cluster-config-file {} belongs to another cluster", path.display()));
+    }
+    for node in &layout.nodes {
+        let (folder, path) = (options.node_folder(node.ports), options.nodes_conf(node.ports));
+        let text = layout.nodes_conf(node, &options.network);
+        fs::create_dir_all(path.parent().unwrap_or(&folder))
+            .and_then(|()| fs::File::create_new(&path)?.write_all(text.as_bytes()))
+            .and_then(|()| fs::create_dir_all(&folder))
+            .map_err(|error| format!("Can't write {}: {error}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// The ports of the nodes that have a folder, ascending.
+fn node_ports(options: &Options) -> Result<Vec<u16>, String> {
+    let failed = |error| format!("Can't use the folder {}: {error}", options.folder.display());
+    let entries = match fs::read_dir(&options.folder) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(failed)?,
+    };
+    let mut ports = Vec::new();
+    for entry in entries {
+        let name = entry.map_err(failed)?.file_name();
+        ports.extend(name.to_str().and_then(|name| name.parse::<u16>().ok()));
+    }
+    ports.sort_unstable();
+    Ok(ports)
+}
+
+fn open(options: &Options, ports: Ports) -> Result<(ConfFile, NodesConf), String> {
+    let path = options.nodes_conf(ports);
+    let missing = || {
+        format!(
+            "{} is missing or empty. Start the cluster with the cluster-config-file that it was made with, or choose \
+             another folder with --dir.",
+            path.display()
+        )
+    };
+    if !path.is_file() {
+        return Err(missing());
+    }
+    let (file, text) = ConfFile::open(path.clone())?;
+    let conf = NodesConf::parse(&text.unwrap_or_default())
+        .map_err(|error| format!("{}: {error}", path.display()))?;
+    Ok((file, conf.ok_or_else(missing)?))
+}
+
+fn myself(conf: &NodesConf) -> Option<&NodeLine> {
+    conf.nodes.iter().find(|node| node.flags & flags::MYSELF != 0)
+}

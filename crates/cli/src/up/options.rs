@@ -1,0 +1,254 @@
+//! The configuration of each node, in three layers: defaults of `larder up`, the user's file and options, and the values that
+//! must differ from node to node. Everything is checked here, before a node starts.
+
+use std::path::{Component, Path, PathBuf};
+
+use larder_server::config::split::quote;
+use larder_server::config::{Config, LoadError, RawConfig, meant};
+use larder_server::{arguments, certificates, registry, users};
+
+use super::arguments::{OWN_OPTIONS, Wanted};
+use super::network::{Network, Ports};
+use crate::tls_init;
+
+const FIRST_PORT: u16 = 7000;
+
+/// Names of options with their values.
+type Settings = Vec<(&'static str, String)>;
+
+/// What the nodes are started with.
+pub struct Options {
+    /// The configuration without the values of single nodes.
+    pub config: Config,
+    pub network: Network,
+    /// The absolute path of the cluster's folder.
+    pub folder: PathBuf,
+    /// Whether clients have to log in.
+    pub needs_login: bool,
+    /// Whether `larder up` provides the certificates.
+    pub makes_certificates: bool,
+    /// The zone of all nodes, if the user has set one.
+    pub zone: Option<String>,
+    defaults: Settings,
+    given: Vec<String>,
+}
+
+impl Options {
+    /// Checks the options. Nothing is written.
+    pub fn new(wanted: &Wanted) -> Result<Options, String> {
+        let folder = absolute(&wanted.folder)?;
+        let mut defaults: Settings = vec![
+            ("port", FIRST_PORT.to_string()),
+            ("cluster-enabled", "yes".to_owned()),
+            // Many nodes share this machine, and a failover should be quick enough to watch.
+            ("workers", "1".to_owned()),
+            ("cluster-node-timeout", "1000".to_owned()),
+        ];
+        let mut given = wanted.options.clone();
+        let (raw, config) = parse(&defaults, &given)?;
+        // If that fails, the nodes warn that `ps` shows the passwords.
+        let _ = arguments::blot_out(&raw.secret_arguments());
+        refuse_conflicts(wanted, &config)?;
+        registry::check(&config.renamed_commands)?;
+
+        let (plain, tls) = client_ports(wanted, &config);
+        let makes_certificates = wanted.tls && config.tls_cert_file.is_empty();
+        if wanted.tls || (plain == 0 && tls != 0) {
+            defaults.extend(["tls-cluster", "tls-replication"].map(|name| (name, "yes".into())));
+        }
+        if makes_certificates {
+            let file = |name: &str| folder.join("tls").join(name).display().to_string();
+            defaults.push(("tls-cert-file", file("server.crt")));
+            defaults.push(("tls-key-file", file("server.key")));
+            defaults.push(("tls-ca-cert-file", file("ca.crt")));
+        }
+        let first_node = folder.join(if plain == 0 { tls } else { plain }.to_string());
+        given.extend(words(&input_files(&config, &first_node, &folder)?));
+        let (raw, config) = parse(&defaults, &given)?;
+
+        let network = Network::new(&config, plain, tls)?;
+        defaults.extend(network.defaults(&config));
+        let needs_login = needs_login(&raw, &config, &first_node)?;
+        if needs_login && !config.requirepass.is_empty() && config.primaryuser.is_none() {
+            defaults.push(("masterauth", config.requirepass.reveal().to_owned()));
+        }
+        let zone = Some(config.availability_zone.clone()).filter(|zone| !zone.is_empty());
+        Ok(Options {
+            config,
+            network,
+            folder,
+            needs_login,
+            makes_certificates,
+            zone,
+            defaults,
+            given,
+        })
+    }
+
+    /// Makes the certificates if they are due, and checks the TLS options.
+    pub fn prepare_tls(&self) -> Result<(), String> {
+        let folder = self.folder.join("tls");
+        if self.makes_certificates && !folder.join("ca.crt").exists() {
+            let host = self.network.host.to_string();
+            let more = (!self.network.is_localhost()).then_some(host.as_str());
+            tls_init::make(&folder, more.as_slice())?;
+        }
+        let (_, config) = parse(&self.defaults, &self.arguments(0, "zone")?)?;
+        // A relative path is left only for files that each node has in its own folder.
+        if input_paths(&config).all(|(_, path)| Path::new(path).is_absolute()) {
+            certificates::read(&config)?;
+        }
+        Ok(())
+    }
+
+    /// The defaults as a configuration file. Nodes read it from their standard input, where `ps` does not show it.
+    pub fn defaults_text(&self) -> String {
+        self.defaults.iter().map(|(name, value)| format!("{name} {}\n", quote(value))).collect()
+    }
+
+    /// The command-line options of the node with this index.
+    pub fn arguments(&self, index: u16, zone: &str) -> Result<Vec<String>, String> {
+        let (config, ports) = (&self.config, self.network.ports(index)?);
+        let own_file = |path: &str| own_file(path, ports);
+        // All nodes stop together, so none can wait for a replica or hand its slots over.
+        let on_stop = config.shutdown_on_sigint.iter().copied();
+        let on_stop = on_stop.filter(|word| matches!(*word, "save" | "nosave" | "force"));
+        let mut own: Settings = vec![
+            ("availability-zone", zone.to_owned()),
+            ("cluster-config-file", own_file(&config.cluster_config_file)),
+            ("daemonize", "no".to_owned()),
+            ("supervised", "no".to_owned()),
+            ("dir", self.node_folder(ports).display().to_string()),
+        ];
+        own.extend(config.pidfile.as_deref().map(|path| ("pidfile", own_file(path))));
+        own.extend(config.unixsocket.as_deref().map(|path| ("unixsocket", own_file(path))));
+        own.extend(self.network.port_options(index)?);
+        let on_stop = ["--shutdown-on-sigint", "now"].into_iter().chain(on_stop).map(str::to_owned);
+        Ok(self.given.iter().cloned().chain(on_stop).chain(words(&own)).collect())
+    }
+
+    /// The folder with the data of a node.
+    pub fn node_folder(&self, ports: Ports) -> PathBuf {
+        self.folder.join(ports.name().to_string())
+    }
+
+    /// The cluster configuration file of a node.
+    pub fn nodes_conf(&self, ports: Ports) -> PathBuf {
+        self.node_folder(ports).join(own_file(&self.config.cluster_config_file, ports))
+    }
+
+    /// The file that a node logs to.
+    pub fn log(&self, ports: Ports) -> PathBuf {
+        self.node_folder(ports).join(self.config.logfile.as_deref().unwrap_or("log"))
+    }
+}
+
+fn words(settings: &Settings) -> Vec<String> {
+    settings.iter().flat_map(|(name, value)| [format!("--{name}"), value.clone()]).collect()
+}
+
+fn parse(defaults: &Settings, given: &[String]) -> Result<(RawConfig, Config), String> {
+    // A `-` at the end would stand for the standard input.
+    let last = ["--dir", "."].map(str::to_owned);
+    let raw = RawConfig::from_arguments(&[&words(defaults), given, &last].concat());
+    let raw = raw.map_err(|error| describe(&error))?;
+    let config = raw.parse().map_err(|error| describe(&error))?;
+    Ok((raw, config))
+}
+
+/// Names the wrong option, without its value: a misspelled option may hold a password.
+fn describe(error: &LoadError) -> String {
+    let LoadError { source, line, text, reason } = error;
+    let name = text.split([' ', '\t', '=', ':']).next().unwrap_or_default();
+    if name.is_empty() {
+        return format!("{source}: {reason}");
+    }
+    if Path::new(source).is_file() {
+        return format!("{source}, line {line}: '{name}' cannot be used: {reason}");
+    }
+    if meant::is_directive(name) {
+        return format!("--{name} cannot be used: {reason}");
+    }
+    let unknown = format!("--{name} is an option neither of larder up nor of the server");
+    match meant::nearest(name, OWN_OPTIONS.into_iter()).or_else(|| meant::option(name)) {
+        Some(meant) => format!("{unknown}. Did you mean --{meant}?"),
+        None => format!("{unknown}; larder --help lists the options"),
+    }
+}
+
+fn refuse_conflicts(wanted: &Wanted, config: &Config) -> Result<(), String> {
+    let conflict = if !config.cluster_enabled {
+        "cluster-enabled no: larder up starts a cluster; use larder server for a single server"
+    } else if config.replicaof.is_some() {
+        "replicaof: the cluster chooses the primary of each replica; use --replicas"
+    } else if config.daemonize && wanted.has("daemonize") {
+        "daemonize yes: larder up stays in the foreground to stop the nodes; start it with &"
+    } else if wanted.zones.is_some_and(|zones| zones > 1) && !config.availability_zone.is_empty() {
+        "availability-zone together with --zones: it puts all nodes into one zone"
+    } else {
+        return Ok(());
+    };
+    Err(format!("Can't use {conflict}"))
+}
+
+/// The plain port and the TLS port of the first node; 0 stands for none.
+fn client_ports(wanted: &Wanted, config: &Config) -> (u16, u16) {
+    match (wanted.tls, wanted.port.unwrap_or(config.port), config.tls_port) {
+        (false, plain, tls) => (plain, tls),
+        (true, 0, 0) => (0, FIRST_PORT),
+        (true, port, 0) => (0, port),
+        (true, _, tls) => (wanted.port.unwrap_or(0), tls),
+    }
+}
+
+/// The options that name files which the nodes read.
+fn input_paths(config: &Config) -> impl Iterator<Item = (&'static str, &str)> {
+    let paths = [
+        ("aclfile", config.aclfile.as_ref()),
+        ("tls-cert-file", Some(&config.tls_cert_file)),
+        ("tls-key-file", Some(&config.tls_key_file)),
+        ("tls-client-cert-file", config.tls_client_cert_file.as_ref()),
+        ("tls-client-key-file", config.tls_client_key_file.as_ref()),
+        ("tls-ca-cert-file", config.tls_ca_cert_file.as_ref()),
+        ("tls-ca-cert-dir", config.tls_ca_cert_dir.as_ref()),
+    ];
+    let paths = paths.into_iter().filter_map(|(name, path)| Some((name, path?.as_str())));
+    paths.filter(|(_, path)| !path.is_empty())
+}
+
+/// Absolute paths for the input files. A relative path is looked for in a node's folder, in the working directory and in the
+/// cluster's folder, in that order.
+fn input_files(config: &Config, first_node: &Path, folder: &Path) -> Result<Settings, String> {
+    let mut settings = Settings::new();
+    for (name, path) in input_paths(config).filter(|(_, path)| !first_node.join(path).exists()) {
+        let (here, there) = (absolute(Path::new(path))?, folder.join(path));
+        let path = if !here.exists() && there.exists() { there } else { here };
+        settings.push((name, path.display().to_string()));
+    }
+    Ok(settings)
+}
+
+fn absolute(path: &Path) -> Result<PathBuf, String> {
+    std::path::absolute(path).map_err(|error| format!("Can't use '{}': {error}", path.display()))
+}
+
+/// Checks the users, and returns whether the default user is closed to clients without a password.
+fn needs_login(raw: &RawConfig, config: &Config, first_node: &Path) -> Result<bool, String> {
+    let mut all = users::check_lines(raw, config)?;
+    if let Some(path) = &config.aclfile {
+        let path = first_node.join(path).display().to_string();
+        all = users::read(config, &path, all.default_user())
+            .map_err(|reason| format!("aclfile cannot be used. {reason}"))?;
+    }
+    Ok(!users::is_open(all.default_user()))
+}
+
+/// A file that no two nodes may share. A path that leaves the node's folder gets the node's port into its name.
+fn own_file(path: &str, ports: Ports) -> String {
+    let file = Path::new(path);
+    if file.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
+        return path.to_owned();
+    }
+    let ending = file.extension().map(|it| format!(".{}", it.display())).unwrap_or_default();
+    format!("{}-{}{ending}", path.strip_suffix(&ending).unwrap_or(path), ports.name())
+}

@@ -1,0 +1,210 @@
+//! The processes of the nodes: starting them, receiving their reports, and stopping them. A node is never killed, because
+//! that would lose the data that it has not saved.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::net::{Shutdown, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
+use std::time::{Duration, Instant};
+
+use larder_server::launcher::{self, Report};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::layout::Node;
+use super::options::Options;
+
+/// The signal that stops a node: `shutdown-on-sigint` is set so that the node does not wait for the others.
+const STOP: Signal = Signal::INT;
+/// The time after which a node that still runs is asked again to stop.
+const RETRY: Duration = Duration::from_secs(3);
+
+/// The process of a node.
+pub struct Process {
+    pub address: SocketAddr,
+    pub zone: String,
+    /// Its latest report; `None` while it loads its data.
+    pub report: Option<Report>,
+    /// The file that it logs to.
+    pub log: PathBuf,
+    /// The file with its standard output and error.
+    output: PathBuf,
+    child: Child,
+    has_exited: bool,
+    reports: BufReader<UnixStream>,
+    /// The received part of the next report.
+    line: String,
+}
+
+impl Process {
+    pub fn start(index: u16, node: &Node, options: &Options) -> Result<Process, String> {
+        let arguments = options.arguments(index, &node.zone)?;
+        let output = options.node_folder(node.ports).join("log");
+        let (child, socket) = spawn(&arguments, &options.defaults_text(), &output)
+            .map_err(|error| format!("Can't start the node of {}: {error}", output.display()))?;
+        Ok(Process {
+            address: SocketAddr::new(options.network.host, node.ports.name()),
+            zone: node.zone.clone(),
+            report: None,
+            log: options.log(node.ports),
+            output,
+            child,
+            has_exited: false,
+            reports: BufReader::new(socket),
+            line: String::new(),
+        })
+    }
+
+    pub fn is_running(&self) -> bool {
+        !self.has_exited
+    }
+
+    /// Receives its reports. Returns its exit status once, when it has exited.
+    pub fn poll(&mut self) -> Option<ExitStatus> {
+        if self.has_exited {
+            return None;
+        }
+        while self.reports.read_line(&mut self.line).is_ok() && self.line.ends_with('\n') {
+            self.report = Report::parse(&std::mem::take(&mut self.line));
+        }
+        let status = self.child.try_wait().ok()??;
+        self.has_exited = true;
+        Some(status)
+    }
+
+    /// The last line that it printed, which has the reason if it could not start.
+    pub fn last_words(&self) -> String {
+        tail(&self.output).lines().next_back().unwrap_or_default().to_owned()
+    }
+
+    /// Its latest warning that contains this text.
+    pub fn last_warning(&self, about: &str) -> Option<String> {
+        let (log, own) = (tail(&self.log), format!("{}:", self.child.id()));
+        let lines = log.lines().rev().filter(|line| line.starts_with(&own));
+        let mut warnings = lines.filter_map(|line| Some(line.split_once(" # ")?.1));
+        warnings.find(|text| text.contains(about)).map(str::to_owned)
+    }
+
+    fn ask_to_stop(&self) {
+        // The process ID stays valid until `poll` has seen the exit. SIGCONT is for a node that was paused to try a failover.
+        for signal in [STOP, Signal::CONT].into_iter().filter(|_| self.is_running()) {
+            let _ = kill_process(Pid::from_child(&self.child), signal);
+        }
+    }
+}
+
+fn spawn(arguments: &[String], defaults: &str, output: &Path) -> io::Result<(Child, UnixStream)> {
+    let output = OpenOptions::new().create(true).append(true).open(output)?;
+    let (mut socket, theirs) = UnixStream::pair()?;
+    socket.set_nonblocking(true)?;
+    socket.write_all(defaults.as_bytes())?;
+    socket.shutdown(Shutdown::Write)?;
+    let child = Command::new(std::env::current_exe()?)
+        .args(["server", "-"])
+        .args(arguments)
+        .env(launcher::VARIABLE, "1")
+        .stdin(OwnedFd::from(theirs))
+        .stdout(output.try_clone()?)
+        .stderr(output)
+        // Ctrl-C is for this process, which stops the nodes.
+        .process_group(0)
+        .spawn()?;
+    Ok((child, socket))
+}
+
+/// Asks all nodes to save and exit, and waits for as long as that takes.
+///
+/// # Errors
+/// A node did not exit in order.
+pub fn stop_all(nodes: &mut [Process]) -> Result<(), String> {
+    let mut result = Ok(());
+    let mut told = vec![None; nodes.len()];
+    loop {
+        nodes.iter().for_each(Process::ask_to_stop);
+        let asked = Instant::now();
+        while asked.elapsed() < RETRY {
+            for node in nodes.iter_mut() {
+                // A node that has only just started has no handler for the signal yet, and no data.
+                let is_orderly =
+                    |it: &ExitStatus| it.success() || it.signal() == Some(STOP.as_raw());
+                if let Some(status) = node.poll().filter(|status| !is_orderly(status)) {
+                    let (address, log) = (node.address, node.log.display());
+                    result = Err(format!("{address} failed to stop ({}); see {log}", way(status)));
+                }
+            }
+            if !nodes.iter().any(Process::is_running) {
+                return result;
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        for (node, told) in nodes.iter().zip(&mut told).filter(|(node, _)| node.is_running()) {
+            let reason = node.last_warning("can't exit");
+            if told.replace(reason.is_some()) != Some(reason.is_some()) {
+                say(&format!(
+                    "{} is still running: {}. larder up waits and tries again; to give up its unsaved data: kill -9 {}",
+                    node.address,
+                    reason.as_deref().unwrap_or("it may be saving"),
+                    node.child.id()
+                ));
+            }
+        }
+    }
+}
+
+/// Prints a line. The nodes still have to be stopped when the terminal has closed, so an error is ignored.
+pub fn say(line: &str) {
+    let _ = writeln!(io::stdout(), "{line}");
+}
+
+/// How a process has exited.
+pub fn way(status: ExitStatus) -> String {
+    match (status.signal(), status.code()) {
+        (Some(signal), _) => format!("signal {signal}"),
+        (None, Some(code)) => format!("exit status {code}"),
+        (None, None) => "for an unknown reason".to_owned(),
+    }
+}
+
+/// The end of a log; empty if it cannot be read.
+fn tail(path: &Path) -> String {
+    const BYTES: u64 = 16 * 1024;
+    let mut bytes = Vec::new();
+    // A log may be a terminal or a pipe, and reading that would block.
+    if path.is_file() {
+        let _ = File::open(path).and_then(|mut file| {
+            file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(BYTES)))?;
+            file.take(BYTES).read_to_end(&mut bytes)
+        });
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Makes a node that `larder up` has started stop when `larder up` exits, even by `kill -9`.
+pub fn end_with_parent() {
+    if std::env::var_os(launcher::VARIABLE).is_some() {
+        // It may have died already; the worst is a node that has to be stopped by hand.
+        follow_parent();
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn follow_parent() {
+    let _ = rustix::process::set_parent_process_death_signal(Some(STOP));
+}
+
+/// Other systems send no signal, but an orphan gets another parent.
+#[cfg(not(target_os = "linux"))]
+fn follow_parent() {
+    use rustix::process::{getpid, getppid};
+    let parent = getppid();
+    let watch = move || {
+        while getppid() == parent {
+            std::thread::sleep(Duration::from_secs(1));
+        }
+        let _ = kill_process(getpid(), STOP);
+    };
+    drop(std::thread::Builder::new().name("parent".to_owned()).spawn(watch));
+}

@@ -1,0 +1,274 @@
+//! `larder up` with server options: it gets ready, keeps its data, names what is wrong, and prints no secret.
+
+use std::fs;
+use std::net::TcpListener;
+use std::process::{Child, Command, Stdio};
+
+use crate::harness::{Client, Folder, PROGRAM, in_log, until};
+use larder_testing::free_ports;
+
+const SECRET: &str = "hunter2";
+const ONE_SHARD: &str = "--shards 1 --replicas 1";
+
+/// A running `larder up`. Its working directory is the folder, and its output goes to the file `log` there.
+pub struct Up<'f> {
+    child: Child,
+    folder: &'f Folder,
+}
+
+impl Up<'_> {
+    fn launch<'f>(folder: &'f Folder, options: &str) -> Up<'f> {
+        let log = fs::File::create(folder.path("log")).unwrap();
+        let words = options.split_whitespace().map(|word| if word == "''" { "" } else { word });
+        let mut command = Command::new(PROGRAM);
+        command.arg("up").args(words).current_dir(&folder.0).stdin(Stdio::null());
+        Up { child: command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap(), folder }
+    }
+
+    pub fn start<'f>(folder: &'f Folder, options: &str) -> Up<'f> {
+        let mut up = Up::launch(folder, options);
+        until("the cluster is ready", || {
+            assert!(up.child.try_wait().unwrap().is_none(), "{options}: {}", up.output());
+            in_log(folder, "Ctrl-C ends")
+        });
+        up
+    }
+
+    fn output(&self) -> String {
+        fs::read_to_string(self.folder.path("log")).unwrap()
+    }
+
+    /// Runs a command with the redis-cli line that `larder up` has shown, and with the password if that asks for one.
+    pub fn cli(&self, command: &str) -> String {
+        let output = self.output();
+        let line = output.lines().find_map(|line| line.trim().strip_prefix("redis-cli ")).unwrap();
+        let line = line.replace("set hello world", command).replace("NAME", "app");
+        let line = line.replace("--askpass", &format!("--no-auth-warning -a {SECRET}"));
+        let mut cli = Command::new("redis-cli");
+        let said = cli.args(line.split(' ')).current_dir(&self.folder.0).output().unwrap();
+        String::from_utf8([said.stdout, said.stderr].concat()).unwrap().trim().to_owned()
+    }
+
+    pub fn wait_for_replica(&self) {
+        until("the replica is in sync", || {
+            let info = self.cli("info replication");
+            info.contains("state=online") || info.contains("master_link_status:up")
+        });
+    }
+
+    /// Waits for its exit, and returns its exit code and output.
+    fn exited(mut self) -> (Option<i32>, String) {
+        until("larder up has exited", || self.child.try_wait().unwrap().is_some());
+        let output = self.output();
+        assert!(!output.contains(SECRET), "{output}");
+        (self.child.wait().unwrap().code(), output)
+    }
+
+    pub fn stop(self) -> String {
+        signal("-TERM", self.child.id());
+        let (code, output) = self.exited();
+        assert_eq!(code, Some(0), "{output}");
+        output
+    }
+}
+
+impl Drop for Up<'_> {
+    fn drop(&mut self) {
+        // The nodes stop with their parent.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn signal(name: &str, process: u32) {
+    assert!(Command::new("kill").args([name, &process.to_string()]).status().unwrap().success());
+}
+
+fn process_of(port: u16) -> u32 {
+    let info = Client::to(port).ask("INFO server").remove(0);
+    info.lines().find_map(|line| line.strip_prefix("process_id:")).unwrap().parse().unwrap()
+}
+
+fn refusal(folder: &Folder, options: &str) -> String {
+    let (code, output) = Up::launch(folder, options).exited();
+    assert_eq!(code, Some(1), "{options}: {output}");
+    output
+}
+
+/// Starts one cluster with each list of options in turn. Every start replicates and finds the data of the previous one.
+fn keeps_data(folder: &Folder, starts: &[&str]) {
+    for (count, options) in (1..).zip(starts) {
+        let up = Up::start(folder, &format!("{options} {ONE_SHARD}"));
+        up.wait_for_replica();
+        assert_eq!(up.cli("incr starts"), format!("{count}"), "{options}");
+        up.stop();
+    }
+}
+
+#[test]
+fn passwords_users_and_renamed_commands_do_not_lock_it_out() {
+    let (folder, port) = (Folder::new("up-users"), free_ports(2));
+    let users = format!(
+        "user default off\nuser app on >{SECRET} ~* +incr +info +cluster|slots\nuser copy on >{SECRET} +psync +replconf +ping\n"
+    );
+    folder.file("users.acl", &users);
+    let renamed = "rename-command shutdown \"\"\nrename-command cluster other\nloglevel nothing";
+    folder.file(
+        "redis.conf",
+        &format!("port {port}\ndaemonize yes\nrequirepass {SECRET}\n{renamed}"),
+    );
+    let login = format!("--port {port} --masteruser copy --masterauth {SECRET}");
+    keeps_data(
+        &folder,
+        &[
+            &format!("--port {port} --requirepass {SECRET}"),
+            &format!("{login} --aclfile users.acl"),
+            &format!("{login} {}", users.replace("user ", "--user ")),
+            "redis.conf",
+        ],
+    );
+}
+
+#[test]
+fn a_replica_that_cannot_log_in_is_shown_with_the_cure() {
+    let (folder, port) = (Folder::new("up-no-login"), free_ports(2));
+    let up =
+        Up::start(&folder, &format!("{ONE_SHARD} --port {port} --user default on >{SECRET} +@all"));
+    if cfg!(target_os = "linux") {
+        let arguments = fs::read_to_string(format!("/proc/{}/cmdline", up.child.id())).unwrap();
+        assert!(!arguments.contains(SECRET), "{arguments}");
+    }
+    let output = up.stop();
+    assert!(output.contains("NOT in sync") && output.contains("--masterauth"), "{output}");
+}
+
+#[test]
+fn the_nodes_move_to_the_address_of_each_start() {
+    let (folder, port) = (Folder::new("up-bind"), free_ports(3));
+    let mut first = true;
+    for (bind, host) in
+        [("127.0.0.2", "127.0.0.2"), ("::1", "::1"), ("localhost -::1", "127.0.0.1")]
+    {
+        if TcpListener::bind((host, 0)).is_err() {
+            continue;
+        }
+        let up = Up::start(&folder, &format!("--port {port} --replicas 0 --bind {bind}"));
+        for key in ["a", "b", "c"] {
+            let expected = if first { "" } else { "kept" };
+            assert_eq!(up.cli(&format!("set {key} kept get")), expected, "{bind}");
+        }
+        first = false;
+        until("all nodes have the address", || {
+            up.cli("cluster nodes").matches(&format!(" {host}:")).count() == 3
+        });
+        up.stop();
+    }
+}
+
+#[test]
+fn ports_count_up_and_each_node_gets_files_of_its_own() {
+    let (folder, port) = (Folder::new("up-own"), free_ports(4));
+    let place = folder.0.display();
+    let options = format!(
+        "--port {port} --cluster-port {} --cluster-announce-port {port} --cluster-enabled yes --daemonize no \
+         --unixsocket {place}/s.sock --pidfile pid --logfile {place}/all.log --cluster-config-file members.conf \
+         --availability-zone here --save 3600 1 --shutdown-on-sigint safe",
+        port + 2
+    );
+    let up = Up::start(&folder, &format!("{ONE_SHARD} {options}"));
+    up.wait_for_replica();
+    for node in [port, port + 1] {
+        assert!(up.cli("cluster nodes").contains(&format!(":{node}@{}", node + 2)));
+        assert!(folder.path(&format!("s-{node}.sock")).exists());
+        let pid = fs::read_to_string(folder.path(&format!("larder-cluster/{node}/pid"))).unwrap();
+        assert_eq!(pid.trim(), process_of(node).to_string());
+    }
+    assert!(up.stop().contains("1 shard, 1 replica each, 1 zone\n"));
+    assert!(refusal(&folder, &format!("--port {port}")).contains("cluster-config-file"));
+    keeps_data(&folder, &[&format!("--port {port} --cluster-config-file members.conf")]);
+}
+
+#[test]
+fn tls_comes_with_its_own_certificates_or_with_given_ones() {
+    let (folder, port) = (Folder::new("up-tls"), free_ports(4));
+    let files = "--tls-cert-file larder-cluster/tls/server.crt --tls-key-file larder-cluster/tls/server.key \
+                 --tls-ca-cert-file tls/ca.crt";
+    keeps_data(
+        &folder,
+        &[
+            &format!("--port {port} --tls --requirepass {SECRET}"),
+            &format!("--port 0 --tls-port {port} {files}"),
+            &format!("--port {port} --tls-port {} --tls", port + 2),
+            &format!("--port {port} --tls-port {} {files}", port + 2),
+        ],
+    );
+}
+
+#[test]
+fn the_announced_shape_is_the_one_that_runs() {
+    let (folder, port) = (Folder::new("up-shape"), free_ports(2));
+    let up = Up::start(&folder, &format!("--port {port} {ONE_SHARD}"));
+    up.wait_for_replica();
+    assert_eq!(Client::to(port + 1).ask("CLUSTER FAILOVER TAKEOVER"), ["OK"]);
+    until("the change is shown", || in_log(&folder, "has the slots 0-16383 now"));
+    up.stop();
+    for shape in ["--shards 2 --replicas 0", "--shards 2", "--replicas 0"] {
+        let said = refusal(&folder, &format!("--port {port} {shape}"));
+        assert!(said.contains("holds another cluster: 1 shard, 1 replica each"), "{said}");
+    }
+    let output = Up::start(&folder, &format!("--port {port}")).stop();
+    assert!(
+        output.contains("2 nodes in larder-cluster: 1 shard, 1 replica each, 2 zones"),
+        "{output}"
+    );
+}
+
+#[test]
+fn a_wrong_option_is_named_before_anything_is_written() {
+    let (folder, port) = (Folder::new("up-wrong"), free_ports(7));
+    folder.file("bad.conf", &format!("\nrequirepas {SECRET}\n"));
+    folder.file("bad.acl", &format!("user app on >{SECRET} +nothing\n"));
+    for (options, part) in [
+        (
+            "--shard 4",
+            "--shard is an option neither of larder up nor of the server. Did you mean --shards?",
+        ),
+        (&format!("--password {SECRET}"), "--password is"),
+        (&format!("--requirepass={SECRET}"), "Write --requirepass, a blank"),
+        (&format!("--requirepass {SECRET} {SECRET}"), "--requirepass cannot be used"),
+        (&format!("--user app >{SECRET} +nothing"), "'+nothing'"),
+        ("--maxmemory much", "--maxmemory cannot be used"),
+        ("--rename-command gett x", "rename-command"),
+        ("bad.conf", "bad.conf, line 2: 'requirepas'"),
+        ("--aclfile bad.acl", "bad.acl:1"),
+        ("--cluster-enabled no", "cluster-enabled no"),
+        ("--daemonize yes", "daemonize yes"),
+        ("--replicaof 127.0.0.1 1", "replicaof"),
+        ("--tls-cluster yes", "needs tls-port"),
+        (&format!("--tls-port {}", port + 1), "overlap"),
+        ("--tls --tls-cert-file no.crt --tls-key-file no.key --tls-ca-cert-file no.crt", "no.crt"),
+    ] {
+        let said = refusal(&folder, &format!("{options} --port {port}"));
+        assert!(said.contains(part), "{options}: {said}");
+        assert!(!folder.path("larder-cluster").exists(), "{options}");
+    }
+}
+
+#[test]
+fn a_node_that_is_paused_or_cannot_save_is_not_killed() {
+    let (folder, port) = (Folder::new("up-unsaved"), free_ports(1));
+    let options = format!("--port {port} --shards 1 --replicas 0");
+    let up = Up::start(&folder, &options);
+    assert_eq!(up.cli("set key kept"), "OK");
+    // No file can replace a folder.
+    let snapshot = folder.path(&format!("larder-cluster/{port}/dump.rdb"));
+    fs::create_dir_all(snapshot.join("in-the-way")).unwrap();
+    signal("-STOP", process_of(port));
+    signal("-INT", up.child.id());
+    until("the reason is shown", || in_log(&folder, "is still running: Error trying to save"));
+    fs::remove_dir_all(snapshot).unwrap();
+    assert_eq!(up.exited().0, Some(0));
+    let up = Up::start(&folder, &options);
+    assert_eq!(up.cli("get key"), "kept");
+    up.stop();
+}
