@@ -2,33 +2,34 @@
 
 use std::fs;
 use std::net::TcpListener;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use crate::harness::{Client, Folder, PROGRAM, in_log, until};
-use larder_testing::free_ports;
+use larder_testing::{Server, free_ports};
 
 const SECRET: &str = "hunter2";
 const ONE_SHARD: &str = "--shards 1 --replicas 1";
 
 /// A running `larder up`. Its working directory is the folder, and its output goes to the file `log` there.
 pub struct Up<'f> {
-    child: Child,
+    process: Server,
     folder: &'f Folder,
 }
 
 impl Up<'_> {
     fn launch<'f>(folder: &'f Folder, options: &str) -> Up<'f> {
         let log = fs::File::create(folder.path("log")).unwrap();
-        let words = options.split_whitespace().map(|word| if word == "''" { "" } else { word });
         let mut command = Command::new(PROGRAM);
-        command.arg("up").args(words).current_dir(&folder.0).stdin(Stdio::null());
-        Up { child: command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap(), folder }
+        command.arg("up").args(options.split_whitespace()).current_dir(&folder.0);
+        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+        // The port is among the options or in a file, and nothing here asks the harness for it.
+        Up { process: Server::launch_cluster(command, 0).unwrap(), folder }
     }
 
     pub fn start<'f>(folder: &'f Folder, options: &str) -> Up<'f> {
         let mut up = Up::launch(folder, options);
         until("the cluster is ready", || {
-            assert!(up.child.try_wait().unwrap().is_none(), "{options}: {}", up.output());
+            assert!(up.process.child.try_wait().unwrap().is_none(), "{options}: {}", up.output());
             in_log(folder, "Ctrl-C ends")
         });
         up
@@ -58,35 +59,23 @@ impl Up<'_> {
 
     /// Waits for its exit, and returns its exit code and output.
     fn exited(mut self) -> (Option<i32>, String) {
-        until("larder up has exited", || self.child.try_wait().unwrap().is_some());
+        let code = self.process.wait().unwrap().code();
         let output = self.output();
         assert!(!output.contains(SECRET), "{output}");
-        (self.child.wait().unwrap().code(), output)
+        (code, output)
     }
 
     pub fn stop(self) -> String {
-        signal("-TERM", self.child.id());
+        self.process.signal("-TERM").unwrap();
         let (code, output) = self.exited();
         assert_eq!(code, Some(0), "{output}");
         output
     }
 }
 
-impl Drop for Up<'_> {
-    fn drop(&mut self) {
-        // The nodes stop with their parent.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn signal(name: &str, process: u32) {
-    assert!(Command::new("kill").args([name, &process.to_string()]).status().unwrap().success());
-}
-
-fn process_of(port: u16) -> u32 {
+fn process_of(port: u16) -> String {
     let info = Client::to(port).ask("INFO server").remove(0);
-    info.lines().find_map(|line| line.strip_prefix("process_id:")).unwrap().parse().unwrap()
+    info.lines().find_map(|line| line.strip_prefix("process_id:")).unwrap().to_owned()
 }
 
 fn refusal(folder: &Folder, options: &str) -> String {
@@ -135,7 +124,8 @@ fn a_replica_that_cannot_log_in_is_shown_with_the_cure() {
     let up =
         Up::start(&folder, &format!("{ONE_SHARD} --port {port} --user default on >{SECRET} +@all"));
     if cfg!(target_os = "linux") {
-        let arguments = fs::read_to_string(format!("/proc/{}/cmdline", up.child.id())).unwrap();
+        let arguments =
+            fs::read_to_string(format!("/proc/{}/cmdline", up.process.child.id())).unwrap();
         assert!(!arguments.contains(SECRET), "{arguments}");
     }
     let output = up.stop();
@@ -181,7 +171,7 @@ fn ports_count_up_and_each_node_gets_files_of_its_own() {
         assert!(up.cli("cluster nodes").contains(&format!(":{node}@{}", node + 2)));
         assert!(folder.path(&format!("s-{node}.sock")).exists());
         let pid = fs::read_to_string(folder.path(&format!("larder-cluster/{node}/pid"))).unwrap();
-        assert_eq!(pid.trim(), process_of(node).to_string());
+        assert_eq!(pid.trim(), process_of(node));
     }
     assert!(up.stop().contains("1 shard, 1 replica each, 1 zone\n"));
     assert!(refusal(&folder, &format!("--port {port}")).contains("cluster-config-file"));
@@ -263,8 +253,8 @@ fn a_node_that_is_paused_or_cannot_save_is_not_killed() {
     // No file can replace a folder.
     let snapshot = folder.path(&format!("larder-cluster/{port}/dump.rdb"));
     fs::create_dir_all(snapshot.join("in-the-way")).unwrap();
-    signal("-STOP", process_of(port));
-    signal("-INT", up.child.id());
+    assert!(Command::new("kill").args(["-STOP", &process_of(port)]).status().unwrap().success());
+    up.process.signal("-INT").unwrap();
     until("the reason is shown", || in_log(&folder, "is still running: Error trying to save"));
     fs::remove_dir_all(snapshot).unwrap();
     assert_eq!(up.exited().0, Some(0));

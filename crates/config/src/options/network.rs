@@ -152,7 +152,7 @@ pub(super) static ROWS: &[Row] = &[
         "tls-key-file-pass",
         Kind::Secret,
         "",
-        "Pass phrase of the private key, which is in the form PKCS#8 then.",
+        "Pass phrase of the private key, if that is encrypted with AES or 3DES.",
     ),
     Row::new(
         "tls-client-cert-file",
@@ -175,7 +175,7 @@ pub(super) static ROWS: &[Row] = &[
         "tls-protocols",
         Kind::Text,
         "",
-        "Protocol versions allowed, TLSv1.2 and TLSv1.3, in one text; empty = both.",
+        "Protocol versions allowed, TLSv1.2 and TLSv1.3, in one text; empty = both. TLSv1 and TLSv1.1 may be named beside them, but are never offered.",
     ),
     Row::new(
         "tls-ciphers",

@@ -31,7 +31,7 @@ impl<'t> Section<'t> {
 /// All sections of a file. Text between sections is ignored: openssl writes descriptions there.
 pub fn sections(text: &str) -> Result<Vec<Section<'_>>, String> {
     let boundary = |line, start| str::strip_prefix(line, start)?.strip_suffix("-----");
-    let mut lines = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
+    let mut lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches('\u{feff}').trim());
     let mut sections = Vec::new();
     while let Some(label) = lines.find_map(|line| boundary(line, "-----BEGIN ")) {
         let mut section = Section { label, lines: Vec::new() };
