@@ -60,7 +60,10 @@ fn bash_completes_by_the_script() {
         complete("larder up --sh"),
         "--shards --shutdown-timeout --shutdown-on-sigint --shutdown-on-sigterm"
     );
-    assert_eq!(complete("larder top --"), "--user --pass --tls --cacert --cert --key --help");
+    assert_eq!(
+        complete("larder top --"),
+        "--user --pass --tls --cacert --cert --key --key-pass --help"
+    );
     assert_eq!(complete("larder completions z"), "zsh");
 }
 
