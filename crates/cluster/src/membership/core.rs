@@ -23,6 +23,7 @@ use super::stats::Stats;
 use crate::bus::Address;
 use crate::node_id::NodeId;
 use crate::nodes_conf::{ConfError, NodesConf};
+use crate::slot_set::SlotSet;
 
 /// What a node begins with.
 #[derive(Clone, Debug, Default)]
@@ -59,6 +60,8 @@ pub struct Core {
     pub(super) forgotten: BTreeMap<NodeId, Millis>,
     /// Slots on their way here that their source has given up while nobody claims them, and since when.
     pub(super) abandoned: BTreeMap<Slot, Millis>,
+    /// On a replica: importing slots that SETSLOT NODE has given to its primary.
+    pub(super) promised: SlotSet,
     /// Slots that come here, or to this replica's primary, whole.
     pub(super) imports: Vec<Import>,
     /// Slots that have left this shard, while their keys may still be here.
@@ -106,6 +109,7 @@ impl Core {
             last_vote_epoch: 0,
             forgotten: BTreeMap::new(),
             abandoned: BTreeMap::new(),
+            promised: SlotSet::new(),
             imports: Vec::new(),
             departed: Departed::default(),
             presumed: None,

@@ -9,6 +9,7 @@ use super::core::Core;
 use super::event::SlotChange;
 use super::node::NodeKey;
 use crate::node_id::NodeId;
+use crate::slot_set::SlotSet;
 
 /// A slot that its source gave up is taken when nobody has claimed it for so long: whoever got it instead says so at once.
 const ABANDONED_MS: i64 = 300;
@@ -187,6 +188,7 @@ impl Core {
             return;
         };
         let named = |id: &str| self.members.find(id).map(|node| node.key);
+        self.promised.remove(slot);
         match change {
             SlotChange::Migrating(id) => {
                 if let Some(node) = named(id) {
@@ -198,9 +200,10 @@ impl Core {
                     self.members.importing.insert(slot, node);
                 }
             }
-            // Until the primary claims the slot it is on its way: should the primary die now, this node waits for the source to
-            // give it up.
-            SlotChange::Node(id) if named(id) == Some(primary) => {}
+            // The slot stays open here until the primary claims it.
+            SlotChange::Node(id) if named(id) == Some(primary) => {
+                self.promised.insert(slot);
+            }
             SlotChange::Stable | SlotChange::Node(_) => {
                 self.members.migrating.remove(&slot);
                 self.members.importing.remove(&slot);
@@ -208,6 +211,18 @@ impl Core {
         }
         self.save_unsynced();
         self.topology_changed();
+    }
+
+    /// Completes the SETSLOT NODE commands of the primary that this node has replaced. That primary may have saved a claim that
+    /// nobody heard. If the slots stayed open, it would win them with its old data when it returns.
+    pub(super) fn take_promised_slots(&mut self) {
+        for slot in std::mem::take(&mut self.promised).iter() {
+            let source = self.members.importing.get(&slot).copied();
+            if source.is_some() && source == self.members.owner(slot) {
+                self.members.importing.remove(&slot);
+                self.members.assign(slot, Some(self.members.me.key));
+            }
+        }
     }
 
     /// A full copy tells all slots that are on the move.
@@ -218,6 +233,7 @@ impl Core {
         self.members.migrating.clear();
         self.members.importing.clear();
         self.imports.clear();
+        self.promised = SlotSet::new();
         for entry in text.split(',') {
             let Some(at) = entry.find(['<', '>']) else { continue };
             let (number, rest) = entry.split_at(at);

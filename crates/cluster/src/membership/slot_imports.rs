@@ -221,6 +221,7 @@ impl Core {
 
     /// Ends what a primary left behind that this node has replaced, or its own earlier process.
     pub(super) fn inherit_imports(&mut self) {
+        self.take_promised_slots();
         for Import { about, stage } in self.imports.clone() {
             if stage.is_complete() {
                 self.set_stage(about.name, self.undecided(UNDECIDED_MS));

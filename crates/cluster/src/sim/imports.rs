@@ -280,6 +280,27 @@ fn no_write_is_lost_when_the_last_step_goes_wrong() {
 }
 
 #[test]
+fn a_replica_completes_the_setslot_of_a_target_that_died_unheard() {
+    let mut world = form(39, 3, 6, false);
+    let [source, target] = [SOURCE, TARGET].map(|node| id(&world, node).to_string());
+    world.command(SOURCE, Command::SetSlot(0, SlotChange::Migrating(target.clone())));
+    world.weather.cuts.extend((0..6).map(|node| (TARGET, node)));
+    for change in [SlotChange::Importing(source), SlotChange::Node(target)] {
+        world.handle(HEIR, Event::PrimarySetSlot(0, change.clone()));
+        world.command(TARGET, Command::SetSlot(0, change));
+    }
+    replace_target(&mut world);
+    world.weather.cuts.clear();
+    world.start(TARGET);
+    for _ in 0..300 {
+        run(&mut world, 10);
+        assert!(!world.serves(TARGET, 0), "it lacks what its replica has taken meanwhile");
+    }
+    assert!(world.serves(HEIR, 0));
+    world.check_agreement().unwrap();
+}
+
+#[test]
 fn a_target_keeps_a_complete_import_while_the_source_is_silent() {
     let mut world = form(36, 3, 6, false);
     let name = begin(&mut world);
