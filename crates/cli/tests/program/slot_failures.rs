@@ -77,6 +77,20 @@ fn a_source_resumes_its_writes_when_the_target_dies_in_the_last_step() {
 }
 
 #[test]
+fn a_source_that_gives_its_last_slots_to_an_empty_node_becomes_its_replica() {
+    let (folder, source) = (Folder::new("move-last"), free_ports(3));
+    let (_nodes, target) = (join(&folder, source, 3), source + 2);
+    assert_eq!(ask(source, "SET b 1"), "OK");
+    begin(source, "0 8191", target);
+    assert_eq!(wait_for_end(target).0, "success");
+    until("the target serves the key", || ask(target, "GET b") == "1");
+    until("the source replicates it", || {
+        ask(source, "INFO replication").contains("master_link_status:up")
+            && ask(source, "DBSIZE") == "1"
+    });
+}
+
+#[test]
 fn a_move_waits_for_the_replica_of_the_target() {
     let (folder, source) = (Folder::new("move-replica"), free_ports(3));
     let (_nodes, target, replica) = (join(&folder, source, 3), source + 1, source + 2);
@@ -129,6 +143,14 @@ fn clients_that_wait_for_a_migrated_key_are_woken() {
     let redirect = format!("ASK 3300 127.0.0.1:{target}");
     assert_eq!([group, single], [&*redirect; 2]);
     assert!(both.starts_with("TRYAGAIN"), "{both}");
+
+    let mut reader = send(source, "XREAD BLOCK 0 STREAMS {b}stays $");
+    until("it waits", || ask(source, "INFO clients").contains("blocked_clients:1"));
+    let mut transaction = Client::to(source);
+    transaction.ask("MULTI");
+    transaction.ask(&format!("MIGRATE 127.0.0.1 {target} {{b}}stays 0 60000"));
+    assert_eq!(transaction.ask("EXEC"), ["OK"]);
+    assert_eq!(reply_to(&mut reader), redirect);
 }
 
 #[test]

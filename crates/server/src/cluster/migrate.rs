@@ -19,6 +19,7 @@ use super::in_flight::Claim;
 use super::peer::{Peer, PeerError};
 use super::slots;
 use crate::by_slot;
+use crate::dispatch::Ready;
 use crate::execution::{self, Recording};
 use crate::request::Request;
 use crate::server::{Server, now};
@@ -165,6 +166,15 @@ pub fn run_alone(
     let migration = Migration { server, db, wanted, claim, was_replica: false };
     migration.send(&moving, |_, arrived| {
         arrived.iter().for_each(|one| delete(one.key));
+        if let Some(shared) = server.myself()
+            && server.cluster.is_on()
+            && server.blocked.keys() > 0
+        {
+            // Clients that wait for the keys can be redirected only after this exclusive section.
+            let moved: Vec<Ready> =
+                arrived.iter().map(|one| Ready { db, key: one.key.to_vec() }).collect();
+            slots::in_background(server, move || slots::redirect_waiting_for(&shared, &moved));
+        }
         Ok(())
     })
 }

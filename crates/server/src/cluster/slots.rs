@@ -174,6 +174,7 @@ pub fn redirect_waiting_for(server: &Server, moved: &[Ready]) {
             }
         }
     });
+    server.wake_all();
 }
 
 fn unblock(server: &Server, client: &Client, waiter: &Arc<Waiter>, fault: &CommandError) {
