@@ -249,7 +249,8 @@ fn last_step(mut world: World, mishap: Mishap) -> Result<(), String> {
     world.check_coverage()?;
     world.check_agreement()?;
     let owner = (0..6).find(|node| world.serves(*node, 0)).unwrap();
-    match [SOURCE, SOURCE_HEIR].iter().find(|node| owner % 3 != SOURCE && has_data(&world, **node))
+    let is_foreign = |node: &usize| world.nodes[*node].shard != world.nodes[owner].shard;
+    match [SOURCE, SOURCE_HEIR].into_iter().filter(is_foreign).find(|node| has_data(&world, *node))
     {
         Some(node) => Err(format!("node {node} keeps the keys of a slot that has moved")),
         None => Ok(()),
