@@ -36,6 +36,7 @@ fn messages() -> Vec<Vec<u8>> {
         paused: false,
         force_vote: false,
         reads_extensions: true,
+        status: 0,
     };
     let about = |node: &str| Gossip {
         id: id(node),

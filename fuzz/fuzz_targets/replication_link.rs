@@ -55,6 +55,7 @@ fuzz_target!(|bytes: &[u8]| {
         auth: (how & 1 != 0).then(|| (None, "secret".to_owned())),
         position: (how & 2 != 0).then_some(position),
         failover: how & 4 != 0,
+        in_cluster: how & 16 != 0,
         timeout_ms: 1000,
         version: "8.1.0".to_owned(),
         ..LinkConfig::default()

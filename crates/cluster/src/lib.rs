@@ -6,8 +6,10 @@
 //! - [`bus`]: its wire format.
 //! - [`nodes_conf`]: what a node remembers over a restart.
 //! - [`routing`]: what the data plane needs to know of the cluster.
+//! - [`fence`]: whether a node may still answer a request.
 
 pub mod bus;
+pub mod fence;
 pub mod membership;
 pub mod node_id;
 pub mod nodes_conf;

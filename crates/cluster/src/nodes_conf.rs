@@ -15,6 +15,7 @@
 //! | `nodeFields ID,name=value...` | the fields of a node that only Valkey knows, on a `vars` line of its own |
 //! | `import NAME:SOURCE:SLOTS` | slots that come here whole |
 //! | `importComplete NAME` | all data of that import is here |
+//! | `syncedHistory ID` | the replication ID under which this replica was last in sync with its primary |
 //! | `departed SLOTS` | slots that have left the shard, and whose keys are to be deleted |
 
 use std::fmt::Write as _;
@@ -24,6 +25,7 @@ use thiserror::Error;
 
 use crate::bus::{flags, is_address, is_name};
 use crate::node_id::NodeId;
+use crate::replication::ReplicationId;
 use crate::slot_import::{SlotImport, parse_slots, render_slots};
 use crate::slot_set::SlotSet;
 
@@ -45,6 +47,8 @@ pub struct NodesConf {
     pub complete_imports: Vec<NodeId>,
     /// Slots that have left the shard, and whose keys are to be deleted.
     pub departed: SlotSet,
+    /// On a replica: the replication ID under which it was last in sync with its primary; all zeros before the first sync.
+    pub synced_history: Option<ReplicationId>,
     /// Variables that this version does not know. They are not kept.
     pub skipped: Vec<String>,
 }
@@ -165,6 +169,9 @@ impl NodesConf {
                 self.current_epoch = number()?;
             } else if name.eq_ignore_ascii_case("lastVoteEpoch") {
                 self.last_vote_epoch = number()?;
+            } else if name == "syncedHistory" {
+                let id = ReplicationId::parse(value.as_bytes()).ok_or("a bad replication ID")?;
+                self.synced_history = Some(id);
             } else if name == "import" {
                 self.imports.push(SlotImport::parse(value).ok_or("a bad import of slots")?);
             } else if name == "importComplete" {
@@ -209,6 +216,9 @@ impl NodesConf {
             "vars currentEpoch {} lastVoteEpoch {}",
             self.current_epoch, self.last_vote_epoch
         );
+        if let Some(id) = self.synced_history {
+            let _ = write!(text, " syncedHistory {id}");
+        }
         for import in &self.imports {
             let _ = write!(text, " import {import}");
         }

@@ -28,7 +28,7 @@ pub enum DownReason {
     /// This node itself stood still for longer than half of the node timeout. It must hear a majority again first,
     /// since it may have been replaced meanwhile.
     StoodStill,
-    /// This primary started without data while its replicas have some. One of them is to take over.
+    /// This primary started without data, or with less than a replica has. Such a replica is to take over.
     LostData,
 }
 
@@ -51,11 +51,6 @@ pub enum Role {
     Replica {
         /// Id of the primary.
         primary: NodeId,
-        /// Whether the data held here may be thrown away for a full copy of this primary's. `false` until the bus has
-        /// confirmed that the primary is still the same node, with no less data than before. Ask the newest table each
-        /// time when the primary answers `+FULLRESYNC`; if `false`, close the connection and try again later. A
-        /// partial resynchronisation and a node without data need no permission.
-        may_discard_data: bool,
     },
 }
 

@@ -141,7 +141,7 @@ pub fn ask(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), 
     if ending.is_wanted() {
         return if options.now { come(server, options, dirty) } else { Ok(()) };
     }
-    if (options.failover || !options.now) && server.cluster.is_on() && handover::begin(server) {
+    if handover::begin(server, options.failover || !options.now) {
         let (offset, until) = (server.journal.end(), now().saturating_add(HANDOVER_MS));
         let handover = Some(Handover { until, done: None });
         *ending.run.lock() = Some(Run { options, until, offset, handover, waiters: Vec::new() });
@@ -229,6 +229,10 @@ pub fn tick(server: &Server) {
 /// Looks how a handover goes; false while it goes on.
 fn hand_over(server: &Server) -> bool {
     let moment = now();
+    if !server.shutdown.is_wanted() {
+        return true;
+    }
+    let is_hopeless = !handover::is_running(server) && !handover::has_succeeded(server);
     let ended = {
         let mut run = server.shutdown.run.lock();
         let Some(handover) = run.as_mut().and_then(|run| run.handover.as_mut()) else {
@@ -237,7 +241,8 @@ fn hand_over(server: &Server) -> bool {
         if handover.done.is_none() && server.replication.is_replica() {
             handover.done = Some(moment);
         }
-        handover.done.map_or(handover.until <= moment, |done| moment.since(done) >= REDIRECT_MS)
+        let gives_up = is_hopeless || handover.until <= moment;
+        handover.done.map_or(gives_up, |done| moment.since(done) >= REDIRECT_MS)
     };
     if ended {
         server.exclusively(|states| {
@@ -335,6 +340,7 @@ fn tell_of_replicas(server: &Server) {
 
 /// The server goes on, and whoever waited for its end is told.
 fn call_off(server: &Server) {
+    handover::abort(server);
     let Some(run) = server.shutdown.run.lock().take() else { return };
     server.shutdown.underway.store(false, Ordering::Release);
     server.refresh_pause();

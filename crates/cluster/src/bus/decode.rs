@@ -59,7 +59,7 @@ fn read_header(port: u16, bytes: &mut Bytes<'_>) -> Option<(Header, u16)> {
     let other_port = bytes.u16()?;
     let bus_port = bytes.u16()?;
     let flags = bytes.u16()?;
-    let &[state, marks, _, _] = bytes.take(4)? else { return None };
+    let &[state, marks, _, status] = bytes.take(4)? else { return None };
     let header = Header {
         current_epoch,
         config_epoch,
@@ -76,6 +76,7 @@ fn read_header(port: u16, bytes: &mut Bytes<'_>) -> Option<(Header, u16)> {
         paused: marks & 1 != 0,
         force_vote: marks & 2 != 0,
         reads_extensions: marks & 4 != 0,
+        status,
     };
     // The count means something only to those who know extensions.
     let extensions = if header.reads_extensions { extensions } else { 0 };

@@ -75,6 +75,27 @@ pub mod flags {
     pub const PRIMARY_FAILED: u16 = 8192;
 }
 
+/// Bits of the last byte of the header, in which a Larder node reports its state. Redis, Valkey and earlier versions of Larder
+/// send 0 there and ignore it.
+pub mod status {
+    /// The sender fills this byte in.
+    pub const PRESENT: u8 = 1;
+    /// A replica whose replication link is up.
+    pub const REPLICATING: u8 = 2;
+    /// A replica that stands for election if its primary has failed.
+    pub const ELIGIBLE: u8 = 4;
+    /// A replica that has more data than its primary restarted with.
+    pub const AHEAD: u8 = 8;
+    /// A primary that has restarted and does not serve yet.
+    pub const RECOVERING: u8 = 16;
+    /// A primary that has accepted a write since it started.
+    pub const WRITTEN: u8 = 32;
+    /// A primary that asks to be replaced.
+    pub const RESIGNING: u8 = 64;
+    /// The sender is shutting down.
+    pub const ENDING: u8 = 128;
+}
+
 /// Numbers of message types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -186,6 +207,8 @@ pub struct Header {
     pub force_vote: bool,
     /// The sender reads extensions.
     pub reads_extensions: bool,
+    /// See [`status`].
+    pub status: u8,
 }
 
 /// The text of an address, held in place: a heartbeat of a large cluster has hundreds.

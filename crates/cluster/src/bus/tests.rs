@@ -22,6 +22,7 @@ fn header() -> Header {
         paused: true,
         force_vote: false,
         reads_extensions: true,
+        status: status::PRESENT | status::ENDING,
     }
 }
 

@@ -131,6 +131,7 @@ impl Core {
         }
         let key = node.key;
         self.follow(key);
+        self.give_up_kept_data();
         ok()
     }
 
@@ -193,7 +194,7 @@ impl Core {
         let was_replica = self.members.me.is_replica();
         self.end_manual_failover();
         self.election = None;
-        self.begin_following();
+        self.begin_following(Some(0));
         self.members.me.role = NodeRole::Primary;
         if was_replica {
             // It leaves the shard of its primary.

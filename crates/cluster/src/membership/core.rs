@@ -8,12 +8,12 @@ use larder_base::{Rng, Slot};
 use super::action::{Action, CommandError, LogLevel};
 use super::arriving::Import;
 use super::departed::Departed;
-use super::election::Election;
+use super::election::{Abstention, Election};
 use super::event::{Command, DataReport, Event};
 use super::faults::Faults;
 use super::following::Following;
 use super::links::Links;
-use super::manual_failover::ManualFailover;
+use super::manual_failover::{Handover, ManualFailover};
 use super::members::Members;
 use super::node::NodeKey;
 use super::output::Output;
@@ -71,7 +71,12 @@ pub struct Core {
     pub(super) election: Option<Election>,
     /// Elections that were lost in a row.
     pub(super) lost_elections: u32,
+    /// Why this replica does not stand for election, and when that was logged.
+    pub(super) abstained: Option<(Abstention, Millis)>,
     pub(super) manual: ManualFailover,
+    /// The server is shutting down.
+    pub(super) ending: bool,
+    pub(super) handover: Option<Handover>,
     pub(super) following: Following,
     pub(super) availability: Availability,
     pub(super) stats: Stats,
@@ -115,7 +120,10 @@ impl Core {
             presumed: None,
             election: None,
             lost_elections: 0,
+            abstained: None,
             manual: ManualFailover::default(),
+            ending: false,
+            handover: None,
             following: Following::default(),
             availability: Availability::new(now),
             stats: Stats::default(),
@@ -144,7 +152,8 @@ impl Core {
         core.claim_slots_of_own_keys();
         let is_alone = core.members.others().next().is_none();
         core.presumed = (is_alone && core.members.me.is_voter()).then(Presumed::default);
-        core.look_for_lost_data();
+        core.begin_recovery();
+        core.resume_following();
         core.settle();
         Ok(core)
     }
@@ -170,6 +179,8 @@ impl Core {
             Event::Accepted { link, peer, local } => self.link_accepted(link, peer, local),
             Event::Received { link, bytes } => self.link_received(link, bytes),
             Event::Data(report) => self.data_reported(report),
+            Event::Source(source) => self.source_reached(source),
+            Event::Shutdown(step) => self.shutdown_step(step),
             Event::Publish { channel, message, sharded } => {
                 self.publish(&channel, &message, sharded);
             }
@@ -235,6 +246,7 @@ impl Core {
         let source = report.source.as_ref().map(|(host, port)| (host.as_str(), *port));
         report.primary_link_up &= source == wanted;
         let before = std::mem::replace(&mut self.data, report);
+        self.history_reported(&before);
         self.replication_reported(&before);
         self.manual_failover_reported();
     }

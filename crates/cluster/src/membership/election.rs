@@ -9,6 +9,9 @@ use larder_base::time::Millis;
 
 use super::action::LogLevel;
 use super::core::Core;
+use super::log_phrases::{
+    ELECTION_DELAYED, ELECTION_STARTED, ELECTION_WON, VOTE_DENIED, VOTE_GRANTED,
+};
 use super::node::{Health, Node, NodeKey};
 use crate::bus::{Body, Header, Kind, flags};
 use crate::node_id::NodeId;
@@ -42,6 +45,16 @@ pub(super) struct Election {
     epoch: Option<u64>,
     ends: Millis,
     votes: BTreeSet<NodeKey>,
+}
+
+/// Why a replica does not stand for election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Abstention {
+    Forbidden,
+    ShuttingDown,
+    OldData,
+    NoData,
+    PrimaryIsBack,
 }
 
 /// What decides the order among the replicas of one primary, best first.
@@ -82,7 +95,7 @@ impl Core {
                 self.schedule_election(manual);
             }
             Some(_) => self.ask_for_votes(),
-            None if !manual && self.rank_has_worsened() => {}
+            None if !manual && (self.postpone_for_last_writes() || self.rank_has_worsened()) => {}
             None => {
                 self.current_epoch = self.current_epoch.saturating_add(1);
                 let epoch = self.current_epoch;
@@ -90,50 +103,10 @@ impl Core {
                     election.epoch = Some(epoch);
                 }
                 self.save_epochs();
-                self.log(
-                    LogLevel::Warning,
-                    format!("Starting a failover election for epoch {epoch}."),
-                );
+                self.log(LogLevel::Warning, format!("{ELECTION_STARTED} {epoch}."));
                 self.ask_for_votes();
             }
         }
-    }
-
-    fn wants_to_replace_primary(&self, manual: bool) -> bool {
-        let Some(primary) = self.members.me.primary().and_then(|key| self.members.get(key)) else {
-            return false;
-        };
-        let needed = primary.is_failed() || self.following.lost_data;
-        !primary.slots.is_empty()
-            && (manual
-                || (needed
-                    && !self.settings.replica_no_failover
-                    && self.has_recent_data()
-                    && !self.is_empty_beside_better()))
-    }
-
-    /// Whether the data is not older than `cluster-replica-validity-factor` allows.
-    fn has_recent_data(&self) -> bool {
-        let factor = i64::from(self.settings.replica_validity_factor);
-        let ping = i64::try_from(self.settings.replication_ping_ms).unwrap_or(i64::MAX);
-        let allowed = ping.saturating_add(self.timeout().saturating_mul(factor + 1));
-        let heard = self.data.primary_last_heard;
-        factor == 0 || heard.is_some_and(|heard| self.since(heard) <= allowed)
-    }
-
-    /// A replica without data never competes with one that has some, nor with a failed primary, which may come back with it: it
-    /// would have to throw it away.
-    fn is_empty_beside_better(&self) -> bool {
-        let primary = self.members.me.primary().and_then(|key| self.members.get(key));
-        let mut better = self.rivals().chain(primary.filter(|node| node.is_failed()));
-        self.shard_offset() == 0 && better.any(|node| node.offset.is_some_and(|offset| offset > 0))
-    }
-
-    /// The other replicas of the same primary that may ask for votes.
-    fn rivals(&self) -> impl Iterator<Item = &Node> {
-        let me = &self.members.me;
-        let replicas = me.primary().into_iter().flat_map(|key| self.members.replicas_of(key));
-        replicas.filter(|node| node.key != me.key && node.is_ok() && !node.no_failover)
     }
 
     fn standing(&self, node: &Node, offset: u64) -> Standing {
@@ -180,7 +153,7 @@ impl Core {
     }
 
     fn schedule_election(&mut self, manual: bool) {
-        let forced = manual || self.following.lost_data;
+        let forced = manual || self.outranks_primary();
         let unit = self.delay_unit();
         let (rank, wait) = if manual { (0, 0) } else { self.rank() };
         // Candidates of several shards could outbid each other for ever, so each loss makes the draw wider.
@@ -201,7 +174,7 @@ impl Core {
             votes: BTreeSet::new(),
         });
         let line = format!(
-            "Start of election delayed for {delay} milliseconds (rank #{rank}, offset {}).",
+            "{ELECTION_DELAYED} {delay} milliseconds (rank #{rank}, offset {}).",
             self.shard_offset()
         );
         self.log(LogLevel::Warning, line);
@@ -209,6 +182,10 @@ impl Core {
         let to: Vec<NodeKey> = self.rivals().map(|node| node.key).collect();
         let body = self.heartbeat(Kind::Pong, None);
         self.broadcast(&to, &body);
+        // A primary that still runs stops serving when it gets this ping, and reports its last offset.
+        if let Some(primary) = self.members.me.primary().filter(|_| !manual) {
+            self.send_ping(primary, Kind::Ping);
+        }
         if delay == 0 {
             self.pursue_election();
         }
@@ -237,6 +214,15 @@ impl Core {
         election.ends = election.next_step.saturating_add(lasts);
     }
 
+    fn postpone_for_last_writes(&mut self) -> bool {
+        let (waits, unit) = (self.awaits_last_writes(), self.delay_unit());
+        if let Some(election) = self.election.as_mut().filter(|_| waits) {
+            election.next_step = self.now.saturating_add(unit);
+            election.ends = election.ends.saturating_add(unit);
+        }
+        waits
+    }
+
     /// Offsets of other replicas may have come since the delay was chosen.
     fn rank_has_worsened(&mut self) -> bool {
         let (rank, wait) = self.rank();
@@ -247,7 +233,9 @@ impl Core {
         election.rank = rank;
         election.next_step = self.now.saturating_add(wait);
         election.ends = election.ends.saturating_add(wait);
-        let line = format!("Replica rank updated to #{rank}, added {wait} milliseconds of delay.");
+        let line = format!(
+            "Another replica turns out to be better placed. This one now has rank #{rank} and waits {wait} ms longer."
+        );
         self.log(LogLevel::Warning, line);
         true
     }
@@ -266,7 +254,9 @@ impl Core {
     }
 
     pub(super) fn vote_received(&mut self, voter: NodeKey, voter_epoch: u64) {
-        let counts = self.members.get(voter).is_some_and(Node::is_voter);
+        // The primary serves again as soon as this replica has reported that it no longer stands.
+        let counts = self.members.get(voter).is_some_and(Node::is_voter)
+            && self.wants_to_replace_primary(self.manual.may_elect());
         let quorum = self.members.quorum();
         let Some(election) = &mut self.election else { return };
         let Some(epoch) = election.epoch.filter(|epoch| counts && voter_epoch >= *epoch) else {
@@ -276,9 +266,9 @@ impl Core {
         if election.votes.len() < quorum {
             return;
         }
-        self.log(LogLevel::Warning, "Failover election won: I'm the new master.".to_owned());
         self.members.me.config_epoch = epoch;
-        let line = format!("configEpoch set to {epoch} after successful failover");
+        let line =
+            format!("{ELECTION_WON}: this node is now the primary, with config epoch {epoch}.");
         self.log(LogLevel::Warning, line);
         self.replace_primary();
     }
@@ -291,35 +281,40 @@ impl Core {
         let Some(node) = self.members.get(candidate) else { return };
         let id = node.id;
         if let Err(reason) = self.check_candidate(node, request) {
-            self.log(LogLevel::Warning, format!("Failover auth denied to {id}: {reason}"));
+            self.log(LogLevel::Warning, format!("{VOTE_DENIED} {id}: {reason}"));
             // Its primary may have taken a new epoch just before it was gone: then this node is the one to tell it.
             self.correct(candidate, request);
             return;
         }
         self.last_vote_epoch = self.current_epoch;
         self.save_epochs();
+        if let Some(node) = self.members.get_linked_mut(candidate) {
+            node.voted_for = Some(self.now);
+        }
         self.send_to(candidate, Body::Vote);
-        let line = format!("Failover auth granted to {id} for epoch {}", self.current_epoch);
+        let line = format!("{VOTE_GRANTED} {id} for epoch {}", self.current_epoch);
         self.log(LogLevel::Warning, line);
     }
 
     fn check_candidate(&self, node: &Node, request: &Header) -> Result<(), String> {
         let (asked, current) = (request.current_epoch, self.current_epoch);
         if asked < current {
-            return Err(format!("reqEpoch ({asked}) < curEpoch({current})"));
+            return Err(format!(
+                "it asks for epoch {asked}, and the cluster has reached epoch {current}"
+            ));
         }
         if self.last_vote_epoch == current {
-            return Err(format!("already voted for epoch {current}"));
+            return Err(format!("this node has given its one vote of epoch {current}"));
         }
         if node.is_primary() {
-            return Err("it is a master node".to_owned());
+            return Err("only a replica can be elected".to_owned());
         }
         let Some(primary) = node.primary().and_then(|key| self.members.get(key)) else {
-            return Err("I don't know its master".to_owned());
+            return Err("its primary is not known here".to_owned());
         };
-        let resigned = primary.key == self.members.me.key && self.has_lost_data();
+        let resigned = primary.key == self.members.me.key && self.is_resigning();
         if !primary.is_failed() && !request.force_vote && !resigned {
-            return Err("its master is up".to_owned());
+            return Err("its primary has not failed".to_owned());
         }
         if request.offset == 0 && !request.force_vote && self.knows_better(node, primary) {
             return Err("another replica has the data".to_owned());
@@ -329,7 +324,9 @@ impl Core {
             let epoch = owner.map_or(0, |owner| owner.config_epoch);
             if epoch > request.config_epoch && !self.members.unclaimed.contains(slot) {
                 let (slot, asked) = (slot.get(), request.config_epoch);
-                return Err(format!("slot {slot} epoch ({epoch}) > reqEpoch ({asked})"));
+                return Err(format!(
+                    "it claims slot {slot} with epoch {asked}, and the owner has epoch {epoch}"
+                ));
             }
         }
         Ok(())

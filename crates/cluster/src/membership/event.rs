@@ -6,6 +6,7 @@ use larder_base::time::Millis;
 
 use super::settings::Settings;
 use crate::node_id::NodeId;
+use crate::replication::{Position, ReplicationId, Source};
 use crate::slot_import::SlotImport;
 use crate::slot_set::SlotSet;
 
@@ -54,6 +55,11 @@ pub enum Event {
     /// is opened again), one before each [`Command`], and one at once after [`Action::PauseWrites`](super::Action::PauseWrites)
     /// took effect and when the offset of [`Action::AwaitOffset`](super::Action::AwaitOffset) is reached.
     Data(DataReport),
+    /// On a replica: the replication link has reached this server. Send an [`Event::Data`] before, and call
+    /// [`Core::check_source`](super::Core::check_source) afterwards.
+    Source(Source),
+    /// The server is asked to shut down, or goes on after all.
+    Shutdown(ShutdownStep),
     /// A client published a message that the other nodes' subscribers are to get.
     Publish {
         /// The channel.
@@ -94,6 +100,17 @@ pub enum Event {
     },
 }
 
+/// How a shutdown concerns the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShutdownStep {
+    /// It begins, and a primary hands its slots over first: see [`Core::is_handing_over`](super::Core::is_handing_over).
+    HandOver,
+    /// It begins without a handover.
+    Begun,
+    /// It does not take place.
+    Aborted,
+}
+
 /// State of the data plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DataReport {
@@ -102,6 +119,12 @@ pub struct DataReport {
     /// Replication offset: on a primary the end of its stream; on a replica what it has applied, also while the link is
     /// down, and 0 until its first full synchronisation with anybody is complete.
     pub offset: u64,
+    /// The replication ID that `offset` belongs to.
+    pub history: Option<ReplicationId>,
+    /// The position that the files named from which this process loaded its data.
+    pub loaded: Option<Position>,
+    /// Whether this process has accepted a write of a client.
+    pub written: bool,
     /// On a replica: host and port of the node that it copies from, as [`Action::Follow`](super::Action::Follow) named them.
     pub source: Option<(String, u16)>,
     /// On a replica: whether it is connected to that node and in step with the stream.

@@ -7,7 +7,7 @@ use super::action::LogLevel;
 use super::core::Core;
 use super::members::Members;
 use super::node::{Health, Node, NodeKey};
-use crate::bus::{Body, Kind};
+use crate::bus::{Body, Kind, status};
 use crate::node_id::NodeId;
 
 /// A report counts for so many node timeouts.
@@ -41,8 +41,41 @@ impl Core {
         let asked = node.ping_sent?.saturating_add(self.timeout() / 2);
         let silent = asked.max(heard.saturating_add(self.timeout()));
         // A process that has ended is not waited for as long as one that may only be slow; but it may be started again at once.
-        let ended = node.refused.map(|at| at.saturating_add(self.timeout() / REFUSED_SHARE));
+        // Failing a primary early that nobody can replace would only take the other shards down.
+        let refused = node.refused.filter(|_| node.replaceable);
+        let ended = refused.map(|at| self.ended_from(at));
         Some(ended.map_or(silent, |ended| ended.min(silent)))
+    }
+
+    /// After which moment a process counts as ended whose port has refused connections since `refused`.
+    pub(super) fn ended_from(&self, refused: Millis) -> Millis {
+        refused.saturating_add(self.timeout() / REFUSED_SHARE)
+    }
+
+    /// Whether a running replica could replace this primary.
+    pub(super) fn has_successor(&self, primary: &Node) -> bool {
+        self.members.replicas_of(primary.key).any(|node| match node.key == self.members.me.key {
+            true => self.abstention().is_none(),
+            false => node.may_stand() && node.is_ok() && node.refused.is_none(),
+        })
+    }
+
+    /// Whether an election may be under way to replace this primary, which failed at `since`.
+    fn is_being_replaced(&self, primary: &Node, since: Millis) -> bool {
+        // By then the news of the failure has reached the replicas.
+        let known_from = since.saturating_add(self.timeout() / 10);
+        let may_be_electing = |node: &Node| {
+            if node.key == self.members.me.key {
+                return self.abstention().is_none();
+            }
+            let is_running = node.is_ok() && node.refused.is_none();
+            let is_up_to_date =
+                node.reports(status::PRESENT) && node.data_received > Some(known_from);
+            let stands = if is_up_to_date { node.is_candidate() } else { node.may_stand() };
+            // A replica that is out of reach may have won with this node's vote.
+            stands && (is_running || node.voted_for >= Some(since))
+        };
+        primary.is_resigning() || self.members.replicas_of(primary.key).any(may_be_electing)
     }
 
     /// When the next node may have to be suspected.
@@ -124,7 +157,9 @@ impl Core {
             let node = members.get(key).filter(|node| node.health == Health::Suspected);
             node.is_some_and(|node| node.reporters as usize >= wanted)
         };
-        if !agreed(&self.members) {
+        // A node that has just been heard again is about to answer, and may be serving already.
+        if !agreed(&self.members) || !self.members.get(key).is_some_and(|node| self.is_silent(node))
+        {
             return;
         }
         let oldest = self.now.saturating_add(-self.timeout() * REPORT_TIMEOUTS);
@@ -155,6 +190,11 @@ impl Core {
     /// A member says that a majority agrees.
     pub(super) fn fail_received(&mut self, sender: NodeKey, failed: NodeId) {
         let Some(key) = self.members.key_of(failed) else { return };
+        if key == sender
+            && let Some(node) = self.members.get_mut(key)
+        {
+            node.resigned = true;
+        }
         let Some(sender) = self.members.get(sender).map(Node::title) else { return };
         if key == self.members.me.key {
             // They do not hear this node, and a replica may be taking over.
@@ -170,17 +210,24 @@ impl Core {
     /// A failed node answers again.
     pub(super) fn reachable_again(&mut self, key: NodeKey, since: Millis) {
         let old = self.since(since) > self.timeout() * UNDO_TIMEOUTS;
+        let contested =
+            self.members.get(key).is_some_and(|node| self.is_being_replaced(node, since));
         let Some(node) = self.members.get_mut(key) else { return };
         let why = match (node.is_voter(), old) {
-            // A replica may be about to take its slots over.
-            (true, false) => return,
+            (true, false) if contested => return,
+            (true, false) => "it is reachable again and no replica is replacing it.",
             (true, true) => "is reachable again and nobody is serving its slots after some time.",
             (false, _) if node.is_replica() => "replica is reachable again.",
             (false, _) => "master without slots is reachable again.",
         };
         node.health = Health::Ok;
+        node.resigned = false;
         let line = format!("Clear FAIL state for node {}: {why}", node.title());
         self.log(LogLevel::Notice, line);
         self.nodes_changed();
+        if self.members.me.primary() == Some(key) {
+            // The others keep the failure while they take this replica for a candidate.
+            self.broadcast_pong();
+        }
     }
 }

@@ -1,26 +1,67 @@
-//! Guards the data of a replica against its own primary. A primary that was restarted without its data, or with older data,
-//! would make its replicas copy that and throw the better copy away. So after the replication link broke, a full
-//! synchronisation is allowed only when the bus has shown that the primary is the same node and has no less data than before.
-//! If it has less, the replica asks for votes to replace it.
+//! Protects the data of a replica. A full sync deletes that data, so the replica first needs proof that the server at the other end
+//! is its primary, and that this primary has not restarted with less data.
+//!
+//! A primary of this version gives the proof on the replication link ([`Source::Described`]). For any other primary the offset in
+//! its answers on the bus is the proof.
 
 use larder_base::time::Millis;
 
 use super::action::LogLevel;
 use super::core::Core;
 use super::event::{DataReport, LinkId};
-use super::node::NodeKey;
-use crate::bus::{Header, Kind};
+use super::node::{Node, NodeKey};
+use crate::bus::{Header, Kind, status};
+use crate::node_id::NodeId;
+use crate::replication::{PrimaryDescription, ReplicationId, Source};
+
+/// The offset of data that belongs to this shard but cannot be compared: it outranks an empty node and nothing else.
+const SOME_DATA: u64 = 1;
+
+/// Why a replica does not sync with the server that it has reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SyncRefusal {
+    /// Another node has the primary's address.
+    #[error("node {0} answers at this address, and it is not the primary of this replica")]
+    WrongNode(NodeId),
+    /// The primary has lost data that this replica has.
+    #[error(
+        "the primary has restarted with less data than this replica has, so this replica keeps its data. If no failover follows, \
+         send CLUSTER FAILOVER FORCE to this replica to serve its data, or CLUSTER REPLICATE with the primary's ID to discard it"
+    )]
+    PrimaryBehind,
+    /// The proof has not arrived yet.
+    #[error(
+        "the full sync is postponed until the cluster bus confirms that the primary has its data"
+    )]
+    Unconfirmed,
+}
+
+/// How the primary's data compares with this replica's since the replication link broke.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Comparison {
+    #[default]
+    Unknown,
+    /// The primary has everything that this replica has.
+    Complete,
+    /// It has restarted with less.
+    Behind,
+    /// It has restarted with less and has accepted writes since. Only an operator can choose between the two.
+    Diverged,
+}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Following {
-    /// This replica was in step with its present primary once.
-    synced: bool,
-    /// The data here is another shard's, until the first copy from the present primary is complete.
-    pub foreign: bool,
-    /// The primary has shown that it still has its data since the link broke.
-    confirmed: bool,
-    /// It has shown that it has not.
-    pub lost_data: bool,
+    /// The replication ID under which this replica was last in sync with its present primary. It is saved in nodes.conf.
+    pub history: Option<ReplicationId>,
+    /// When the replication stream last brought something.
+    pub last_in_sync: Option<Millis>,
+    /// Until the next sync, only so much of the offset is known to be part of the primary's history.
+    offset_max: Option<u64>,
+    /// A failover or an operator has chosen the present primary, and this replica has not synced with it yet.
+    reassigned: bool,
+    comparison: Comparison,
+    /// The server that the replication link has reached last.
+    source: Option<Source>,
     /// Answers on this link count only from this number on: older ones are to pings from before the link broke.
     doubt: Option<(LinkId, u64)>,
     /// Since when the primary has to show that it has its data.
@@ -28,32 +69,188 @@ pub(super) struct Following {
 }
 
 impl Core {
-    /// This node got a new primary: that is a decision of the cluster or of a user, and its data counts.
-    pub(super) fn begin_following(&mut self) {
-        self.following = Following::default();
+    /// This node has a new primary, or none. `common` is the offset up to which both are known to have the same data.
+    pub(super) fn begin_following(&mut self, common: Option<u64>) {
+        self.following = Following {
+            history: Some(ReplicationId::NONE),
+            last_in_sync: self.following.last_in_sync,
+            offset_max: Some(common.unwrap_or(SOME_DATA)),
+            reassigned: true,
+            ..Following::default()
+        };
+    }
+
+    /// At the start of a replica: the loaded offset counts only if the file is from the history that nodes.conf names. An older
+    /// file may be from another shard, or from a time when this node was a primary and took writes that nobody else has.
+    pub(super) fn resume_following(&mut self) {
+        let Some(primary) = self.followed_node() else { return };
+        let keys = &self.data.slots_with_keys;
+        let is_foreign = !keys.is_empty() && !keys.intersects(&primary.slots);
+        let is_current = |id| self.following.history.is_none_or(|saved| saved == id);
+        self.following.offset_max = Some(match self.data.loaded {
+            Some(loaded) if !is_foreign && is_current(loaded.id) => loaded.offset.0.max(SOME_DATA),
+            _ if is_foreign || keys.is_empty() => 0,
+            _ => SOME_DATA,
+        });
+        self.following.last_in_sync = self.data.primary_last_heard;
+    }
+
+    /// CLUSTER REPLICATE names the present primary: the operator gives up the data that this replica was keeping.
+    pub(super) fn give_up_kept_data(&mut self) {
+        if matches!(self.following.comparison, Comparison::Behind | Comparison::Diverged) {
+            self.begin_following(Some(0));
+            self.save_epochs();
+        }
+    }
+
+    /// The primary of this replica.
+    pub(super) fn followed_node(&self) -> Option<&Node> {
+        self.members.get(self.members.me.primary()?)
     }
 
     /// How far this node is in the history of its shard, as elections count it.
-    pub(super) const fn shard_offset(&self) -> u64 {
-        if self.following.foreign { 0 } else { self.data.offset }
+    pub(super) fn shard_offset(&self) -> u64 {
+        if !self.members.me.is_replica() {
+            return self.recovery_offset().unwrap_or(self.data.offset);
+        }
+        self.data.offset.min(self.following.offset_max.unwrap_or(u64::MAX))
     }
 
-    /// Whether the data here may be replaced by a full copy of the primary's.
-    #[must_use]
-    pub fn may_discard_data(&self) -> bool {
-        self.data.slots_with_keys.is_empty() || !self.following.synced || self.following.confirmed
+    fn has_data_to_keep(&self) -> bool {
+        self.shard_offset() > 0 && !self.data.slots_with_keys.is_empty()
+    }
+
+    /// Whether this replica may send PSYNC to the server of the last [`Event::Source`](super::Event::Source).
+    ///
+    /// # Errors
+    /// Why it must close the link and try again later.
+    pub fn check_source(&self) -> Result<(), SyncRefusal> {
+        let expected = self.followed_node().map(|node| node.id);
+        let reached = self.following.source.and_then(|source| source.node());
+        if let Some(other) = reached.filter(|id| Some(*id) != expected) {
+            return Err(SyncRefusal::WrongNode(other));
+        }
+        let keeps = match self.following.comparison {
+            Comparison::Unknown | Comparison::Complete => false,
+            Comparison::Behind | Comparison::Diverged => self.has_data_to_keep(),
+        };
+        if keeps && self.may_a_replica_take_over() {
+            return Err(SyncRefusal::PrimaryBehind);
+        }
+        Ok(())
+    }
+
+    /// Whether the data here may be replaced by a full sync from that server.
+    ///
+    /// # Errors
+    /// As [`Core::check_source`].
+    pub fn check_full_sync(&self) -> Result<(), SyncRefusal> {
+        self.check_source()?;
+        let is_identified = self.following.source.is_some_and(|source| source.node().is_some());
+        let needs_no_more = self.following.reassigned || !self.has_data_to_keep();
+        if self.following.comparison == Comparison::Unknown && !(is_identified && needs_no_more) {
+            return Err(SyncRefusal::Unconfirmed);
+        }
+        Ok(())
+    }
+
+    /// Whether some replica could replace a primary that is behind. If none can, the primary's data is all that the shard will
+    /// ever serve.
+    fn may_a_replica_take_over(&self) -> bool {
+        let Some(primary) = self.followed_node().filter(|node| node.is_voter()) else {
+            return false;
+        };
+        // A Redis primary that has loaded its AOF reports offset 0 with all its data. So the offset alone is not enough to let
+        // a replica with old data prevail.
+        let has_keys = matches!(self.following.source, Some(Source::Other { keys: Some(1..), .. }));
+        let may_stand = !self.settings.replica_no_failover && (!has_keys || self.has_recent_data());
+        may_stand || self.rivals().any(|node| node.may_stand() && node.offset > primary.offset)
+    }
+
+    /// Whether this replica has more data than its restarted primary, which is to be replaced although it answers.
+    pub(super) fn outranks_primary(&self) -> bool {
+        let Some(primary) = self.followed_node() else { return false };
+        // Other kinds of primaries do not resign. The replica decides, unless its data is old and the primary has some.
+        let is_empty = matches!(self.following.source, Some(Source::Other { keys: Some(0), .. }));
+        let decides = !primary.reports(status::PRESENT)
+            && self.is_ahead_of_primary()
+            && (is_empty || self.has_recent_data());
+        (primary.is_resigning() || decides)
+            && primary.offset.is_some_and(|offset| offset < self.shard_offset())
+    }
+
+    pub(super) fn is_ahead_of_primary(&self) -> bool {
+        self.following.comparison == Comparison::Behind
+    }
+
+    /// The replication link has reached a server.
+    pub(super) fn source_reached(&mut self, source: Source) {
+        // A description proves something about one connection only.
+        if let Some(Source::Described(_)) = self.following.source.replace(source)
+            && self.following.comparison == Comparison::Complete
+        {
+            self.following.comparison = Comparison::Unknown;
+        }
+        let Some(primary) = self.followed_node() else { return };
+        let key = primary.key;
+        match source {
+            Source::Described(description) if description.node == primary.id => {
+                self.compare_with(&description);
+            }
+            Source::Described(_) => {}
+            Source::Other { .. } => self.send_ping(key, Kind::Ping),
+        }
+    }
+
+    fn compare_with(&mut self, primary: &PrimaryDescription) {
+        if self.following.comparison == Comparison::Diverged {
+            return;
+        }
+        self.following.doubted = None;
+        let is_same_history = self.data.history == Some(primary.history);
+        let lower = primary.restarted_at.filter(|at| at.0 < self.shard_offset());
+        match lower.filter(|_| !is_same_history && self.has_data_to_keep()) {
+            Some(offset) => self.primary_is_behind(offset.0),
+            None => self.following.comparison = Comparison::Complete,
+        }
+    }
+
+    fn primary_is_behind(&mut self, offset: u64) {
+        if std::mem::replace(&mut self.following.comparison, Comparison::Behind)
+            == Comparison::Behind
+        {
+            return;
+        }
+        let line = format!(
+            "The primary has restarted with less data (offset {offset}) than this replica has (offset {}).",
+            self.shard_offset()
+        );
+        self.log(LogLevel::Warning, line);
+        // The primary resigns when it sees the status in this ping.
+        if let Some(key) = self.members.me.primary() {
+            self.send_ping(key, Kind::Ping);
+        }
     }
 
     pub(super) fn replication_reported(&mut self, before: &DataReport) {
         let Some(primary) = self.members.me.primary() else { return };
-        let may_discard = self.may_discard_data();
-        if self.data.primary_link_up {
-            self.following = Following { synced: true, confirmed: true, ..Following::default() };
+        let is_up = self.data.primary_link_up;
+        // Bytes of a handshake say nothing about the age of the data.
+        if is_up || before.primary_link_up {
+            self.following.last_in_sync = self.data.primary_last_heard;
+        }
+        if is_up {
+            if self.following.history != self.data.history {
+                self.save_epochs();
+            }
+            let (history, last_in_sync) = (self.data.history, self.following.last_in_sync);
+            self.following = Following { history, last_in_sync, ..Following::default() };
         } else if before.primary_link_up {
             self.doubt_primary(primary);
+        }
+        if is_up != before.primary_link_up {
             self.send_ping(primary, Kind::Ping);
         }
-        self.output.table_changed |= may_discard != self.may_discard_data();
     }
 
     /// The replication link or the bus link to the primary broke.
@@ -65,8 +262,10 @@ impl Core {
         let pings = link.and_then(|id| Some((id, self.links.get(id)?.pings)));
         self.following.doubt = pings;
         self.following.doubted = Some(self.now);
-        self.following.confirmed = false;
-        self.output.table_changed = true;
+        let is_described = matches!(self.following.source, Some(Source::Described(_)));
+        if self.following.comparison == Comparison::Complete && !is_described {
+            self.following.comparison = Comparison::Unknown;
+        }
     }
 
     /// The primary answered a ping.
@@ -75,27 +274,31 @@ impl Core {
         let stale =
             matches!(self.following.doubt, Some((link, pings)) if link == id && answers <= pings);
         let still_primary = header.replica_of.is_none();
-        if self.members.me.primary() != Some(key)
-            || self.data.primary_link_up
-            || self.following.confirmed
-            || stale
-            || !still_primary
-        {
+        if self.members.me.primary() != Some(key) || stale || !still_primary {
             return;
         }
-        self.output.table_changed = true;
-        // The link is down, so the own offset stands still, and a primary is never behind its replicas.
-        if header.offset >= self.data.offset || !self.following.synced {
-            self.following.confirmed = true;
-            self.following.lost_data = false;
-            self.following.doubted = None;
-        } else if !self.following.lost_data && !self.data.slots_with_keys.is_empty() {
-            self.following.lost_data = true;
-            let line = format!(
-                "The primary {} came back with less data (offset {}) than this replica has ({}). Asking for its replacement.",
-                header.sender, header.offset, self.data.offset
-            );
-            self.log(LogLevel::Warning, line);
+        self.following.doubted = None;
+        if self.data.primary_link_up {
+            return;
+        }
+        let is_own_kind = header.status & status::PRESENT != 0;
+        // The link is down, so the own offset is constant, and a primary is never behind its replicas.
+        let has_all = header.offset >= self.shard_offset() || !self.has_data_to_keep();
+        match self.following.comparison {
+            Comparison::Complete | Comparison::Diverged => {}
+            Comparison::Behind if is_own_kind => {
+                if header.status & status::WRITTEN != 0 {
+                    self.following.comparison = Comparison::Diverged;
+                    self.following.offset_max = Some(SOME_DATA);
+                }
+            }
+            Comparison::Unknown | Comparison::Behind => {
+                if has_all || self.following.reassigned {
+                    self.following.comparison = Comparison::Complete;
+                } else if !is_own_kind {
+                    self.primary_is_behind(header.offset);
+                }
+            }
         }
     }
 }

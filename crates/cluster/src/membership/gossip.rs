@@ -20,7 +20,7 @@ impl Core {
     /// The gossip of a member.
     pub(super) fn gossip_received(&mut self, sender: NodeKey, gossip: &[Gossip]) {
         let votes = self.members.get(sender).is_some_and(|node| node.is_voter());
-        let precise = self.ping_interval() >= GOSSIPED_PONG_MS_MIN;
+        let precise = self.ping_interval() >= GOSSIPED_PONG_MS_MIN && !self.pings_everybody();
         let (mut unknown, mut place) = (Vec::new(), 0);
         for entry in gossip {
             let Some(key) = self.members.next_key_of(entry.id, &mut place) else {

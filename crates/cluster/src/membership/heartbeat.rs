@@ -5,7 +5,7 @@ use larder_base::time::Millis;
 use super::core::Core;
 use super::event::LinkId;
 use super::node::{Health, Node, NodeKey};
-use crate::bus::{Body, ExtensionSet, Gossip, Header, Kind, flags};
+use crate::bus::{Body, ExtensionSet, Gossip, Header, Kind, flags, status};
 
 /// What this node can read, as header flags.
 const OWN_ABILITIES: u16 = flags::EXTENSIONS | flags::LIGHT_PUBLISH | flags::LIGHT_MODULE;
@@ -41,7 +41,22 @@ impl Core {
             paused: self.is_paused_for_failover(),
             force_vote: self.election.as_ref().is_some_and(|election| election.forced),
             reads_extensions: true,
+            status: self.status(),
         }
+    }
+
+    fn status(&self) -> u8 {
+        let is_replica = self.members.me.is_replica();
+        let bits = [
+            (status::REPLICATING, is_replica && self.data.primary_link_up),
+            (status::ELIGIBLE, is_replica && self.abstention().is_none()),
+            (status::AHEAD, is_replica && self.is_ahead_of_primary()),
+            (status::RECOVERING, self.is_recovering()),
+            (status::WRITTEN, self.data.written),
+            (status::RESIGNING, self.is_resigning()),
+            (status::ENDING, self.ending),
+        ];
+        bits.iter().filter(|(_, is_set)| *is_set).fold(status::PRESENT, |all, (bit, _)| all | bit)
     }
 
     /// PING or MEET on the node's outbound link.
@@ -104,7 +119,10 @@ impl Core {
         // fault.
         let lost = self.members.lost().take(if self.is_cut_off() { wanted } else { usize::MAX });
         let mut gossip = Vec::with_capacity(wanted + lost.size_hint().1.unwrap_or(0));
-        gossip.extend(told.take(wanted).chain(lost).map(gossip_about));
+        // A primary that is back must learn that it counts as failed: an election may be under way.
+        let failed_receiver = to.and_then(|key| self.members.get(key));
+        let failed_receiver = failed_receiver.filter(|node| node.is_failed() && node.is_voter());
+        gossip.extend(told.take(wanted).chain(lost).chain(failed_receiver).map(gossip_about));
         gossip
     }
 }

@@ -135,10 +135,23 @@ impl Core {
     pub(super) fn link_refused(&mut self, id: LinkId) {
         let now = self.now;
         let key = self.links.get(id).and_then(|link| link.node);
+        let node = key.and_then(|key| self.members.get(key));
+        let replaceable = node.is_some_and(|node| !node.is_voter() || self.has_successor(node));
         if let Some(node) = key.and_then(|key| self.members.get_linked_mut(key)) {
             node.refused.get_or_insert(now);
+            node.replaceable = replaceable;
         }
         self.drop_link(id);
+    }
+
+    /// Whether the outbound link to a node is established.
+    pub(super) fn is_linked(&self, node: &Node) -> bool {
+        node.outbound.and_then(|id| self.links.get(id)).is_some_and(|link| link.established)
+    }
+
+    /// Whether a node answers promptly, whatever the cluster thinks of it.
+    pub(super) fn is_in_contact(&self, node: &Node) -> bool {
+        self.is_linked(node) && node.ping_sent.is_none_or(|at| self.since(at) <= self.timeout() / 4)
     }
 
     /// Closes a link.

@@ -5,7 +5,7 @@ use larder_base::time::Millis;
 
 use super::action::{Action, CommandError, LogLevel};
 use super::core::Core;
-use super::event::{FailoverKind, LinkId};
+use super::event::FailoverKind;
 use super::node::NodeKey;
 use crate::bus::{Body, Kind};
 
@@ -24,7 +24,25 @@ pub(super) struct ManualFailover {
     ready: bool,
 }
 
+/// The handover of a primary that shuts down.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Handover {
+    /// The replica that is to take over.
+    pub target: Option<NodeKey>,
+    /// This primary has reported its own failure.
+    pub resigned: bool,
+}
+
 impl ManualFailover {
+    pub const fn is_running(&self) -> bool {
+        self.until.is_some()
+    }
+
+    /// On the primary: the replica for which writes are paused.
+    pub const fn replica(&self) -> Option<NodeKey> {
+        self.replica
+    }
+
     /// Whether the replica may ask for votes though its primary works.
     pub const fn may_elect(&self) -> bool {
         self.until.is_some() && self.ready
@@ -76,7 +94,7 @@ impl Core {
     }
 
     /// A replica asks this primary to pause.
-    pub(super) fn pause_for_failover(&mut self, _: LinkId, replica: NodeKey) {
+    pub(super) fn pause_for_failover(&mut self, replica: NodeKey) {
         let node = self.members.get(replica);
         let Some(id) =
             node.filter(|node| node.primary() == Some(self.members.me.key)).map(|n| n.id)

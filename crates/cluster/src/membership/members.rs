@@ -12,6 +12,7 @@ use larder_base::time::Millis;
 use super::node::{Node, NodeKey, NodeRole};
 use super::overview::{Overview, Shares};
 use super::settings::Settings;
+use crate::bus::Header;
 use crate::node_id::NodeId;
 use crate::routing::RoutingNode;
 use crate::slot_set::SlotSet;
@@ -222,10 +223,14 @@ impl Members {
         }
     }
 
-    /// A node told its replication offset.
-    pub fn take_offset(&mut self, key: NodeKey, offset: u64) {
+    /// A node reported its replication offset and its status.
+    pub fn take_status(&mut self, key: NodeKey, header: &Header) {
         if let Some(node) = self.index_of(key).and_then(|index| self.others.get_mut(index)) {
-            node.offset = Some(offset);
+            node.offset = Some(header.offset);
+            node.status = header.status;
+            if header.replica_of.is_some() {
+                node.replica_offset = node.offset;
+            }
         }
     }
 
@@ -306,16 +311,15 @@ impl Members {
         }
     }
 
-    /// A node has answered. `fresh`: a ping that was sent after this node began to rejoin.
-    pub fn take_answer(&mut self, key: NodeKey, now: Millis, fresh: bool) {
-        if fresh
-            && self.get(key).is_some_and(|node| !node.heard)
+    /// A node has answered. `confirms`: a ping that was sent after this node began to rejoin, and without an objection.
+    pub fn take_answer(&mut self, key: NodeKey, now: Millis, confirms: bool) {
+        if self.get(key).is_some_and(|node| node.heard != confirms)
             && let Some(index) = self.index_of(key)
         {
             self.forget_share(index);
         }
         if let Some(node) = self.in_turn_at_once(key) {
-            node.heard |= fresh;
+            node.heard = confirms;
             node.meet = false;
             node.ping_sent = None;
             node.pong_received = Some(now);

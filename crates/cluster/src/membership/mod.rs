@@ -4,8 +4,8 @@
 //! # How to drive the core
 //!
 //! 1. Load the data first. Then make the core with the text of nodes.conf (if there is one), the options, a first
-//!    [`DataReport`] and a random seed: `Core::new(settings, start, now)`. Open the bus port only then. A core that was given
-//!    no data but finds slots in nodes.conf hands them to a replica that still has the data.
+//!    [`DataReport`] and a random seed: `Core::new(settings, start, now)`. Open the bus port only then. A core that finds
+//!    its slots in nodes.conf hands them to a replica that has more data.
 //! 2. Pass each [`Event`] to `core.handle(now, event)`, then execute what `core.poll()` returns until it is `None`, **strictly
 //!    in order**: an [`Action::Persist`] must be on disk before the actions behind it begin.
 //! 3. `now` is the wall clock of the start plus the time since by a clock that never jumps and goes on while the machine
@@ -14,9 +14,9 @@
 //!    [`Event::Data`] before it.
 //! 5. Give the table of [`Action::Route`] to the workers. It answers who owns a slot, whether this node serves, and where to
 //!    redirect.
-//! 6. After each `handle`, store `core.write_deadline()` in an atomic. A worker answers a write only while its own clock is
-//!    before that moment; else the reply is `CLUSTERDOWN`. A process that was stopped and continues thereby refuses writes
-//!    until the core has run again, and the core says when they are allowed.
+//! 6. After each `handle`, store `core.deadline()` and `core.routing()`, before any action is executed. Workers pass both to
+//!    [`fence`](crate::fence). A process that was paused, or that cannot write nodes.conf, thereby refuses reads and writes
+//!    until the core has run again.
 //! 7. Each link has a [`SendQueue`]. [`Event::Received`] takes bytes as they come.
 //!
 //! Commands of operators are events, too; their reply is an action, so that it comes after all that they changed was saved.
@@ -24,6 +24,7 @@
 
 mod action;
 mod arriving;
+mod candidacy;
 mod commands;
 mod core;
 mod departed;
@@ -33,8 +34,10 @@ mod failure;
 mod faults;
 mod following;
 mod gossip;
+mod handover;
 mod heartbeat;
 mod links;
+mod log_phrases;
 mod manual_failover;
 mod members;
 mod node;
@@ -46,6 +49,7 @@ mod publish;
 mod queries;
 mod query;
 mod receive;
+mod recovery;
 mod replica_migration;
 mod restore;
 mod send_queue;
@@ -58,8 +62,12 @@ mod tick;
 
 pub use action::{Action, CommandError, Frame, Lane, Lasting, LogLevel};
 pub use core::{Core, Start};
-pub use event::{Command, DataReport, Event, FailoverKind, Fault, LinkId, SlotChange};
+pub use event::{
+    Command, DataReport, Event, FailoverKind, Fault, LinkId, ShutdownStep, SlotChange,
+};
+pub use following::SyncRefusal;
 pub use query::{Asker, Query, Value};
+pub use recovery::NotReady;
 pub use send_queue::{CONTROL_BYTES_MAX, QueueFull, SendQueue};
 pub use settings::{EndpointType, Settings};
 

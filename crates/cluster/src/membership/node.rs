@@ -6,7 +6,7 @@ use larder_base::time::Millis;
 
 use super::event::LinkId;
 use super::settings::{EndpointType, Settings};
-use crate::bus::{Address, ExtensionSet, Extensions, flags};
+use crate::bus::{Address, ExtensionSet, Extensions, flags, status};
 use crate::node_id::NodeId;
 use crate::routing::{Ports, RoutingNode};
 use crate::slot_set::SlotSet;
@@ -67,6 +67,8 @@ pub(super) struct Node {
     pub bus_port: u16,
     /// Flags of its last header.
     pub peer_flags: u16,
+    /// [`status`] bits of its last header.
+    pub status: u8,
     pub no_failover: bool,
     /// It has or had replicas, so others' spare replicas may move to it.
     pub had_replicas: bool,
@@ -80,6 +82,16 @@ pub(super) struct Node {
     pub config_epoch: u64,
     /// Replication offset, and whether it was told since this process started.
     pub offset: Option<u64>,
+    /// The last offset that it reported as a replica. After its promotion, the old primary's data is the same up to there.
+    pub replica_offset: Option<u64>,
+    /// When the last ping was sent that it answered without regarding this node as failed.
+    pub answered: Option<Millis>,
+    /// When this node last voted for it.
+    pub voted_for: Option<Millis>,
+    /// It has reported its own failure.
+    pub resigned: bool,
+    /// When it last refused a connection, it had no slots or a replica that could take them.
+    pub replaceable: bool,
     /// What its heartbeats say besides the header. `forgotten` is always empty.
     pub about: Extensions,
     /// The nodes that it reports as failing, ascending, and when it last did.
@@ -110,6 +122,7 @@ impl Node {
             bus_port: 0,
             about: Extensions::default(),
             peer_flags: 0,
+            status: 0,
             role: NodeRole::Unknown,
             health: Health::Ok,
             handshake: false,
@@ -119,6 +132,11 @@ impl Node {
             had_replicas: false,
             config_epoch: 0,
             offset: None,
+            replica_offset: None,
+            answered: None,
+            voted_for: None,
+            resigned: false,
+            replaceable: false,
             slots: SlotSet::new(),
             ping_sent: None,
             pong_received: None,
@@ -171,6 +189,26 @@ impl Node {
 
     pub fn is_ok(&self) -> bool {
         self.health == Health::Ok
+    }
+
+    /// Whether its last header had this [`status`] bit.
+    pub const fn reports(&self, bit: u8) -> bool {
+        self.status & bit != 0
+    }
+
+    /// Whether this replica would stand for election, as far as that is known.
+    pub const fn may_stand(&self) -> bool {
+        !self.no_failover && (!self.reports(status::PRESENT) || self.reports(status::ELIGIBLE))
+    }
+
+    /// Whether this replica regards its primary as failed, and would replace it.
+    pub const fn is_candidate(&self) -> bool {
+        self.peer_flags & flags::PRIMARY_FAILED != 0 && self.may_stand()
+    }
+
+    /// Whether this primary asks to be replaced.
+    pub const fn is_resigning(&self) -> bool {
+        if self.reports(status::PRESENT) { self.reports(status::RESIGNING) } else { self.resigned }
     }
 
     /// The address that clients are told.

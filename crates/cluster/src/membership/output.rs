@@ -263,10 +263,7 @@ impl Core {
         table.imports = self.imports.iter().map(|import| import.about.clone()).collect();
         table.departed = self.departed.slots.clone();
         match me.primary().and_then(|key| self.members.get(key)) {
-            Some(primary) => {
-                let may_discard_data = self.may_discard_data();
-                table.role = Role::Replica { primary: primary.id, may_discard_data };
-            }
+            Some(primary) => table.role = Role::Replica { primary: primary.id },
             None => table.own_slots = me.slots.clone(),
         }
         table

@@ -254,8 +254,8 @@ impl Core {
         }
         self.end_manual_failover();
         self.election = None;
-        self.begin_following();
-        self.following.foreign = !in_shard;
+        let promoted_at = self.members.get(primary).and_then(|node| node.replica_offset);
+        self.begin_following(if in_shard { promoted_at } else { Some(0) });
         self.save_now();
         self.topology_changed();
     }

@@ -4,7 +4,9 @@ use super::action::{Action, LogLevel};
 use super::core::Core;
 use super::event::LinkId;
 use super::node::{Health, Node, NodeKey, NodeRole};
-use crate::bus::{Address, Body, Decoded, Extensions, Gossip, Header, Kind, Message, flags};
+use crate::bus::{
+    Address, Body, Decoded, Extensions, Gossip, Header, Kind, Message, flags, status,
+};
 use crate::node_id::NodeId;
 
 /// Most nodes that greeted this one and have not answered yet. Anybody who reaches the bus port can greet.
@@ -23,7 +25,7 @@ impl Core {
             Decoded::Light(body) => {
                 if let Some(key) = self.links.get(link).and_then(|link| link.node) {
                     self.heard_from(key);
-                    self.receive_body(link, key, None, body);
+                    self.receive_body(key, None, body);
                 }
             }
             Decoded::Full(Message { header, body }) => self.receive_full(link, &header, body),
@@ -50,7 +52,7 @@ impl Core {
                 self.stats.count_received(kind);
                 self.heartbeat_received(link, sender, header, kind, &gossip, extensions);
             }
-            (body, Some(key)) => self.receive_body(link, key, Some(header), body),
+            (body, Some(key)) => self.receive_body(key, Some(header), body),
             (_, None) => {}
         }
     }
@@ -83,7 +85,7 @@ impl Core {
             // A restarted node hears it again before it serves; a vote is saved for itself.
             self.save_soon();
         }
-        self.members.take_offset(key, header.offset);
+        self.members.take_status(key, header);
         let Some(node) = self.members.get(key) else { return };
         let newer = header.replica_of.is_none() && header.config_epoch > node.config_epoch;
         let no_failover = header.flags & flags::NOFAILOVER != 0;
@@ -100,10 +102,22 @@ impl Core {
         if header.paused {
             self.primary_paused(key, header.offset);
         }
+        if header.replica_of == Some(self.members.me.id) {
+            self.own_replica_reported(key);
+        }
+    }
+
+    fn own_replica_reported(&mut self, key: NodeKey) {
+        let Some(replica) = self.members.get(key) else { return };
+        if replica.reports(status::AHEAD) && self.yields_to(replica) {
+            self.resign();
+        } else if replica.is_candidate() && !self.is_cut_off() {
+            self.doubt_own_role();
+        }
     }
 
     /// Messages other than heartbeats, from members.
-    fn receive_body(&mut self, link: LinkId, key: NodeKey, header: Option<&Header>, body: Body) {
+    fn receive_body(&mut self, key: NodeKey, header: Option<&Header>, body: Body) {
         if let Body::Heartbeat { .. } = body {
             return;
         }
@@ -125,7 +139,10 @@ impl Core {
             }
             (Body::ManualFailover, Some(header)) => {
                 self.learn_role(key, header);
-                self.pause_for_failover(link, key);
+                match self.members.me.primary() == Some(key) {
+                    true => self.handover_requested(),
+                    false => self.pause_for_failover(key),
+                }
             }
             (
                 Body::ManualFailover
@@ -163,7 +180,15 @@ impl Core {
         }
         let Some(key) = sender else { return };
         if kind == Kind::Pong && matches!(link, LinkId::Outbound(_)) {
-            self.ping_answered(link, key);
+            self.ping_answered(link, key, gossip);
+        } else if kind == Kind::Ping
+            && self
+                .members
+                .get(key)
+                .is_some_and(|node| node.is_failed() && node.ping_sent.is_none())
+        {
+            // Only its answer clears the failure, and it may be waiting for that.
+            self.send_ping(key, Kind::Ping);
         }
         self.learn_about(key, extensions);
         let followed = self.members.get(key).and_then(Node::primary);
@@ -350,11 +375,17 @@ impl Core {
     }
 
     /// A ping on an outbound link was answered.
-    fn ping_answered(&mut self, link: LinkId, key: NodeKey) {
+    fn ping_answered(&mut self, link: LinkId, key: NodeKey, gossip: &[Gossip]) {
         let Some(counts) = self.links.get_mut(link) else { return };
         counts.answers += 1;
         let fresh = counts.answers > counts.old_answers;
-        self.members.take_answer(key, self.now, fresh);
+        let created = counts.created;
+        let confirms = fresh && !self.objects(key, gossip);
+        let asked = self.members.get(key).and_then(|node| node.ping_sent);
+        self.members.take_answer(key, self.now, confirms);
+        if confirms {
+            self.renew_lease(key, asked.map_or(created, |asked| asked.max(created)));
+        }
         let Some(node) = self.members.get(key) else { return };
         match node.health {
             Health::Ok => {}

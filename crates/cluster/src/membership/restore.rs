@@ -37,6 +37,7 @@ impl Core {
             imports: self.imports.iter().map(|import| import.about.clone()).collect(),
             complete_imports: complete.map(|import| import.about.name).collect(),
             departed: self.departed.slots.clone(),
+            synced_history: self.following.history.filter(|_| self.members.me.is_replica()),
             skipped: Vec::new(),
         }
     }
@@ -108,6 +109,7 @@ impl Core {
         }
         self.current_epoch = conf.current_epoch.max(self.members.epoch_max());
         self.last_vote_epoch = conf.last_vote_epoch;
+        self.following.history = conf.synced_history;
         let import = |about: SlotImport| match conf.complete_imports.contains(&about.name) {
             true => Import { about, stage: Stage::Complete },
             false => Import { about, stage: Stage::Arriving },

@@ -142,7 +142,7 @@ impl Core {
 
     /// Whether this node's view is recent enough to take a new epoch or delete keys. A primary that was away may have been replaced.
     pub(super) fn is_in_majority(&self) -> bool {
-        self.now < self.write_deadline()
+        self.now < self.deadline()
     }
 
     fn take_greatest_epoch(&mut self, name: NodeId) {

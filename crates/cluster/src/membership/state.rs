@@ -1,36 +1,62 @@
 //! Whether this node serves. A primary that was away (it has just started, was cut off with a minority, or stood still) may
 //! have been replaced meanwhile without knowing it. So it serves again only when a majority of the primaries with slots, and
-//! its own replicas, have answered a ping that was sent after its return.
+//! its own replicas, have answered a ping that was sent after its return, and do not regard it as failed.
 
 use larder_base::Slot;
 use larder_base::time::Millis;
 
 use super::action::LogLevel;
 use super::core::Core;
-use super::node::{Node, NodeKey};
-use crate::bus::{Body, Kind};
+use super::node::{Health, Node, NodeKey};
+use crate::bus::{Gossip, Kind, flags, status};
 use crate::routing::{ClusterState, DownReason};
 
 /// A replica that does not answer holds its primary's return up for the node timeout, within these bounds.
 const WAIT_MS_MIN: i64 = 500;
 const WAIT_MS_MAX: i64 = 5000;
 
-/// A primary that hears no majority stops to take writes this part of the node timeout before it would suspect them.
-const WRITE_MARGIN: i64 = 10;
+/// A primary that gets no answers from a majority stops serving this part of the node timeout before they can suspect it.
+const LEASE_MARGIN: i64 = 10;
 
-/// A primary that started without data waits so long for nodes that have failed.
+/// A restarted primary waits so long for nodes that had failed before.
 const FAILED_NODE_MS: i64 = 1000;
+/// A Redis replica does not report that it is holding an election. One that began before the restart is over after this time.
+const UNSEEN_ELECTION_MS: i64 = 2000;
 
 #[derive(Clone, Debug)]
 pub(super) struct Availability {
     pub state: ClusterState,
     /// Since when this node asks for the others' view, and why.
     rejoining: Option<(Millis, DownReason)>,
+    /// Since when a majority has answered that.
+    majority_since: Option<Millis>,
     in_minority: bool,
-    /// Since when this primary looks for a replica that still has its data.
-    lost_data: Option<Millis>,
-    /// When it last told the others to replace it.
-    resigned: Option<Millis>,
+    /// Set as long as this node is the primary that it was at its start.
+    pub recovery: Option<Recovery>,
+}
+
+/// What a primary started with, and how far it has compared that with its replicas.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Recovery {
+    /// The offset of the loaded data.
+    pub offset: u64,
+    /// It loaded no key of its slots.
+    pub empty: bool,
+    pub started: Millis,
+    pub stage: RecoveryStage,
+    /// Replicas that report no status are still expected to take over.
+    pub trusts_other_kinds: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RecoveryStage {
+    Checking,
+    Resigning {
+        since: Millis,
+        /// When it last reported its own failure.
+        reported: Option<Millis>,
+    },
+    Done,
 }
 
 impl Availability {
@@ -38,18 +64,18 @@ impl Availability {
         Availability {
             state: ClusterState::Down(DownReason::Starting),
             rejoining: Some((now, DownReason::Starting)),
+            majority_since: None,
             in_minority: false,
-            lost_data: None,
-            resigned: None,
+            recovery: None,
         }
     }
 }
 
 impl Core {
-    /// Until when workers may answer writes without this core having been asked again. It ends before the others can have
-    /// agreed that this node does not answer, so that there are no two primaries for a slot where all links of this node are cut.
+    /// Until when workers may answer reads and writes without this core having run again. The deadline passes before the others
+    /// can agree that this node has failed, so a slot never has two primaries that serve it.
     #[must_use]
-    pub fn write_deadline(&self) -> Millis {
+    pub fn deadline(&self) -> Millis {
         match self.availability.state {
             // What ran before a slot lost its owner was right to run.
             ClusterState::Ok | ClusterState::Down(DownReason::SlotsUncovered) => {}
@@ -57,24 +83,58 @@ impl Core {
         }
         let standstill = self.now.saturating_add(self.timeout() / 2);
         let voters = self.members.all().filter(|node| node.is_voter() && node.is_ok());
-        let mut heard_until: Vec<Millis> = voters
-            .map(|node| self.silent_from(node).unwrap_or(Millis::MAX))
-            .map(|silent| silent.saturating_add(-self.timeout() / WRITE_MARGIN))
-            .collect();
+        let mut leases: Vec<Millis> = voters.map(|node| self.lease_from(node)).collect();
         let last = self.members.quorum() - 1;
-        if last >= heard_until.len() {
+        if last >= leases.len() {
             return standstill;
         }
-        let (_, majority, _) =
-            heard_until.select_nth_unstable_by(last, |one, other| other.cmp(one));
-        standstill.min(*majority)
+        let (_, majority, _) = leases.select_nth_unstable_by(last, |one, other| other.cmp(one));
+        standstill.min(majority.saturating_add(-self.timeout() / LEASE_MARGIN))
+    }
+
+    /// Until when a voter cannot suspect this node. Only its answers count: behind a one-way cut its other messages still arrive.
+    fn lease_from(&self, voter: &Node) -> Millis {
+        if voter.key == self.members.me.key {
+            return Millis::MAX;
+        }
+        let answered = voter.answered.unwrap_or(voter.created).saturating_add(self.timeout());
+        let lease = match voter.ping_sent {
+            _ if self.pings_everybody() => answered,
+            Some(asked) => answered.max(asked.saturating_add(self.timeout() / 2)),
+            None => Millis::MAX,
+        };
+        // A firewall that rejects this node's connections probably rejects the voter's, too.
+        let refused = voter.refused.filter(|_| self.members.me.had_replicas);
+        refused.map_or(lease, |at| lease.min(self.ended_from(at)))
+    }
+
+    /// Whether every node is pinged several times per node timeout. In a large cluster gossip replaces most pings.
+    pub(super) fn pings_everybody(&self) -> bool {
+        self.is_small() && self.ping_interval() <= self.timeout() / 4
+    }
+
+    /// A node has answered, without an objection, a ping that was sent at `asked` or later.
+    pub(super) fn renew_lease(&mut self, key: NodeKey, asked: Millis) {
+        let asked = self.availability.rejoining.map_or(asked, |(since, _)| asked.max(since));
+        let Some(node) = self.members.get_linked_mut(key) else { return };
+        let answered = node.answered.map_or(asked, |before| before.max(asked));
+        node.answered = Some(answered);
+        // A late answer gives a lease that would run out before the next regular ping.
+        if self.pings_everybody() && self.since(answered) > self.timeout() / 2 {
+            self.send_ping(key, Kind::Ping);
+        }
     }
 
     /// Others may be replacing this primary: it asks them before it goes on.
     pub(super) fn doubt_own_role(&mut self) {
-        if self.members.me.is_voter() && self.availability.rejoining.is_none() {
-            self.rejoin(DownReason::Minority);
+        if self.members.me.is_voter() {
+            let reason = self.availability.rejoining.map(|(_, reason)| reason);
+            self.rejoin(reason.unwrap_or(DownReason::Minority));
         }
+    }
+
+    pub(super) const fn is_in_minority(&self) -> bool {
+        self.availability.in_minority
     }
 
     /// Whether most of the primaries with slots do not answer, or did not until a moment ago.
@@ -103,7 +163,8 @@ impl Core {
     }
 
     /// Asks everybody anew.
-    fn rejoin(&mut self, reason: DownReason) {
+    pub(super) fn rejoin(&mut self, reason: DownReason) {
+        self.availability.majority_since = None;
         self.availability.rejoining = Some((self.now, reason));
         for node in self.members.others_mut() {
             node.heard = false;
@@ -127,31 +188,94 @@ impl Core {
             return;
         }
         let unanswered = self.members.others().filter_map(|node| {
+            let id = node.outbound?;
+            let link = self.links.get(id)?;
             let asked = if primary == Some(node.key) {
                 self.following.doubted
             } else {
-                rejoining.filter(|_| !node.heard)
-            };
-            let (asked, id) = (asked?, node.outbound?);
-            (is_late(asked) && self.links.get(id)?.created < asked).then_some(id)
+                rejoining.filter(|_| link.answers <= link.old_answers)
+            }?;
+            (is_late(asked) && link.created < asked).then_some(id)
         });
         for id in unanswered.collect::<Vec<_>>() {
             self.close_link(id);
         }
     }
 
-    /// Whether enough nodes have answered since the return of this one.
-    fn is_confirmed(&self, since: Millis) -> bool {
-        let me = &self.members.me;
-        let heard = self.members.overview().heard_voters + usize::from(me.is_voter());
-        let wait = self.timeout().clamp(WAIT_MS_MIN, WAIT_MS_MAX);
-        heard >= self.members.quorum()
-            && (self.since(since) > wait || self.members.replicas_of(me.key).all(|node| node.heard))
+    /// Whether enough nodes have answered since the return of this one, and no replica is about to replace it.
+    fn is_confirmed(&mut self) -> bool {
+        let heard = self.members.overview().heard_voters + usize::from(self.members.me.is_voter());
+        if heard < self.members.quorum() {
+            self.availability.majority_since = None;
+            return false;
+        }
+        // Replicas get their time from now on: they may have been out of reach together with the majority.
+        let since = *self.availability.majority_since.get_or_insert(self.now);
+        let waited = self.since(since);
+        let recovery = self.availability.recovery.filter(|_| self.is_recovering());
+        let replicas_agree = self.members.replicas_of(self.members.me.key).all(|node| {
+            !(node.is_candidate() && self.is_in_contact(node))
+                && match &recovery {
+                    Some(recovery) => self.is_checked(node, recovery, waited),
+                    None => node.heard || waited > self.replica_wait_ms(),
+                }
+        });
+        // nodes.conf may not name the newest replicas. A primary without data cannot afford to miss one.
+        let has_reported =
+            |node: &Node| node.offset.is_some() || (!node.is_ok() && waited > FAILED_NODE_MS);
+        replicas_agree
+            && (!recovery.is_some_and(|recovery| recovery.empty)
+                || waited > self.recovery_wait_ms()
+                || self.members.others().all(has_reported))
     }
 
-    /// Whether this primary asks to be replaced itself.
-    pub(super) const fn has_lost_data(&self) -> bool {
-        self.availability.lost_data.is_some()
+    /// Whether a restarted primary knows enough of this replica, or has waited long enough for it.
+    fn is_checked(&self, replica: &Node, recovery: &Recovery, waited: i64) -> bool {
+        if replica.heard {
+            return replica.reports(status::PRESENT)
+                || replica.no_failover
+                || waited > UNSEEN_ELECTION_MS;
+        }
+        waited
+            > match replica.health {
+                _ if replica.no_failover => FAILED_NODE_MS,
+                Health::Failed(at) if at <= recovery.started => FAILED_NODE_MS,
+                Health::Failed(_) | Health::Suspected => self.replica_wait_ms().max(FAILED_NODE_MS),
+                Health::Ok => self.recovery_wait_ms(),
+            }
+    }
+
+    fn replica_wait_ms(&self) -> i64 {
+        self.timeout().clamp(WAIT_MS_MIN, WAIT_MS_MAX)
+    }
+
+    fn recovery_wait_ms(&self) -> i64 {
+        self.timeout().max(1000).saturating_mul(2)
+    }
+
+    /// Whether an answer is no reason for this primary to serve: the node regards it as failed, or is a replica whose offset may
+    /// still grow from the stream of the previous process.
+    pub(super) fn objects(&self, key: NodeKey, gossip: &[Gossip]) -> bool {
+        let me = &self.members.me;
+        let Some(node) = self.members.get(key).filter(|_| me.is_voter()) else { return false };
+        if node.primary() == Some(me.key) {
+            return node.is_candidate()
+                || (self.is_recovering() && node.reports(status::REPLICATING));
+        }
+        gossip.iter().any(|entry| entry.id == me.id && entry.flags & flags::FAIL != 0)
+            && self.members.replicas_of(me.key).any(|replica| !replica.no_failover)
+    }
+
+    /// Objections end without notice, so a primary that waits for that asks at every tick.
+    pub(super) fn ask_objectors_again(&mut self) {
+        if self.availability.rejoining.is_none() || self.is_resigning() {
+            return;
+        }
+        let objectors =
+            self.members.others().filter(|node| !node.heard && node.ping_sent.is_none());
+        for key in objectors.map(|node| node.key).collect::<Vec<_>>() {
+            self.send_ping(key, Kind::Ping);
+        }
     }
 
     /// Recomputes whether this node serves.
@@ -163,16 +287,17 @@ impl Core {
             self.rejoin(DownReason::Minority);
         }
         self.availability.in_minority = !majority && self.members.voters() > 0;
-        if let Some((since, _)) = self.availability.rejoining
-            && (!self.members.me.is_voter() || self.is_confirmed(since))
+        if self.availability.rejoining.is_some()
+            && (!self.members.me.is_voter() || self.is_confirmed())
         {
             self.availability.rejoining = None;
         }
+        self.review_recovery();
         let others = self.members.overview();
         let assigned = others.slots + self.members.me.slots.len();
         let uncovered = assigned < Slot::COUNT || others.failed_owners > 0;
         let state = match self.availability.rejoining {
-            _ if self.availability.lost_data.is_some() => ClusterState::Down(DownReason::LostData),
+            _ if self.has_lost_data() => ClusterState::Down(DownReason::LostData),
             _ if self.availability.in_minority => ClusterState::Down(DownReason::Minority),
             Some((_, reason)) => ClusterState::Down(reason),
             None if uncovered && self.settings.require_full_coverage || !majority => {
@@ -200,43 +325,5 @@ impl Core {
             ClusterState::Down(_) | ClusterState::Ok => return,
         };
         self.log(LogLevel::Warning, format!("The cluster is down. {why}."));
-    }
-
-    /// At the start: a primary of slots without any data may have lost it. Its replicas would lose it too if they copied
-    /// from here. Which nodes these are may not be in nodes.conf yet.
-    pub(super) fn look_for_lost_data(&mut self) {
-        if self.members.me.is_voter() && self.data.slots_with_keys.is_empty() {
-            self.availability.lost_data = Some(self.now);
-        }
-    }
-
-    /// Looks for a replica with data, and has the others elect it: they are told that this node has failed, which is true.
-    pub(super) fn resign_if_data_is_elsewhere(&mut self) {
-        let Some(since) = self.availability.lost_data else { return };
-        let me = self.members.me.key;
-        let patience = self.timeout().max(1000).saturating_mul(2);
-        let waited = self.since(since) > patience;
-        let has_data = |node: &Node| node.offset.is_some_and(|offset| offset > 0);
-        let somewhere = self.members.replicas_of(me).any(has_data);
-        // Nodes that failed before this one started may only need a moment to be reached again.
-        let given_up = |node: &Node| !node.is_ok() && self.since(since) > FAILED_NODE_MS;
-        let all_told = self.members.others().all(|node| node.offset.is_some() || given_up(node));
-        if !self.members.me.is_voter() || (!somewhere && (all_told || waited)) {
-            self.availability.lost_data = None;
-            self.update_state();
-            return;
-        }
-        let last = self.availability.resigned;
-        if !somewhere || last.is_some_and(|at| self.since(at) < self.timeout() / 4) {
-            return;
-        }
-        if last.is_none() {
-            let line = "This primary has lost its data. A replica that has it is to take over.";
-            self.log(LogLevel::Warning, line.to_owned());
-        }
-        self.availability.resigned = Some(self.now);
-        let to: Vec<NodeKey> = self.members.other_keys();
-        let id = self.members.me.id;
-        self.broadcast(&to, &Body::Fail(id));
     }
 }

@@ -41,8 +41,11 @@ impl Core {
                 self.members.set_turn(key, next);
             }
         }
-        self.resign_if_data_is_elsewhere();
+        self.ask_objectors_again();
+        self.tick_recovery();
         self.tick_manual_failover();
+        self.pursue_handover();
+        self.explain_abstention();
         self.pursue_election();
         self.take_abandoned_slots();
         self.consider_migration();
@@ -144,12 +147,16 @@ impl Core {
         }
     }
 
+    pub(super) const fn is_small(&self) -> bool {
+        self.members.len() <= SMALL_CLUSTER
+    }
+
     /// A node that has not answered for so long is pinged.
     pub(super) fn ping_interval(&self) -> i64 {
         if let Ok(wanted @ 1..) = i64::try_from(self.settings.ping_interval_ms) {
             return wanted;
         }
-        let parts = if self.members.len() <= SMALL_CLUSTER { 4 } else { 2 };
+        let parts = if self.is_small() { 4 } else { 2 };
         self.timeout() / parts
     }
 

@@ -8,11 +8,14 @@
 
 use std::collections::VecDeque;
 
+use larder_base::number;
 use larder_base::time::Millis;
 use thiserror::Error;
 
 use super::history::{Offset, Position, ReplicationId};
 use super::snapshot_feed::{Fed, SnapshotFeed};
+use super::source::{PrimaryDescription, Source};
+use crate::node_id::NodeId;
 
 /// How a link introduces itself.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +34,8 @@ pub struct LinkConfig {
     pub position: Option<Position>,
     /// Asks the other side to lead (the hand-over of FAILOVER).
     pub failover: bool,
+    /// This node is in a cluster: the link finds out which server it has reached, see [`Output::Source`].
+    pub in_cluster: bool,
 }
 
 /// What the driver is to do.
@@ -38,6 +43,8 @@ pub struct LinkConfig {
 pub enum Output {
     /// Send these bytes to the primary.
     Send(Vec<u8>),
+    /// The server that was reached. The next output sends PSYNC: drop the link instead if that server must not be replicated.
+    Source(Source),
     /// A full resynchronisation begins: a snapshot as of this position follows. `None`: an old primary
     /// (SYNC) that names none.
     FullSync(Option<Position>),
@@ -100,6 +107,14 @@ enum Asked {
     Option,
     /// As `Option`; success tells that the primary is of our kind.
     OwnKind,
+    /// `REPLCONF larder-node`.
+    Description,
+    /// `CLUSTER MYID`, of a server that gives no description.
+    NodeId,
+    /// The line behind the length of that reply.
+    NodeIdText,
+    /// `DBSIZE`, of the server with this ID.
+    KeyCount(Option<NodeId>),
     Psync,
     /// The announcement of a snapshot.
     Announcement,
@@ -346,7 +361,33 @@ impl Link {
             Some(Asked::Auth | Asked::Option) => Ok(()),
             Some(Asked::OwnKind) => {
                 self.is_larder = !is_error;
-                self.ask_for_sync();
+                match self.config.in_cluster {
+                    true => self.ask(Asked::Description, &["REPLCONF", "larder-node", "1"]),
+                    false => self.ask_for_sync(),
+                }
+                Ok(())
+            }
+            Some(Asked::Description | Asked::NodeId | Asked::KeyCount(_)) if is_not_ready(line) => {
+                Err(LinkError::NotReady(text()))
+            }
+            Some(Asked::Description) => {
+                match line.strip_prefix(b"+").and_then(PrimaryDescription::parse) {
+                    Some(description) => self.identified(Source::Described(description)),
+                    None => self.ask(Asked::NodeId, &["CLUSTER", "MYID"]),
+                }
+                Ok(())
+            }
+            Some(Asked::NodeId) if line.starts_with(b"$") => {
+                self.asked.push_back(Asked::NodeIdText);
+                Ok(())
+            }
+            Some(Asked::NodeId | Asked::NodeIdText) => {
+                self.ask(Asked::KeyCount(NodeId::parse(line)), &["DBSIZE"]);
+                Ok(())
+            }
+            Some(Asked::KeyCount(node)) => {
+                let keys = line.strip_prefix(b":").and_then(number::parse_u64);
+                self.identified(Source::Other { node, keys });
                 Ok(())
             }
             Some(Asked::Psync) => self.on_sync_reply(line),
@@ -382,6 +423,11 @@ impl Link {
         let version = self.config.version.clone();
         self.ask(Asked::Option, &["REPLCONF", "version", &version]);
         self.ask(Asked::OwnKind, &["REPLCONF", "larder", "1"]);
+    }
+
+    fn identified(&mut self, source: Source) {
+        self.outputs.push_back(Output::Source(source));
+        self.ask_for_sync();
     }
 
     fn ask_for_sync(&mut self) {
@@ -434,7 +480,7 @@ impl Link {
                 self.outputs.push_back(Output::Continue(id));
                 self.phase = Phase::Streaming;
             }
-            b"-NOMASTERLINK" | b"-LOADING" | b"-BUSY" => return Err(LinkError::NotReady(text())),
+            _ if is_not_ready(line) => return Err(LinkError::NotReady(text())),
             b"-NOAUTH" | b"-NOPERM" => return Err(LinkError::Refused(text())),
             word if word.first() == Some(&b'-') && self.config.failover => {
                 return Err(LinkError::Refused(text()));
@@ -488,6 +534,12 @@ impl Link {
             _ => self.outputs.push_back(Output::Send(bytes)),
         }
     }
+}
+
+/// Whether a reply says that the server cannot serve a replica at the moment.
+fn is_not_ready(line: &[u8]) -> bool {
+    let code = line.split(|byte| *byte == b' ').next();
+    matches!(code, Some(b"-NOMASTERLINK" | b"-LOADING" | b"-BUSY"))
 }
 
 #[cfg(test)]

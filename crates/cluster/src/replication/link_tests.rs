@@ -25,6 +25,7 @@ fn link(position: Option<u64>) -> Link {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Seen {
     sent: Vec<u8>,
+    sources: Vec<Source>,
     full: Vec<Option<Position>>,
     continued: Vec<ReplicationId>,
     changes: Vec<Position>,
@@ -37,6 +38,7 @@ fn drain(link: &mut Link, seen: &mut Seen) {
     while let Some(output) = link.poll() {
         match output {
             Output::Send(bytes) => seen.sent.extend(bytes),
+            Output::Source(source) => seen.sources.push(source),
             Output::FullSync(position) => seen.full.push(position),
             Output::Continue(id) => seen.continued.push(id),
             Output::Changes(position) => seen.changes.push(position),
@@ -212,4 +214,35 @@ fn silence_ends_a_link_but_not_while_it_loads() {
         loading.loaded(Millis(600_001), Err("bad".to_owned())),
         Err(LinkError::Snapshot(_))
     ));
+}
+
+#[test]
+fn in_a_cluster_the_server_is_identified_before_psync() {
+    let reached = |replies: &str| {
+        let config = LinkConfig { in_cluster: true, ..LinkConfig::default() };
+        let (mut link, mut seen) = (Link::new(config, Millis(0)), Seen::default());
+        link.connected(Millis(0));
+        let bytes = format!("+PONG\r\n{}{replies}", "+OK\r\n".repeat(4));
+        for byte in bytes.bytes() {
+            assert!(seen.sources.is_empty() && link.phase() == Phase::Handshake);
+            link.received(Millis(1), &[byte])?;
+            drain(&mut link, &mut seen);
+        }
+        assert_eq!(link.phase(), Phase::Waiting);
+        Ok(seen.sources)
+    };
+    let (node, history) = (NodeId::parse(ID.as_bytes()), ReplicationId::parse(OTHER.as_bytes()));
+    let described = PrimaryDescription {
+        node: node.expect("id"),
+        history: history.expect("id"),
+        restarted_at: Some(Offset(7)),
+    };
+    assert_eq!(
+        reached(&format!("+NODE {ID} {OTHER} 7\r\n")),
+        Ok(vec![Source::Described(described)])
+    );
+    let other = |node, keys| Ok(vec![Source::Other { node, keys }]);
+    assert_eq!(reached(&format!("-ERR\r\n$40\r\n{ID}\r\n:3\r\n")), other(node, Some(3)));
+    assert_eq!(reached("-ERR\r\n-NOPERM\r\n-NOPERM\r\n"), other(None, None));
+    assert_eq!(reached("-LOADING\r\n"), Err(LinkError::NotReady("-LOADING".to_owned())));
 }

@@ -15,7 +15,7 @@ impl World {
     pub fn describe(&self) {
         for node in &self.nodes {
             let Some(core) = &node.core else { continue };
-            let deadline = core.write_deadline().since(node.clock(self.now));
+            let deadline = core.deadline().since(node.clock(self.now));
             println!("node {} {:?} writes for {deadline} ms", node.index, core.routing().state);
             if let Ok(Value::Verbatim(lines)) = core.query(&Query::Nodes(Asker::default()), |_| 0) {
                 println!("{lines}");
@@ -28,7 +28,7 @@ impl World {
     /// its replica was elected a moment later, while it was gone or stood still: it asks the others before it takes writes again.
     pub fn check_owners(&self) -> Result<(), String> {
         let cores = self.nodes.iter().filter_map(|node| Some((node, node.core.as_ref()?)));
-        let writable = cores.filter(|(node, core)| node.clock(self.now) < core.write_deadline());
+        let writable = cores.filter(|(node, core)| node.clock(self.now) < core.deadline());
         let owners: Vec<_> = writable
             .map(|(node, core)| (node.index, core.config_epoch(), core.routing()))
             .collect();

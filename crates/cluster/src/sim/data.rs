@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use larder_base::{Rng, Slot};
 
+use crate::replication::{Offset, Position, ReplicationId};
 use crate::slot_set::SlotSet;
 
 /// A write that a client was told of, and its place in the history of the node that took it.
@@ -47,7 +48,7 @@ impl Data {
         self.offset += 100;
     }
 
-    /// A replica begins a history of its own.
+    /// A promoted replica or a restarted primary begins a history of its own.
     pub fn promote(&mut self, rng: &mut Rng) {
         self.past.push((self.history, self.offset));
         self.history = rng.next_u64();
@@ -69,6 +70,12 @@ impl Data {
         let reaches = |(history, end): (u64, u64)| history == write.history && write.offset <= end;
         self.writes.contains_key(&write.slot)
             && (reaches((self.history, self.offset)) || self.past.iter().copied().any(reaches))
+    }
+
+    pub fn position(&self) -> Position {
+        let mut bits = [0; 20];
+        bits[..8].copy_from_slice(&self.history.to_be_bytes());
+        Position { id: ReplicationId::from_bits(bits), offset: Offset(self.offset) }
     }
 
     pub fn slots(&self) -> SlotSet {

@@ -1,6 +1,7 @@
 //! One simulated machine: its disk, its process, and how the process executes the actions of its core.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use larder_base::Rng;
 use larder_base::time::Millis;
@@ -8,6 +9,8 @@ use rustc_hash::FxBuildHasher;
 
 use super::data::Data;
 use crate::membership::{Core, DataReport, LinkId, Settings, Start};
+use crate::replication::Position;
+use crate::routing::{Role, RoutingTable};
 
 /// Nodes whose addresses share their first three numbers.
 const HOSTS: usize = 250;
@@ -24,18 +27,36 @@ pub struct End {
 #[derive(Clone)]
 pub struct SimNode {
     pub index: usize,
+    /// The number of its address, see [`SimNode::host`].
+    pub address: usize,
     pub settings: Settings,
     /// `None` while the process is down.
     pub core: Option<Core>,
     pub life: u64,
     /// The nodes.conf on disk.
     pub disk: Option<String>,
+    /// Until when nodes.conf cannot be written.
+    pub disk_full_until: i64,
+    /// While the bus thread waits for that: the core's table and deadline, as the workers were last told.
+    pub stalled: Option<(Arc<RoutingTable>, Millis)>,
+    /// The table of the last [`Action::Route`](crate::membership::Action::Route).
+    pub table: Arc<RoutingTable>,
+    /// While the process is down: its machine runs and refuses connections.
+    pub refuses: bool,
     pub data: Data,
+    /// The position of the data when the process started.
+    pub loaded: Option<Position>,
+    /// The process has answered a write.
+    pub written: bool,
     /// Where the data plane copies from.
     pub follows: Option<String>,
     /// A number that all nodes share that have the same slots, those that are down or not yet back in their place, too.
     pub shard: usize,
     pub link_up: bool,
+    /// Which process of its primary the replication link leads to.
+    pub source_life: u64,
+    /// When that link may be opened again.
+    pub connect_from: i64,
     /// It outlives the process, so that every slot is covered in the end. A real server does not know it after a restart: if its primary
     /// is gone for good then, a user decides (CLUSTER FAILOVER TAKEOVER), as with Redis, since the data may be old.
     pub last_heard: Option<Millis>,
@@ -54,14 +75,23 @@ impl SimNode {
     pub fn new(index: usize, settings: Settings, rng: &mut Rng) -> SimNode {
         SimNode {
             index,
+            address: index,
             settings,
             core: None,
             life: 0,
             disk: None,
+            disk_full_until: 0,
+            stalled: None,
+            table: Arc::new(RoutingTable::empty()),
+            refuses: false,
             data: Data::empty(rng),
+            loaded: None,
+            written: false,
             follows: None,
             shard: index,
             link_up: false,
+            source_life: 0,
+            connect_from: 0,
             last_heard: None,
             paused_until: None,
             frozen_until: 0,
@@ -83,9 +113,15 @@ impl SimNode {
         self.link_up = false;
         self.paused_until = None;
         self.frozen_until = 0;
+        (self.written, self.connect_from) = (false, 0);
+        self.loaded = Some(self.data.position());
         let start = Start { nodes_conf: self.disk.clone(), data: self.report(now), seed };
         let core = Core::new(self.settings.clone(), start, self.clock(now));
-        self.core = Some(core.expect("the node has written its nodes.conf itself"));
+        let core = core.expect("the node has written its nodes.conf itself");
+        if core.routing().role == Role::Primary {
+            self.data.promote(&mut Rng::new(!seed));
+        }
+        self.core = Some(core);
     }
 
     pub fn is_up(&self, now: i64) -> bool {
@@ -96,6 +132,9 @@ impl SimNode {
         DataReport {
             slots_with_keys: self.data.slots(),
             offset: self.data.offset,
+            history: Some(self.data.position().id),
+            loaded: self.loaded,
+            written: self.written,
             source: self.follows.clone().map(|host| (host, 7000)),
             primary_link_up: self.link_up,
             primary_last_heard: self.last_heard,
@@ -107,7 +146,7 @@ impl SimNode {
         format!("10.0.{}.{}", index / HOSTS, index % HOSTS + 1)
     }
 
-    /// The node at an address.
+    /// The number of an address.
     pub fn at(host: &str) -> Option<usize> {
         let (net, number) = host.strip_prefix("10.0.")?.split_once('.')?;
         let number = number.parse::<usize>().ok()?.checked_sub(1)?;

@@ -125,6 +125,18 @@ pub fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
+/// Runs a scenario with `count` seeds, or with those that the environment names.
+pub fn for_each_seed(count: u64, run: fn(u64, bool) -> Result<(), String>) {
+    if let Some(seed) = variable("LARDER_SIM_SEED") {
+        return run(seed, true).unwrap();
+    }
+    let first = variable("LARDER_SIM_FIRST").unwrap_or(0);
+    let seeds = first..first + variable("LARDER_SIM_SEEDS").unwrap_or(count);
+    let failed = seeds.filter_map(|seed| Some(format!("seed {seed}: {}", run(seed, false).err()?)));
+    let failed: Vec<String> = failed.collect();
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+}
+
 #[test]
 fn clusters_survive_random_faults() {
     if let Some(seed) = variable("LARDER_SIM_SEED") {

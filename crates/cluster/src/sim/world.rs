@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use larder_base::Rng;
-use larder_base::time::Millis;
 
 use super::data::{Account, Answered, Data};
 use super::node::{End, SimNode};
+use crate::fence::{self, Access, WhenDown};
 use crate::membership::{Action, Command, Event, LinkId, LogLevel, Settings};
-use crate::routing::{ClusterState, DownReason, Role};
 
 /// Slots that are written: enough to meet every shard.
 pub const WRITTEN_SLOTS: u16 = 48;
@@ -36,6 +35,8 @@ enum Happening {
     },
     Close {
         to: End,
+        /// It is an attempt to connect, and nobody listens.
+        refused: bool,
     },
     Replicate,
     Write,
@@ -49,7 +50,7 @@ impl Happening {
             Happening::Connect { to, .. } => *to,
             Happening::Accept { to, .. }
             | Happening::Arrive { to, .. }
-            | Happening::Close { to } => to.node,
+            | Happening::Close { to, .. } => to.node,
             Happening::Replicate | Happening::Write => usize::MAX,
         }
     }
@@ -81,6 +82,9 @@ pub struct World {
     pub explains: bool,
     /// Number of writes that were answered.
     pub accepted: u64,
+    pub clients_write: bool,
+    /// The pause of a replica after an attempt to connect has failed.
+    pub reconnect_ms: i64,
     pub account: Account,
     /// Connections that were tried.
     pub connects: u64,
@@ -117,6 +121,8 @@ impl World {
             print,
             explains: false,
             accepted: 0,
+            clients_write: true,
+            reconnect_ms: 0,
             account: Account::default(),
             connects: 0,
             frames: 0,
@@ -158,10 +164,11 @@ impl World {
     /// Ends a process. Its peers notice, unless the whole machine is gone.
     pub fn stop(&mut self, node: usize, silently: bool) {
         self.nodes[node].core = None;
+        self.nodes[node].refuses = !silently;
         self.nodes[node].follows = None;
         let links: BTreeMap<_, _> = self.nodes[node].peers.drain().collect();
         for to in links.into_values().filter(|_| !silently) {
-            self.at(1, Happening::Close { to });
+            self.at(1, Happening::Close { to, refused: false });
         }
     }
 
@@ -204,10 +211,12 @@ impl World {
             Happening::Tick { node, .. } => *node,
             Happening::Accept { to, .. }
             | Happening::Arrive { to, .. }
-            | Happening::Close { to } => to.node,
+            | Happening::Close { to, .. } => to.node,
             Happening::Connect { .. } | Happening::Replicate | Happening::Write => return None,
         };
-        Some(self.nodes[node].frozen_until).filter(|until| *until > self.now)
+        let this = &self.nodes[node];
+        let stalled_until = if this.stalled.is_some() { this.disk_full_until } else { 0 };
+        Some(this.frozen_until.max(stalled_until)).filter(|until| *until > self.now)
     }
 
     fn happen(&mut self, what: Happening) {
@@ -220,7 +229,8 @@ impl World {
             Happening::Connect { from, to } => self.connect(from, to),
             Happening::Accept { from, to } => {
                 if self.is_open(to) {
-                    let address = |index: usize| SimNode::host(index).parse().unwrap();
+                    let address =
+                        |index: usize| SimNode::host(self.nodes[index].address).parse().unwrap();
                     let (peer, local) = (address(from), address(to.node));
                     self.handle(to.node, Event::Accepted { link: to.link, peer, local });
                 }
@@ -230,10 +240,11 @@ impl World {
                     self.handle(to.node, Event::Received { link: to.link, bytes: bytes.to_vec() });
                 }
             }
-            Happening::Close { to } => {
+            Happening::Close { to, refused } => {
                 if self.is_open(to) {
                     self.nodes[to.node].peers.remove(&to.link);
-                    self.handle(to.node, Event::Closed(to.link));
+                    let event = if refused { Event::Refused } else { Event::Closed };
+                    self.handle(to.node, event(to.link));
                 }
             }
             Happening::Replicate => {
@@ -243,7 +254,9 @@ impl World {
                 self.at(20, Happening::Replicate);
             }
             Happening::Write => {
-                self.write();
+                if self.clients_write {
+                    self.write();
+                }
                 self.at(10, Happening::Write);
             }
         }
@@ -278,7 +291,8 @@ impl World {
             // A cut connection attempt hangs, a refused one fails at once.
             let delay = if passes { 1 } else { 1000 };
             self.nodes[from.node].peers.insert(from.link, from);
-            self.at(delay, Happening::Close { to: from });
+            let refused = passes && self.nodes[to].refuses;
+            self.at(delay, Happening::Close { to: from, refused });
             return;
         }
         let accepted = &mut self.nodes[to];
@@ -304,10 +318,23 @@ impl World {
         self.execute(node);
     }
 
+    /// The node that has an address.
+    pub fn node_at(&self, host: &str) -> usize {
+        let address = SimNode::at(host).expect("an address of the simulation");
+        let mut candidates = std::iter::once(address).chain(0..self.nodes.len());
+        candidates.find(|node| self.nodes[*node].address == address).expect("a node")
+    }
+
     fn execute(&mut self, node: usize) {
+        let is_disk_full = self.now < self.nodes[node].disk_full_until;
+        self.nodes[node].stalled.take_if(|_| !is_disk_full);
         loop {
-            let Some(core) = &mut self.nodes[node].core else { return };
+            let this = &mut self.nodes[node];
+            let Some(core) = this.core.as_mut().filter(|_| this.stalled.is_none()) else { return };
             let Some(action) = core.poll() else { return };
+            if is_disk_full && matches!(action, Action::Persist { .. }) {
+                this.stalled = Some((core.routing(), core.deadline()));
+            }
             if self.torn_actions > 0 && self.rng.below(1_000_000) < self.torn_actions {
                 self.log(node, "dies between two actions");
                 self.stop(node, false);
@@ -325,18 +352,19 @@ impl World {
             Action::Connect { link, host, .. } => {
                 self.connects += 1;
                 let from = End { node, life: self.nodes[node].life, link };
-                let to = SimNode::at(&host).expect("an address of the simulation");
+                let to = self.node_at(&host);
                 let delay = 1 + self.rng.below(self.weather.delay_ms_max).cast_signed();
                 self.at(delay, Happening::Connect { from, to });
             }
             Action::Close(link) => {
                 if let Some(to) = self.nodes[node].peers.remove(&link) {
-                    self.at(1, Happening::Close { to });
+                    self.at(1, Happening::Close { to, refused: false });
                 }
             }
             Action::Send { link, frame } => self.send(node, link, &frame.bytes),
             Action::Follow { host, .. } => {
-                let primary = SimNode::at(&host).expect("an address of the simulation");
+                let primary = self.node_at(&host);
+                self.nodes[node].connect_from = 0;
                 self.nodes[node].shard = self.nodes[primary].shard;
                 self.nodes[node].follows = Some(host);
                 self.nodes[node].link_up = false;
@@ -369,7 +397,8 @@ impl World {
                 }
             }
             Action::ResumeWrites => self.nodes[node].paused_until = None,
-            Action::AwaitOffset(_) | Action::Deliver { .. } | Action::Route(_) => {}
+            Action::Route(table) => self.nodes[node].table = table,
+            Action::AwaitOffset(_) | Action::Deliver { .. } => {}
             Action::Log(level, line) => {
                 if level >= LogLevel::Notice {
                     self.log(node, &line);
@@ -412,59 +441,13 @@ impl World {
         }
     }
 
-    /// The replication link of one replica goes on.
-    fn replicate(&mut self, node: usize) {
-        if !self.nodes[node].is_up(self.now) {
-            return;
-        }
-        let source = self.nodes[node].follows.as_deref().and_then(SimNode::at);
-        let Some(source) = source.filter(|source| *source != node) else { return };
-        let clock = self.nodes[node].clock(self.now);
-        let table = self.nodes[source].core.as_ref().map(|core| core.routing());
-        let refuses = table.is_none_or(|t| t.state == ClusterState::Down(DownReason::LostData));
-        let reachable = self.nodes[source].is_up(self.now)
-            && self.passes(node, source)
-            && self.passes(source, node);
-        let was_up = self.nodes[node].link_up;
-        if !reachable || refuses {
-            self.set_link(node, false);
-            return;
-        }
-        let continues = self.nodes[node].data.continues(&self.nodes[source].data);
-        if !continues {
-            if was_up {
-                // The source is another process now: the link breaks before it is made anew.
-                self.set_link(node, false);
-                return;
-            }
-            let own = self.nodes[node].core.as_ref().map(|core| core.routing());
-            let allowed = own.is_some_and(|table| match table.role {
-                Role::Replica { may_discard_data, .. } => may_discard_data,
-                Role::Primary => false,
-            });
-            if !allowed && !self.nodes[node].data.writes.is_empty() {
-                return;
-            }
-            self.log(node, &format!("copies everything from node {source}"));
-        }
-        self.nodes[node].data = self.nodes[source].data.clone();
-        self.nodes[node].last_heard = Some(clock);
-        self.set_link(node, true);
-    }
-
-    fn set_link(&mut self, node: usize, up: bool) {
-        if std::mem::replace(&mut self.nodes[node].link_up, up) != up {
-            let report = self.nodes[node].report(self.now);
-            self.handle(node, Event::Data(report));
-        }
-    }
-
     /// A client writes to every node that says it serves the slot.
     fn write(&mut self) {
         let slot = self.rng.below(u64::from(WRITTEN_SLOTS));
         let slot = u16::try_from(slot).unwrap() * (16_384 / WRITTEN_SLOTS);
         for node in 0..self.nodes.len() {
             if self.serves(node, slot) {
+                self.nodes[node].written = true;
                 let data = &mut self.nodes[node].data;
                 data.write(slot);
                 let (history, offset) = (data.history, data.offset);
@@ -477,14 +460,22 @@ impl World {
     /// Whether a node answers a write to this slot now.
     pub fn serves(&self, node: usize, slot: u16) -> bool {
         let this = &self.nodes[node];
-        let Some(core) = this.core.as_ref().filter(|_| this.is_up(self.now)) else { return false };
         let paused = this.paused_until.is_some_and(|until| self.now < until);
-        let table = core.routing();
+        this.is_up(self.now) && !paused && self.answers(node, slot, Access::Write)
+    }
+
+    /// Whether a worker of this node that ran now would let such a request through.
+    pub fn answers(&self, node: usize, slot: u16, access: Access) -> bool {
+        let this = &self.nodes[node];
+        let Some(core) = &this.core else { return false };
         let slot = larder_base::Slot::new(slot).unwrap();
-        let clock: Millis = this.clock(self.now);
-        !paused
-            && table.state == ClusterState::Ok
-            && table.is_own(slot)
-            && clock < core.write_deadline()
+        if !this.table.is_own(slot) {
+            return false;
+        }
+        let (newest, deadline) =
+            this.stalled.clone().unwrap_or_else(|| (core.routing(), core.deadline()));
+        let table = fence::table_for(&this.table, &newest, slot);
+        let expired = this.clock(self.now) >= deadline;
+        table.is_own(slot) && fence::check(table, access, expired, WhenDown::default()).is_ok()
     }
 }

@@ -239,7 +239,10 @@ impl Node {
                     self.data.offset = offset;
                 }
                 Output::FullSync(position) => self.data.offset = position.unwrap().offset.0,
-                Output::Changes(_) | Output::Snapshot(_) | Output::Continue(_) => {}
+                Output::Source(_)
+                | Output::Changes(_)
+                | Output::Snapshot(_)
+                | Output::Continue(_) => {}
             }
         }
         let up = alive && link.tick(now).is_ok() && link.phase() == Phase::Streaming;

@@ -408,9 +408,7 @@ impl Bus {
                     core.handle(cluster.clock(), event);
                 }
                 actions.extend(std::iter::from_fn(|| core.poll()));
-                let left = core.write_deadline().since(cluster.clock());
-                let until = now().saturating_add(left.max(-1));
-                cluster.write_until.store(until.0, Ordering::Relaxed);
+                cluster.fence(core);
             }
             if nothing_new && actions.is_empty() {
                 return;

@@ -1,72 +1,33 @@
-//! A primary that is to end hands its slots over first: it asks a replica that has everything to fail over, as an operator
-//! would. No acknowledged write is lost, and clients wait for the time of a failover by hand, not for the node timeout.
+//! Reports a shutdown to the cluster. A primary first hands its slots to a replica (`larder_cluster::membership`, `handover`), so
+//! no acknowledged write is lost, and clients wait for a manual failover instead of the node timeout.
 
-use std::sync::Arc;
-use std::time::Duration;
-
+use larder_cluster::membership::{Core, Event, ShutdownStep};
 use larder_cluster::replication::Stage;
-use larder_cluster::routing::{ClusterState, Role};
-use larder_protocol::encode::encode_command;
 
-use super::peer::Peer;
-use crate::log::{notice, warning};
-use crate::replication::replicas::Replica;
 use crate::server::Server;
 
-/// For each exchange with a replica.
-const TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Asks replicas to take over, the one that has most first; false if there is nothing to hand over, or nobody who could take it.
-pub fn begin(server: &Server) -> bool {
-    let table = server.cluster.table();
-    let serves = table.role == Role::Primary
-        && table.state == ClusterState::Ok
-        && !table.own_slots.is_empty();
-    let mut replicas = server.replication.replicas.all();
-    replicas.retain(|replica| {
-        replica.replica_state.lock().stage == Stage::Online && !replica.is_gone()
-    });
-    let Some(server) = server.myself().filter(|_| serves && !replicas.is_empty()) else {
-        return false;
-    };
-    replicas.sort_by_key(|replica| std::cmp::Reverse(replica.replica_state.lock().acked));
-    let thread = std::thread::Builder::new().name("handover".to_owned());
-    let started = thread.spawn(move || {
-        if !replicas.iter().any(|replica| ask(&server, replica)) {
-            warning(
-                "No replica takes over: the slots of this node are not served until one is elected",
-            );
-        }
-    });
-    started.is_ok()
+/// Reports that a shutdown begins. Returns true if a replica is now asked to take over; `wanted` allows that.
+pub fn begin(server: &Server, wanted: bool) -> bool {
+    let has_replica =
+        server.replication.replicas.all().iter().any(|replica| {
+            replica.replica_state.lock().stage == Stage::Online && !replica.is_gone()
+        });
+    let step = if wanted && has_replica { ShutdownStep::HandOver } else { ShutdownStep::Begun };
+    server.cluster.tell(Event::Shutdown(step));
+    is_running(server)
 }
 
-fn ask(server: &Server, replica: &Arc<Replica>) -> bool {
-    let replica_state = replica.replica_state.lock().clone();
-    let (host, port) = (replica.host(&replica_state), replica_state.port);
-    let config = server.config();
-    let password = config.primaryauth.reveal();
-    let auth = (!password.is_empty()).then(|| {
-        (config.primaryuser.clone().map(String::into_bytes), password.as_bytes().to_vec())
-    });
-    let mut request = Vec::new();
-    encode_command(&mut request, &["CLUSTER", "FAILOVER"]);
-    // A replica names the port of its own kind.
-    let tls = server.certificates.current().filter(|_| config.tls_replication);
-    let answer = Peer::connect(&host, port, auth, tls.as_ref(), TIMEOUT)
-        .and_then(|mut peer| peer.restore("0", vec![Some(request)]));
-    match answer {
-        Ok((_, None)) => {
-            notice(&format!("Asked the replica {host}:{port} to take over before this node ends"));
-            true
-        }
-        Ok((_, Some(reason))) => {
-            notice(&format!("The replica {host}:{port} does not take over: {reason}"));
-            false
-        }
-        Err(error) => {
-            notice(&format!("The replica {host}:{port} does not take over: {error}"));
-            false
-        }
-    }
+/// Whether the handover is still in progress: no replica has taken over yet, and one still can.
+pub fn is_running(server: &Server) -> bool {
+    server.cluster.core.lock().as_ref().is_some_and(Core::is_handing_over)
+}
+
+/// Whether this node has lost its slots, even if the data plane does not replicate yet.
+pub fn has_succeeded(server: &Server) -> bool {
+    server.cluster.core.lock().as_ref().is_some_and(|core| core.routing().own_slots.is_empty())
+}
+
+/// Reports that the server goes on.
+pub fn abort(server: &Server) {
+    server.cluster.tell(Event::Shutdown(ShutdownStep::Aborted));
 }

@@ -3,7 +3,8 @@
 
 use larder_base::Slot;
 use larder_base::time::Millis;
-use larder_cluster::routing::{ClusterState, DownReason, Role, RoutingNode, RoutingTable};
+use larder_cluster::fence::{self, Access, Refusal, WhenDown};
+use larder_cluster::routing::{ClusterState, Role, RoutingNode, RoutingTable};
 use larder_commands::{CommandError, Flags};
 use larder_store::{DbIndex, ExpiryMode};
 use smallvec::SmallVec;
@@ -48,15 +49,19 @@ pub fn of_request(
     if !server.cluster.is_on() {
         return Ok(Verdict::Served);
     }
-    let flags = request.entry.command.flags;
-    if let Some(first) = request.keys.first()
+    let verdict = if let Some(first) = request.keys.first()
         && server.cluster.is_open(first.at.slot)
         && request.keys.iter().all(|key| key.at.slot == first.at.slot)
-        && (!flags.has(Flags::WRITE) || server.cluster.answers_writes(now))
+        && server.cluster.is_before_deadline(now)
     {
-        return Ok(Verdict::Served);
+        Verdict::Served
+    } else {
+        look_closer(server, client, request, now, alone)?
+    };
+    if request.entry.command.flags.has(Flags::WRITE) {
+        server.cluster.note_write();
     }
-    look_closer(server, client, request, now, alone)
+    Ok(verdict)
 }
 
 /// Judges a script that says it may write: a replica sends its client to where that is possible.
@@ -86,6 +91,8 @@ struct Wanted<'b> {
     writes: bool,
     /// It is about shard channels, which have slots as keys have.
     channels: bool,
+    /// How many of `slots` are channels.
+    channel_count: usize,
     /// It lists the keys of a slot: those that are here if it is on the move.
     lists: bool,
     asks: bool,
@@ -126,6 +133,7 @@ impl<'b> Wanted<'b> {
             _ => return,
         };
         self.channels = true;
+        self.channel_count += channels.iter().count();
         self.slots.extend(channels.iter().map(|channel| (Slot::of_key(channel), db, *channel)));
     }
 }
@@ -150,7 +158,7 @@ fn look_closer(
         wanted.add(server, queued);
     }
     let Some((slot, ..)) = wanted.slots.first().copied() else { return Ok(Verdict::Served) };
-    let table = server.cluster.table();
+    let table = server.cluster.table_for(slot);
     let owner = table.owner(slot).ok_or(UNSERVED)?;
     if wanted.slots.iter().any(|(other, ..)| *other != slot) {
         return Err(CROSS_SLOT);
@@ -202,23 +210,21 @@ fn check_state(
     now: Millis,
 ) -> Result<(), CommandError> {
     let config = server.config();
-    let is_primary = table.role == Role::Primary;
-    let stands_still = wanted.writes && is_primary && !server.cluster.answers_writes(now);
-    match table.state {
-        ClusterState::Ok if !stands_still => Ok(()),
-        ClusterState::Ok => Err(DOWN),
-        ClusterState::Down(_) if wanted.channels => {
-            if config.cluster_allow_pubsubshard_when_down {
-                Ok(())
-            } else {
-                Err(DOWN)
-            }
-        }
-        ClusterState::Down(DownReason::LostData) => Err(DOWN),
-        ClusterState::Down(_) if !config.cluster_allow_reads_when_down => Err(DOWN),
-        ClusterState::Down(_) if wanted.writes => Err(DOWN_FOR_WRITES),
-        ClusterState::Down(_) => Ok(()),
-    }
+    let allowed = WhenDown {
+        reads: config.cluster_allow_reads_when_down,
+        channels: config.cluster_allow_pubsubshard_when_down,
+    };
+    // A transaction may use both channels and keys.
+    let access = match (wanted.writes, wanted.channel_count == wanted.slots.len()) {
+        (true, _) => Access::Write,
+        (false, true) => Access::Channel,
+        (false, false) => Access::Read,
+    };
+    let expired = !server.cluster.is_before_deadline(now);
+    fence::check(table, access, expired, allowed).map_err(|refusal| match refusal {
+        Refusal::Down => DOWN,
+        Refusal::ReadsOnly => DOWN_FOR_WRITES,
+    })
 }
 
 /// How many of the keys are not here.

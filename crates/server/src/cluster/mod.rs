@@ -33,19 +33,22 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::Slot;
 use larder_base::time::Millis;
-use larder_cluster::SlotImport;
 use larder_cluster::membership::{
-    Command, CommandError, Core, DataReport, Event, LinkId, Query, SlotChange, Value,
+    Command, CommandError, Core, DataReport, Event, LinkId, NotReady, Query, SlotChange,
+    SyncRefusal, Value,
 };
+use larder_cluster::replication::{PrimaryDescription, Source};
 use larder_cluster::routing::{ClusterState, Role, RoutingTable};
 use larder_cluster::slot_set::SlotSet;
+use larder_cluster::{SlotImport, fence};
 use larder_config::Config;
 use larder_net::Mailbox;
 use parking_lot::{Mutex, RwLock};
+use rustix::time::{ClockId, clock_gettime};
 
 use self::in_flight::InFlight;
 use self::migrate::Connections;
@@ -75,12 +78,16 @@ pub struct Cluster {
     /// A bit for each slot whose requests are served without a closer look: all of them outside of a cluster.
     open: [AtomicU64; Slot::COUNT / 64],
     table: RwLock<Arc<RoutingTable>>,
+    /// The core's latest table. It becomes `table` once nodes.conf is written.
+    newest: RwLock<Arc<RoutingTable>>,
     /// The state machine, once the data is loaded. The lock is a leaf: it is never held while anything else is locked.
     core: Mutex<Option<Core>>,
     inbox: OnceLock<Mailbox<Request>>,
     outbox: Outbox,
-    /// By the system's clock: from this moment on writes are refused until the core has run again.
-    write_until: AtomicI64,
+    /// By the system's clock: from this moment on reads and writes are refused until the core has run again.
+    deadline: AtomicI64,
+    /// A client's write has been admitted since the start.
+    written: AtomicBool,
     /// Writes are paused for a failover up to this moment of the system's clock.
     paused_until: AtomicI64,
     /// The core wants to know when this offset is applied.
@@ -98,7 +105,7 @@ pub struct Cluster {
     /// The bus thread wants to hear of acknowledgements.
     awaits_replicas: AtomicBool,
     /// When the core's clock began.
-    began: (Millis, Instant),
+    began: (Millis, Duration),
 }
 
 impl Cluster {
@@ -109,10 +116,12 @@ impl Cluster {
             on,
             open: [const { AtomicU64::new(0) }; Slot::COUNT / 64].map(|_| AtomicU64::new(bits)),
             table: RwLock::new(Arc::new(RoutingTable::empty())),
+            newest: RwLock::new(Arc::new(RoutingTable::empty())),
             core: Mutex::default(),
             inbox: OnceLock::new(),
             outbox: Outbox::default(),
-            write_until: AtomicI64::new(if on { 0 } else { i64::MAX }),
+            deadline: AtomicI64::new(if on { 0 } else { i64::MAX }),
+            written: AtomicBool::new(false),
             paused_until: AtomicI64::new(0),
             awaited_offset: AtomicU64::new(u64::MAX),
             migrations: Connections::default(),
@@ -121,7 +130,7 @@ impl Cluster {
             backlogs: Mutex::default(),
             links: AtomicUsize::new(0),
             awaits_replicas: AtomicBool::new(false),
-            began: (now(), Instant::now()),
+            began: (now(), uptime()),
         }
     }
 
@@ -138,11 +147,44 @@ impl Cluster {
         word.is_some_and(|word| word.load(Ordering::Relaxed) & (1 << (slot % 64)) != 0)
     }
 
-    /// Whether writes may be answered at this moment of the system's clock. A process that stood still must hear the others first:
-    /// another node may own its slots by now.
+    /// Whether reads and writes may be answered at this moment of the system's clock. After a process pause or a partition
+    /// another node may own the slots.
     #[inline]
-    pub fn answers_writes(&self, now: Millis) -> bool {
-        now.0 < self.write_until.load(Ordering::Relaxed)
+    pub fn is_before_deadline(&self, now: Millis) -> bool {
+        now.0 < self.deadline.load(Ordering::Relaxed)
+    }
+
+    /// A write is admitted: from now on a replica with older data must not replace this node.
+    #[inline]
+    fn note_write(&self) {
+        // A store on every write would move the cache line between the workers.
+        if !self.written.load(Ordering::Relaxed) {
+            self.written.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Applies what the core has just decided against serving, before its actions run: writing nodes.conf can take any time. Only
+    /// the bus thread calls this.
+    fn fence(&self, core: &Core) {
+        let newest = core.routing();
+        if !Arc::ptr_eq(&newest, &self.newest.read()) {
+            let own = bits_of(&newest.own_slots);
+            *self.newest.write() = Arc::clone(&newest);
+            for (open, own) in self.open.iter().zip(own) {
+                open.fetch_and(own, Ordering::Relaxed);
+            }
+        }
+        // Writes that ran just before a demotion are lost, and must not be acknowledged.
+        let is_demoted = newest.role != Role::Primary && self.table.read().role == Role::Primary;
+        // The system's clock is read first, so that a pause between the two readings makes the deadline earlier.
+        let moment = now();
+        let left = if is_demoted { -1 } else { core.deadline().since(self.clock()).max(-1) };
+        self.deadline.store(moment.saturating_add(left).0, Ordering::Relaxed);
+    }
+
+    /// The table that decides about a slot.
+    fn table_for(&self, slot: Slot) -> Arc<RoutingTable> {
+        Arc::clone(fence::table_for(&self.table(), &self.newest.read(), slot))
     }
 
     /// The owners of the slots.
@@ -158,7 +200,9 @@ impl Cluster {
     /// The core's clock, which never jumps.
     fn clock(&self) -> Millis {
         let (start, began) = self.began;
-        start.saturating_add(i64::try_from(began.elapsed().as_millis()).unwrap_or(i64::MAX))
+        start.saturating_add(
+            i64::try_from(uptime().saturating_sub(began).as_millis()).unwrap_or(i64::MAX),
+        )
     }
 
     /// Answers a question about the cluster.
@@ -328,20 +372,47 @@ impl Cluster {
         }
     }
 
-    /// Lets a replica judge whether it may give up its data for a full copy of its primary's: not where that may have come back
-    /// without the data.
-    pub fn may_discard_data(&self) -> bool {
-        self.core.lock().as_ref().is_none_or(Core::may_discard_data)
+    /// Checks the server that this replica's link has reached, before PSYNC is sent.
+    ///
+    /// # Errors
+    /// Why that server must not be replicated.
+    pub fn check_source(&self, server: &Server, source: Source) -> Result<(), SyncRefusal> {
+        self.tell(Event::Data(report(server)));
+        self.tell(Event::Source(source));
+        self.core.lock().as_ref().map_or(Ok(()), Core::check_source)
+    }
+
+    /// Checks whether a full sync from that server may replace the data here.
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn check_full_sync(&self) -> Result<(), SyncRefusal> {
+        self.core.lock().as_ref().map_or(Ok(()), Core::check_full_sync)
+    }
+
+    /// What this primary reports to a replica that connects.
+    ///
+    /// # Errors
+    /// The error reply.
+    pub fn describe_primary(&self, server: &Server) -> Result<PrimaryDescription, NotReady> {
+        self.tell(Event::Data(report(server)));
+        self.core.lock().as_ref().map_or(Err(NotReady::Recovering), Core::describe_primary)
+    }
+
+    /// Whether this node has just started and a replica may have more data, which a sync would delete.
+    pub fn is_recovering(&self) -> bool {
+        self.on && self.core.lock().as_ref().is_none_or(Core::is_recovering)
     }
 
     /// Takes a new routing table over. Only in the exclusive section: no request is between its judgement and its end then.
     fn install(&self, table: Arc<RoutingTable>) {
         let mut open = [0u64; Slot::COUNT / 64];
         if table.state == ClusterState::Ok && table.role == Role::Primary {
-            let bitmap = table.own_slots.to_bitmap();
-            let (words, _) = bitmap.as_chunks::<8>();
-            for (open, word) in open.iter_mut().zip(words) {
-                *open = u64::from_le_bytes(*word);
+            let still_own = bits_of(&self.newest.read().own_slots);
+            for ((open, own), still) in
+                open.iter_mut().zip(bits_of(&table.own_slots)).zip(still_own)
+            {
+                *open = own & still;
             }
             for slot in table.migrating.keys().chain(table.importing.keys()) {
                 if let Some(open) = open.get_mut(usize::from(*slot) / 64) {
@@ -356,6 +427,24 @@ impl Cluster {
     }
 }
 
+/// A clock that never jumps and, unlike `Instant`, goes on while the machine is suspended: the other nodes' clocks do.
+fn uptime() -> Duration {
+    #[cfg(target_os = "linux")]
+    const CLOCK: ClockId = ClockId::Boottime;
+    #[cfg(not(target_os = "linux"))]
+    const CLOCK: ClockId = ClockId::Monotonic;
+    Duration::try_from(clock_gettime(CLOCK)).unwrap_or_default()
+}
+
+/// A set of slots in the layout of [`Cluster::open`].
+fn bits_of(slots: &SlotSet) -> [u64; Slot::COUNT / 64] {
+    let mut words = [0; Slot::COUNT / 64];
+    for (word, bytes) in words.iter_mut().zip(slots.to_bitmap().as_chunks::<8>().0) {
+        *word = u64::from_le_bytes(*bytes);
+    }
+    words
+}
+
 /// What the core must know of the data.
 fn report(server: &Server) -> DataReport {
     let cluster = &server.cluster;
@@ -364,18 +453,27 @@ fn report(server: &Server) -> DataReport {
     for (bytes, word) in chunks.iter_mut().zip(server.keyspace.occupied_anywhere()) {
         *bytes = word.to_le_bytes();
     }
-    let (source, synced, link_up) = {
+    let (source, synced, link_up, history, loaded) = {
         let state = server.replication.state();
         let source = state.primary.as_ref().map(|primary| (primary.host.clone(), primary.port));
-        (source, state.synced, state.link == LinkState::Connected)
+        let loaded = state.loaded.map(|point| point.position);
+        (source, state.synced, state.link == LinkState::Connected, state.history.id, loaded)
     };
     let is_replica = source.is_some();
     let heard = server.replication.heard.load(Ordering::Relaxed);
     let silent_ms = now().since(Millis(heard)).max(0);
-    let offset = if is_replica && !synced { 0 } else { server.journal.end().0 };
+    let offset = match (is_replica, synced) {
+        (true, false) => 0,
+        // Other kinds of primaries send their first full sync at offset 0, which would mean that there is no data.
+        (true, true) => server.journal.end().0.max(bitmap.iter().any(|byte| *byte != 0).into()),
+        (false, _) => server.journal.end().0,
+    };
     DataReport {
         slots_with_keys: SlotSet::from_bitmap(&bitmap).unwrap_or_default(),
         offset,
+        history: Some(history),
+        loaded,
+        written: cluster.written.load(Ordering::Relaxed),
         source,
         primary_link_up: is_replica && link_up,
         primary_last_heard: (is_replica && heard != 0)

@@ -1,6 +1,7 @@
 //! The commands of replication: REPLICAOF, ROLE, FAILOVER, WAIT for people and tools; PSYNC, SYNC and REPLCONF for
 //! replicas. What they set going, `replication` knows.
 
+use larder_cluster::membership::NotReady;
 use larder_cluster::replication::{Answer, ReplicaState, SyncRequest};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
@@ -242,6 +243,10 @@ fn psync(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
         }
     }
     let client = &mut *session.client;
+    let is_backup = client.replica_state.as_ref().is_some_and(|state| state.snapshot_only);
+    if !is_backup && server.cluster.is_recovering() {
+        return Err(CommandError::new(NotReady::Recovering.to_string()));
+    }
     // Acknowledgements come on this connection, and nothing is answered any more.
     client.replica_state.get_or_insert_with(|| Box::new(ReplicaState::new(session.runner.now)));
     if let Some(shared) = server.myself() {
@@ -251,7 +256,13 @@ fn psync(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
 }
 
 fn replconf(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let now = session.runner.now;
+    let (server, now) = (session.runner.server, session.runner.now);
+    if args.len() == 3 && args.is(1, "larder-node") && server.cluster.is_on() {
+        let description = server.cluster.describe_primary(server);
+        let description = description.map_err(|reason| CommandError::new(reason.to_string()))?;
+        session.reply().simple(&description.to_string());
+        return Ok(());
+    }
     let replica_state =
         session.client.replica_state.get_or_insert_with(|| Box::new(ReplicaState::new(now)));
     match replica_state.replconf(now, args.from(1)) {

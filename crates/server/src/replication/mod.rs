@@ -89,6 +89,10 @@ pub struct State {
     pub sync_bytes: [u64; 2],
     /// The hand-over of FAILOVER is asked for with the next PSYNC.
     pub asks_failover: bool,
+    /// The point that the data was loaded at, if its file named one.
+    pub loaded: Option<Point>,
+    /// The next link continues a stream that is in this database.
+    pub stream_database: Option<DbIndex>,
 }
 
 /// A point of a history, as files and snapshots note it.
@@ -200,6 +204,8 @@ impl Replication {
             peer: None,
             sync_bytes: [0; 2],
             asks_failover: false,
+            loaded: None,
+            stream_database: None,
         };
         Replication {
             state: Mutex::new(state),
@@ -423,6 +429,15 @@ pub fn keep_history(server: &Server) {
     }
     if !server.journal.is_active() {
         server.set_journal(Mode::Own, None);
+    }
+}
+
+/// Advances the offset before a full sync in a cluster, where nodes compare their data by offsets. Writes from before the first
+/// replica have no offset, so that replica would otherwise rank with a node that has no data. Only in the exclusive section.
+fn mark_full_sync(server: &Server) {
+    let cluster = &server.cluster;
+    if cluster.is_on() && server.journal.records_effects() && !cluster.pauses_writes(now()) {
+        server.journal.append_stream_only(PING);
     }
 }
 

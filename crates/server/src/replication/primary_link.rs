@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use larder_cluster::membership::SyncRefusal;
 use larder_cluster::replication::{Link, LinkConfig, LinkError, Output, Phase, Position};
 use larder_commands::Args;
 use larder_engine::request::may_write;
@@ -52,10 +53,8 @@ enum End {
     Closed,
     #[error("the stream makes no sense: {0}")]
     Stream(String),
-    #[error(
-        "the primary offers all of its data anew, and has yet to show that it has not lost any"
-    )]
-    Doubtful,
+    #[error("{0}")]
+    Refused(#[from] SyncRefusal),
     #[error("the snapshot is refused: {0}")]
     Snapshot(String),
 }
@@ -82,7 +81,11 @@ fn follow(server: &Server) {
         };
         let generation = state.generation;
         state.link = LinkState::Connecting;
+        let database = state.stream_database.take();
         drop(state);
+        if let Some(database) = database {
+            applier = Applier::new(server, database);
+        }
         let begun = Instant::now();
         let end = Session::new(server, &primary, generation, &mut applier).run();
         applier.give_up_transaction();
@@ -283,6 +286,7 @@ impl<'s, 'a> Session<'s, 'a> {
                 timeout_ms: i64::from(config.repl_timeout) * 1000,
                 position,
                 failover,
+                in_cluster: server.cluster.is_on(),
             },
             now(),
         );
@@ -334,8 +338,9 @@ impl<'s, 'a> Session<'s, 'a> {
     fn obey(&mut self, wire: &mut Wire, output: Output) -> Result<(), End> {
         match output {
             Output::Send(bytes) => wire.send(&bytes, self.timeout()),
-            Output::FullSync(_) if !self.server.cluster.may_discard_data() => Err(End::Doubtful),
+            Output::Source(source) => Ok(self.server.cluster.check_source(self.server, source)?),
             Output::FullSync(position) => {
+                self.server.cluster.check_full_sync()?;
                 self.accepted()?;
                 self.begin_copy(position)
             }

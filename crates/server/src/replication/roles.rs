@@ -34,10 +34,28 @@ pub fn follow(server: &Server, others: &mut Others<'_>, primary: Primary, asks_f
     };
     if was_primary {
         server.set_journal(Mode::Follows, None);
+        return_to_loaded_history(server);
         keep_history(server);
         dismiss_waiting(server, others);
     }
     enact(server);
+}
+
+/// A cluster node learns its role only after loading, so [`resume`] has begun a new history. If that one is still empty, the node
+/// returns to the loaded one, which its primary can continue with a partial resync.
+fn return_to_loaded_history(server: &Server) {
+    let end = server.journal.end();
+    let mut state = server.replication.state();
+    let is_unchanged =
+        |point: &Point| point.position == Position { id: state.history.previous, offset: end };
+    let Some(point) = state.loaded.filter(is_unchanged).filter(|_| server.cluster.is_on()) else {
+        return;
+    };
+    state.history.replace(point.position.id);
+    state.stream_database = Some(point.database);
+    drop(state);
+    server.name_history();
+    server.journal.append_raw(point.database, &[]);
 }
 
 /// Is a primary from now on: what it followed stays known, so that those who followed the same can go on here.
@@ -82,6 +100,7 @@ pub fn resume(server: &Server, point: Point) {
     server.set_journal(if follows { Mode::Follows } else { Mode::Own }, Some(offset));
     {
         let mut state = server.replication.state();
+        state.loaded = Some(point);
         state.history.replace(id);
         if !follows {
             state.history.promote(fresh_id(), offset);

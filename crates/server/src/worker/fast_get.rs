@@ -45,7 +45,7 @@ impl Worker {
         let server = &self.server;
         let answer = batch.with_args(piece, request, |parsed, args| {
             let (entry, at) = (parsed.entry?, parsed.at?);
-            if !server.cluster.is_open(at.slot) {
+            if !server.cluster.is_open(at.slot) || !server.cluster.is_before_deadline(self.now) {
                 return None;
             }
             let start = client.out.len();

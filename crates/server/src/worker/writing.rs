@@ -57,7 +57,7 @@ impl Worker {
             }
             client.drop_output();
         }
-        if client.wrote && !self.server.cluster.answers_writes(now()) {
+        if client.wrote && !self.server.cluster.is_before_deadline(now()) {
             // This process stood still, and another node may have its slots by now: the write may be lost, so it is not acknowledged.
             stats.dropped += 1;
             return self.close(state, token);

@@ -16,7 +16,7 @@ use larder_persist::rdb::{Options, Version};
 use larder_store::snapshot::Snapshot;
 use parking_lot::Mutex;
 
-use super::super::keep_history;
+use super::super::{keep_history, mark_full_sync};
 use super::{changes, may_follow};
 use crate::config::Config;
 use crate::durability::cut::{Cut, cut};
@@ -172,6 +172,7 @@ pub(super) fn begin_due(server: &Arc<Server>) {
             return None;
         }
         keep_history(server);
+        mark_full_sync(server);
         changes::note_from_now(server, due.iter().any(|request| request.is_larder));
         let id = server.replication.state().history.id;
         let taken = cut(server).ok()?;

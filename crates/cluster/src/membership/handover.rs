@@ -1,0 +1,94 @@
+//! A primary that shuts down first hands its slots to a replica. Everything goes over the bus, so the handover needs neither a
+//! password nor the replica's client port.
+//!
+//! A replica of this version is asked to start a manual failover. Other kinds know no such request: the primary pauses writes,
+//! waits until the replica has all of them, and then reports its own failure.
+
+use super::action::LogLevel;
+use super::core::Core;
+use super::event::{FailoverKind, ShutdownStep};
+use super::manual_failover::Handover;
+use super::node::{Node, NodeKey};
+use crate::bus::{Body, Kind, status};
+
+impl Core {
+    /// Whether a handover is in progress. It ends when a replica has taken over, or when none can.
+    #[must_use]
+    pub const fn is_handing_over(&self) -> bool {
+        self.handover.is_some()
+    }
+
+    pub(super) fn shutdown_step(&mut self, step: ShutdownStep) {
+        self.ending = step != ShutdownStep::Aborted;
+        self.handover = None;
+        if let Some(primary) = self.members.me.primary() {
+            if self.ending {
+                self.end_manual_failover();
+            }
+            // The primary may be shutting down too, and must not wait for this replica.
+            self.send_ping(primary, Kind::Ping);
+        } else if step == ShutdownStep::HandOver && self.is_serving() {
+            self.handover = Some(Handover::default());
+            self.pursue_handover();
+        }
+    }
+
+    pub(super) fn pursue_handover(&mut self) {
+        let Some(handover) = self.handover.take().filter(|_| self.members.me.is_voter()) else {
+            return;
+        };
+        let Some(target) = self.choose_successor(handover.target) else {
+            let line = "No replica can take over before this node shuts down: none that may fail over is running, or most \
+                        primaries are gone.";
+            self.log(LogLevel::Warning, line.to_owned());
+            return;
+        };
+        let (key, title) = (target.key, target.title());
+        let takes_requests = target.reports(status::PRESENT);
+        let has_all = target.offset.is_some_and(|offset| offset >= self.data.offset);
+        if handover.target != Some(key) {
+            let line =
+                format!("Asking the replica {title} to take over before this node shuts down.");
+            self.log(LogLevel::Notice, line);
+        }
+        self.handover = Some(Handover { target: Some(key), ..handover });
+        if self.manual.replica() != Some(key) {
+            if takes_requests {
+                self.send_to(key, Body::ManualFailover);
+            } else {
+                self.pause_for_failover(key);
+            }
+        } else if !takes_requests && has_all && self.is_paused_for_failover() {
+            self.handover = Some(Handover { target: Some(key), resigned: true });
+            // At every tick, because a voter whose link is not established yet misses the message.
+            self.broadcast_fail(self.members.me.id);
+        }
+    }
+
+    /// The replica to hand over to: the one that was asked already, or else the one that is furthest.
+    fn choose_successor(&self, asked: Option<NodeKey>) -> Option<&Node> {
+        let is_running = |node: &&Node| node.is_ok() && self.is_linked(node);
+        let voters = self.members.others().filter(|node| node.is_voter()).filter(is_running);
+        if voters.count() + 1 < self.members.quorum() {
+            return None;
+        }
+        let replicas = self.members.replicas_of(self.members.me.key).filter(is_running);
+        replicas.filter(|node| !node.no_failover && !node.reports(status::ENDING)).max_by_key(
+            |node| (Some(node.key) == asked, node.reports(status::REPLICATING), node.offset),
+        )
+    }
+
+    /// The primary of this replica shuts down and asks it to take over.
+    pub(super) fn handover_requested(&mut self) {
+        if self.settings.replica_no_failover || self.ending || self.manual.is_running() {
+            return;
+        }
+        let line = match self.start_manual_failover(FailoverKind::Coordinated) {
+            Ok(()) => "The primary is shutting down. This replica takes over.".to_owned(),
+            Err(error) => {
+                format!("The primary is shutting down. This replica cannot take over: {error}")
+            }
+        };
+        self.log(LogLevel::Notice, line);
+    }
+}

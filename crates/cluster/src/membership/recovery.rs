@@ -1,0 +1,187 @@
+//! A primary that has restarted may have lost writes that a replica still has: its files are older, or gone. So it serves neither
+//! clients nor replicas until its replicas have reported their offsets. If one of them is ahead, the primary resigns: it reports its
+//! own failure, and that replica is elected.
+
+use super::action::LogLevel;
+use super::core::Core;
+use super::event::DataReport;
+use super::node::Node;
+use super::state::{Recovery, RecoveryStage};
+use crate::bus::{Body, status};
+use crate::replication::{Offset, PrimaryDescription};
+use crate::routing::DownReason;
+
+/// A replica of another kind does not report whether it will stand for election. It gets so many node timeouts to do so.
+const RESIGNATION_TIMEOUTS: i64 = 5;
+
+/// Why a node does not let a replica sync now. The text is the error reply; replicas of every kind retry after these codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotReady {
+    /// The node has restarted, and a replica may have more data.
+    #[error("LOADING This node has restarted and is checking whether a replica has newer data")]
+    Recovering,
+    /// The node is a replica itself.
+    #[error("NOMASTERLINK This node is not a primary")]
+    NotPrimary,
+}
+
+impl Core {
+    /// At the start: a primary with slots begins to check.
+    pub(super) fn begin_recovery(&mut self) {
+        let me = &self.members.me;
+        if !me.is_voter() {
+            return;
+        }
+        let keys = &self.data.slots_with_keys;
+        let empty = !keys.intersects(&me.slots);
+        // A file with keys of other slots only is from another shard, and so is its offset.
+        let loaded = self.data.loaded.filter(|_| keys.is_empty() || !empty);
+        self.availability.recovery = Some(Recovery {
+            offset: loaded.map_or(0, |position| position.offset.0),
+            empty,
+            started: self.now,
+            stage: RecoveryStage::Checking,
+            trusts_other_kinds: true,
+        });
+    }
+
+    /// Whether this node has restarted as a primary and does not know yet that it has the best data of its shard. A replica
+    /// that synced from it now could lose its own.
+    #[must_use]
+    pub fn is_recovering(&self) -> bool {
+        self.recovery_offset().is_some()
+    }
+
+    /// The offset that a recovering primary reports. Its present one is higher if keys have expired since the start.
+    pub(super) fn recovery_offset(&self) -> Option<u64> {
+        let recovery = self.availability.recovery?;
+        (recovery.stage != RecoveryStage::Done).then_some(recovery.offset)
+    }
+
+    /// Whether this primary asks to be replaced.
+    pub(super) fn is_resigning(&self) -> bool {
+        let stage = self.availability.recovery.map(|recovery| recovery.stage);
+        matches!(stage, Some(RecoveryStage::Resigning { reported: Some(_), .. }))
+            || self.handover.is_some_and(|handover| handover.resigned)
+    }
+
+    /// Whether the data here is known to be worthless, so that not even `cluster-allow-reads-when-down` serves it.
+    pub(super) fn has_lost_data(&self) -> bool {
+        self.availability.recovery.is_some_and(|recovery| match recovery.stage {
+            RecoveryStage::Checking => recovery.empty,
+            RecoveryStage::Resigning { .. } => true,
+            RecoveryStage::Done => false,
+        })
+    }
+
+    /// The reply to `REPLCONF larder-node`. Send an [`Event::Data`](super::Event::Data) first.
+    ///
+    /// # Errors
+    /// The error reply.
+    pub fn describe_primary(&self) -> Result<PrimaryDescription, NotReady> {
+        if self.members.me.is_replica() {
+            return Err(NotReady::NotPrimary);
+        }
+        let history = self.data.history.filter(|_| !self.is_recovering());
+        Ok(PrimaryDescription {
+            node: self.members.me.id,
+            history: history.ok_or(NotReady::Recovering)?,
+            restarted_at: self.availability.recovery.map(|recovery| Offset(recovery.offset)),
+        })
+    }
+
+    /// A primary that changes its replication ID while it runs, for example when the backlog is freed, has lost nothing. Its
+    /// replicas no longer recognise the ID, and must not conclude that they are ahead.
+    pub(super) fn history_reported(&mut self, before: &DataReport) {
+        if self.data.history != before.history
+            && let Some(recovery) = &mut self.availability.recovery
+            && recovery.stage == RecoveryStage::Done
+        {
+            recovery.offset = recovery.offset.max(self.data.offset);
+        }
+    }
+
+    /// Whether this replica has more data than this primary started with, and can be expected to take over.
+    fn is_successor(node: &Node, recovery: &Recovery) -> bool {
+        let is_able = match node.reports(status::PRESENT) {
+            true => !node.reports(status::ENDING),
+            false => recovery.trusts_other_kinds,
+        };
+        is_able
+            && node.is_ok()
+            && !node.no_failover
+            && node.offset.is_some_and(|offset| offset > recovery.offset)
+    }
+
+    /// Goes on with the recovery after any event.
+    pub(super) fn review_recovery(&mut self) {
+        if !self.members.me.is_voter() {
+            self.availability.recovery = None;
+        }
+        let Some(recovery) = self.availability.recovery else { return };
+        let successors = || {
+            let replicas = self.members.replicas_of(self.members.me.key);
+            replicas.filter(|node| Core::is_successor(node, &recovery))
+        };
+        match recovery.stage {
+            RecoveryStage::Checking if successors().any(|node| node.answered.is_some()) => {
+                self.resign();
+            }
+            RecoveryStage::Checking if !self.is_cut_off() => self.enter_stage(RecoveryStage::Done),
+            RecoveryStage::Resigning { .. } if self.data.written => {
+                self.enter_stage(RecoveryStage::Done);
+            }
+            RecoveryStage::Resigning { .. } if successors().next().is_none() => {
+                let line = "No replica with newer data takes over. This primary will serve the data that it has.";
+                self.log(LogLevel::Warning, line.to_owned());
+                self.enter_stage(RecoveryStage::Checking);
+                self.rejoin(DownReason::Starting);
+            }
+            RecoveryStage::Checking | RecoveryStage::Resigning { .. } | RecoveryStage::Done => {}
+        }
+    }
+
+    /// Whether a replica that came too late for the check, and reports that it is ahead, can take over without the loss of a write.
+    pub(super) fn yields_to(&self, replica: &Node) -> bool {
+        self.availability.recovery.is_some_and(|recovery| {
+            recovery.stage == RecoveryStage::Done
+                && !self.data.written
+                && Core::is_successor(replica, &recovery)
+        })
+    }
+
+    /// Stops serving. The failure is reported by a later tick, whose data report shows whether a write slipped in before.
+    pub(super) fn resign(&mut self) {
+        let line = "This primary has restarted with less data than a replica has. That replica is to take over.";
+        self.log(LogLevel::Warning, line.to_owned());
+        self.enter_stage(RecoveryStage::Resigning { since: self.now, reported: None });
+    }
+
+    fn enter_stage(&mut self, stage: RecoveryStage) {
+        if let Some(recovery) = &mut self.availability.recovery {
+            recovery.stage = stage;
+        }
+    }
+
+    /// Repeats the report of this node's own failure until a replica has taken over.
+    pub(super) fn tick_recovery(&mut self) {
+        let Some(mut recovery) = self.availability.recovery else { return };
+        let RecoveryStage::Resigning { since, reported } = &mut recovery.stage else { return };
+        if self.is_in_minority() {
+            // No election can succeed meanwhile.
+            *since = self.now;
+        }
+        if self.since(*since) > self.timeout().max(1000) * RESIGNATION_TIMEOUTS {
+            recovery.trusts_other_kinds = false;
+        }
+        let is_due = reported.is_none_or(|at| self.since(at) >= self.timeout() / 4);
+        if is_due {
+            *reported = Some(self.now);
+        }
+        self.availability.recovery = Some(recovery);
+        if is_due {
+            let to = self.members.other_keys();
+            self.broadcast(&to, &Body::Fail(self.members.me.id));
+        }
+    }
+}
