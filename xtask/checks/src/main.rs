@@ -1,6 +1,7 @@
 //! Checks and measurements of the real program. `cargo xtask TASK` builds and runs this; usage.txt lists the tasks.
 
 mod check;
+mod cluster;
 mod measure;
 mod process;
 mod volume;
@@ -38,6 +39,7 @@ fn main() -> Result<()> {
         "propagation" => check::propagation::run(args),
         "rdb-matrix" => check::rdb_matrix::run(args),
         "replication" => check::replication::run(args),
+        "restarts" => check::restarts::run(args),
         "sentinel" => check::sentinel::run(args),
         "slot-moves" => check::slot_moves::run(args),
         "installed" => check::installed::run(),

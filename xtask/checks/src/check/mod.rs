@@ -16,5 +16,6 @@ pub mod installed;
 pub mod propagation;
 pub mod rdb_matrix;
 pub mod replication;
+pub mod restarts;
 pub mod sentinel;
 pub mod slot_moves;

@@ -1,7 +1,6 @@
 //! How long a slot of a cluster takes no writes when its primary dies, stands still or hands over, beside redis-server: six real
 //! processes, and a client that writes all the time and goes where it is sent.
 
-use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -9,14 +8,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use larder_protocol::response::Value;
 
+use crate::cluster::{Cluster, KEY, signal};
 use crate::foreign;
-use crate::process::{Client, Patience, Server};
-
-const NODES: usize = 6;
-const SHARDS: usize = 3;
-const TIMEOUT_MS: &str = "1000";
-/// The key that is written. It lies in slot 12182, in the last shard.
-const KEY: &str = "foo";
+use crate::process::{Client, Patience};
 
 /// What happens to the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +50,7 @@ pub fn run(args: &[String]) -> Result<()> {
     let subject = foreign::subject(args)?;
     let programs = std::iter::once(subject.as_str()).chain(value("--peer"));
     for program in programs {
-        let cluster = Cluster::start(program)?;
+        let cluster = Cluster::start(program, &[])?;
         for name in wanted.split(',') {
             let (_, event) = EVENTS.iter().find(|(known, _)| *known == name).context("--events")?;
             let results = cluster.measure(*event, trials)?;
@@ -93,10 +87,6 @@ fn describe(mut trials: Vec<Trial>) -> String {
     )
 }
 
-struct Cluster {
-    nodes: Vec<Server>,
-}
-
 /// What the client that writes has seen.
 #[derive(Default)]
 struct Seen {
@@ -108,67 +98,6 @@ struct Seen {
 }
 
 impl Cluster {
-    /// Three shards of two.
-    fn start(program: &str) -> Result<Cluster> {
-        let options = ["--cluster-enabled", "yes", "--cluster-node-timeout", TIMEOUT_MS];
-        let options = [&options[..], &["--repl-diskless-sync-delay", "0"]].concat();
-        let nodes: Result<Vec<Server>> =
-            (0..NODES).map(|_| Server::start_with(program, &options)).collect();
-        let cluster = Cluster { nodes: nodes? };
-        let first = cluster.nodes.first().context("a node")?.port.to_string();
-        for (number, node) in cluster.nodes.iter().enumerate() {
-            let mut client = node.connect()?;
-            if number < SHARDS {
-                let range = [number * 16_384 / SHARDS, (number + 1) * 16_384 / SHARDS - 1];
-                let [from, to] = range.map(|slot| slot.to_string());
-                client.expect(&["CLUSTER", "ADDSLOTSRANGE", &from, &to])?;
-            }
-            client.expect(&["CLUSTER", "MEET", "127.0.0.1", &first])?;
-        }
-        cluster.wait("all know each other", |info, _| {
-            info.contains("cluster_known_nodes:6") && info.contains("cluster_state:ok")
-        })?;
-        for (number, node) in cluster.nodes.iter().enumerate().skip(SHARDS) {
-            let primary = cluster.nodes.get(number - SHARDS).context("a primary")?;
-            let id = primary.connect()?.text(&["CLUSTER", "MYID"])?;
-            node.connect()?.expect(&["CLUSTER", "REPLICATE", &id])?;
-        }
-        cluster.wait_until_whole()?;
-        Ok(cluster)
-    }
-
-    fn wait(&self, what: &str, is_so: impl Fn(&str, &str) -> bool) -> Result<()> {
-        let mut patience = Patience::of(Duration::from_secs(60));
-        let look = |node: &Server| -> Result<bool> {
-            let mut client = node.connect()?;
-            let info = client.text(&["CLUSTER", "INFO"])?;
-            let role = client.text(&["INFO", "replication"])?;
-            Ok(is_so(&info, &role))
-        };
-        while !self.nodes.iter().all(|node| look(node).unwrap_or(false)) {
-            ensure!(patience.nap(Duration::from_millis(20)), "waited in vain: {what}");
-        }
-        Ok(())
-    }
-
-    /// Every primary has its replica, and nobody thinks ill of anybody.
-    fn wait_until_whole(&self) -> Result<()> {
-        self.wait("each shard has a replica", |info, role| {
-            let follows = role.contains("role:slave") && role.contains("master_link_status:up");
-            let leads = role.contains("role:master") && role.contains("state=online");
-            info.contains("cluster_state:ok") && (follows || leads)
-        })?;
-        let mut patience = Patience::of(Duration::from_secs(60));
-        loop {
-            let views = self.nodes.iter().map(|node| node.connect()?.text(&["CLUSTER", "NODES"]));
-            let views: Vec<String> = views.collect::<Result<_>>()?;
-            if !views.iter().any(|view| view.contains("fail")) {
-                return Ok(());
-            }
-            ensure!(patience.nap(Duration::from_millis(20)), "a node is thought to have failed");
-        }
-    }
-
     fn measure(&self, event: Event, trials: usize) -> Result<Vec<Trial>> {
         let (seen, ends) = (Mutex::new(Seen::default()), AtomicBool::new(false));
         std::thread::scope(|scope| {
@@ -304,12 +233,6 @@ impl Seen {
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}
-
-fn signal(node: &Server, signal: &str) -> Result<()> {
-    let sent = Command::new("kill").args([signal, &node.pid().to_string()]).status()?;
-    ensure!(sent.success(), "kill {signal}");
-    Ok(())
 }
 
 /// The port that `MOVED slot host:port` names.
