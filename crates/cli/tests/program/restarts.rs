@@ -139,11 +139,13 @@ fn a_primary_that_restarts_with_older_data_never_serves_it() {
 
 #[test]
 fn a_restarted_replica_keeps_its_data_from_an_empty_primary() {
-    let mut cluster = Cluster::start("5000", &[PROGRAM], &[]);
+    let mut cluster = Cluster::start(NEVER, &[PROGRAM], &[]);
     cluster.set("kept");
     assert_eq!(cluster.ask(3, "SAVE"), "OK");
     cluster.kill(&[3, 0]);
-    cluster.start_again(&[3, 0]);
+    cluster.start_again(&[0]);
+    assert_eq!(cluster.ask(0, "FUNCTION FLUSH"), "OK");
+    cluster.start_again(&[3]);
     assert_eq!(cluster.first_value(&[0, 3]), "kept");
     cluster.await_link(0);
     assert_eq!(cluster.ask(0, "DBSIZE"), "1");

@@ -58,7 +58,10 @@ pub fn of_request(
     } else {
         look_closer(server, client, request, now, alone)?
     };
-    if request.entry.command.flags.has(Flags::WRITE) {
+    // Writes without keys run in any state. A FUNCTION LOAD at start-up must not keep a replica from restoring the shard's keys.
+    if request.entry.command.flags.has(Flags::WRITE)
+        && (!request.keys.is_empty() || !server.cluster.is_recovering())
+    {
         server.cluster.note_write();
     }
     Ok(verdict)
