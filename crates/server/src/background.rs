@@ -37,7 +37,7 @@ struct Job {
 
 /// The counts of what waits and of what was freed.
 #[derive(Debug, Default)]
-struct CommandRecorder {
+struct Counters {
     jobs: AtomicUsize,
     waiting: AtomicUsize,
     waiting_bytes: AtomicUsize,
@@ -49,26 +49,26 @@ struct CommandRecorder {
 /// See the head of this file.
 pub struct Background {
     queue: Option<SyncSender<Job>>,
-    recorder: Arc<CommandRecorder>,
+    counters: Arc<Counters>,
 }
 
 impl Default for Background {
     fn default() -> Background {
         let (queue, jobs) = sync_channel(QUEUE);
-        let recorder = Arc::new(CommandRecorder::default());
-        let theirs = Arc::clone(&recorder);
+        let counters = Arc::new(Counters::default());
+        let theirs = Arc::clone(&counters);
         let thread = std::thread::Builder::new().name("free".to_owned());
         match thread.spawn(move || work(&jobs, &theirs)) {
-            Ok(_) => Background { queue: Some(queue), recorder },
+            Ok(_) => Background { queue: Some(queue), counters },
             Err(error) => {
                 crate::log::warning(&format!("No thread to free big values: {error}"));
-                Background { queue: None, recorder }
+                Background { queue: None, counters }
             }
         }
     }
 }
 
-fn work(jobs: &Receiver<Job>, recorder: &CommandRecorder) {
+fn work(jobs: &Receiver<Job>, counters: &Counters) {
     thread_priority::give_way(Share::Quarter);
     let mut pace = Pace { since: Instant::now() };
     let (mut needed, mut looked) = (Vec::<Job>::new(), Instant::now());
@@ -80,21 +80,21 @@ fn work(jobs: &Receiver<Job>, recorder: &CommandRecorder) {
         match next {
             Ok(mut job) => match job.trash.is_needed() {
                 true => needed.push(job),
-                false => free(job, recorder, &mut pace),
+                false => free(job, counters, &mut pace),
             },
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
         if looked.elapsed() >= LOOK {
             for job in needed.extract_if(.., |job| !job.trash.is_needed()) {
-                free(job, recorder, &mut pace);
+                free(job, counters, &mut pace);
             }
             looked = Instant::now();
         }
     }
 }
 
-fn free(mut job: Job, recorder: &CommandRecorder, pace: &mut Pace) {
+fn free(mut job: Job, counters: &Counters, pace: &mut Pace) {
     // What was freed counts as used no longer, so it must not count as waiting either.
     let bytes_each = job.bytes / job.trash.cost().max(1);
     loop {
@@ -103,11 +103,11 @@ fn free(mut job: Job, recorder: &CommandRecorder, pace: &mut Pace) {
             break;
         }
         let gone = bytes_each.saturating_mul(freed).min(job.bytes);
-        recorder.waiting_bytes.fetch_sub(gone, Ordering::Relaxed);
+        counters.waiting_bytes.fetch_sub(gone, Ordering::Relaxed);
         job.bytes -= gone;
-        pace.keep(recorder);
+        pace.keep(counters);
     }
-    finish(job, recorder);
+    finish(job, counters);
 }
 
 /// The turns of the thread.
@@ -118,12 +118,12 @@ struct Pace {
 
 impl Pace {
     /// Rests after a turn, if that can be.
-    fn keep(&mut self, recorder: &CommandRecorder) {
+    fn keep(&mut self, counters: &Counters) {
         if self.since.elapsed() < TURN {
             return;
         }
-        let in_need = recorder.pressed.swap(false, Ordering::Relaxed)
-            || recorder.jobs.load(Ordering::Relaxed) > CROWD;
+        let in_need = counters.pressed.swap(false, Ordering::Relaxed)
+            || counters.jobs.load(Ordering::Relaxed) > CROWD;
         if !in_need {
             std::thread::sleep(REST);
         }
@@ -144,13 +144,13 @@ fn free_some(trash: &mut Trash) -> usize {
 }
 
 /// Frees what is left of it.
-fn finish(job: Job, recorder: &CommandRecorder) {
+fn finish(job: Job, counters: &Counters) {
     let Job { trash, count, bytes } = job;
     drop(trash);
-    recorder.jobs.fetch_sub(1, Ordering::Relaxed);
-    recorder.waiting.fetch_sub(count, Ordering::Relaxed);
-    recorder.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
-    recorder.freed.fetch_add(count as u64, Ordering::Relaxed);
+    counters.jobs.fetch_sub(1, Ordering::Relaxed);
+    counters.waiting.fetch_sub(count, Ordering::Relaxed);
+    counters.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    counters.freed.fetch_add(count as u64, Ordering::Relaxed);
 }
 
 impl Background {
@@ -174,16 +174,16 @@ impl Background {
     #[inline]
     pub fn press(&self) {
         // Every command asks while memory is full: the others' copies of this line are not to be taken from them in vain.
-        if !self.recorder.pressed.load(Ordering::Relaxed) {
-            self.recorder.pressed.store(true, Ordering::Relaxed);
+        if !self.counters.pressed.load(Ordering::Relaxed) {
+            self.counters.pressed.store(true, Ordering::Relaxed);
         }
     }
 
     fn bring(&self, trash: Trash, bytes: usize) {
         let job = Job { count: trash.len(), trash, bytes };
-        self.recorder.jobs.fetch_add(1, Ordering::Relaxed);
-        self.recorder.waiting.fetch_add(job.count, Ordering::Relaxed);
-        self.recorder.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.counters.jobs.fetch_add(1, Ordering::Relaxed);
+        self.counters.waiting.fetch_add(job.count, Ordering::Relaxed);
+        self.counters.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
         let back = match &self.queue {
             Some(queue) => match queue.try_send(job) {
                 Ok(()) => return,
@@ -191,28 +191,28 @@ impl Background {
             },
             None => job,
         };
-        finish(back, &self.recorder);
+        finish(back, &self.counters);
     }
 
     /// Values that wait (`lazyfree_pending_objects`).
     pub fn waiting(&self) -> usize {
-        self.recorder.waiting.load(Ordering::Relaxed)
+        self.counters.waiting.load(Ordering::Relaxed)
     }
 
     /// Bytes of them: as good as free.
     #[inline]
     pub fn waiting_bytes(&self) -> usize {
-        self.recorder.waiting_bytes.load(Ordering::Relaxed)
+        self.counters.waiting_bytes.load(Ordering::Relaxed)
     }
 
     /// Values freed (`lazyfreed_objects`).
     pub fn freed(&self) -> u64 {
-        self.recorder.freed.load(Ordering::Relaxed)
+        self.counters.freed.load(Ordering::Relaxed)
     }
 
     /// CONFIG RESETSTAT.
     pub fn reset(&self) {
-        self.recorder.freed.store(0, Ordering::Relaxed);
+        self.counters.freed.store(0, Ordering::Relaxed);
     }
 }
 
@@ -226,12 +226,12 @@ mod tests {
         for _ in 0..100 {
             background.free(vec![Record::text(b"key", b"value", None, false)]);
         }
-        let recorder = || (background.freed(), background.waiting(), background.waiting_bytes());
+        let counters = || (background.freed(), background.waiting(), background.waiting_bytes());
         let mut naps = 0;
-        while recorder() != (100, 0, 0) && naps < 10_000 {
+        while counters() != (100, 0, 0) && naps < 10_000 {
             std::thread::sleep(std::time::Duration::from_millis(1));
             naps += 1;
         }
-        assert_eq!(recorder(), (100, 0, 0));
+        assert_eq!(counters(), (100, 0, 0));
     }
 }

@@ -175,7 +175,7 @@ fn an_increment_that_never_got_its_base_goes_with_its_log() {
 
 #[test]
 fn what_a_file_begins_with_outlives_the_failure_of_its_first_write() {
-    use crate::disk::simulated::{CommandError, SimulatedDisk};
+    use crate::disk::simulated::{DiskFault, SimulatedDisk};
 
     let [first, command] = [["SELECT", "5"], ["INCR", "a"]].map(|words| log(&[&words]));
     let end = 100 + command.len() as u64;
@@ -185,7 +185,7 @@ fn what_a_file_begins_with_outlives_the_failure_of_its_first_write() {
         let mut set = set::LogSet::fresh(disk.clone(), "log", notes).unwrap();
         set.roll(100, &first).unwrap();
         set.append(&command, end).unwrap();
-        disk.fail_at(disk.operations() + operation, CommandError::Error);
+        disk.fail_at(disk.operations() + operation, DiskFault::Error);
         assert!(set.sync().is_err());
         assert_eq!(set.mend().unwrap(), 100);
         set.append(&command, end).unwrap();

@@ -11,7 +11,7 @@ use larder_store::{Payload, Thresholds};
 use super::load::{LoadError, Loaded, Repeat, load};
 use super::log::{LogError, LogReason, encode_command};
 use super::set::{LogSet, SetError, TEMPORARY};
-use crate::disk::simulated::{CommandError, SimulatedDisk};
+use crate::disk::simulated::{DiskFault, SimulatedDisk};
 use crate::disk::{Disk, DiskWriter};
 use crate::rdb::{Item, Options, Reader, Writer};
 
@@ -38,12 +38,12 @@ pub fn try_all(seed: u64, outcomes: u64, tally: &mut Tally) -> Result<(), String
     let whole = Life::new(seed, SimulatedDisk::new());
     let operations = whole.live()?.disk.operations();
     for at in 0..operations {
-        for fault in [CommandError::PowerCut, CommandError::Error, CommandError::Short] {
+        for fault in [DiskFault::PowerCut, DiskFault::Error, DiskFault::Short] {
             let disk = SimulatedDisk::new();
             disk.fail_at(at, fault);
             let place = |text: String| format!("seed {seed}, {fault:?} at operation {at}: {text}");
             let life = Life::new(seed, disk).live().map_err(place)?;
-            if fault != CommandError::PowerCut {
+            if fault != DiskFault::PowerCut {
                 tally.faults += 1;
             }
             for outcome in 0..outcomes {

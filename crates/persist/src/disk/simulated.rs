@@ -20,7 +20,7 @@ const BAD_IO: i32 = 5;
 
 /// What goes wrong at an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CommandError {
+pub enum DiskFault {
     /// The power goes: this operation and all later ones fail.
     PowerCut,
     /// This operation fails. A failing sync leaves nobody knowing what is lasting.
@@ -48,7 +48,7 @@ struct State {
     /// Changes of names since the last sync of the folder, in order: name, and what it stands for since.
     unsynced_names: Vec<Vec<(String, Option<usize>)>>,
     operations: u64,
-    fault: Option<(u64, CommandError)>,
+    fault: Option<(u64, DiskFault)>,
     powerless: bool,
     space: Option<usize>,
 }
@@ -75,12 +75,12 @@ impl State {
         let at = self.operations;
         self.operations += 1;
         match self.fault.filter(|(when, _)| *when == at) {
-            Some((_, CommandError::PowerCut)) => {
+            Some((_, DiskFault::PowerCut)) => {
                 self.powerless = true;
                 Err(io::Error::from_raw_os_error(BAD_IO))
             }
-            Some((_, CommandError::Error)) => Err(io::Error::from_raw_os_error(BAD_IO)),
-            Some((_, CommandError::Short)) => Ok(true),
+            Some((_, DiskFault::Error)) => Err(io::Error::from_raw_os_error(BAD_IO)),
+            Some((_, DiskFault::Short)) => Ok(true),
             None => Ok(false),
         }
     }
@@ -157,7 +157,7 @@ impl SimulatedDisk {
     }
 
     /// Lets the operation with this number go wrong (the first is 0).
-    pub fn fail_at(&self, operation: u64, fault: CommandError) {
+    pub fn fail_at(&self, operation: u64, fault: DiskFault) {
         self.state.borrow_mut().fault = Some((operation, fault));
     }
 
@@ -360,7 +360,7 @@ mod tests {
     fn a_replaced_file_is_always_the_old_or_the_new_one() {
         let (old, new) = (vec![b'o'; 3000], vec![b'n'; 2000]);
         for cut in 0..20 {
-            for fault in [CommandError::PowerCut, CommandError::Error, CommandError::Short] {
+            for fault in [DiskFault::PowerCut, DiskFault::Error, DiskFault::Short] {
                 let disk = SimulatedDisk::new();
                 replace(&disk, "manifest", &old).unwrap();
                 disk.fail_at(disk.operations() + cut, fault);

@@ -230,7 +230,7 @@ impl Life {
         match plan.moment {
             Moment::Start | Moment::Write => {}
             Moment::Rewrite | Moment::Manifest => drop(client.call(&["BGREWRITEAOF"])?),
-            Moment::CommandRunner => {
+            Moment::Toggle => {
                 self.turned = Some(Instant::now());
                 client.call(&["CONFIG", "SET", "appendonly", "no"])?;
                 client.call(&["CONFIG", "SET", "appendonly", "yes"])?;
@@ -288,7 +288,7 @@ impl Life {
             self.saves.again(client)?;
             ensure!(self.saves.wait(client)?, "a save fails on a disk that works again");
         }
-        if plan.is_some_and(|plan| plan.moment == Moment::CommandRunner) {
+        if plan.is_some_and(|plan| plan.moment == Moment::Toggle) {
             // It may have been refused.
             let turned = client.call(&["CONFIG", "SET", "appendonly", "yes"])?;
             ensure!(matches!(turned, Value::Simple(_)), "the log is not turned on: {turned:?}");
@@ -303,7 +303,7 @@ impl Life {
             ensure!(patience.nap(nap), "a write gets {written:?} on a disk that works again");
         }
         let rewrites = plan.is_some_and(|plan| {
-            matches!(plan.moment, Moment::Rewrite | Moment::Manifest | Moment::CommandRunner)
+            matches!(plan.moment, Moment::Rewrite | Moment::Manifest | Moment::Toggle)
         });
         let before = count_of(&info(client)?, "aof_rewrites:")?;
         loop {

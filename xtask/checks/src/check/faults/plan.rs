@@ -21,7 +21,7 @@ pub enum Moment {
     /// It changes what the manifest says.
     Manifest,
     /// The log is turned off and on again.
-    CommandRunner,
+    Toggle,
     /// It saves.
     Save,
 }
@@ -60,7 +60,7 @@ impl Plan {
         let moment = if mode == "rdb" {
             pick(rng, &[Moment::Start, Moment::Save, Moment::Save, Moment::Save])
         } else {
-            let moments = [Moment::Write, Moment::Rewrite, Moment::Manifest, Moment::CommandRunner];
+            let moments = [Moment::Write, Moment::Rewrite, Moment::Manifest, Moment::Toggle];
             pick(rng, &[&[Moment::Start, Moment::Write], &moments[..]].concat())
         };
         let count = pick(rng, &[1, 1, 2, 5, LASTING, LASTING]);
@@ -107,9 +107,7 @@ fn kind(rng: &mut Rng, moment: Moment) -> Fault {
             let mask = pick(rng, &[CHANGES, OPEN, WRITE, SYNC, RENAME]);
             (mask, 1 + rng.below(3), "manifest")
         }
-        Moment::CommandRunner => {
-            (pick(rng, &[CHANGES, SYNC, OPEN | RENAME]), 1 + rng.below(16), "")
-        }
+        Moment::Toggle => (pick(rng, &[CHANGES, SYNC, OPEN | RENAME]), 1 + rng.below(16), ""),
         Moment::Save => {
             let mask = pick(rng, &[CHANGES, WRITE, SYNC, RENAME, OPEN]);
             (mask, 1 + rng.below(2), "")
