@@ -2,20 +2,10 @@
 //!
 //! The keyspace, big hashes, big sets and big sorted sets are all tables of records: a key with its value,
 //! a field with its value, a bare member, a member with its score. A record knows nothing of tables,
-//! slots, clocks or policies; it only stores and returns bytes.
-//!
-//! Layout (native endian, no padding but where said):
-//!
-//! ```text
-//! 0   u32  meta: bits 0..2 form, 2 has deadline, 6..8 snapshot lanes, 8..32 eviction bits;
-//!          bits 3..6 of boxed records: type of the value; of others: 3 wide lengths, 4 raw mark
-//! 4   [boxed records: key length as u32, then the one word that the value is]
-//! 4   [others: key length and payload length: two u8, or two u32 when wide]
-//! ..  i64 deadline in unix milliseconds, if there is one
-//! ..  key bytes
-//! ..  payload: text bytes, or 8 bytes of i64; nothing when boxed
-//! ```
+//! slots, clocks or policies; it only stores and returns bytes. [`head`] describes the layout.
 #![allow(unsafe_code)]
+
+mod head;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
@@ -25,23 +15,10 @@ use std::sync::Arc;
 use larder_base::time::Millis;
 
 use crate::value::{Hash, Kind, List, Set, SortedSet, Stream, Value, ValueMut, ValueRef};
-
-const FORM_MASK: u32 = 0b11;
-const FORM_TEXT: u32 = 0;
-const FORM_INT: u32 = 1;
-const FORM_BOXED: u32 = 2;
-const HAS_DEADLINE: u32 = 1 << 2;
-const WIDE: u32 = 1 << 3;
-const RAW: u32 = 1 << 4;
-const LANES_SHIFT: u32 = 6;
-const LANES: u32 = 0b11 << LANES_SHIFT;
-const EVICTION_SHIFT: u32 = 8;
-/// Of boxed records, in the place of `WIDE` and `RAW`.
-const KIND_SHIFT: u32 = 3;
-const KIND: u32 = 0b111 << KIND_SHIFT;
-const VALUE_OFFSET: usize = 8;
-const BOXED_HEAD: usize = VALUE_OFFSET + size_of::<u64>();
-const NARROW_MAX: usize = 255;
+use head::{
+    EVICTION_SHIFT, FORM_BOXED, FORM_INT, FORM_MASK, FORM_TEXT, HAS_DEADLINE, LANES, LANES_SHIFT,
+    LENGTHS_OFFSET, Parts, RAW, VALUE_OFFSET, WIDE, kind,
+};
 
 /// What a record carries besides its key.
 #[derive(Debug)]
@@ -90,35 +67,6 @@ unsafe impl Send for Raw {}
 // SAFETY: as above.
 unsafe impl Sync for Raw {}
 
-/// Where the parts of a record with this head lie.
-#[derive(Clone, Copy)]
-struct Parts {
-    deadline: usize,
-    key: usize,
-    key_len: usize,
-    payload: usize,
-    payload_len: usize,
-}
-
-impl Parts {
-    fn size(self) -> usize {
-        self.payload + self.payload_len
-    }
-
-    #[inline]
-    fn of(meta: u32, key_len: usize, payload_len: usize) -> Parts {
-        let deadline = if meta & FORM_MASK == FORM_BOXED {
-            BOXED_HEAD
-        } else if meta & WIDE != 0 {
-            4 + 8
-        } else {
-            4 + 2
-        };
-        let key = deadline + if meta & HAS_DEADLINE != 0 { 8 } else { 0 };
-        Parts { deadline, key, key_len, payload: key + key_len, payload_len }
-    }
-}
-
 fn layout(size: usize) -> Layout {
     // Eight bytes of alignment: boxed values need it, and the low bits stay free.
     Layout::from_size_align(size, 8).unwrap_or(Layout::new::<u64>())
@@ -140,7 +88,7 @@ impl Raw {
     #[inline]
     fn parts(self) -> Parts {
         let meta = self.meta();
-        let lengths = self.at.as_ptr().wrapping_add(4);
+        let lengths = self.at.as_ptr().wrapping_add(LENGTHS_OFFSET);
         // SAFETY: the lengths follow the meta word in the width that form and flag say.
         let (key_len, payload_len) = unsafe {
             if meta & FORM_MASK == FORM_BOXED {
@@ -432,7 +380,7 @@ impl Record {
 
     /// A record with a value of its own.
     pub fn boxed(key: &[u8], value: Value, deadline: Option<Millis>) -> Record {
-        let form = FORM_BOXED | (value.as_ref().kind() as u32) << KIND_SHIFT;
+        let form = head::boxed_form(value.as_ref().kind());
         let record = Record::shell(form, key, 0, deadline);
         // SAFETY: a boxed shell has its word, not yet initialised, and its type is that of the value.
         unsafe { word::write(record.raw.word(), value) };
@@ -530,25 +478,27 @@ impl Record {
 
     fn shell(form: u32, key: &[u8], payload_len: usize, deadline: Option<Millis>) -> Record {
         let boxed = form & FORM_MASK == FORM_BOXED;
-        let wide = !boxed && (key.len() > NARROW_MAX || payload_len > NARROW_MAX);
-        let meta =
-            form | if deadline.is_some() { HAS_DEADLINE } else { 0 } | if wide { WIDE } else { 0 };
+        let meta = head::meta(form, key.len(), payload_len, deadline.is_some());
+        let wide = !boxed && meta & WIDE != 0;
         let parts = Parts::of(meta, key.len(), payload_len);
         let layout = layout(parts.size());
         // SAFETY: the size is never zero: there are at least 6 bytes of head.
         let Some(at) = NonNull::new(unsafe { alloc(layout) }) else { handle_alloc_error(layout) };
         let start = at.as_ptr();
-        let lengths = start.wrapping_add(4);
+        let lengths = start.wrapping_add(LENGTHS_OFFSET);
         // SAFETY: all offsets come from `parts`, within the allocation of `parts.size()` bytes.
         unsafe {
             ptr::write(start.cast::<u32>(), meta);
             if boxed {
-                ptr::write(lengths.cast::<u32>(), len32(key.len()));
+                ptr::write(lengths.cast::<u32>(), head::len32(key.len()));
             } else if wide {
-                let both = [len32(key.len()), len32(payload_len)];
+                let both = [head::len32(key.len()), head::len32(payload_len)];
                 ptr::write_unaligned(lengths.cast::<[u32; 2]>(), both);
             } else {
-                ptr::write(lengths.cast::<[u8; 2]>(), [len8(key.len()), len8(payload_len)]);
+                ptr::write(
+                    lengths.cast::<[u8; 2]>(),
+                    [head::len8(key.len()), head::len8(payload_len)],
+                );
             }
             if let Some(when) = deadline {
                 ptr::write_unaligned(start.add(parts.deadline).cast::<i64>(), when.0);
@@ -556,29 +506,6 @@ impl Record {
             ptr::copy_nonoverlapping(key.as_ptr(), start.add(parts.key), key.len());
         }
         Record { raw: Raw { at } }
-    }
-}
-
-#[expect(clippy::cast_possible_truncation, reason = "callers compare with NARROW_MAX first")]
-fn len8(len: usize) -> u8 {
-    len as u8
-}
-
-#[expect(clippy::expect_used, reason = "a length that wraps would corrupt memory")]
-fn len32(len: usize) -> u32 {
-    u32::try_from(len).expect("no argument is as long as 4 GiB")
-}
-
-/// The type of a boxed record's value.
-#[inline]
-fn kind(meta: u32) -> Kind {
-    match (meta & KIND) >> KIND_SHIFT {
-        0 => Kind::String,
-        1 => Kind::List,
-        2 => Kind::Set,
-        3 => Kind::Hash,
-        4 => Kind::SortedSet,
-        _ => Kind::Stream,
     }
 }
 
