@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
-use larder_commands::{Args, Context, Effects, Outcome};
+use larder_commands::{Args, Outcome};
 use larder_protocol::reply::{Reply, Version};
 use larder_protocol::response::{self, Value};
 use larder_store::keyspace::Located;
@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 use crate::Engine;
 use crate::by_slot::{self, BySlot};
 use crate::counts::Counts;
-use crate::execution::{self, Recording};
+use crate::execution::{Caller, Execution, Origin};
 use crate::pubsub::Address;
 use crate::registry::Entry;
 use crate::reporting::{self, Ready};
@@ -332,23 +332,14 @@ impl Engine {
         let request = Request::resolve(&self.keyspace, entry, args, None);
         let located: SmallVec<[Located; 4]> = request.keys.iter().map(|key| key.at).collect();
         let mut out = Vec::new();
-        let mut context = Context {
-            keys: self.keyspace.view(&self.settings, db, &located, now),
-            reply: Reply::new(&mut out, version),
-            effects: Effects::new(self.journal.records_effects()),
-            rng,
-            settings: &self.settings,
-            may_block: true,
-            in_script: false,
-            ready: key,
-            reply_max: usize::MAX,
-        };
-        let outcome = execution::run(self, &mut context, &request, Recording::Alone);
-        let over = !matches!(outcome, Ok(Outcome::Wait(_)));
+        let (origin, reply) = (Origin::Unblocked(key), Reply::new(&mut out, version));
+        let view = || self.keyspace.view(&self.settings, db, &located, now);
+        let mut execution = Execution::begin(self, origin, Caller::NONE, reply, rng, view);
+        let over = !matches!(execution.call(&request, ready), Ok(Outcome::Wait(_)));
         if over {
-            answer(context.reply.written_since(0));
+            answer(execution.reply().written_since(0));
         }
-        execution::commit(self, &mut context.keys, 0, counts, ready);
+        execution.commit(counts, ready);
         over
     }
 }

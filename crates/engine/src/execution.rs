@@ -1,82 +1,207 @@
-//! The one place that runs data commands: for clients, within EXEC, for clients whose wait for a key ends, and for what a log
-//! or a primary repeats. The caller locks the slots, calls [`run`] once for each command, and ends with [`commit`]. It knows
-//! no connection, no thread and no file.
+//! The one place that runs data commands: for clients, transactions, scripts, clients whose wait for a key ends, slot
+//! moves, and what an AOF or a primary replays. It knows no connection, no thread and no file.
 
 use std::sync::Arc;
 
+use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_commands::{Command, CommandError, Context, Effects, Flags, Outcome, Run};
+use larder_protocol::reply::Reply;
 use larder_store::keyspace::Located;
 use larder_store::{DbIndex, ExpiryMode, View};
 use smallvec::SmallVec;
 
 use crate::Engine;
 use crate::counts::Counts;
-use crate::record::{self, Unit};
+use crate::record::{self, Copies, Unit};
 use crate::reporting::{self, Ready};
 use crate::request::Request;
 use crate::restrictions::Restriction;
 use crate::tracking::Tracker;
 
-/// Where the effects of a command are recorded.
-pub enum Recording<'u, 'b> {
-    /// In the journal, as a unit of their own.
-    Alone,
-    /// With those of other commands.
-    Within(&'u mut Unit<'b>),
-    /// The same of what was decided elsewhere: nothing is judged anew, and what is due stays until the source says that it
-    /// goes.
-    Received,
-    /// By the caller, who repeats what was decided elsewhere.
-    Repeated,
+/// Where the commands of an execution come from. It decides whether they may block and how they are journaled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin<'k> {
+    /// A client's single command, which may block.
+    Client,
+    /// A blocked command that runs again, for the key that became ready if there is one.
+    Unblocked(Option<&'k [u8]>),
+    /// A transaction. Its effects are journaled as one unit.
+    Transaction,
+    /// A script. Its effects are journaled as one unit.
+    Script,
+    /// The server itself, such as MIGRATE when it deletes a key.
+    Server,
+    /// Another node that sends the keys of a slot. Expired keys stay until that node deletes them.
+    Import,
+    /// An AOF or a primary. Expired keys stay, and the caller journals the bytes as they came.
+    Replay,
 }
 
-/// Runs one data command on slots that are locked, and records what it did. An error is written as the reply, too.
-///
-/// # Errors
-/// What the command refused, or that it touched a key which it does not declare: nothing is stored under such a key.
-#[inline]
-pub fn run(
-    engine: &Engine,
-    context: &mut Context<'_>,
-    request: &Request<'_>,
-    recording: Recording<'_, '_>,
-) -> Result<Outcome, CommandError> {
-    let command = request.entry.command;
-    let Run::Data(handler) = command.run else { return Err(misplaced(request)) };
-    let start = context.reply.len();
-    let before = record::changes(&context.keys);
-    let own = matches!(recording, Recording::Alone | Recording::Within(_));
-    context.keys.set_expiry_mode(match own {
-        true => expiry_mode(engine, command),
-        false => ExpiryMode::Keep,
-    });
-    let mut outcome = handler(context, request.args);
-    let ok = matches!(outcome, Ok(Outcome::Done));
-    if context.effects.are_wanted() {
-        match recording {
-            Recording::Alone | Recording::Received => {
-                record::record(engine.effect_log(), context, request, before, ok);
+/// The client for which commands run.
+pub struct Caller {
+    /// Its number, or 0 if no client causes the commands.
+    pub id: u64,
+    /// Remembers the keys that the client reads, if it caches them.
+    pub tracker: Option<Arc<Tracker>>,
+    /// The length of output at which its connection is closed, so that a handler can stop writing there.
+    pub reply_max: usize,
+}
+
+impl Caller {
+    /// No client.
+    pub const NONE: Caller = Caller { id: 0, tracker: None, reply_max: usize::MAX };
+}
+
+/// Commands that run under one set of slot locks: [`begin`](Self::begin), [`call`](Self::call) for each command, and
+/// [`commit`](Self::commit).
+pub struct Execution<'e, 'a> {
+    engine: &'e Engine,
+    context: Context<'a>,
+    origin: Origin<'a>,
+    caller: Caller,
+    /// The effects of a transaction or script that are not yet journaled.
+    unit: Option<Unit<'e>>,
+}
+
+impl<'e, 'a> Execution<'e, 'a> {
+    /// Begins on the slots of a view. More can be locked through [`keys`](Self::keys) before the first call.
+    #[inline(always)]
+    pub fn begin(
+        engine: &'e Engine,
+        origin: Origin<'a>,
+        caller: Caller,
+        reply: Reply<'a>,
+        rng: &'a mut Rng,
+        view: impl FnOnce() -> View<'a>,
+    ) -> Execution<'e, 'a> {
+        let records = origin != Origin::Replay && engine.journal.records_effects();
+        let is_unit = matches!(origin, Origin::Transaction | Origin::Script);
+        // The view comes from a function so that it is built in place: it is large, and every command has one.
+        let keys = view();
+        Execution {
+            engine,
+            context: Context {
+                settings: keys.settings(),
+                keys,
+                reply,
+                effects: Effects::new(records),
+                rng,
+                may_block: matches!(origin, Origin::Client | Origin::Unblocked(_)),
+                in_script: origin == Origin::Script,
+                ready: if let Origin::Unblocked(key) = origin { key } else { None },
+                reply_max: caller.reply_max,
+            },
+            origin,
+            caller,
+            unit: is_unit.then(|| Unit::of(engine.effect_log())),
+        }
+    }
+
+    /// The locked slots.
+    #[inline]
+    pub fn keys(&mut self) -> &mut View<'a> {
+        &mut self.context.keys
+    }
+
+    /// The replies so far.
+    #[inline]
+    pub fn reply(&mut self) -> &mut Reply<'a> {
+        &mut self.context.reply
+    }
+
+    /// Chooses the copies that get the effects of the following calls of a script.
+    pub fn set_copies(&mut self, copies: Copies) {
+        debug_assert!(self.unit.is_some(), "{:?} cannot choose its copies", self.origin);
+        if let Some(unit) = &mut self.unit {
+            unit.copies = copies;
+        }
+    }
+
+    /// Runs one data command and records what it did. An error is also written as the reply. Keys that can serve blocked
+    /// clients may be added to `ready`.
+    ///
+    /// # Errors
+    /// The command's own error, or that it touched a key which it does not declare: nothing is stored under such a key.
+    #[inline]
+    pub fn call(
+        &mut self,
+        request: &Request<'_>,
+        ready: &mut Vec<Ready>,
+    ) -> Result<Outcome, CommandError> {
+        let start = self.context.reply.len();
+        let outcome = self.run_handler(request);
+        let Context { keys, reply, may_block, .. } = &mut self.context;
+        match &outcome {
+            Err(fault) => {
+                reply.truncate(start);
+                reply.error_bytes(fault.as_bytes());
             }
-            Recording::Within(unit) => {
+            // Where nothing may block, the timeout is over at once.
+            Ok(Outcome::Wait(_)) if !*may_block => reply.null_array(),
+            Ok(_) => {}
+        }
+        if let Some(tracker) = &self.caller.tracker {
+            // Earlier changes, such as the expiry of this key, are reported first. Reported later, they would make the
+            // tracking table forget what is read now.
+            reporting::report(self.engine, keys, tracker.id, ready);
+            reporting::remember(self.engine, tracker, keys, request);
+        }
+        outcome
+    }
+
+    #[inline]
+    fn run_handler(&mut self, request: &Request<'_>) -> Result<Outcome, CommandError> {
+        let Execution { engine, context, origin, unit, .. } = self;
+        let command = request.entry.command;
+        let Run::Data(handler) = command.run else { return Err(misplaced(request)) };
+        let before = record::changes(&context.keys);
+        let own = !matches!(origin, Origin::Import | Origin::Replay);
+        context.keys.set_expiry_mode(match own {
+            true => expiry_mode(engine, command),
+            false => ExpiryMode::Keep,
+        });
+        let outcome = handler(context, request.args);
+        let ok = matches!(outcome, Ok(Outcome::Done));
+        if context.effects.are_wanted() {
+            if let Some(unit) = unit {
                 unit.add_gone(&mut context.keys);
                 let changes = record::changes(&context.keys).saturating_sub(before);
                 unit.add(request, &mut context.effects, changes, ok);
+            } else {
+                record::record(engine.effect_log(), context, request, before, ok);
+            }
+            if *origin != Origin::Client {
                 context.effects = Effects::new(true);
             }
-            Recording::Repeated => {}
+        } else if own && engine.keyspace.is_passive() {
+            engine.own_deadlines.note(&mut context.keys, request);
         }
-    } else if own && engine.keyspace.is_passive() {
-        engine.own_deadlines.note(&mut context.keys, request);
+        if context.keys.take_strayed() {
+            return Err(strayed(engine, request));
+        }
+        outcome
     }
-    if context.keys.take_strayed() {
-        outcome = Err(strayed(engine, request));
+
+    /// Takes the effects of a transaction or script that [`commit`](Self::commit) would journal, for a caller that
+    /// journals them itself or discards them. No call may follow.
+    pub fn take_unit(&mut self) -> Option<Unit<'e>> {
+        self.unit.take()
     }
-    if let Err(fault) = &outcome {
-        context.reply.truncate(start);
-        context.reply.error_bytes(fault.as_bytes());
+
+    /// Journals what is left, counts the work, notifies the clients that watch, cache or wait for the changed keys, and
+    /// unlocks the slots.
+    #[inline]
+    pub fn commit(&mut self, counts: &mut (impl Counts + ?Sized), ready: &mut Vec<Ready>) {
+        let keys = &mut self.context.keys;
+        if self.unit.is_some()
+            && let Some(unit) = self.unit.take()
+        {
+            unit.record(keys.db());
+        }
+        counts.count(&keys.tally);
+        reporting::publish_changes(self.engine, keys, self.caller.id, ready);
     }
-    outcome
 }
 
 /// The slots that one request needs, in the exclusive section: others are locked only by a command that says so of itself.
@@ -92,36 +217,6 @@ pub fn view_for<'s>(
     }
     let places: SmallVec<[Located; 4]> = request.keys.iter().map(|key| key.at).collect();
     keyspace.view(settings, db, &places, now)
-}
-
-/// Remembers for a client that caches what it reads which keys it was shown, after the command that `by` sent.
-#[inline]
-pub fn note_read(
-    engine: &Engine,
-    tracker: Option<&Arc<Tracker>>,
-    keys: &mut View<'_>,
-    request: &Request<'_>,
-    ready: &mut Vec<Ready>,
-) {
-    if let Some(tracker) = tracker {
-        // What has changed up to here (a key that was due went) is no news about what is read now: it would be forgotten again.
-        reporting::report(engine, keys, tracker.id, ready);
-        reporting::remember(engine, tracker, keys, request);
-    }
-}
-
-/// Ends the work of a view: counts it, tells all who watch, cache or wait for its keys, and lets the slots go. `by` is the
-/// client that caused it, 0 if none did.
-#[inline]
-pub fn commit(
-    engine: &Engine,
-    keys: &mut View<'_>,
-    by: u64,
-    counts: &mut (impl Counts + ?Sized),
-    ready: &mut Vec<Ready>,
-) {
-    counts.count(&keys.tally);
-    reporting::publish_changes(engine, keys, by, ready);
 }
 
 /// What becomes of what is due when a command meets it. While writes are held back nothing changes, not even by looking at

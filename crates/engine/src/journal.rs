@@ -5,6 +5,8 @@
 //! It knows bytes and offsets: not what a command is, nor who reads. Its lock is a leaf: taken last, held
 //! for a copy of one request, and nothing is locked under it.
 
+mod slot_ends;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence};
@@ -14,6 +16,9 @@ use larder_cluster::replication::{Offset, ReplicationId};
 use larder_protocol::encode::encode_command;
 use larder_store::DbIndex;
 use parking_lot::{Condvar, Mutex, MutexGuard};
+
+pub use slot_ends::Scope;
+use slot_ends::SlotEnds;
 
 /// Bytes of a block; a longer effect makes a longer block of its own.
 const BLOCK: usize = 64 * 1024;
@@ -248,6 +253,7 @@ pub struct Journal {
     /// See [`Journal::surplus`].
     surplus: AtomicUsize,
     tail: Mutex<Tail>,
+    slot_ends: SlotEnds,
     /// Readers that sleep.
     sleepers: AtomicU32,
     /// A client waits for the readers: those that pause go on.
@@ -281,6 +287,7 @@ impl Journal {
             let generation = tail.generation + 1;
             *tail = Tail { open_start: start, backlog, generation, ..Tail::default() };
             self.end.store(start.0, Ordering::Release);
+            self.slot_ends.reset(start);
             self.trim_held(&mut tail);
         }
         if mode != Mode::Off {
@@ -374,6 +381,30 @@ impl Journal {
         Offset(self.end.load(Ordering::Acquire))
     }
 
+    /// From now on the journal remembers where each slot was last changed.
+    pub fn keep_slot_ends(&self) {
+        let tail = self.tail.lock();
+        self.slot_ends.start(tail.end());
+    }
+
+    /// How much of the journal the present data of a slot depends on.
+    #[inline]
+    #[must_use]
+    pub fn end_of_slot(&self, slot: u16) -> Offset {
+        self.slot_ends.of(slot).unwrap_or_else(|| self.end())
+    }
+
+    /// The same for several slots.
+    #[must_use]
+    pub fn end_of(&self, scope: &Scope) -> Offset {
+        match scope {
+            Scope::Slots(slots) => {
+                slots.iter().map(|slot| self.end_of_slot(*slot)).fold(Offset(0), Offset::max)
+            }
+            Scope::All => self.end(),
+        }
+    }
+
     /// The first offset that can still be read.
     #[must_use]
     pub fn first(&self) -> Offset {
@@ -383,11 +414,18 @@ impl Journal {
     /// Records effects on one database, which end up next to each other. Returns the end: what the reply to
     /// their command depends on. Call it while the slots of the effects are locked.
     pub fn append(&self, db: DbIndex, effects: &[u8]) -> Offset {
-        self.append_marked(db, effects, &[])
+        self.append_marked(db, effects, &[], || Scope::All)
     }
 
-    /// The same where some ranges of the effects are for replicas only. These count from the first byte of `effects`.
-    pub fn append_marked(&self, db: DbIndex, effects: &[u8], marks: &[StreamOnly]) -> Offset {
+    /// The same with the slots that the effects change, and the ranges that are for replicas only. The ranges count from
+    /// the first byte of `effects`.
+    pub fn append_marked(
+        &self,
+        db: DbIndex,
+        effects: &[u8],
+        marks: &[StreamOnly],
+        scope: impl FnOnce() -> Scope,
+    ) -> Offset {
         let mut tail = self.tail.lock();
         tail.select(db);
         let start = tail.end();
@@ -396,15 +434,22 @@ impl Journal {
             tail.stream_only.push_back(mark);
         }
         tail.push(effects);
+        self.slot_ends.note(tail.end(), scope);
         self.finish(tail)
     }
 
     /// The same with one request, which is written where it is to lie.
     #[inline]
-    pub fn append_request(&self, db: DbIndex, request: &[&[u8]]) -> Offset {
+    pub fn append_request(
+        &self,
+        db: DbIndex,
+        request: &[&[u8]],
+        scope: impl FnOnce() -> Scope,
+    ) -> Offset {
         let mut tail = self.tail.lock();
         tail.select(db);
         encode_command(&mut tail.open, request);
+        self.slot_ends.note(tail.end(), scope);
         self.finish(tail)
     }
 
@@ -413,6 +458,7 @@ impl Journal {
         let mut tail = self.tail.lock();
         tail.db = Some(db);
         tail.push(bytes);
+        self.slot_ends.note(tail.end(), || Scope::All);
         self.finish(tail)
     }
 

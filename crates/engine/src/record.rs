@@ -9,7 +9,7 @@ use larder_store::{DbIndex, Gone, View};
 use smallvec::SmallVec;
 
 use crate::changed::{Changed, KeyFingerprint};
-use crate::journal::{Journal, StreamOnly};
+use crate::journal::{Journal, Scope, StreamOnly};
 use crate::request::Request;
 
 /// Where effects are recorded: the journal, and beside it which keys they changed.
@@ -33,7 +33,17 @@ impl EffectLog<'_> {
     fn record_gone(&self, gone: &Gone) {
         let mut bytes = Vec::new();
         encode_command(&mut bytes, &[deletion(gone.lazily), &gone.key]);
-        self.note(self.journal.append(gone.db, &bytes), [KeyFingerprint::of(&gone.key)]);
+        self.append_for_key(gone.db, &gone.key, &bytes);
+    }
+
+    /// Records effects on one key.
+    fn append_for_key(&self, db: DbIndex, key: &[u8], bytes: &[u8]) {
+        let scope = || {
+            let mut scope = Scope::none();
+            scope.add_key(key);
+            scope
+        };
+        self.note(self.journal.append_marked(db, bytes, &[], scope), [KeyFingerprint::of(key)]);
     }
 }
 
@@ -60,6 +70,7 @@ pub struct Unit<'b> {
     /// The keys are wanted.
     noted: bool,
     tags: SmallVec<[KeyFingerprint; 2]>,
+    scope: Scope,
     /// Where the commands go that are added from now on. Keys that expire meanwhile are deleted in all copies.
     pub copies: Copies,
     /// The ranges of `bytes` that the append-only file does not get.
@@ -79,6 +90,7 @@ impl<'b> Unit<'b> {
             bytes,
             noted,
             tags: SmallVec::new(),
+            scope: Scope::none(),
             copies: Copies::All,
             marks,
         }
@@ -98,6 +110,7 @@ impl<'b> Unit<'b> {
             }
             encode_command(&mut self.bytes, &[deletion(gone.lazily), &gone.key]);
             self.count += 1;
+            self.scope.add_key(&gone.key);
             if self.noted {
                 self.tags.push(KeyFingerprint::of(&gone.key));
             }
@@ -122,6 +135,7 @@ impl<'b> Unit<'b> {
             }
         }
         self.count += count;
+        self.scope.add_request(request);
         if self.noted {
             // A key that was only read among them costs its bytes in a copy, no more.
             self.tags.extend(request.keys.iter().map(|key| KeyFingerprint::of(key.name)));
@@ -147,7 +161,7 @@ impl<'b> Unit<'b> {
         let journal = self.log.journal;
         let end = match self.count {
             0 => return,
-            1 => journal.append_marked(db, &self.bytes, &self.marks),
+            1 => journal.append_marked(db, &self.bytes, &self.marks, || self.scope),
             _ => {
                 let mut whole = Vec::with_capacity(self.bytes.len() + 32);
                 encode_command(&mut whole, &[b"MULTI"]);
@@ -156,7 +170,7 @@ impl<'b> Unit<'b> {
                 }
                 whole.extend_from_slice(&self.bytes);
                 encode_command(&mut whole, &[b"EXEC"]);
-                journal.append_marked(db, &whole, &self.marks)
+                journal.append_marked(db, &whole, &self.marks, || self.scope)
             }
         };
         self.log.note(end, self.tags);
@@ -235,7 +249,8 @@ impl<'b> Transaction<'b> {
     }
 
     fn append(&mut self, unit: &Unit<'b>, db: DbIndex) {
-        let end = self.log.journal.append_marked(db, &unit.bytes, &unit.marks);
+        // Its EXEC follows with the scope of all slots: a reader must wait for the whole transaction.
+        let end = self.log.journal.append_marked(db, &unit.bytes, &unit.marks, Scope::none);
         self.log.note(end, unit.tags.iter().copied());
         self.begun = Some(db);
     }
@@ -257,7 +272,7 @@ pub fn record_gone(log: EffectLog<'_>, view: &mut View<'_>) {
         words.extend(gone.members.iter().map(|name| &**name));
         let mut bytes = Vec::new();
         encode_command(&mut bytes, &words);
-        log.note(log.journal.append(gone.db, &bytes), [KeyFingerprint::of(&gone.key)]);
+        log.append_for_key(gone.db, &gone.key, &bytes);
     }
 }
 
@@ -313,7 +328,9 @@ pub fn record(
     if context.keys.events.gone.is_empty() && context.effects.is_plain() {
         // Most writes: written once, where it is to lie.
         if ok && changes > 0 && repeats(request.entry.command) {
-            let end = log.journal.append_request(context.keys.db(), request.args.all());
+            let end = log
+                .journal
+                .append_request(context.keys.db(), request.args.all(), || Scope::of(request));
             note_keys(log, end, request);
         }
         return;

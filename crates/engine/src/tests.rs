@@ -6,14 +6,14 @@ use larder_base::hash::KeyHasher;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::replication::Offset;
-use larder_commands::{Args, Context, Effects, Outcome};
+use larder_commands::{Args, Outcome};
 use larder_protocol::reply::{Reply, Version};
 use larder_store::view::Tally;
 use larder_store::{DbIndex, Interest, Record};
 
 use super::*;
 use crate::blocking::Waiter;
-use crate::execution::Recording;
+use crate::execution::{Caller, Execution, Origin};
 use crate::journal::Mode;
 use crate::pubsub::{Address, Message, Space};
 use crate::reporting::Ready;
@@ -79,22 +79,14 @@ impl Stage {
         let entry = engine.registry.find(args.at(0)).unwrap();
         let request = Request::resolve(&engine.keyspace, entry, args, None);
         let (mut out, mut rng) = (Vec::new(), Rng::new(1));
-        let settings: &Settings = &engine.settings;
-        let mut context = Context {
-            keys: execution::view_for(engine, DB, &request, *now),
-            reply: Reply::new(&mut out, Version::Resp2),
-            effects: Effects::new(true),
-            rng: &mut rng,
-            settings,
-            may_block: true,
-            in_script: false,
-            ready: None,
-            reply_max: usize::MAX,
-        };
-        let outcome = execution::run(engine, &mut context, &request, Recording::Alone);
+        let (caller, reply) =
+            (Caller { id: client, ..Caller::NONE }, Reply::new(&mut out, Version::Resp2));
+        let view = || execution::view_for(engine, DB, &request, *now);
+        let mut execution = Execution::begin(engine, Origin::Client, caller, reply, &mut rng, view);
+        let outcome = execution.call(&request, ready);
         if let Ok(Outcome::Wait(wait)) = outcome {
             let keys: Vec<_> = wait.keys.iter().map(|at| args.at(*at).to_vec()).collect();
-            keys.iter().for_each(|key| context.keys.set_interest(key, Interest::BLOCKED, true));
+            keys.iter().for_each(|key| execution.keys().set_interest(key, Interest::BLOCKED, true));
             engine.blocked.add(&Arc::new(Waiter {
                 address: Address { worker: 0, token: client },
                 entry,
@@ -110,8 +102,8 @@ impl Stage {
                 group: wait.group,
             }));
         }
-        execution::commit(engine, &mut context.keys, client, tally, ready);
-        drop(context);
+        execution.commit(tally, ready);
+        drop(execution);
         engine.serve_ready(ready, *now, tally, &mut Rng::new(1));
         String::from_utf8(out).unwrap().replace("\r\n", " ")
     }
@@ -162,4 +154,30 @@ fn those_who_wait_watch_or_listen_are_told() {
     assert_eq!(stage.run(1, "LPOP list"), "$1 b ");
     assert!(flag.load(std::sync::atomic::Ordering::Relaxed));
     assert_eq!(stage.heard(), ["8: >3 $7 message $19 __keyevent@0__:lpop $4 list "]);
+}
+
+#[test]
+fn a_slot_depends_on_the_journal_up_to_its_own_last_change() {
+    let mut stage = Stage::new();
+    stage.run(1, "SET early 1");
+    stage.engine.journal.keep_slot_ends();
+    let end_of = |stage: &Stage, key: &str| {
+        stage.engine.journal.end_of_slot(stage.engine.keyspace.locate(key.as_bytes()).slot)
+    };
+    let begun = stage.engine.journal.end();
+    assert_eq!(end_of(&stage, "early"), begun, "earlier changes may be in any slot");
+    stage.run(1, "MSET a 1 b 2");
+    let both = stage.engine.journal.end();
+    // The effects of this one are not the request as it was sent.
+    stage.run(1, "SET c 3 PX 10");
+    let last = stage.engine.journal.end();
+    assert_eq!(["a", "b", "c", "d"].map(|key| end_of(&stage, key)), [both, both, last, begun]);
+    stage.now = stage.now.saturating_add(100);
+    stage.run(1, "GET c");
+    assert!(end_of(&stage, "c") > last, "the deletion of an expired key is a change");
+    assert_eq!(end_of(&stage, "a"), both);
+    let flushed = stage.engine.journal.append(DB, b"*1\r\n$8\r\nFLUSHALL\r\n");
+    assert_eq!(end_of(&stage, "d"), flushed, "effects without a scope count for every slot");
+    stage.engine.journal.set_mode(Mode::Own, Some(Offset(5)));
+    assert_eq!(end_of(&stage, "a"), Offset(5));
 }

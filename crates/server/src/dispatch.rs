@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
-use larder_commands::{Args, Command, CommandError, Context, Effects, Flags, Outcome, Run, Wait};
+use larder_commands::{Args, Command, CommandError, Flags, Outcome, Run, Wait};
 use larder_engine::counts::Counts;
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::Restriction;
@@ -25,7 +25,7 @@ use crate::clock::Ticks;
 use crate::cluster::judge;
 use crate::control::control_of;
 use crate::control::{self, Session};
-use crate::execution::{self, Recording};
+use crate::execution::{Caller, Execution, Origin};
 use crate::pubsub::Address;
 use crate::recorder::{CommandRecorder, CompletedCommand};
 use crate::request::Request;
@@ -44,6 +44,12 @@ pub use larder_engine::request::{memory_of, owned};
 #[inline]
 pub fn tally(stats: &mut Stats, view: &View<'_>) {
     stats.count(&view.tally);
+}
+
+/// A client as the engine sees it.
+#[inline]
+pub fn caller(server: &Server, client: &Client) -> Caller {
+    Caller { id: client.id, tracker: client.caches().cloned(), reply_max: server.reply_max(client) }
 }
 
 /// What a worker lends to the commands that it runs.
@@ -327,56 +333,46 @@ impl CommandRunner<'_> {
         exclusive: bool,
     ) -> Option<Result<(), ()>> {
         let (server, keyspace) = (self.server, &self.server.keyspace);
-        let tracker = client.caches().cloned();
-        let reply_max = server.reply_max(client);
+        let caller = caller(server, client);
         // Looked up before the view is made: in between, it would have to be moved.
         let settings: &Settings = &server.settings;
-        let records_effects = server.journal.records_effects();
-        let mut context = Context {
-            keys: keyspace.view_none(settings, client.db, self.now),
-            reply: Reply::new(&mut client.out, client.version),
-            effects: Effects::new(records_effects),
-            rng: self.rng,
-            settings,
-            may_block: true,
-            in_script: false,
-            ready: None,
-            reply_max,
-        };
+        let (db, now_before) = (client.db, self.now);
+        let reply = Reply::new(&mut client.out, client.version);
+        let view = || keyspace.view_none(settings, db, now_before);
+        let mut execution = Execution::begin(server, Origin::Client, caller, reply, self.rng, view);
+        let keys = execution.keys();
         if exclusive && request.entry.command.flags.has(Flags::WHOLE_KEYSPACE) {
-            context.keys = keyspace.view_all(settings, client.db, self.now);
+            *keys = keyspace.view_all(settings, db, self.now);
         } else {
             if !exclusive {
-                context.keys.limit_wait(patience);
+                keys.limit_wait(patience);
             }
-            lock_keys(&mut context.keys, request);
-            if context.keys.has_given_up() {
+            lock_keys(keys, request);
+            if keys.has_given_up() {
                 note_barred();
                 return None;
             }
         }
-        self.now = context.keys.keep_time(now);
-        let start = context.reply.len();
-        context.keys.serve(client.no_touch, client.offered.as_ref());
-        let outcome = execution::run(server, &mut context, request, Recording::Alone);
+        self.now = keys.keep_time(now);
+        keys.serve(client.no_touch, client.offered.as_ref());
+        let start = execution.reply().len();
+        let outcome = execution.call(request, self.ready);
         // One that locks slots as it goes has come to one that is held: what it answers lacks that.
-        let is_cut_short = context.keys.has_given_up();
+        let is_cut_short = execution.keys().has_given_up();
         if is_cut_short {
-            context.reply.truncate(start);
+            execution.reply().truncate(start);
         }
         if let Ok(Outcome::Wait(wait)) = &outcome {
             let at = Address { worker: self.worker, token };
-            let waiter = waiter(client.db, client.version, at, request, wait, self.now);
+            let waiter = waiter(db, client.version, at, request, wait, self.now);
             for key in &waiter.keys {
-                context.keys.set_interest(key, Interest::BLOCKED, true);
+                execution.keys().set_interest(key, Interest::BLOCKED, true);
             }
             // Queued while the slots of its keys are still locked: nothing can be missed.
             server.blocked.add(&waiter);
             client.waiting = Some(waiter);
         }
-        let tracker = tracker.as_ref();
-        execution::note_read(server, tracker, &mut context.keys, request, self.ready);
-        execution::commit(server, &mut context.keys, client.id, self.stats, self.ready);
+        execution.commit(self.stats, self.ready);
         if is_cut_short {
             note_barred();
             return None;

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_base::rng::Rng;
-use larder_commands::{
-    Args, Command, CommandError, Context, Effects, Flags, Group, KeySpec, Outcome, Run,
-};
+use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec, Run};
 use larder_engine::registry::Entry;
 use larder_protocol::reply::Reply;
 use larder_store::{DbIndex, ExpiryMode, Interest, View};
@@ -18,14 +16,13 @@ use crate::client::{Client, Multi};
 use crate::clock::Ticks;
 use crate::control::control_of;
 use crate::control::{ControlCommand, Session, persistence};
-use crate::dispatch::{self, Ready};
-use crate::durability::record::{Copies, Transaction, Unit};
+use crate::dispatch;
+use crate::durability::record::{Copies, Transaction};
 use crate::durability::save;
-use crate::execution::{self, Recording};
+use crate::execution::{self, Execution, Origin};
 use crate::recorder::CompletedCommand;
 use crate::request::Request;
 use crate::server::Server;
-use crate::tracking::Tracker;
 use crate::users;
 
 const BASE: Command = Command {
@@ -289,7 +286,6 @@ fn run_queue(
         }
     }
     session.reply().array(requests.len());
-    let mut unit = Unit::of(server.effect_log());
     let client = &mut *session.client;
     let now = session.runner.now;
     let check = |request| users::check_queued(server, client, request, now).err();
@@ -297,48 +293,42 @@ fn run_queue(
         true => requests.iter().map(check).collect(),
         false => Vec::new(),
     };
-    let (id, tracker) = (client.id, client.caches().cloned());
-    let mut context = context(server, client, view, session.runner.rng);
+    let mut execution = begin(server, client, Origin::Transaction, view, session.runner.rng);
     let mut all = Vec::with_capacity(requests.len());
     for request in requests {
-        let (begun, start) = (Ticks::now(), context.reply.len());
-        let ready = &mut *session.runner.ready;
+        let (begun, start) = (Ticks::now(), execution.reply().len());
         let failed = match refusals.get(all.len()) {
             Some(Some(fault)) => {
-                context.reply.error_bytes(fault.as_bytes());
+                execution.reply().error_bytes(fault.as_bytes());
                 true
             }
-            _ => run_queued(server, &mut context, tracker.as_ref(), request, &mut unit, ready),
+            _ => execution.call(request, session.runner.ready).is_err(),
         };
         let nanos = Ticks::now().nanos_since(begun);
-        all.push(Done { nanos, failed, reply: start..context.reply.len() });
+        all.push(Done { nanos, failed, reply: start..execution.reply().len() });
     }
-    unit.record(db);
-    let (stats, ready) = (&mut *session.runner.stats, &mut *session.runner.ready);
-    execution::commit(server, &mut context.keys, id, stats, ready);
+    execution.commit(session.runner.stats, session.runner.ready);
     Some(all)
 }
 
-/// What the data commands of a client's transaction work on.
-fn context<'a>(
-    server: &'a Server,
+/// Begins the data commands of a client's transaction or script, whose replies go to the client's output.
+fn begin<'e, 'a>(
+    server: &'e Server,
     client: &'a mut Client,
+    origin: Origin<'a>,
     mut keys: View<'a>,
     rng: &'a mut Rng,
-) -> Context<'a> {
+) -> Execution<'e, 'a> {
     keys.no_touch = client.no_touch;
-    let reply_max = server.reply_max(client);
-    Context {
-        keys,
-        reply: Reply::new(&mut client.out, client.version),
-        effects: Effects::new(server.journal.records_effects()),
+    let caller = dispatch::caller(server, client);
+    Execution::begin(
+        server,
+        origin,
+        caller,
+        Reply::new(&mut client.out, client.version),
         rng,
-        settings: &server.settings,
-        may_block: false,
-        in_script: false,
-        ready: None,
-        reply_max,
-    }
+        || keys,
+    )
 }
 
 /// Whether a watched key changed since: one that was there then and is due by now counts as changed, even where what is
@@ -357,24 +347,6 @@ fn book(session: &mut Session<'_, '_, '_>, entry: Entry, args: Args<'_>, done: &
     let reply = client.out.get(done.reply.clone()).unwrap_or(&[]);
     let ran = CompletedCommand { entry, args, nanos: done.nanos, failed: done.failed, reply };
     session.runner.recorder().enter(client, &ran);
-}
-
-/// One data command of a transaction or a script; true if it answered an error.
-pub fn run_queued(
-    server: &Server,
-    context: &mut Context<'_>,
-    tracker: Option<&Arc<Tracker>>,
-    request: &Request<'_>,
-    unit: &mut Unit<'_>,
-    ready: &mut Vec<Ready>,
-) -> bool {
-    let outcome = execution::run(server, context, request, Recording::Within(unit));
-    if let Ok(Outcome::Wait(_)) = outcome {
-        // Within a transaction nothing waits: as if the time were over at once.
-        context.reply.null_array();
-    }
-    execution::note_read(server, tracker, &mut context.keys, request, ready);
-    outcome.is_err()
 }
 
 /// With control commands or such that touch undeclared keys: one by one, while nobody else runs.
@@ -436,19 +408,18 @@ pub fn run_alone(session: &mut Session<'_, '_, '_>, request: &Request<'_>, part:
     let (entry, start) = (request.entry, session.client.out.len());
     if let Run::Data(_) = entry.command.run {
         let client = &mut *session.client;
-        let (id, tracker) = (client.id, client.caches().cloned());
         let view = execution::view_for(server, client.db, request, session.runner.now);
-        let mut context = context(server, client, view, session.runner.rng);
-        let mut unit = Unit::of(server.effect_log());
-        if let Part::OfScript(copies) = part {
-            (context.in_script, unit.copies) = (true, copies);
+        let (origin, copies) = match part {
+            Part::OfScript(copies) => (Origin::Script, copies),
+            Part::OfTransaction | Part::Whole => (Origin::Transaction, Copies::All),
+        };
+        let mut execution = begin(server, client, origin, view, session.runner.rng);
+        execution.set_copies(copies);
+        let failed = execution.call(request, session.runner.ready).is_err();
+        if let (Some(unit), Some(whole)) = (execution.take_unit(), &mut session.transaction) {
+            whole.add(unit, execution.keys().db());
         }
-        let ready = &mut *session.runner.ready;
-        let failed = run_queued(server, &mut context, tracker.as_ref(), request, &mut unit, ready);
-        if let Some(whole) = &mut session.transaction {
-            whole.add(unit, context.keys.db());
-        }
-        execution::commit(server, &mut context.keys, id, session.runner.stats, ready);
+        execution.commit(session.runner.stats, session.runner.ready);
         return failed;
     }
     let db = session.client.db;

@@ -28,7 +28,6 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::client::{Admitted, Client};
 use crate::clock::{self, Ticks};
 use crate::dispatch::{self, Ready};
-use crate::durability::gate::Depends;
 use crate::pubsub::{Address, Space};
 use crate::recorder::CommandRecorder;
 use crate::server::{Server, now};
@@ -458,7 +457,8 @@ impl Worker {
                     if self.server.gate.is_closing() {
                         // The thread that served it has changed data.
                         let end = self.server.journal.end();
-                        client.depends = Depends { seen: end, wrote: end };
+                        self.server.gate.depend(&mut client.depends, end);
+                        client.depends.wrote = end;
                     }
                     if let Some(waiter) = client.waiting.take() {
                         self.timers.cancel(&waiter, token);

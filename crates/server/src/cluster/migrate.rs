@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
-use larder_commands::{Args, Context, Effects, dump_record};
+use larder_commands::{Args, dump_record};
 use larder_protocol::encode::encode_command;
 use larder_protocol::reply::{Reply, Version};
 use larder_store::{DbIndex, ExpiryMode, Interest, View};
@@ -20,7 +20,7 @@ use super::peer::{Peer, PeerError};
 use super::slots;
 use crate::by_slot;
 use crate::dispatch::Ready;
-use crate::execution::{self, Recording};
+use crate::execution::{Caller, Execution, Origin};
 use crate::request::Request;
 use crate::server::{Server, now};
 
@@ -240,10 +240,10 @@ impl<'m> Migration<'m> {
         arrived: &[&'a Moving<'w>],
     ) -> Result<Vec<&'a Moving<'w>>, MigrateError> {
         // Under the locks of their slots: what is unchanged now is deleted as it was sent.
-        self.write(arrived, |context| {
+        self.write(arrived, |execution| {
             let (unchanged, changed): (Vec<&Moving<'_>>, Vec<&Moving<'_>>) =
                 arrived.iter().copied().partition(|one| !one.changed.load(Ordering::Acquire));
-            unchanged.iter().for_each(|one| self.delete(context, one.key));
+            unchanged.iter().for_each(|one| self.delete(execution, one.key));
             Ok(changed)
         })
     }
@@ -251,17 +251,17 @@ impl<'m> Migration<'m> {
     /// Moves keys that are changed too often to be caught otherwise: others wait for their slots until the target has them.
     fn move_locked(&self, peer: &mut Peer, moving: &[&Moving<'_>]) -> Result<(), MigrateError> {
         let (server, again) = (self.server, Wanted { replace: true, ..self.wanted.clone() });
-        self.write(moving, |context| {
+        self.write(moving, |execution| {
             // All are read before any is deleted: MIGRATE may name a key twice. One that a client has deleted must not live on there.
             let requests = moving.iter().map(|one| {
-                let request = request(server, &mut context.keys, one.key, &again);
+                let request = request(server, execution.keys(), one.key, &again);
                 request.or_else(|| Some(deletion(server, one.key)))
             });
             let (sent, refusal) = peer.restore(&again.db.to_string(), requests.collect())?;
             let arrived = arrived(moving.iter().copied(), &sent);
             self.await_replicas(peer, &arrived)?;
             for one in arrived {
-                self.delete(context, one.key);
+                self.delete(execution, one.key);
             }
             refusal.map_or(Ok(()), |text| Err(PeerError::Refused(text).into()))
         })
@@ -271,7 +271,7 @@ impl<'m> Migration<'m> {
     fn write<T>(
         &self,
         moving: &[&Moving<'_>],
-        work: impl FnOnce(&mut Context<'_>) -> Result<T, MigrateError>,
+        work: impl FnOnce(&mut Execution<'_, '_>) -> Result<T, MigrateError>,
     ) -> Result<T, MigrateError> {
         let server = self.server;
         let mut applier_state = server.applier_state.lock();
@@ -282,10 +282,13 @@ impl<'m> Migration<'m> {
             return Err(MigrateError::Demoted);
         }
         let (mut ready, mut rng, mut out) = (Vec::new(), Rng::new(1), Vec::new());
-        let mut context = context(server, self.view_of(moving.iter().copied()), &mut rng, &mut out);
-        let result = work(&mut context);
-        execution::commit(server, &mut context.keys, 0, &mut applier_state.stats, &mut ready);
-        drop(context);
+        let (reply, view) =
+            (Reply::new(&mut out, Version::Resp2), || self.view_of(moving.iter().copied()));
+        let mut execution =
+            Execution::begin(server, Origin::Server, Caller::NONE, reply, &mut rng, view);
+        let result = work(&mut execution);
+        execution.commit(&mut applier_state.stats, &mut ready);
+        drop(execution);
         if !ready.is_empty() {
             if server.cluster.is_on() {
                 MutexGuard::unlocked(&mut applier_state, || {
@@ -298,13 +301,12 @@ impl<'m> Migration<'m> {
     }
 
     /// Deletes a key so that replicas, caches and listeners hear of it. From now on its clients are sent to the target.
-    fn delete(&self, context: &mut Context<'_>, key: &[u8]) {
+    fn delete(&self, execution: &mut Execution<'_, '_>, key: &[u8]) {
         let (server, words) = (self.server, [b"DEL", key]);
         if let Some(entry) = server.registry.find_recorded(b"del") {
             let request = Request::resolve(&server.keyspace, entry, Args::new(&words), None);
             // It cannot be refused: the key may only be gone already.
-            let _ = execution::run(server, context, &request, Recording::Alone);
-            context.effects = Effects::new(server.journal.records_effects());
+            let _ = execution.call(&request, &mut Vec::new());
         }
         self.claim.release(key);
     }
@@ -319,26 +321,6 @@ impl<'m> Migration<'m> {
 /// The keys that the target has accepted.
 fn arrived<T>(moving: impl Iterator<Item = T>, accepted: &[bool]) -> Vec<T> {
     moving.zip(accepted).filter(|(_, accepted)| **accepted).map(|(one, _)| one).collect()
-}
-
-/// What a data command needs to run outside of any worker.
-pub(super) fn context<'a>(
-    server: &'a Server,
-    keys: View<'a>,
-    rng: &'a mut Rng,
-    out: &'a mut Vec<u8>,
-) -> Context<'a> {
-    Context {
-        keys,
-        reply: Reply::new(out, Version::Resp2),
-        effects: Effects::new(server.journal.records_effects()),
-        rng,
-        settings: &server.settings,
-        may_block: false,
-        in_script: false,
-        ready: None,
-        reply_max: usize::MAX,
-    }
 }
 
 fn request(server: &Server, view: &mut View<'_>, key: &[u8], wanted: &Wanted) -> Option<Vec<u8>> {

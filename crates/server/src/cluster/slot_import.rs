@@ -16,17 +16,18 @@ use larder_engine::restrictions::Restriction;
 use larder_net::{ReadOutcome, Until, WriteOutcome};
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::encode::encode_command;
+use larder_protocol::reply::{Reply, Version};
 use larder_store::keyspace::Located;
 use larder_store::{DbIndex, Settings};
 
 use super::slot_jobs::{SlotJob, Stage};
 use super::slot_stream::{Garbled, Requests};
 use super::slot_words::word;
-use super::{migrate, moves, slot_export, slots};
+use super::{moves, slot_export, slots};
 use crate::client::Client;
 use crate::clock::Ticks;
 use crate::config::AppendFsync;
-use crate::execution::{self, Recording};
+use crate::execution::{Caller, Execution, Origin};
 use crate::log::notice;
 use crate::request::Request;
 use crate::server::{Server, now};
@@ -285,10 +286,12 @@ impl<'s> Import<'s> {
         let mut applier_state = server.applier_state.lock();
         let places: Vec<Located> = request.keys.iter().map(|key| key.at).collect();
         let view = server.keyspace.view(&self.settings, self.db, &places, now());
-        let mut context = migrate::context(server, view, &mut self.rng, &mut out);
-        let outcome = execution::run(server, &mut context, &request, Recording::Received);
-        execution::commit(server, &mut context.keys, 0, &mut applier_state.stats, &mut ready);
-        drop(context);
+        let reply = Reply::new(&mut out, Version::Resp2);
+        let mut execution =
+            Execution::begin(server, Origin::Import, Caller::NONE, reply, &mut self.rng, || view);
+        let outcome = execution.call(&request, &mut ready);
+        execution.commit(&mut applier_state.stats, &mut ready);
+        drop(execution);
         let nanos = Ticks::now().nanos_since(begun);
         applier_state.count(
             entry.number(args),

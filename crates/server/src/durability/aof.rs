@@ -25,7 +25,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::cut::{Cut, cut};
 use super::files::FolderDisk;
-use super::gate::{Depends, Promise};
+use super::gate::{Depends, Promise, Watermark};
 use super::journal::{Mode, OutOfReach, Reader};
 use super::rewrite::{self, Rewrite};
 use crate::blocking::Waiter;
@@ -53,7 +53,7 @@ const REPEAT_ERROR: Duration = Duration::from_secs(30);
 
 /// What others want of the thread.
 #[derive(Default)]
-struct AckCondition {
+struct Requests {
     on: bool,
     rewrite: bool,
     ended: bool,
@@ -94,7 +94,7 @@ pub struct Status {
 
 /// See the head of this file.
 pub struct Aof {
-    wish: Mutex<AckCondition>,
+    wish: Mutex<Requests>,
     bell: Condvar,
     status: Mutex<Status>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -164,7 +164,7 @@ impl Aof {
             let status = self.status.lock();
             if status.on && !status.begins {
                 let rewrites = status.rewriting.is_some();
-                server.gate.promise(promise(&server.config(), false, rewrites));
+                server.gate.promise(Watermark::Disk, promise(&server.config(), false, rewrites));
             }
         }
         self.ring(server);
@@ -277,7 +277,7 @@ pub fn start(server: &Arc<Server>, started: Option<Started>) -> io::Result<()> {
     // Before anybody is served, and not when the thread comes to run.
     let log = started.map(|started| Log::new(started, server));
     if let Some(log) = &log {
-        server.gate.promise(promise(&server.config(), log.begins, false));
+        server.gate.promise(Watermark::Disk, promise(&server.config(), log.begins, false));
     }
     let theirs = Arc::clone(server);
     let thread = std::thread::Builder::new().name("aof".to_owned()).spawn(move || {
@@ -311,7 +311,10 @@ fn promise(config: &Config, begins: bool, rewrites: bool) -> Promise {
 fn renew_promise(server: &Server, begins: bool, rewrites: bool) -> Promise {
     let _status = server.aof.status.lock();
     let promise = promise(&server.config(), begins, rewrites);
-    server.gate.promise(promise);
+    if promise != Promise::Nothing {
+        server.journal.keep_slot_ends();
+    }
+    server.gate.promise(Watermark::Disk, promise);
     promise
 }
 
@@ -550,7 +553,7 @@ impl Writer {
     fn begin_again(&mut self) {
         notice("The journal began anew: the append-only file does, too");
         self.cancel();
-        self.server.gate.promise(Promise::Nothing);
+        self.server.gate.promise(Watermark::Disk, Promise::Nothing);
         let Some(log) = self.log.take() else { return };
         self.owed = true;
         if let Err(reason) = self.begin_with(log.set) {
@@ -657,7 +660,7 @@ impl Writer {
         }
         let server = &self.server;
         server.gate.set_failure(None);
-        server.gate.promise(Promise::Nothing);
+        server.gate.promise(Watermark::Disk, Promise::Nothing);
         server.gate.set_taken(None);
         self.note_state();
         server.aof.note(|status| (status.size, status.base_size) = (0, 0));

@@ -30,17 +30,17 @@ fn nobody_waits_for_a_place_in_a_journal_that_is_no_more() {
     config.appenddirname = format!("test-{}", std::process::id());
     let server = Arc::new(server_with(config.clone()));
     let mut client = client(crate::server::now());
-    client.depends = Depends { seen: Offset(1 << 40), wrote: Offset(1 << 40) };
+    (client.depends.seen, client.depends.wrote) = (Offset(1 << 40), Offset(1 << 40));
     let mut client_slot = ClientSlot::default();
     client_slot.client = Some(Box::new(client));
     server.applier_state.lock().clients.push(client_slot);
     let mut writer = writer(&server);
     writer.begin();
     writer.complete();
-    server.gate.promise(Promise::All);
+    server.gate.promise(Watermark::Disk, Promise::All);
     let applier_state = server.applier_state.lock();
     let client = applier_state.clients[0].client.as_ref().expect("the same");
-    assert!(server.gate.is_open(client.depends, now()));
+    assert_eq!(server.gate.passage(client.depends, now()), crate::durability::gate::Passage::Open);
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
 }
 

@@ -6,7 +6,7 @@
 //! journal.
 
 use larder_base::rng::Rng;
-use larder_commands::{Args, Context, Effects, Flags, Run};
+use larder_commands::{Args, Flags, Run};
 use larder_engine::registry::Entry;
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::reply::{Reply, Version};
@@ -21,7 +21,7 @@ use crate::cluster::moves;
 use crate::databases;
 use crate::dispatch::{self, Ready};
 use crate::durability::save;
-use crate::execution::{self, Recording};
+use crate::execution::{Caller, Execution, Origin};
 use crate::functions::FunctionRegistry;
 use crate::request::Request;
 use crate::server::{Server, now};
@@ -335,34 +335,27 @@ impl<'s> Applier<'s> {
         let (keyspace, settings) = (&server.keyspace, &settings);
         let db = requests.first().map_or(*selected, |(db, _)| *db);
         out.clear();
-        let mut context = Context {
-            keys: match slots {
-                Slots::Declared => {
-                    let keys = requests
-                        .iter()
-                        .flat_map(|(db, request)| request.keys.iter().map(|key| (*db, key.at)));
-                    let keys: SmallVec<[(DbIndex, Located); 4]> = keys.collect();
-                    keyspace.view_many(settings, db, &keys, now())
-                }
-                Slots::All => keyspace.view_all(settings, db, now()),
-            },
-            reply: Reply::new(out, Version::Resp2),
-            effects: Effects::new(false),
-            rng,
-            settings,
-            may_block: false,
-            in_script: false,
-            ready: None,
-            reply_max: usize::MAX,
+        let view = || match slots {
+            Slots::Declared => {
+                let keys = requests
+                    .iter()
+                    .flat_map(|(db, request)| request.keys.iter().map(|key| (*db, key.at)));
+                let keys: SmallVec<[(DbIndex, Located); 4]> = keys.collect();
+                keyspace.view_many(settings, db, &keys, now())
+            }
+            Slots::All => keyspace.view_all(settings, db, now()),
         };
+        let reply = Reply::new(out, Version::Resp2);
+        let mut execution =
+            Execution::begin(server, Origin::Replay, Caller::NONE, reply, rng, view);
         let mut result = Ok(());
         let mut begun = Ticks::now();
         let tracks = server.latency.is_tracking();
         for (db, request) in requests {
-            if context.keys.db() != *db {
-                context.keys.select(*db);
+            if execution.keys().db() != *db {
+                execution.keys().select(*db);
             }
-            let outcome = execution::run(server, &mut context, request, Recording::Repeated);
+            let outcome = execution.call(request, ready);
             let failed = outcome.is_err();
             if let Err(fault) = outcome {
                 let reason = String::from_utf8_lossy(fault.as_bytes()).into_owned();
@@ -370,7 +363,7 @@ impl<'s> Applier<'s> {
                 result = result.and(Err(ApplyError::Failed { name, reason }));
             }
             // No client reads the answers.
-            context.reply.truncate(0);
+            execution.reply().truncate(0);
             let ended = Ticks::now();
             let nanos = ended.nanos_since(std::mem::replace(&mut begun, ended));
             state.count(request.entry.number(request.args), nanos, failed, tracks);
@@ -378,8 +371,8 @@ impl<'s> Applier<'s> {
         if let Some(raw) = raw.filter(|_| records) {
             server.journal.append_raw(*selected, raw);
         }
-        execution::commit(server, &mut context.keys, 0, &mut state.stats, ready);
-        drop(context);
+        execution.commit(&mut state.stats, ready);
+        drop(execution);
         // Nor may a huge one hold memory.
         out.shrink_to(OUT_KEPT_BYTES);
         result

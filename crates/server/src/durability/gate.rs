@@ -1,7 +1,7 @@
-//! The commit gate: which replies may leave. A reply depends on everything that its command saw or did, which is
-//! what the journal held when it had run; with `appendfsync always` it waits until that is on disk, with
-//! `everysec` only if the disk is so slow that more than a second would be lost. It knows offsets and
-//! moments: neither files nor connections.
+//! The commit gate: which replies may leave. A reply depends on the journal up to the last change of the slots that its
+//! command saw or changed. It leaves when every required watermark has passed that offset. With `appendfsync always` the
+//! disk's watermark is required, and with `everysec` only while more than a second of writes could be lost. The gate knows
+//! offsets and times, but no files and no connections.
 
 use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
@@ -10,35 +10,65 @@ use larder_cluster::replication::Offset;
 use larder_engine::restrictions::{Restriction, Restrictions};
 use parking_lot::Mutex;
 
-/// What replies wait for.
+/// A place that holds the journal up to some offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Watermark {
+    /// The AOF, as far as it is synced.
+    Disk,
+    /// The replicas that must acknowledge a write.
+    Replicas,
+}
+
+/// When replies wait for a watermark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promise {
-    /// Nothing.
+    /// Never.
     Nothing,
-    /// That no more than a second is lost.
+    /// Only while the watermark is late, so that no more than a second is lost.
     Second,
-    /// That nothing is lost.
+    /// Always.
     All,
 }
 
-/// What a connection's output depends on.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Depends {
-    /// The end of the journal when it last saw data.
-    pub seen: Offset,
-    /// The same when it last changed data.
-    pub wrote: Offset,
+/// What the gate says about a connection's output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Passage {
+    /// It may be sent.
+    Open,
+    /// It waits for a watermark.
+    Wait,
+    /// It must never be sent, because the outcome of its commands is unknown. The connection is to be closed.
+    Failed,
 }
 
-/// See the head of this file.
+/// What the unsent output of a connection depends on.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Depends {
+    /// The last change of the data that it saw.
+    pub seen: Offset,
+    /// The last change that it made.
+    pub wrote: Offset,
+    /// How often the gate had failed its waits when the first of these was noted.
+    failures: Option<u32>,
+}
+
+/// The state of one [`Watermark`].
+#[derive(Debug)]
+struct Level {
+    reached: AtomicU64,
+    /// From this time on [`Promise::Second`] means [`Promise::All`].
+    late_ms: AtomicI64,
+}
+
+/// The watermarks, and the number of connections that wait for them.
 #[derive(Debug)]
 pub struct CommitGate {
-    /// A [`Promise`] as a number.
-    promise: AtomicU8,
-    /// Up to where the journal is on disk.
-    durable: AtomicU64,
-    /// From this moment on `Second` means `All`: what is not on disk may be a second old.
-    late_ms: AtomicI64,
+    disk: Level,
+    replicas: Level,
+    /// How often [`CommitGate::fail_waits`] was called.
+    failures: AtomicU32,
+    /// Two bits with the [`Promise`] of each watermark, and [`HAS_FAILED`]. Zero lets every reply pass without a look.
+    closing: AtomicU8,
     restrictions: Restrictions,
     /// Why the AOF cannot be written, while it cannot.
     reason: Mutex<String>,
@@ -50,13 +80,31 @@ pub struct CommitGate {
     taken: AtomicU64,
 }
 
+/// Set once waits have failed: output that depends on them must meet the gate even if no watermark is required any more.
+const HAS_FAILED: u8 = 1 << 7;
+const PROMISE_MASK: u8 = 0b11;
+
+impl Watermark {
+    /// Where its promise lies in [`CommitGate::closing`].
+    fn shift(self) -> u8 {
+        2 * self as u8
+    }
+}
+
+impl Level {
+    fn new() -> Level {
+        Level { reached: AtomicU64::new(0), late_ms: AtomicI64::new(i64::MAX) }
+    }
+}
+
 impl CommitGate {
     /// An open gate.
     pub fn new(restrictions: Restrictions) -> CommitGate {
         CommitGate {
-            promise: AtomicU8::new(0),
-            durable: AtomicU64::new(0),
-            late_ms: AtomicI64::new(i64::MAX),
+            disk: Level::new(),
+            replicas: Level::new(),
+            failures: AtomicU32::new(0),
+            closing: AtomicU8::new(0),
             restrictions,
             reason: Mutex::default(),
             turns: AtomicU32::new(0),
@@ -68,26 +116,33 @@ impl CommitGate {
     /// Whether replies may have to wait at all.
     #[inline]
     pub fn is_closing(&self) -> bool {
-        self.promise.load(Ordering::Relaxed) != 0
+        self.closing.load(Ordering::Relaxed) != 0
     }
 
-    /// Whether what depends on this may leave now.
+    /// Adds a reply that saw the journal up to `seen` to what a connection's output depends on.
     #[inline]
-    pub fn is_open(&self, depends: Depends, now: Millis) -> bool {
-        match self.promise.load(Ordering::Acquire) {
-            0 => return true,
-            1 if now.0 < self.late_ms.load(Ordering::Acquire) => return true,
-            _ => {}
+    pub fn depend(&self, depends: &mut Depends, seen: Offset) {
+        depends.seen = depends.seen.max(seen);
+        depends.failures.get_or_insert_with(|| self.failures.load(Ordering::SeqCst));
+    }
+
+    /// Whether output with these dependencies may leave now.
+    #[inline]
+    pub fn passage(&self, depends: Depends, now: Millis) -> Passage {
+        // While the disk fails, writes stay unacknowledged, but readers do not wait for somebody to repair it.
+        let on_disk = if self.is_failing() { depends.wrote } else { depends.seen };
+        let passed = self.has_passed(Watermark::Disk, on_disk, now)
+            && self.has_passed(Watermark::Replicas, depends.seen, now);
+        // Read last: a watermark that moves after a failure says nothing about what failed.
+        if depends.failures.is_some_and(|then| then != self.failures.load(Ordering::SeqCst)) {
+            return Passage::Failed;
         }
-        let durable = self.durable.load(Ordering::SeqCst);
-        // While the disk fails what was changed stays untold; but who only reads is not made to wait for
-        // somebody who makes room on it.
-        durable >= depends.seen.0 || (self.is_failing() && durable >= depends.wrote.0)
+        if passed { Passage::Open } else { Passage::Wait }
     }
 
     /// Up to where the journal is on disk.
     pub fn durable(&self) -> Offset {
-        Offset(self.durable.load(Ordering::SeqCst))
+        Offset(self.disk.reached.load(Ordering::SeqCst))
     }
 
     /// Up to where the AOF has taken the journal: what is beyond is in memory alone. `None`: there is no log.
@@ -128,23 +183,46 @@ impl CommitGate {
         self.waiting.load(Ordering::SeqCst)
     }
 
-    /// What replies wait for from now on.
-    pub fn promise(&self, promise: Promise) {
-        let number = match promise {
-            Promise::Nothing => 0,
-            Promise::Second => 1,
-            Promise::All => 2,
-        };
-        if self.promise.swap(number, Ordering::SeqCst) != number {
+    /// Says when replies wait for a watermark from now on.
+    pub fn promise(&self, watermark: Watermark, promise: Promise) {
+        let (mask, bits) =
+            (PROMISE_MASK << watermark.shift(), (promise as u8) << watermark.shift());
+        let change = |word: u8| (word & mask != bits).then_some(word & !mask | bits);
+        if self.closing.fetch_update(Ordering::SeqCst, Ordering::SeqCst, change).is_ok() {
             self.turns.fetch_add(1, Ordering::SeqCst);
         }
     }
 
-    /// The journal is on disk up to here. True if somebody waits, who is to be woken.
-    pub fn reach(&self, durable: Offset) -> bool {
-        self.durable.store(durable.0, Ordering::SeqCst);
+    /// Moves a watermark. True if connections wait, whose workers are then to be woken.
+    pub fn reach(&self, watermark: Watermark, offset: Offset) -> bool {
+        self.level(watermark).reached.store(offset.0, Ordering::SeqCst);
         self.turns.fetch_add(1, Ordering::SeqCst);
         self.waiting() > 0
+    }
+
+    /// Fails all output that has not passed the gate yet. True if connections wait, whose workers are then to be woken.
+    pub fn fail_waits(&self) -> bool {
+        self.closing.fetch_or(HAS_FAILED, Ordering::SeqCst);
+        self.failures.fetch_add(1, Ordering::SeqCst);
+        self.turns.fetch_add(1, Ordering::SeqCst);
+        self.waiting() > 0
+    }
+
+    #[inline]
+    fn has_passed(&self, watermark: Watermark, offset: Offset, now: Millis) -> bool {
+        let promise = self.closing.load(Ordering::Acquire) >> watermark.shift() & PROMISE_MASK;
+        let level = self.level(watermark);
+        promise == Promise::Nothing as u8
+            || (promise == Promise::Second as u8 && now.0 < level.late_ms.load(Ordering::Acquire))
+            || level.reached.load(Ordering::SeqCst) >= offset.0
+    }
+
+    #[inline]
+    fn level(&self, watermark: Watermark) -> &Level {
+        match watermark {
+            Watermark::Disk => &self.disk,
+            Watermark::Replicas => &self.replicas,
+        }
     }
 
     /// The AOF has taken the journal up to here; `None`: there is no log.
@@ -154,7 +232,7 @@ impl CommitGate {
 
     /// From when on what is not on disk then may be a second old.
     pub fn late_from(&self, moment: Millis) {
-        self.late_ms.store(moment.0, Ordering::Release);
+        self.disk.late_ms.store(moment.0, Ordering::Release);
     }
 
     /// The AOF cannot be written, for this reason; `None`: it can.
@@ -174,26 +252,63 @@ mod tests {
     #[test]
     fn replies_wait_for_what_was_promised() {
         let gate = CommitGate::new(Restrictions::default());
-        let at = |seen, wrote| Depends { seen: Offset(seen), wrote: Offset(wrote) };
+        let at = |seen, wrote| Depends { seen: Offset(seen), wrote: Offset(wrote), failures: None };
+        let is_open = |depends, now| gate.passage(depends, now) == Passage::Open;
         let now = Millis(1000);
-        assert!(gate.is_open(at(10, 10), now), "nothing is promised");
-        gate.promise(Promise::All);
-        assert!(!gate.is_open(at(10, 10), now));
-        assert!(!gate.reach(Offset(9)));
-        assert!(!gate.is_open(at(10, 0), now), "who saw it waits as well");
+        assert!(is_open(at(10, 10), now), "nothing is promised");
+        gate.promise(Watermark::Disk, Promise::All);
+        assert!(!is_open(at(10, 10), now));
+        assert!(!gate.reach(Watermark::Disk, Offset(9)));
+        assert!(!is_open(at(10, 0), now), "who saw it waits as well");
         gate.park();
-        assert!(gate.reach(Offset(10)));
-        assert!(gate.is_open(at(10, 10), now));
+        assert!(gate.reach(Watermark::Disk, Offset(10)));
+        assert!(is_open(at(10, 10), now));
         gate.set_failure(Some("No space left on device".to_owned()));
-        assert!(gate.is_open(at(11, 10), now), "readers do not wait for room on a disk");
-        assert!(!gate.is_open(at(11, 11), now), "what was changed stays untold");
-        gate.promise(Promise::Second);
-        assert!(gate.is_open(at(11, 11), now));
+        assert!(is_open(at(11, 10), now), "readers do not wait for room on a disk");
+        assert!(!is_open(at(11, 11), now), "what was changed stays untold");
+        gate.promise(Watermark::Disk, Promise::Second);
+        assert!(is_open(at(11, 11), now));
         gate.set_failure(None);
         gate.late_from(now);
-        assert!(!gate.is_open(at(11, 0), now), "what is not on disk is a second old");
-        assert!(gate.is_open(at(10, 10), now), "what is on disk is told at any time");
+        assert!(!is_open(at(11, 0), now), "what is not on disk is a second old");
+        assert!(is_open(at(10, 10), now), "what is on disk is told at any time");
         gate.late_from(now.saturating_add(1));
-        assert!(gate.is_open(at(11, 11), now));
+        assert!(is_open(at(11, 11), now));
+    }
+
+    #[test]
+    fn every_required_watermark_must_pass_and_a_failing_disk_excuses_only_itself() {
+        let (gate, mut read) = (CommitGate::new(Restrictions::default()), Depends::default());
+        gate.promise(Watermark::Disk, Promise::All);
+        gate.promise(Watermark::Replicas, Promise::All);
+        gate.depend(&mut read, Offset(10));
+        gate.depend(&mut read, Offset(4));
+        gate.reach(Watermark::Replicas, Offset(10));
+        assert_eq!(gate.passage(read, Millis(0)), Passage::Wait);
+        gate.reach(Watermark::Disk, Offset(10));
+        assert_eq!(gate.passage(read, Millis(0)), Passage::Open);
+        gate.depend(&mut read, Offset(11));
+        gate.set_failure(Some("No space left on device".to_owned()));
+        assert_eq!(gate.passage(read, Millis(0)), Passage::Wait);
+        gate.promise(Watermark::Disk, Promise::Nothing);
+        assert!(gate.is_closing());
+        gate.promise(Watermark::Replicas, Promise::Nothing);
+        assert!(!gate.is_closing());
+    }
+
+    #[test]
+    fn a_failed_wait_never_opens_and_later_replies_pass() {
+        let gate = CommitGate::new(Restrictions::default());
+        let [mut before, mut after, idle] = [Depends::default(); 3];
+        gate.promise(Watermark::Replicas, Promise::All);
+        gate.depend(&mut before, Offset(10));
+        gate.fail_waits();
+        gate.depend(&mut before, Offset(20));
+        gate.depend(&mut after, Offset(20));
+        gate.reach(Watermark::Replicas, Offset(20));
+        gate.promise(Watermark::Replicas, Promise::Nothing);
+        assert!(gate.is_closing());
+        let passages = [before, after, idle].map(|depends| gate.passage(depends, Millis(0)));
+        assert_eq!(passages, [Passage::Failed, Passage::Open, Passage::Open]);
     }
 }

@@ -250,7 +250,7 @@ impl Worker {
                 return Some((client, false));
             }
         }
-        super::gating::note(&self.server, &mut client, parsed.entry, before);
+        super::gating::note(&self.server, &mut client, parsed, args, before);
         Some((client, true))
     }
 

@@ -27,7 +27,6 @@ pub(super) fn fast_path_allowed(server: &Server, client: &Client) -> bool {
         && !(client.redirects && server.keyspace.is_passive())
         && !listens;
     own && !server.restrictions.has_any([Paused, Loading, Stale, Monitored])
-        && !server.gate.is_closing()
         && server.reply_max(client) == usize::MAX
         && !server.is_out_of_memory()
 }
@@ -53,6 +52,9 @@ impl Worker {
             let see = |text: Text<'_>| string::answer(&mut reply, text);
             let place = (client.db, at);
             server.keyspace.try_fast_get(&server.settings, place, args.at(1), self.now, see)?;
+            if server.gate.is_closing() {
+                server.gate.depend(&mut client.depends, server.journal.end_of_slot(at.slot));
+            }
             client.last_command = (entry.command.name, "");
             let ended = Ticks::now();
             let nanos = ended.nanos_since(self.clock);

@@ -2,13 +2,16 @@
 //! configuration promises. They are neither read nor run meanwhile. It knows no files.
 
 use larder_cluster::replication::Offset;
-use larder_commands::{Flags, Run};
-use larder_engine::registry::Entry;
+use larder_commands::{Args, Flags, Run};
+use larder_engine::journal::Scope;
+use larder_engine::request::Request;
 use larder_net::{Interest, Token};
 use parking_lot::MutexGuard;
 
+use super::batch::Parsed;
 use super::{Worker, WorkerState, client_slots};
 use crate::client::Client;
+use crate::durability::gate::{Depends, Passage};
 use crate::server::Server;
 
 /// The waiting ones of a worker.
@@ -22,11 +25,17 @@ pub(super) struct AwaitingCommit {
 /// Notes what the output of a command depends on that has just run, or was refused; `before` is where the journal
 /// ended before it.
 #[inline]
-pub(super) fn note(server: &Server, client: &mut Client, entry: Option<Entry>, before: Offset) {
+pub(super) fn note(
+    server: &Server,
+    client: &mut Client,
+    parsed: &Parsed,
+    args: Args<'_>,
+    before: Offset,
+) {
     if !server.gate.is_closing() {
         return;
     }
-    let Some(entry) = entry else { return };
+    let Some(entry) = parsed.entry else { return };
     let flags = entry.command.flags;
     // Scripts may write, or at least see data.
     let writes = flags.has(Flags::WRITE) || flags.has(Flags::MAY_REPLICATE) || entry.is_exec;
@@ -35,7 +44,19 @@ pub(super) fn note(server: &Server, client: &mut Client, entry: Option<Entry>, b
         return;
     }
     let end = server.journal.end();
-    client.depends.seen = end;
+    // Scripts and transactions can reach keys that the request does not name.
+    let reads_named_keys =
+        !writes && matches!(entry.command.run, Run::Data(_)) && entry.command.fits(args.len());
+    let seen = match reads_named_keys {
+        true => server.journal.end_of(&Scope::of(&Request::resolve(
+            &server.keyspace,
+            entry,
+            args,
+            parsed.at,
+        ))),
+        false => end,
+    };
+    server.gate.depend(&mut client.depends, seen);
     // Where nothing was recorded, nothing was changed: a refusal above all is not held back.
     if writes && end != before {
         client.depends.wrote = end;
@@ -59,18 +80,27 @@ impl Worker {
         if client.awaiting_commit {
             return true;
         }
-        if client.out.is_empty() || server.gate.is_open(client.depends, self.now) {
+        if client.out.is_empty() {
             return false;
         }
-        server.gate.park();
-        // Once more: whoever reaches something now sees that somebody waits.
-        if server.gate.is_open(client.depends, self.now) {
-            server.gate.unpark();
-            return false;
+        let mut passage = server.gate.passage(client.depends, self.now);
+        if passage == Passage::Wait {
+            server.gate.park();
+            // Once more: a thread that moves a watermark from now on sees that a connection waits.
+            passage = server.gate.passage(client.depends, self.now);
+            if passage != Passage::Wait {
+                server.gate.unpark();
+            }
         }
-        client.awaiting_commit = true;
-        self.awaiting_commit.tokens.push(token);
-        true
+        match passage {
+            Passage::Open => client.depends = Depends::default(),
+            Passage::Wait => {
+                client.awaiting_commit = true;
+                self.awaiting_commit.tokens.push(token);
+            }
+            Passage::Failed => self.close(state, token),
+        }
+        passage != Passage::Open
     }
 
     /// Lets those pass for whom the gate has opened.
@@ -87,8 +117,13 @@ impl Worker {
             let client =
                 client_slots::find(clients, *token).filter(|client| client.awaiting_commit);
             let Some(client) = client else { return false };
-            if !self.server.gate.is_open(client.depends, self.now) {
-                return true;
+            match self.server.gate.passage(client.depends, self.now) {
+                Passage::Open => {}
+                Passage::Wait => return true,
+                Passage::Failed => {
+                    self.close(state, *token);
+                    return false;
+                }
             }
             client.awaiting_commit = false;
             self.server.gate.unpark();
@@ -112,5 +147,88 @@ impl Worker {
                 self.close(state, token);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::os::unix::net::UnixStream;
+    use std::sync::Arc;
+
+    use larder_engine::journal::Mode;
+    use larder_net::{Mailbox, Reactor};
+    use larder_testing::{Folder, PATIENCE, until};
+
+    use super::*;
+    use crate::config::Config;
+    use crate::durability::apply::tests::server;
+    use crate::durability::gate::{Promise, Watermark};
+    use crate::listening::BoundListeners;
+    use crate::worker_messages::WorkerHandle;
+
+    /// Runs a test beside a worker whose replies wait for a watermark that only the test moves.
+    fn beside_worker(test: impl FnOnce(&Server, &dyn Fn(&str) -> UnixStream)) {
+        let (mut server, reactor, folder) =
+            (server(), Reactor::new().unwrap(), Folder::new("gate"));
+        let mut config = Config::default();
+        (config.port, config.unixsocket) = (0, Some(folder.path("socket").display().to_string()));
+        server.listeners = BoundListeners::open(&config, None).unwrap();
+        server.set_workers(vec![WorkerHandle::new(Mailbox::new(reactor.waker()))]);
+        server.set_journal(Mode::Own, Some(Offset(0)));
+        server.journal.keep_slot_ends();
+        server.gate.promise(Watermark::Replicas, Promise::All);
+        let server = Arc::new(server);
+        let own = Arc::clone(&server);
+        let worker = std::thread::spawn(move || Worker::new(own, 0, reactor, 1).run());
+        test(&server, &|line| {
+            let mut stream = UnixStream::connect(folder.path("socket")).unwrap();
+            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.write_all(format!("{line}\r\n").as_bytes()).unwrap();
+            stream
+        });
+        server.stop();
+        worker.join().unwrap().unwrap();
+    }
+
+    fn reply(mut stream: UnixStream) -> String {
+        let mut bytes = [0; 64];
+        let len = stream.read(&mut bytes).unwrap();
+        String::from_utf8_lossy(&bytes[..len]).replace("\r\n", " ")
+    }
+
+    fn catch_up(server: &Server, waiting: u32) {
+        until("they wait", || server.gate.waiting() == waiting);
+        server.gate.reach(Watermark::Replicas, server.journal.end());
+        server.wake_all();
+    }
+
+    #[test]
+    fn a_read_waits_for_writes_to_its_own_slots_only() {
+        beside_worker(|server, send| {
+            let first = send("SET old 1");
+            catch_up(server, 1);
+            assert_eq!(reply(first), "+OK ");
+            let write = send("SET new 2");
+            until("the write waits", || server.gate.waiting() == 1);
+            assert_eq!(reply(send("GET old")), "$1 1 ");
+            assert_eq!(reply(send("EXISTS old absent")), ":1 ");
+            let reads = ["GET new", "EXISTS old new", "DBSIZE"].map(send);
+            catch_up(server, 4);
+            assert_eq!(reply(write), "+OK ");
+            assert_eq!(reads.map(reply), ["$1 2 ", ":2 ", ":2 "]);
+        });
+    }
+
+    #[test]
+    fn a_failed_wait_closes_the_connection_without_a_reply() {
+        beside_worker(|server, send| {
+            let write = send("SET key 1");
+            until("the write waits", || server.gate.waiting() == 1);
+            server.gate.fail_waits();
+            assert_eq!(reply(write), "");
+            until("it is not counted any more", || server.gate.waiting() == 0);
+            assert_eq!(reply(send("PING")), "+PONG ");
+        });
     }
 }

@@ -17,6 +17,7 @@ use crate::clock::Ticks;
 use crate::control::Session;
 use crate::control::control_of;
 use crate::dispatch::{self, CommandRunner, Verdict};
+use crate::durability::gate::Passage;
 use crate::request::Request;
 use crate::server::{Server, now};
 use crate::shutdown::{self, ShutdownOptions};
@@ -194,7 +195,7 @@ impl Counter<'_> {
         if client.out.is_empty() {
             return true;
         }
-        let is_safe = self.server.gate.is_open(client.depends, now());
+        let is_safe = self.server.gate.passage(client.depends, now()) == Passage::Open;
         if !is_safe || client.overflown || client.wrote {
             return false;
         }

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use larder_acl::User;
 use larder_base::rng::Rng;
-use larder_commands::{Args, CommandError, Context, Effects, Flags, Run};
+use larder_commands::{Args, CommandError, Flags, Run};
+use larder_engine::execution::{Execution, Origin};
 use larder_engine::request::may_write;
 use larder_protocol::Reply;
 use larder_script::{Host, Interruption, LogLevel, ReplicationTargets, ScriptFlags, refusal};
-use larder_store::Settings;
 
 use super::Code;
 use super::attendant::Attendant;
@@ -19,12 +19,12 @@ use super::memory::MemoryBudget;
 use crate::clock::Ticks;
 use crate::control::Session;
 use crate::dispatch::{self, OUT_OF_MEMORY};
-use crate::durability::record::{Copies, Transaction, Unit};
+use crate::durability::record::{Copies, Transaction};
 use crate::recorder::CompletedCommand;
 use crate::request::Request;
 use crate::server::Server;
 use crate::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
-use crate::{cluster, execution, functions, transactions, users};
+use crate::{cluster, functions, transactions, users};
 
 /// After so long a script leaves its worker to a stand-in, whose start costs a few hundredths of that.
 const LONG: Duration = Duration::from_millis(10);
@@ -40,8 +40,7 @@ const STALE: CommandError =
 
 /// The slots of a script's declared keys, locked, and what it has done to them.
 pub(super) struct Locked<'c> {
-    context: Context<'c>,
-    unit: Unit<'c>,
+    execution: Execution<'c, 'c>,
 }
 
 impl<'c> Locked<'c> {
@@ -53,53 +52,41 @@ impl<'c> Locked<'c> {
         rng: &'c mut Rng,
     ) -> Option<Self> {
         let server: &'w Server = session.runner.server;
-        let settings: &'w Settings = &server.settings;
         let db = session.client.db;
         let mut view = session.lock(keys.iter().map(|key| (db, server.keyspace.locate(key))))?;
         session.postponed = Some(Vec::new());
         view.no_touch = session.client.no_touch;
-        let context = Context {
-            keys: view,
-            reply: Reply::new(said, session.client.version),
-            effects: Effects::new(server.journal.records_effects()),
-            rng,
-            settings,
-            may_block: false,
-            in_script: true,
-            ready: None,
-            reply_max: server.reply_max(session.client),
-        };
-        Some(Locked { context, unit: Unit::of(server.effect_log()) })
+        let caller = dispatch::caller(server, session.client);
+        let reply = Reply::new(said, session.client.version);
+        let execution = Execution::begin(server, Origin::Script, caller, reply, rng, || view);
+        Some(Locked { execution })
     }
 
     /// Locks the slots of a command's keys that the script did not declare; false if one is not to be had yet.
     fn explore(&mut self, request: &Request<'_>) -> bool {
         const LOOK: Duration = Duration::from_millis(1);
-        request.keys.iter().all(|key| self.context.keys.lock_further(key.at, LOOK))
+        request.keys.iter().all(|key| self.execution.keys().lock_further(key.at, LOOK))
     }
 
     /// Runs a data command; whether it answered an error.
     fn run(&mut self, session: &mut Session<'_, '_, '_>, request: &Request<'_>) -> bool {
-        let Locked { context, unit } = self;
-        context.reply.truncate(0);
-        context.keys.begin_command(request.keys.iter().map(|key| (key.name, key.at)));
-        let tracker = session.client.caches().cloned();
-        let (server, ready) = (session.runner.server, &mut *session.runner.ready);
-        transactions::run_queued(server, context, tracker.as_ref(), request, unit, ready)
+        self.execution.reply().truncate(0);
+        self.execution.keys().begin_command(request.keys.iter().map(|key| (key.name, key.at)));
+        self.execution.call(request, session.runner.ready).is_err()
     }
 
     /// What was done goes to the journal as one, and to all who are to hear of it.
     fn end(self, session: &mut Session<'_, '_, '_>, is_cut_off: bool) {
-        let Locked { mut context, unit } = self;
+        let Locked { mut execution } = self;
         let server = session.runner.server;
-        if !is_cut_off {
-            unit.record(context.keys.db());
+        // Journaled here, since the messages that the script published must follow its writes.
+        if let Some(unit) = execution.take_unit().filter(|_| !is_cut_off) {
+            unit.record(execution.keys().db());
         }
         for message in session.postponed.take().into_iter().flatten() {
             server.journal.append_stream_only(&message);
         }
-        let (id, ready) = (session.client.id, &mut *session.runner.ready);
-        execution::commit(server, &mut context.keys, id, session.runner.stats, ready);
+        execution.commit(session.runner.stats, session.runner.ready);
     }
 }
 
@@ -362,10 +349,10 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
         }
         let session = &mut *self.session;
         if let (Some(locked), Run::Data(_)) = (&mut self.locked, request.entry.command.run) {
-            locked.context.reply.set_version(reply.version());
-            locked.unit.copies = self.copies;
+            locked.execution.reply().set_version(reply.version());
+            locked.execution.set_copies(self.copies);
             let failed = locked.run(session, &request);
-            let said = locked.context.reply.written_since(0);
+            let said = locked.execution.reply().written_since(0);
             enter(session, &request, begun, failed, said);
             self.memory.receive(said.len());
             return reply.raw(said);

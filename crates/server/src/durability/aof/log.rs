@@ -11,6 +11,7 @@ use larder_persist::aof::timestamp_line;
 
 use super::{FolderDisk, Started, Trouble, wake_workers};
 use crate::config::Config;
+use crate::durability::gate::Watermark;
 use crate::durability::journal::{Marks, Part, Reader};
 use crate::server::{Server, now};
 
@@ -54,7 +55,7 @@ impl Log {
     pub(super) fn new(started: Started, server: &Server) -> Log {
         let Started { set, reader, before } = started;
         let position = reader.position();
-        server.gate.reach(position);
+        server.gate.reach(Watermark::Disk, position);
         let begun = (Instant::now(), now().0);
         let mut log = Log {
             set,
@@ -169,7 +170,7 @@ impl Log {
         self.note_clean(server);
         server.journal.trim();
         self.publish(server);
-        if server.gate.reach(Offset(mark)) {
+        if server.gate.reach(Watermark::Disk, Offset(mark)) {
             wake_workers(server);
         }
         server.replication.waits.check(server);
