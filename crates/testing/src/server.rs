@@ -40,7 +40,11 @@ impl Server {
 
     /// Runs a command that listens on `port`, and returns at once.
     pub fn launch(mut command: Command, port: u16) -> io::Result<Server> {
-        let home = Folder::new("server");
+        // Named by the port, because CONFIG REWRITE records it for the next server on that port.
+        let home = Folder(
+            std::env::temp_dir().join(format!("larder-server-{}-{port}", std::process::id())),
+        );
+        std::fs::create_dir_all(&home.0)?;
         if command.get_current_dir().is_none() {
             // A relative path names the program from the caller's directory, not from the server's.
             if command.get_program().as_encoded_bytes().contains(&b'/')

@@ -2,13 +2,14 @@
 //! kept on disk, a log or a snapshot. Whoever held a part of the same history goes on from there without a full copy,
 //! and then both hold the same. It knows no protocol but what clients see.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use larder_base::Rng;
 
 use super::{REST, Writer, data};
-use crate::process::{Server, Shutdown};
+use crate::process::{Server, Shutdown, text_of};
 
 /// What is tried once.
 #[derive(Clone, Copy, Debug)]
@@ -135,7 +136,7 @@ fn field(server: &Server, section: &str, name: &str) -> Result<String> {
     found.map(str::to_owned).with_context(|| format!("{name} in INFO {section}"))
 }
 
-/// Waits until a ping has come behind the last change, and was written down.
+/// Waits until a ping has come behind the last change and is in the AOF, if there is one. No further ping follows.
 fn wait_for_ping(primary: &Server) -> Result<()> {
     let place = || field(primary, "replication", "master_repl_offset");
     let (before, until) = (place()?, Instant::now() + REST);
@@ -143,7 +144,22 @@ fn wait_for_ping(primary: &Server) -> Result<()> {
         ensure!(Instant::now() < until, "no ping");
         std::thread::sleep(Duration::from_millis(10));
     }
-    std::thread::sleep(Duration::from_millis(500));
+    let mut client = primary.connect()?;
+    client.expect(&["CONFIG", "SET", "repl-ping-replica-period", "3600"])?;
+    if field(primary, "persistence", "aof_enabled")? == "0" {
+        return Ok(());
+    }
+    let dir = client.expect(&["CONFIG", "GET", "dir"])?;
+    let dir = dir.as_array().and_then(|pair| pair.get(1)).context("no dir")?;
+    let file = Path::new(&text_of(dir.clone())).join("appendonlydir/appendonly.aof.1.incr.aof");
+    let history = field(primary, "replication", "master_replid")?;
+    // The ping itself is not written, only the offset behind it.
+    while !String::from_utf8_lossy(&std::fs::read(&file)?)
+        .contains(&format!("#REPL:{history} {}\r", place()?))
+    {
+        ensure!(Instant::now() < until, "the AOF does not note the ping");
+        std::thread::sleep(Duration::from_millis(10));
+    }
     Ok(())
 }
 
