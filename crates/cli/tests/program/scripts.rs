@@ -91,9 +91,14 @@ fn spin(key: &str, millis: u32) -> String {
 
 /// Sends a script that holds a key's slot until it is ended, and returns its connection once it runs.
 fn hold(server: &Server, key: &str) -> Client {
+    hold_while(server, key, "true")
+}
+
+/// The same for as long as a Lua expression is true.
+fn hold_while(server: &Server, key: &str, condition: &str) -> Client {
     let (mut running, mut listening) = (server.connect(), server.connect());
     listening.ask("SUBSCRIBE begun");
-    let source = "redis.call('publish', 'begun', '') while true do end";
+    let source = format!("redis.call('publish', 'begun', '') while {condition} do end");
     send(&mut running, &format!("EVAL \"{source}\" 1 {key}\r\n"));
     assert_eq!(reply(&mut listening), "message begun ");
     running
@@ -113,7 +118,7 @@ fn what_waits_for_a_script_holds_up_nobody() {
     for spreads in ["no", "yes"] {
         let folder = Folder::new(&format!("beside-scripts-{spreads}"));
         let options =
-            ["--workers", "2", "--spread-connections", spreads, "--script-time-limit", "2500"];
+            ["--workers", "2", "--spread-connections", spreads, "--busy-reply-threshold", "0"];
         waits_aside(&Server::in_folder(&folder, &options));
     }
 }
@@ -122,7 +127,7 @@ fn waits_aside(server: &Server) {
     let mut free = server.connect();
     assert_eq!(free.ask("MSET {held}text 1 free 2"), ["OK"]);
     assert_eq!(free.ask("SET {held}brief 1 PX 100"), ["OK"]);
-    let mut running = hold(server, "{held}");
+    let mut running = hold_while(server, "{held}", "redis.call('publish', 'over', '') == 0");
     let requests = [
         ("MULTI\r\nAPPEND {held}text 1\r\nGET free\r\nEXEC\r\n", "OK QUEUED QUEUED 2 2"),
         ("WATCH free {held}text\r\n", "OK"),
@@ -146,7 +151,9 @@ fn waits_aside(server: &Server) {
     assert_eq!(free.ask("BLPOP nothing 0.2"), ["nil"]);
     assert_eq!(free.ask("LLEN list"), ["1"]);
     assert!(!has_reply(&running), "the script was waited for");
-    assert!(reply(&mut running).starts_with("ERR Script ran for too long"));
+    let mut releasing = server.connect();
+    releasing.ask("SUBSCRIBE over");
+    assert_eq!(reply(&mut running), "nil");
     for (client, (request, expected)) in waiting.iter_mut().zip(&requests) {
         let replies: Vec<String> = request.trim().lines().map(|_| reply(client)).collect();
         assert_eq!(replies.join(" "), *expected, "{request}");
