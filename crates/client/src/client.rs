@@ -10,10 +10,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
+use crate::backlog::Backlog;
 use crate::cache::tracking::Tracker;
-use crate::command::{Command, cmd};
+use crate::command::Command;
 use crate::config::{Config, ReadFrom};
 use crate::connection::Reply;
+use crate::discovery::HostNames;
 use crate::error::{Error, Result, ServerError};
 use crate::node::{Node, Purpose};
 use crate::routing::Manners;
@@ -65,6 +67,9 @@ pub(crate) struct Inner {
     pub(crate) lag_asked: AtomicU64,
     /// Set once a near cache is used.
     pub(crate) tracker: OnceLock<Tracker>,
+    /// Invalidations that have failed and are being repeated, of all caches.
+    pub(crate) backlog: Backlog,
+    pub(crate) host_names: Mutex<HostNames>,
     budget: AtomicI64,
     rng: Mutex<Rng>,
 }
@@ -77,9 +82,10 @@ pub(crate) struct Work<'w> {
 }
 
 /// Where the next attempt goes.
-#[derive(Clone)]
-enum Aim {
+#[derive(Clone, Default)]
+pub(crate) enum Aim {
     /// Where the map says.
+    #[default]
     Map,
     /// To the primary, though a replica might do.
     Primary,
@@ -96,6 +102,60 @@ enum Verdict {
     Redirect(Aim),
     /// Try again after a pause.
     Later,
+}
+
+/// The course of one call through redirects and pauses.
+#[derive(Default)]
+pub(crate) struct Attempts {
+    pub(crate) aim: Aim,
+    tries: u32,
+    redirects: u32,
+    /// The last failure.
+    cause: Option<Error>,
+}
+
+impl Attempts {
+    /// Prepares the next attempt after a refusal or a failure, with a pause if one is due. Returns the caller's error
+    /// if there is to be none.
+    pub(crate) async fn after(
+        &mut self,
+        inner: &Inner,
+        command: &Command,
+        error: Error,
+        (deadline, timeout): (Instant, Duration),
+    ) -> Result<()> {
+        let verdict = match error {
+            Error::Server(refusal) => {
+                inner.judge_refusal(command, refusal, &self.aim, &mut self.cause)
+            }
+            error => inner.judge_failure(command, error, &mut self.cause),
+        };
+        match verdict {
+            Verdict::Fail(error) => {
+                inner.counters.errors.add(1);
+                return Err(within(error, timeout, self.cause.take()));
+            }
+            Verdict::Redirect(to) => {
+                self.aim = to;
+                self.redirects += 1;
+                if self.redirects <= REDIRECTS_MAX {
+                    return Ok(());
+                }
+            }
+            Verdict::Later => {
+                self.aim = if matches!(self.aim, Aim::Map) { Aim::Primary } else { Aim::Map };
+            }
+        }
+        let error = self.cause.clone().unwrap_or_else(|| Error::usage("redirected in circles"));
+        let next = Instant::now() + inner.pause(self.tries);
+        self.tries += 1;
+        if next >= deadline || !inner.spend() {
+            inner.counters.errors.add(1);
+            return Err(if next >= deadline { overdue(error, timeout) } else { error });
+        }
+        sleep_until(next).await;
+        Ok(())
+    }
 }
 
 impl Client {
@@ -127,6 +187,8 @@ impl Client {
             lag: AtomicU64::new(u64::MAX),
             lag_asked: AtomicU64::new(0),
             tracker: OnceLock::new(),
+            backlog: Backlog::default(),
+            host_names: Mutex::default(),
             budget: AtomicI64::new(reserve),
             rng: Mutex::new(Rng::new(u64::from_le_bytes(seed))),
             config,
@@ -173,7 +235,10 @@ impl Client {
                     return self.run_split(command, join, deadline, timeout).await;
                 }
             }
-            Manners::Blocks => return self.run_blocking(command, deadline).await,
+            Manners::Blocks => {
+                return Box::pin(self.run_blocking(command, deadline, timeout)).await;
+            }
+            Manners::FollowsWrites => return Box::pin(self.run_wait(command, timeout)).await,
             Manners::Refused(instead) => {
                 return Err(Error::usage(format!("{}: {instead}", command.name())));
             }
@@ -216,47 +281,21 @@ impl Client {
         timeout: Duration,
     ) -> Result<Value> {
         let inner = &self.inner;
-        let (mut aim, mut tries, mut redirects) = (Aim::Map, 0_u32, 0_u32);
-        let mut cause = None;
+        let mut attempts = Attempts::default();
         loop {
             let result = match outcome.take() {
                 Some(result) => result,
-                None => inner.attempt(work, &aim, deadline).await,
+                None => inner.attempt(work, &attempts.aim, deadline).await,
             };
-            let verdict = match result {
-                Ok(Value::Error(refusal)) => inner.judge_refusal(work, refusal, &aim, &mut cause),
+            match result.and_then(Value::into::<Value>) {
                 Ok(value) => {
                     inner.earn();
                     return Ok(value);
                 }
-                Err(error) => inner.judge_failure(work.command, error, &mut cause),
-            };
-            let pause = match verdict {
-                Verdict::Fail(error) => {
-                    inner.counters.errors.add(1);
-                    return Err(within(error, timeout, cause));
+                Err(error) => {
+                    attempts.after(inner, work.command, error, (deadline, timeout)).await?
                 }
-                Verdict::Redirect(to) => {
-                    aim = to;
-                    redirects += 1;
-                    redirects > REDIRECTS_MAX
-                }
-                Verdict::Later => {
-                    aim = if matches!(aim, Aim::Map) { Aim::Primary } else { Aim::Map };
-                    true
-                }
-            };
-            if !pause {
-                continue;
             }
-            let error = cause.clone().unwrap_or_else(|| Error::usage("redirected in circles"));
-            let next = Instant::now() + inner.pause(tries);
-            tries += 1;
-            if next >= deadline || !inner.spend() {
-                inner.counters.errors.add(1);
-                return Err(if next >= deadline { overdue(error, timeout) } else { error });
-            }
-            sleep_until(next).await;
         }
     }
 
@@ -277,27 +316,6 @@ impl Client {
                 "no server answers",
             )),
         }
-    }
-
-    /// A command that may wait gets a connection of its own.
-    async fn run_blocking(&self, command: &Command, deadline: Instant) -> Result<Value> {
-        let patience = self.inner.config.timeout;
-        let wait = command.blocks_for().unwrap_or(Duration::from_secs(365 * 86_400));
-        self.inner.counters.commands.add(1);
-        let mut node = self.primary(command.slot(), deadline).await?;
-        for _ in 0..REDIRECTS_MAX {
-            let connection = node.clone().exclusive(deadline).await?;
-            let reply = connection.call(command, Instant::now() + wait + patience).await;
-            let reply = reply.map_err(|error| within(error, wait + patience, None))?;
-            connection.finish();
-            match reply {
-                Value::Error(refusal) if refusal.code() == "MOVED" => {
-                    node = self.inner.moved_to(command, refusal, node)?;
-                }
-                reply => return reply.into(),
-            }
-        }
-        Err(Error::usage("redirected in circles"))
     }
 
     /// The node that has a slot now.
@@ -367,29 +385,21 @@ impl Inner {
             }
         };
         let connection = node.connection(purpose, deadline).await?;
-        if !work.batch.is_empty() {
-            let replies = connection.send_all(work.batch, deadline)?.await?;
-            return Ok(crate::transaction::outcome(replies));
-        }
-        if matches!(aim, Aim::Ask(_)) {
-            let asking = cmd("ASKING");
-            let replies = connection.send_all(&[&asking, command], deadline)?.await?;
-            return Ok(replies.into_iter().nth(1).unwrap_or(Value::Null));
-        }
-        connection.send(command, deadline)?.await
+        connection.note_use(command);
+        let commands = if work.batch.is_empty() { &[command] } else { work.batch };
+        let replies = connection.call(matches!(aim, Aim::Ask(_)), commands, deadline).await?;
+        Ok(crate::transaction::outcome(replies))
     }
 
     fn judge_refusal(
         &self,
-        work: Work<'_>,
+        command: &Command,
         refusal: ServerError,
         aim: &Aim,
         cause: &mut Option<Error>,
     ) -> Verdict {
         let again = match refusal.code() {
-            // A transaction waits until the slot has arrived: ASKING holds for one command only.
-            "ASK" if !work.batch.is_empty() => true,
-            "MOVED" | "ASK" => return self.redirect(work.command, refusal, aim, cause),
+            "MOVED" | "ASK" => return self.redirect(command, refusal, aim, cause),
             // The server ran nothing, and will soon.
             "TRYAGAIN" | "BUSY" => true,
             "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "READONLY" => {
@@ -428,14 +438,21 @@ impl Inner {
             }
         };
         let own = asked.as_deref().and_then(|it| it.rsplit_once(':')).map_or("", |(host, _)| host);
-        let host = match host {
-            "" | "?" => own.to_owned(),
-            host if host.contains(':') && !host.starts_with('[') => format!("[{host}]"),
-            host => host.to_owned(),
+        *cause = Some(Error::Server(refusal.clone()));
+        let names = self.host_names.lock();
+        let host = match names.host(host, port) {
+            Some("" | "?") => own.to_owned(),
+            Some(host) if host.contains(':') && !host.starts_with('[') => format!("[{host}]"),
+            Some(host) => host.to_owned(),
+            None => {
+                // The certificate of a new node cannot be checked before its name is known.
+                self.wanted.notify_one();
+                return Verdict::Later;
+            }
         };
+        drop(names);
         let address = self.config.mapped(format!("{host}:{port}"));
         let node = self.node(&address);
-        *cause = Some(Error::Server(refusal.clone()));
         if kind == Some("ASK") {
             self.counters.asked.add(1);
             return Verdict::Redirect(Aim::Ask(node));
@@ -446,20 +463,6 @@ impl Inner {
         }
         self.wanted.notify_one();
         Verdict::Redirect(Aim::Node(node))
-    }
-
-    /// The node that a refusal with MOVED names.
-    pub(crate) fn moved_to(
-        &self,
-        command: &Command,
-        refusal: ServerError,
-        from: Arc<Node>,
-    ) -> Result<Arc<Node>> {
-        match self.redirect(command, refusal, &Aim::Node(from), &mut None) {
-            Verdict::Redirect(Aim::Node(next)) => Ok(next),
-            Verdict::Fail(error) => Err(error),
-            Verdict::Redirect(_) | Verdict::Later => Err(Error::usage("no redirect to a node")),
-        }
     }
 
     fn judge_failure(&self, command: &Command, error: Error, cause: &mut Option<Error>) -> Verdict {
@@ -544,7 +547,7 @@ impl Inner {
 }
 
 /// Completes a time-out that a connection reported with what only the caller knows.
-fn within(error: Error, timeout: Duration, cause: Option<Error>) -> Error {
+pub(crate) fn within(error: Error, timeout: Duration, cause: Option<Error>) -> Error {
     match error {
         Error::Timeout { address, .. } => {
             Error::Timeout { address, timeout, cause: cause.map(|error| error.to_string().into()) }

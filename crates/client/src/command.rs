@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use larder_base::{Slot, number};
 
+use crate::bounds::{FOREVER, bounded};
 use crate::config::ReadFrom;
 use crate::routing::{self, Join, Manners, Route};
 
@@ -115,7 +116,7 @@ impl Command {
     /// How long this call may take, instead of what the configuration says.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = Some(timeout);
+        self.timeout = Some(bounded(timeout));
         self
     }
 
@@ -155,24 +156,44 @@ impl Command {
 
     /// How long a blocking command may wait by its own arguments; nothing stands for ever.
     pub(crate) fn blocks_for(&self) -> Option<Duration> {
-        let arguments: Vec<&[u8]> = self.arguments().collect();
-        let name = self.name().to_ascii_uppercase();
-        let (text, unit) = match name.as_str() {
-            "BLMPOP" | "BZMPOP" => (arguments.get(1), 1.0),
-            "WAIT" | "WAITAOF" => (arguments.last(), 0.001),
-            "XREAD" | "XREADGROUP" => {
-                let at = arguments.iter().position(|arg| arg.eq_ignore_ascii_case(b"BLOCK"))?;
-                (arguments.get(at + 1), 0.001)
-            }
-            _ => (arguments.last(), 1.0),
-        };
-        let time: f64 = std::str::from_utf8(text?).ok()?.parse().ok()?;
-        // What cannot be a time is refused by the server at once.
+        let (at, unit) = self.timeout_argument()?;
+        let time: f64 = std::str::from_utf8(self.arguments().nth(at)?).ok()?.parse().ok()?;
         if time == 0.0 {
-            None
-        } else {
-            Some(Duration::try_from_secs_f64(time * unit).unwrap_or_default())
+            return None;
         }
+        // What cannot be a time is refused by the server at once.
+        let seconds = (time * unit.as_secs_f64()).clamp(0.0, FOREVER.as_secs_f64());
+        Some(Duration::try_from_secs_f64(seconds).unwrap_or_default())
+    }
+
+    /// The same blocking command with another time to wait, of at least a millisecond.
+    pub(crate) fn blocking_for(&self, time: Duration) -> Self {
+        let Some((at, unit)) = self.timeout_argument() else { return self.clone() };
+        let millis = time.as_millis().max(1);
+        let text = match unit.as_secs() {
+            0 => millis.to_string(),
+            _ => format!("{}.{:03}", millis / 1000, millis % 1000),
+        };
+        let mut command = Self { body: Vec::new(), count: 0, ..self.clone() };
+        for (place, argument) in self.arguments().enumerate() {
+            command.push(if place == at { text.as_bytes() } else { argument });
+        }
+        command
+    }
+
+    /// The position of a blocking command's timeout among the arguments, and its unit.
+    fn timeout_argument(&self) -> Option<(usize, Duration)> {
+        let (second, millisecond) = (Duration::from_secs(1), Duration::from_millis(1));
+        let last = usize::try_from(self.count).ok()?.checked_sub(1)?;
+        Some(match self.name().to_ascii_uppercase().as_str() {
+            "BLMPOP" | "BZMPOP" => (1, second),
+            "WAIT" | "WAITAOF" => (last, millisecond),
+            "XREAD" | "XREADGROUP" => {
+                let at = self.arguments().position(|arg| arg.eq_ignore_ascii_case(b"BLOCK"))?;
+                (at + 1, millisecond)
+            }
+            _ => (last, second),
+        })
     }
 
     pub(crate) fn push(&mut self, arg: &[u8]) {
@@ -308,5 +329,23 @@ mod tests {
         let command = cmd("ECHO").arg(&long);
         assert_eq!(command.arguments().collect::<Vec<_>>(), [b"ECHO", long.as_bytes()]);
         assert_eq!(command.name(), "ECHO");
+    }
+
+    #[test]
+    fn the_time_to_block_is_read_and_replaced() {
+        let left = Duration::from_millis(1250);
+        for (words, seconds) in [
+            ("BLPOP a b 5", Some(5)),
+            ("BLMPOP 5 1 a LEFT", Some(5)),
+            ("XREAD BLOCK 5000 STREAMS a 0", Some(5)),
+            ("WAIT 1 0", None),
+            ("BLPOP a 1e300", Some(FOREVER.as_secs())),
+        ] {
+            let (name, arguments) = words.split_once(' ').unwrap();
+            let command = cmd(name).args(arguments.split(' '));
+            assert_eq!(command.blocks_for(), seconds.map(Duration::from_secs), "{words}");
+            assert_eq!(command.blocking_for(left).blocks_for(), Some(left), "{words}");
+            assert_eq!(command.blocking_for(left).count, command.count);
+        }
     }
 }

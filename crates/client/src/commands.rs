@@ -174,6 +174,7 @@ impl Client {
         for shard in &topology.shards {
             let connection =
                 shard.primary.connection(crate::node::Purpose::Shared, deadline).await?;
+            connection.note_use(&command);
             replies.push(connection.send(&command, deadline)?);
         }
         let mut values = Vec::new();

@@ -2,8 +2,10 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::bounds::{bounded, fraction};
 use crate::error::{Error, Result};
 
 /// How to reach the servers, and how patient to be with them.
@@ -24,6 +26,8 @@ pub struct Config {
     pub(crate) sentinel: Option<Sentinel>,
     pub(crate) user: Option<Arc<str>>,
     pub(crate) password: Option<Arc<str>>,
+    /// The only word before the `@` of a URL, if there was no colon.
+    pub(crate) login_word: Option<Arc<LoginWord>>,
     pub(crate) database: u32,
     pub(crate) name: Option<Arc<str>>,
     pub(crate) timeout: Duration,
@@ -47,8 +51,23 @@ pub struct Config {
 /// Turns the address that a cluster announces into the one to connect to.
 pub(crate) type AddressMap = Arc<dyn Fn(&str) -> String + Send + Sync>;
 
+/// The `word` of `redis://word@host`: a user without a password or, as redis-cli reads it, the password of `default`.
+/// It is treated as a secret.
+pub(crate) struct LoginWord {
+    word: Arc<str>,
+    /// A server has accepted it as a password, so that reading is tried first.
+    is_password: AtomicBool,
+}
+
+/// A user and a password to log in with.
+#[derive(Clone, Copy)]
+pub(crate) struct Credentials<'c> {
+    pub(crate) user: &'c str,
+    pub(crate) password: &'c str,
+}
+
 /// The name of a set watched by sentinels, and how to log in to them.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Sentinel {
     pub(crate) set: Arc<str>,
     pub(crate) user: Option<Arc<str>>,
@@ -82,9 +101,17 @@ impl Config {
     ///
     /// `rediss://` means TLS. `redis-sentinel://host:26379,.../name` asks sentinels for the primary of `name`.
     /// Reserved letters in user and password are written as `%40`.
+    ///
+    /// In `redis://word@host` the word is a user without a password. If the server refuses that login, the word is
+    /// tried as the password of `default`, as redis-cli reads it. The refused login shows the word in the server's
+    /// `ACL LOG`, so prefer `redis://:password@host`.
     pub fn new(url: &str) -> Result<Self> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("redis", url));
         let (login, rest) = rest.rsplit_once('@').map_or((None, rest), |(a, b)| (Some(a), b));
+        if rest.contains('?') {
+            // The query is not quoted: other clients take a password there.
+            return Err(Error::config("a URL takes no ?options: use the methods of Config"));
+        }
         let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (sentinel, tls) = match scheme {
             "redis" | "valkey" | "larder" => (false, false),
@@ -106,12 +133,15 @@ impl Config {
             let number = path.parse().map_err(|_| format!("the database {path:?} is no number"));
             config.database = number.map_err(Error::config)?;
         }
-        if let Some(login) = login {
-            let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        if let Some((user, password)) = login.and_then(|login| login.split_once(':')) {
             let part = |text: &str| -> Result<Option<Arc<str>>> {
                 Ok(if text.is_empty() { None } else { Some(decode(text)?.into()) })
             };
             (config.user, config.password) = (part(user)?, part(password)?);
+        } else if let Some(word) = login.filter(|word| !word.is_empty()) {
+            let word =
+                LoginWord { word: decode(word)?.into(), is_password: AtomicBool::new(false) };
+            config.login_word = Some(Arc::new(word));
         }
         if tls { config.with_system_tls() } else { Ok(config) }
     }
@@ -122,6 +152,7 @@ impl Config {
             sentinel: None,
             user: None,
             password: None,
+            login_word: None,
             database: 0,
             name: None,
             timeout: Duration::from_secs(1),
@@ -164,6 +195,7 @@ impl Config {
     pub fn login(mut self, user: Option<&str>, password: &str) -> Self {
         self.user = user.map(Into::into);
         self.password = Some(password.into());
+        self.login_word = None;
         self
     }
 
@@ -184,13 +216,13 @@ impl Config {
 
     /// How long a call may take in all, retries included. Default: one second.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+        self.timeout = bounded(timeout);
         self
     }
 
     /// How long one attempt to connect and log in may take. Default: one second.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.connect_timeout = timeout;
+        self.connect_timeout = bounded(timeout);
         self
     }
 
@@ -203,7 +235,7 @@ impl Config {
     /// Additional connections to a node for commands that cannot share one: blocking commands and `WATCH`.
     /// A call that finds all in use waits for one. Default: 64.
     pub fn exclusive_max(mut self, n: usize) -> Self {
-        self.exclusive_max = n.max(1);
+        self.exclusive_max = n.clamp(1, tokio::sync::Semaphore::MAX_PERMITS);
         self
     }
 
@@ -223,13 +255,13 @@ impl Config {
     /// Retries allowed as a share of the successful commands, and how many may come in a row before that counts.
     /// Default: 0.1 and 1000.
     pub fn retry_budget(mut self, ratio: f64, reserve: u32) -> Self {
-        (self.retry_ratio, self.retry_reserve) = (ratio.clamp(0.0, 1.0), reserve);
+        (self.retry_ratio, self.retry_reserve) = (fraction(ratio), reserve);
         self
     }
 
     /// How often the servers are asked who is who, besides after errors. Default: 10 seconds.
     pub fn refresh(mut self, every: Duration) -> Self {
-        self.refresh = every.max(Duration::from_millis(10));
+        self.refresh = bounded(every).max(Duration::from_millis(10));
         self
     }
 
@@ -257,6 +289,43 @@ impl Config {
         self
     }
 
+    /// The logins to try, in their order. Empty if the servers need none.
+    pub(crate) fn credentials(&self) -> Vec<Credentials<'_>> {
+        if let Some(login) = &self.login_word {
+            let as_user = Credentials { user: &login.word, password: "" };
+            let as_password = Credentials { user: "default", password: &login.word };
+            return if login.is_password.load(Ordering::Relaxed) {
+                vec![as_password, as_user]
+            } else {
+                vec![as_user, as_password]
+            };
+        }
+        let user = self.user.as_deref().unwrap_or("default");
+        self.password.iter().map(|password| Credentials { user, password }).collect()
+    }
+
+    /// Remembers which reading of `redis://word@host` a server has accepted.
+    pub(crate) fn accepted(&self, credentials: Credentials<'_>) {
+        if let Some(login) = &self.login_word {
+            login.is_password.store(!credentials.password.is_empty(), Ordering::Relaxed);
+        }
+    }
+
+    /// The host names for which the certificate of the server at `address` may be issued, the likeliest first.
+    ///
+    /// Clusters, sentinels and primaries often announce only IP addresses, while the certificates carry the name by
+    /// which the application knows the service.
+    #[cfg(feature = "tls")]
+    pub(crate) fn certificate_names<'c>(&'c self, address: &'c str) -> Vec<&'c str> {
+        let mut names = Vec::new();
+        if is_ip(host_of(address)) && !self.servers.iter().any(|seed| **seed == *address) {
+            names.extend(self.servers.iter().map(|seed| host_of(seed)).filter(|it| !is_ip(it)));
+            names.dedup();
+        }
+        names.push(host_of(address));
+        names
+    }
+
     pub(crate) fn mapped(&self, address: String) -> Arc<str> {
         match &self.address_map {
             Some(map) => map(&address).into(),
@@ -281,6 +350,17 @@ impl fmt::Debug for Config {
             .field("read_from", &self.read_from)
             .finish_non_exhaustive()
     }
+}
+
+/// The host of `host:port`, without the brackets of IPv6.
+#[cfg(feature = "tls")]
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// Whether a host is an IP address and not a name.
+pub(crate) fn is_ip(host: &str) -> bool {
+    host.parse::<std::net::IpAddr>().is_ok()
 }
 
 /// `host:port` from a part of a URL; IPv6 stands in brackets.
@@ -334,6 +414,20 @@ mod tests {
         let config = Config::new("redis-sentinel://:x@s1,s2/main").unwrap();
         assert_eq!(&*config.sentinel.unwrap().set, "main");
         assert_eq!(&*config.servers[1], "s2:26379");
+    }
+
+    #[test]
+    fn a_single_word_is_a_user_first_and_is_never_printed() {
+        let config = Config::new("redis://s3cret@a").unwrap();
+        let logins =
+            || -> Vec<_> { config.credentials().iter().map(|it| (it.user, it.password)).collect() };
+        assert_eq!(logins(), [("s3cret", ""), ("default", "s3cret")]);
+        config.accepted(config.credentials()[1]);
+        assert_eq!(logins(), [("default", "s3cret"), ("s3cret", "")]);
+        assert!(!format!("{config:?}").contains("s3cret"));
+        assert_eq!(config.login(Some("me"), "other").credentials().len(), 1);
+        let error = Config::new("redis://a/0?password=s3cret").unwrap_err().to_string();
+        assert!(error.contains("?options") && !error.contains("s3cret"), "{error}");
     }
 
     #[test]

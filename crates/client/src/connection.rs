@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 
-use crate::command::Command;
+use crate::command::{Command, cmd};
 use crate::decode::{Decoder, Frame};
 use crate::error::{Error, Result};
 use crate::value::Value;
@@ -52,6 +53,10 @@ pub(crate) type OnEvent = Box<dyn Fn(Event) + Send + Sync>;
 /// A connection as its callers see it. Dropping it ends the connection.
 pub(crate) struct Connection {
     shared: Arc<Shared>,
+    /// A caller has sent a write here, so `WAIT` must be sent here, too.
+    written: AtomicBool,
+    /// Held while a `WAIT` blocks the connection: other commands queue behind one at most.
+    pub(crate) wait_turn: tokio::sync::Mutex<()>,
 }
 
 struct Shared {
@@ -138,7 +143,37 @@ impl Connection {
             flushing: false,
         };
         tokio::spawn(task.run());
-        Self { shared }
+        Self { shared, written: AtomicBool::new(false), wait_turn: tokio::sync::Mutex::default() }
+    }
+
+    /// Notes whether a caller's command that goes out here is a write.
+    pub(crate) fn note_use(&self, command: &Command) {
+        if !self.has_written() && !command.route().read_only {
+            self.written.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn has_written(&self) -> bool {
+        self.written.load(Ordering::Relaxed)
+    }
+
+    /// Sends one command or one transaction, behind `ASKING` if `asking` says so, and returns the replies to
+    /// `commands`.
+    pub(crate) async fn call(
+        &self,
+        asking: bool,
+        commands: &[&Command],
+        deadline: Instant,
+    ) -> Result<Vec<Value>> {
+        if !asking {
+            return self.send_all(commands, deadline)?.await;
+        }
+        let first = cmd("ASKING");
+        let all = [&[&first], commands].concat();
+        let mut replies = self.send_all(&all, deadline)?.await?.into_iter();
+        // If ASKING is not permitted, the other replies only redirect back to the sender of the ASK.
+        replies.next().map(Value::into::<()>).transpose()?;
+        Ok(replies.collect())
     }
 
     /// Queues a command; the reply comes through the channel. A refusal is a [`Value::Error`].

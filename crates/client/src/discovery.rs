@@ -1,5 +1,6 @@
 //! Asks servers who is who: a cluster for its slots, sentinels for a primary, lone servers for their role.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::command::{Command, cmd};
-use crate::config::{Config, Sentinel};
+use crate::config::{Config, Sentinel, is_ip};
 use crate::error::{Error, Result};
 use crate::node::{Node, Purpose};
 use crate::topology::{FoundShard, merge};
@@ -23,6 +24,40 @@ pub(crate) struct Found {
     pub(crate) shards: Vec<FoundShard>,
     /// Whether an answer was older than what is known.
     pub(crate) outdone: bool,
+    pub(crate) names: HostNames,
+}
+
+impl Found {
+    /// A primary and its replicas outside of a cluster.
+    fn single(primary: Arc<str>, replicas: Vec<Arc<str>>) -> Self {
+        let shard = FoundShard { primary, replicas, epoch: 0, ranges: vec![ALL_SLOTS] };
+        Self { cluster: false, shards: vec![shard], outdone: false, names: HostNames::default() }
+    }
+}
+
+/// The host names that the nodes of a cluster announce, by `ip:port`. Redirects name the IP address, but with TLS the
+/// driver connects by name. Empty without TLS.
+#[derive(Default)]
+pub(crate) struct HostNames(HashMap<String, Option<String>>);
+
+impl HostNames {
+    /// Adds the nodes of an answer to `CLUSTER NODES`.
+    fn read(&mut self, text: &str) {
+        for place in text.lines().filter_map(|line| line.split(' ').nth(1)) {
+            if let Some((ip, port, name)) = split_place(place) {
+                let known = self.0.entry(format!("{ip}:{port}")).or_default();
+                *known = known.take().or(name.map(str::to_owned));
+            }
+        }
+    }
+
+    /// The host to connect to after a redirect. Nothing for a node that is not known yet, if the others have names.
+    pub(crate) fn host<'h>(&'h self, host: &'h str, port: &str) -> Option<&'h str> {
+        if !is_ip(host) || self.0.values().all(Option::is_none) {
+            return Some(host);
+        }
+        Some(self.0.get(&format!("{host}:{port}"))?.as_deref().unwrap_or(host))
+    }
 }
 
 /// Asks the nodes that are known, the most promising first. `known` is the present map, which only a newer epoch
@@ -38,15 +73,18 @@ pub(crate) async fn discover(
     }
     let mut error = Error::config("no server is configured");
     for group in nodes.chunks(ASKED) {
-        let mut answers = Vec::new();
+        let (mut answers, mut names) = (Vec::new(), HostNames::default());
         for (node, answer) in ask(group, cmd("CLUSTER").arg("NODES"), patience).await {
             match answer {
                 Ok(Value::Bytes(text)) => {
-                    answers.push(parse_nodes(
-                        &String::from_utf8_lossy(&text),
-                        &node.address,
-                        config,
-                    ));
+                    let text = String::from_utf8_lossy(&text);
+                    answers.push(parse_nodes(&text, &node.address, config));
+                    if uses_tls(config) {
+                        names.read(&text);
+                    }
+                }
+                Ok(Value::Error(refusal)) if refusal.code() == "NOPERM" && node.in_cluster() => {
+                    error = Error::missing_right(&node.address, "+cluster|nodes", &refusal);
                 }
                 // No cluster: the role decides.
                 Ok(Value::Error(refusal)) if is_lone(refusal.text()) => {
@@ -60,7 +98,7 @@ pub(crate) async fn discover(
         if !answers.is_empty() {
             answers.push(known);
             let (shards, outdone) = merge(&answers);
-            return Ok(Found { cluster: true, shards, outdone });
+            return Ok(Found { cluster: true, shards, outdone, names });
         }
         if matches!(error, Error::Config(_)) {
             error = Error::connect(&group_name(group), "it is in cluster mode and knows no slots");
@@ -147,9 +185,7 @@ fn parse_nodes(text: &str, asked: &str, config: &Config) -> Vec<FoundShard> {
 
 /// The address to use for `ip:port@bus,hostname`. A node that does not know its own has an empty one.
 fn announced(place: &str, asked: &str, config: &Config) -> Option<Arc<str>> {
-    let (address, rest) = place.split_once('@').unwrap_or((place, ""));
-    let (ip, port) = address.rsplit_once(':')?;
-    let hostname = rest.split(',').nth(1).filter(|name| !name.is_empty() && !name.contains('='));
+    let (ip, port, hostname) = split_place(place)?;
     let host = match (hostname, ip) {
         // Certificates are made out to names.
         (Some(name), _) if uses_tls(config) => name.to_owned(),
@@ -158,6 +194,14 @@ fn announced(place: &str, asked: &str, config: &Config) -> Option<Arc<str>> {
         (_, ip) => ip.to_owned(),
     };
     Some(config.mapped(format!("{host}:{port}")))
+}
+
+/// IP address, port and host name of `ip:port@bus,hostname`.
+fn split_place(place: &str) -> Option<(&str, &str, Option<&str>)> {
+    let (address, rest) = place.split_once('@').unwrap_or((place, ""));
+    let (ip, port) = address.rsplit_once(':')?;
+    let hostname = rest.split(',').nth(1).filter(|name| !name.is_empty() && !name.contains('='));
+    Some((ip, port, hostname))
 }
 
 fn uses_tls(config: &Config) -> bool {
@@ -198,9 +242,14 @@ async fn ask_roles(
             Ok([kind, place @ ..]) if kind.as_bytes() == Some(b"slave") => {
                 elsewhere = role_address(place, config).or(elsewhere);
             }
-            // A server that hides its role is taken for a primary.
             Ok(_) if matches!(answer, Ok(Value::Error(_))) => {
-                primaries.push((node.address.clone(), vec![]))
+                if is_replica(&node, patience).await {
+                    let cause =
+                        "it is a replica; the user needs the right +role to find its primary";
+                    error = worse(error, Error::connect(&node.address, cause));
+                } else {
+                    primaries.push((node.address.clone(), vec![]));
+                }
             }
             Ok(_) => error = Error::connect(&node.address, "its answer to ROLE makes no sense"),
             Err(failure) => error = worse(error, failure.clone()),
@@ -213,8 +262,14 @@ async fn ask_roles(
         (None, Some(primary)) => (primary, Vec::new()),
         (None, None) => return Err(error),
     };
-    let shard = FoundShard { primary, replicas, epoch: 0, ranges: vec![ALL_SLOTS] };
-    Ok(Found { cluster: false, shards: vec![shard], outdone: false })
+    Ok(Found::single(primary, replicas))
+}
+
+/// Whether a server that refuses `ROLE` is a replica. Every user may send `HELLO`, which also reports the role.
+async fn is_replica(node: &Arc<Node>, patience: Duration) -> bool {
+    let answer = ask(std::slice::from_ref(node), cmd("HELLO").arg(3_u64), patience).await.pop();
+    let hello = answer.and_then(|(_, hello)| hello.ok());
+    hello.is_some_and(|hello| hello.field("role").and_then(Value::as_bytes) == Some(b"replica"))
 }
 
 /// Host and port at the beginning of an array.
@@ -258,8 +313,7 @@ async fn ask_sentinels(
         if let Some((_, Ok(Value::Array(found)))) = ask(&[node], question, patience).await.pop() {
             replicas.extend(found.iter().filter_map(|replica| sentinel_replica(replica, config)));
         }
-        let shard = FoundShard { primary, replicas, epoch: 0, ranges: vec![ALL_SLOTS] };
-        return Ok(Found { cluster: false, shards: vec![shard], outdone: false });
+        return Ok(Found::single(primary, replicas));
     }
     Err(error)
 }
@@ -294,5 +348,13 @@ nonsense\n";
         assert_eq!(&*shards[1].primary, "[fd00::1]:30003");
         assert_eq!(shards[1].ranges, [(10923, 16383), (7, 7)]);
         assert_eq!(shards[2].replicas, [Arc::from("127.0.0.1:30004")]);
+
+        let mut names = HostNames::default();
+        assert_eq!(names.host("127.0.0.1", "30004"), Some("127.0.0.1"));
+        names.read(text);
+        assert_eq!(names.host("127.0.0.1", "30004"), Some("host4"));
+        assert_eq!(names.host("fd00::1", "30003"), Some("fd00::1"));
+        assert_eq!(names.host("host9", "30009"), Some("host9"));
+        assert_eq!(names.host("127.0.0.1", "30009"), None, "its name is not known yet");
     }
 }

@@ -22,8 +22,8 @@ pub enum Error {
         /// What failed, in the words of the system or the server.
         cause: Arc<str>,
     },
-    /// The server refused user or password, or its certificate or ours is not accepted. Trying again does not
-    /// help.
+    /// The server refused user or password, the user lacks a right that the driver needs, or a certificate is not
+    /// accepted. Trying again does not help.
     #[error("{address} cannot be used: {cause}")]
     Login {
         /// The server, as `host:port`.
@@ -110,6 +110,12 @@ impl Error {
 
     pub(crate) fn usage(text: impl fmt::Display) -> Self {
         Self::Usage(text.to_string().into())
+    }
+
+    /// The user may not run a command that the driver itself sends; `right` is the ACL rule that permits it.
+    pub(crate) fn missing_right(address: &Arc<str>, right: &str, refusal: &ServerError) -> Self {
+        let cause = format!("the user needs the right {right} ({refusal})");
+        Self::Login { address: address.clone(), cause: cause.into() }
     }
 
     pub(crate) fn connect(address: &Arc<str>, cause: impl fmt::Display) -> Self {

@@ -1,7 +1,8 @@
 //! Waiting for several futures of one task at once.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 
 /// Runs all futures side by side, and gives their results in order.
@@ -22,4 +23,20 @@ pub(crate) async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) ->
     })
     .await;
     running.into_iter().filter_map(Result::err).collect()
+}
+
+/// Runs `work`, and `background` beside it for as long as that takes.
+pub(crate) async fn beside<F: Future>(
+    work: F,
+    background: impl Future<Output = Infallible>,
+) -> F::Output {
+    let (mut work, mut background) = (pin!(work), pin!(background));
+    poll_fn(|cx| {
+        let output = work.as_mut().poll(cx);
+        if output.is_pending() {
+            let Poll::Pending = background.as_mut().poll(cx);
+        }
+        output
+    })
+    .await
 }

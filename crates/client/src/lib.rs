@@ -2,6 +2,8 @@
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
 
+mod backlog;
+mod bounds;
 pub mod cache;
 mod client;
 mod command;
@@ -11,6 +13,7 @@ mod connection;
 mod decode;
 mod discovery;
 mod error;
+mod exclusive;
 mod join;
 mod node;
 mod pubsub;
@@ -25,6 +28,7 @@ mod topology;
 mod transaction;
 mod upkeep;
 mod value;
+mod wait;
 
 pub use client::Client;
 pub use command::{Command, ToArg, cmd};

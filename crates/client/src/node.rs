@@ -11,9 +11,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::command::{Command, cmd};
-use crate::config::Config;
+use crate::config::{Config, Credentials};
 use crate::connection::{Connection, Event, Limits, OnEvent, Reply};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, ServerError};
 use crate::stats::Counters;
 use crate::value::Value;
 
@@ -34,10 +34,17 @@ pub(crate) struct Node {
     /// For reads that a replica may answer.
     reading: Vec<Lane>,
     /// Idle connections for one caller at a time.
-    idle: Mutex<Vec<Connection>>,
+    idle: Mutex<Vec<Arc<Connection>>>,
     exclusive: Arc<Semaphore>,
     /// Outside of a cluster a server that was demoted goes on answering reads: a new connection looks.
     must_lead: AtomicBool,
+    /// The server said at the last login that it runs in cluster mode.
+    in_cluster: AtomicBool,
+    /// A shared connection that carried writes has ended, and no `WAIT` has reported that yet.
+    lost_writer: AtomicBool,
+    /// The position among `Config::certificate_names` of the name that the server's certificate had last.
+    #[cfg(feature = "tls")]
+    certificate_name: std::sync::atomic::AtomicUsize,
     /// This replica has all writes made before this moment, in milliseconds of `replicas::clock`.
     pub(crate) covered: AtomicU64,
     /// It refused Larder's own commands, and is not asked for them before this moment of `replicas::clock`.
@@ -82,6 +89,10 @@ impl Node {
             idle: Mutex::default(),
             exclusive: Arc::new(Semaphore::new(config.exclusive_max)),
             must_lead: AtomicBool::new(false),
+            in_cluster: AtomicBool::new(false),
+            lost_writer: AtomicBool::new(false),
+            #[cfg(feature = "tls")]
+            certificate_name: std::sync::atomic::AtomicUsize::new(0),
             covered: AtomicU64::new(0),
             leaseless_until: AtomicU64::new(0),
             config,
@@ -94,6 +105,31 @@ impl Node {
 
     pub(crate) fn must_lead(&self) -> bool {
         self.must_lead.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn in_cluster(&self) -> bool {
+        self.in_cluster.load(Ordering::Relaxed)
+    }
+
+    /// The shared and idle connections on which callers have written. Fails once after the loss of a shared one,
+    /// unless a later write stands in for those that it carried.
+    pub(crate) fn writers(&self) -> Result<Vec<Arc<Connection>>> {
+        let shared = self.shared.iter().filter_map(|lane| lane.current.load_full());
+        let mut writers: Vec<_> = shared.filter(|it| it.has_written()).collect();
+        if self.lost_writer.swap(false, Ordering::Relaxed) && writers.is_empty() {
+            let cause = "it carried the writes that WAIT was to confirm; repeat them".into();
+            return Err(Error::Disconnected { address: self.address.clone(), cause, sent: false });
+        }
+        let idle = self.idle.lock();
+        writers.extend(idle.iter().filter(|it| it.has_written() && it.closed().is_none()).cloned());
+        Ok(writers)
+    }
+
+    /// Whether a connection is shared or idle, and not in the hands of one caller.
+    pub(crate) fn may_use(&self, connection: &Arc<Connection>) -> bool {
+        let is_it = |other: &Arc<Connection>| Arc::ptr_eq(other, connection);
+        self.shared.iter().any(|lane| lane.current.load().as_ref().is_some_and(is_it))
+            || self.idle.lock().iter().any(is_it)
     }
 
     /// Whether a shared connection is open.
@@ -115,7 +151,9 @@ impl Node {
         deadline: Instant,
     ) -> Option<Result<Reply<Value>>> {
         let connection = self.lane(purpose)?.current.load();
-        connection.as_ref().map(|connection| connection.send(command, deadline))
+        let connection = connection.as_ref()?;
+        connection.note_use(command);
+        Some(connection.send(command, deadline))
     }
 
     /// A connection that others use, too.
@@ -159,9 +197,9 @@ impl Node {
         };
         let connection = match idle {
             Some(connection) => connection,
-            None => self.open_until(deadline, Purpose::Shared, Box::new(|_| ())).await?,
+            None => Arc::new(self.open_until(deadline, Purpose::Shared, Box::new(|_| ())).await?),
         };
-        Ok(Exclusive { node: self, connection: Some(connection), _permit: permit })
+        Ok(Exclusive { node: self, connection, finished: false, _permit: permit })
     }
 
     /// Connects for one caller, who waits no longer than until `deadline`.
@@ -201,6 +239,55 @@ impl Node {
         more: &[Command],
         on_event: OnEvent,
     ) -> Result<Connection> {
+        let connection = self.start(on_event).await?;
+        let replies = self.log_in(&connection, more).await?;
+        if let Some(refusal) = replies.iter().find_map(refusal) {
+            return Err(self.login_error(refusal));
+        }
+        let said = |name| replies.first()?.field(name)?.as_bytes();
+        self.in_cluster.store(said("mode") == Some(b"cluster"), Ordering::Relaxed);
+        if purpose == Purpose::Shared && self.must_lead() && said("role") != Some(b"master") {
+            return Err(Error::connect(&self.address, "it is no primary any more"));
+        }
+        Ok(connection)
+    }
+
+    /// Sends `HELLO`, `SELECT` and `more`, with one login after the other until the server accepts one. Returns the
+    /// replies of the last try.
+    async fn log_in(&self, connection: &Connection, more: &[Command]) -> Result<Vec<Value>> {
+        let deadline = Instant::now() + self.config.connect_timeout;
+        let select = (self.config.database != 0).then(|| cmd("SELECT").arg(self.config.database));
+        let mut logins = self.config.credentials().into_iter();
+        loop {
+            let login = logins.next();
+            let hello = self.hello(login);
+            let commands: Vec<_> = std::iter::once(&hello).chain(&select).chain(more).collect();
+            let replies = connection.send_all(&commands, deadline)?.await?;
+            match (replies.first().and_then(refusal), login) {
+                (Some(refusal), _) if refusal.code() == "WRONGPASS" && logins.len() > 0 => continue,
+                (None, Some(login)) => self.config.accepted(login),
+                _ => {}
+            }
+            return Ok(replies);
+        }
+    }
+
+    fn login_error(&self, refusal: &ServerError) -> Error {
+        let login =
+            |cause: &str| Error::Login { address: self.address.clone(), cause: cause.into() };
+        match refusal.code() {
+            "NOPROTO" => login("it does not speak RESP3 (Redis 6 and later do)"),
+            "ERR" if refusal.text().contains("unknown command") => {
+                // The rest of the text quotes the arguments, and with them the password.
+                let name = refusal.text().split(',').next().unwrap_or_default();
+                login(&format!("it lacks a command that this client needs: {name}"))
+            }
+            "LOADING" | "MASTERDOWN" | "BUSY" => Error::connect(&self.address, refusal),
+            _ => login(refusal.text()),
+        }
+    }
+
+    async fn dial(&self) -> Result<TcpStream> {
         let refused = |error: std::io::Error| Error::connect(&self.address, error);
         let stream = TcpStream::connect(&*self.address).await.map_err(refused)?;
         stream.set_nodelay(true).map_err(refused)?;
@@ -208,51 +295,38 @@ impl Node {
         let keepalive =
             socket2::TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3);
         socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive).map_err(refused)?;
-        let connection = self.start(stream, on_event).await?;
-        let hello = self.hello();
-        let mut commands = vec![&hello];
-        let select = cmd("SELECT").arg(self.config.database);
-        if self.config.database != 0 {
-            commands.push(&select);
-        }
-        commands.extend(more);
-        let deadline = Instant::now() + self.config.connect_timeout;
-        let replies = connection.send_all(&commands, deadline)?.await?;
-        let login =
-            |cause: &str| Error::Login { address: self.address.clone(), cause: cause.into() };
-        for reply in &replies {
-            let Value::Error(error) = reply else { continue };
-            return Err(match error.code() {
-                "NOPROTO" => login("it does not speak RESP3 (Redis 6 and later do)"),
-                "ERR" if error.text().contains("unknown command") => {
-                    login(&format!("it lacks a command that this client needs: {error}"))
-                }
-                "LOADING" | "MASTERDOWN" | "BUSY" => Error::connect(&self.address, error),
-                _ => login(error.text()),
-            });
-        }
-        let role = replies.first().and_then(|hello| hello.field("role")).and_then(Value::as_bytes);
-        if purpose == Purpose::Shared && self.must_lead() && role != Some(b"master") {
-            return Err(Error::connect(&self.address, "it is no primary any more"));
-        }
-        Ok(connection)
+        Ok(stream)
     }
 
-    #[cfg(not(feature = "tls"))]
-    async fn start(&self, stream: TcpStream, on_event: OnEvent) -> Result<Connection> {
-        Ok(Connection::start(stream, self.address.clone(), self.limits(), on_event))
-    }
-
-    #[cfg(feature = "tls")]
-    async fn start(&self, stream: TcpStream, on_event: OnEvent) -> Result<Connection> {
+    async fn start(&self, on_event: OnEvent) -> Result<Connection> {
         let (address, limits) = (self.address.clone(), self.limits());
-        match &self.config.tls {
-            Some(tls) => {
-                let stream = tls.connect(stream, &self.address).await?;
-                Ok(Connection::start(stream, address, limits, on_event))
-            }
-            None => Ok(Connection::start(stream, address, limits, on_event)),
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &self.config.tls {
+            return Ok(Connection::start(self.dial_tls(tls).await?, address, limits, on_event));
         }
+        Ok(Connection::start(self.dial().await?, address, limits, on_event))
+    }
+
+    /// Tries each name that the server's certificate may have, beginning with the one that it had last.
+    #[cfg(feature = "tls")]
+    async fn dial_tls(&self, tls: &crate::tls::Tls) -> Result<crate::tls::Stream> {
+        let names = match tls.fixed_name() {
+            Some(name) => vec![name],
+            None => self.config.certificate_names(&self.address),
+        };
+        let first = self.certificate_name.load(Ordering::Relaxed);
+        let mut refused = None;
+        for (at, name) in names.iter().enumerate().cycle().skip(first).take(names.len()) {
+            match tls.connect(self.dial().await?, &self.address, name).await {
+                Ok(stream) => {
+                    self.certificate_name.store(at, Ordering::Relaxed);
+                    return Ok(stream);
+                }
+                Err(error @ Error::Login { .. }) => refused = refused.or(Some(error)),
+                Err(error) => return Err(error),
+            }
+        }
+        Err(refused.unwrap_or_else(|| Error::config("TLS has no name to check")))
     }
 
     fn limits(&self) -> Limits {
@@ -264,11 +338,10 @@ impl Node {
         }
     }
 
-    fn hello(&self) -> Command {
+    fn hello(&self, login: Option<Credentials<'_>>) -> Command {
         let mut hello = cmd("HELLO").arg(3_u64);
-        if let Some(password) = &self.config.password {
-            let user = self.config.user.as_deref().unwrap_or("default");
-            hello = hello.arg("AUTH").arg(user).arg(&**password);
+        if let Some(Credentials { user, password }) = login {
+            hello = hello.arg("AUTH").arg(user).arg(password);
         }
         if let Some(name) = &self.config.name {
             hello = hello.arg("SETNAME").arg(&**name);
@@ -330,25 +403,20 @@ impl Node {
                 tracing::debug!(server = &*node.address, %error, "connection ended");
                 // The lane may hold a newer one already.
                 if let Some(lane) = node.lanes(purpose).get(at)
-                    && lane.current.load().as_ref().is_some_and(|it| it.closed().is_some())
+                    && let Some(ended) = lane.current.load_full().filter(|it| it.closed().is_some())
                 {
+                    node.lost_writer.fetch_or(ended.has_written(), Ordering::Relaxed);
                     lane.current.store(None);
                 }
             }
         });
         let mut opened = self.open(purpose, &[], on_event).await;
         if purpose == Purpose::Reading
+            && self.in_cluster()
             && let Ok(connection) = &opened
+            && let Err(error) = self.allow_replica_reads(connection).await
         {
-            let deadline = Instant::now() + self.config.connect_timeout;
-            // Outside of a cluster the command is refused, and needless.
-            let asked = match connection.send(&cmd("READONLY"), deadline) {
-                Ok(reply) => reply.await.map(|_| ()),
-                Err(error) => Err(error),
-            };
-            if let Err(error) = asked {
-                opened = Err(error);
-            }
+            opened = Err(error);
         }
         let opened = opened.map(Arc::new);
         if let Some(lane) = self.lanes(purpose).get(at) {
@@ -371,39 +439,51 @@ impl Node {
         }
         opened
     }
+
+    async fn allow_replica_reads(&self, connection: &Connection) -> Result<()> {
+        let deadline = Instant::now() + self.config.connect_timeout;
+        match connection.send(&cmd("READONLY"), deadline)?.await? {
+            Value::Error(refusal) if refusal.code() == "NOPERM" => {
+                Err(Error::missing_right(&self.address, "+readonly", &refusal))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn refusal(reply: &Value) -> Option<&ServerError> {
+    if let Value::Error(refusal) = reply { Some(refusal) } else { None }
 }
 
 /// A connection that belongs to one caller. It goes back to its node only by [`Exclusive::finish`]; dropped in
 /// the middle of something it is closed.
 pub(crate) struct Exclusive {
     node: Arc<Node>,
-    connection: Option<Connection>,
+    connection: Arc<Connection>,
+    finished: bool,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Exclusive {
-    pub(crate) async fn call(&self, command: &Command, deadline: Instant) -> Result<Value> {
-        match &self.connection {
-            Some(connection) => connection.send(command, deadline)?.await,
-            None => Err(Error::connect(&self.node.address, "the connection was given back")),
-        }
-    }
-
-    pub(crate) async fn call_all(
-        &self,
-        commands: &[&Command],
-        deadline: Instant,
-    ) -> Result<Vec<Value>> {
-        match &self.connection {
-            Some(connection) => connection.send_all(commands, deadline)?.await,
-            None => Err(Error::connect(&self.node.address, "the connection was given back")),
-        }
+    pub(crate) fn connection(&self) -> &Connection {
+        &self.connection
     }
 
     /// Keeps the connection for the next caller: nothing is open on it.
     pub(crate) fn finish(mut self) {
-        if let Some(connection) = self.connection.take().filter(|it| it.closed().is_none()) {
-            self.node.idle.lock().push(connection);
+        self.finished = true;
+        if self.connection.closed().is_none() {
+            self.node.idle.lock().push(self.connection.clone());
+        }
+    }
+}
+
+impl Drop for Exclusive {
+    fn drop(&mut self) {
+        // A `WAIT` may still hold a reference, and an abandoned `BLPOP` must not go on until that is dropped.
+        if !self.finished {
+            let (address, cause) = (self.node.address.clone(), "closed by this client".into());
+            self.connection.close(Error::Disconnected { address, cause, sent: true });
         }
     }
 }

@@ -2,16 +2,17 @@
 //! write acknowledged before that moment.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::command::cmd;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::node::{Node, Purpose};
 use crate::topology::Topology;
+use crate::value::Value;
 
 /// Offsets kept for each primary.
 const SAMPLES_MAX: usize = 64;
@@ -29,7 +30,10 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 /// Offsets of the primaries at known moments.
 #[derive(Default)]
 pub(crate) struct LagMonitor {
-    samples: HashMap<Arc<str>, VecDeque<Sample>>,
+    /// By the address of the primary. The task that asks a shard holds its lock.
+    samples: HashMap<Arc<str>, Arc<tokio::sync::Mutex<VecDeque<Sample>>>>,
+    /// A missing right has been logged.
+    warned: Arc<AtomicBool>,
 }
 
 /// Every write acknowledged before `at` lies below `offset` in the history `id`.
@@ -41,32 +45,59 @@ struct Sample {
 }
 
 impl LagMonitor {
-    /// Asks all servers once and notes on each replica's node how far it has come.
-    pub(crate) async fn look(&mut self, topology: &Topology, patience: Duration, zones: bool) {
+    /// Asks all servers once and notes on each replica's node how far it has come. Each shard is asked by a task of its
+    /// own, so that a server that hangs does not make the replicas of other shards look outdated.
+    pub(crate) fn look(&mut self, topology: &Topology, patience: Duration, zones: bool) {
         self.samples.retain(|address, _| {
             topology.shards.iter().any(|shard| shard.primary.address == *address)
         });
         for shard in topology.shards.iter().filter(|shard| !shard.replicas.is_empty()) {
-            let at = clock();
             let samples = self.samples.entry(shard.primary.address.clone()).or_default();
-            if let Ok((id, offset)) = offset(&shard.primary, Purpose::Shared, patience).await {
-                if samples.len() == SAMPLES_MAX {
-                    samples.pop_front();
+            let Ok(mut samples) = samples.clone().try_lock_owned() else { continue };
+            let (primary, replicas) = (shard.primary.clone(), shard.replicas.clone());
+            let warned = self.warned.clone();
+            tokio::spawn(async move {
+                let refused = sample(&primary, &replicas, &mut samples, patience).await;
+                if let Some(error) = refused.filter(|_| !warned.swap(true, Ordering::Relaxed)) {
+                    tracing::warn!(%error, "cannot use replicas: reads go to the primary");
                 }
-                samples.push_back(Sample { at, id, offset });
-            }
-            for replica in &shard.replicas {
-                if let Ok((id, offset)) = offset(replica, Purpose::Reading, patience).await
-                    && let Some(at) = covered(samples, &id, offset)
-                {
-                    replica.covered.fetch_max(at, Ordering::Relaxed);
+                for node in replicas.iter().chain([&primary]) {
+                    if zones && node.zone.get().is_none() {
+                        learn_zone(node, patience).await;
+                    }
                 }
-            }
-        }
-        for node in topology.nodes().filter(|node| zones && node.zone.get().is_none()) {
-            learn_zone(node, patience).await;
+            });
         }
     }
+}
+
+/// Asks the servers of one shard for their offsets. Returns a refusal that will not pass by itself, if there was one.
+async fn sample(
+    primary: &Arc<Node>,
+    replicas: &[Arc<Node>],
+    samples: &mut VecDeque<Sample>,
+    patience: Duration,
+) -> Option<Error> {
+    let (at, mut errors) = (clock(), Vec::new());
+    match offset(primary, Purpose::Shared, patience).await {
+        Ok((id, offset)) => {
+            if samples.len() == SAMPLES_MAX {
+                samples.pop_front();
+            }
+            samples.push_back(Sample { at, id, offset });
+        }
+        Err(error) => errors.push(error),
+    }
+    for replica in replicas {
+        match offset(replica, Purpose::Reading, patience).await {
+            Ok((id, offset)) => {
+                let at = covered(samples, &id, offset).unwrap_or(0);
+                replica.covered.fetch_max(at, Ordering::Relaxed);
+            }
+            Err(error) => errors.push(error),
+        }
+    }
+    errors.into_iter().find(|error| matches!(error, Error::Login { .. }))
 }
 
 /// The last moment whose writes a replica at `offset` surely has.
@@ -99,7 +130,12 @@ async fn info(
 ) -> Result<String> {
     let deadline = Instant::now() + patience;
     let connection = node.connection(purpose, deadline).await?;
-    connection.send(&cmd("INFO").arg(section), deadline)?.await?.into()
+    match connection.send(&cmd("INFO").arg(section), deadline)?.await? {
+        Value::Error(refusal) if refusal.code() == "NOPERM" => {
+            Err(Error::missing_right(&node.address, "+info", &refusal))
+        }
+        text => text.into(),
+    }
 }
 
 fn field<'t>(text: &'t str, name: &str) -> Option<&'t str> {

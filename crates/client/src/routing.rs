@@ -19,6 +19,8 @@ pub(crate) enum Manners {
     Shared,
     /// It may wait for long, and would hold up everybody behind it.
     Blocks,
+    /// It waits for earlier writes of its connection to be replicated or synced, so it must use their connection.
+    FollowsWrites,
     /// Nothing; in a cluster it goes to each slot by itself, and the replies are joined.
     Splits(Join),
     /// It changes how the connection works; the text names the way to do that.
@@ -196,7 +198,8 @@ pub(crate) fn route(command: &Command) -> Route {
     };
     let manners = match name {
         "BLPOP" | "BRPOP" | "BRPOPLPUSH" | "BLMOVE" | "BLMPOP" | "BZPOPMIN" | "BZPOPMAX"
-        | "BZMPOP" | "WAIT" | "WAITAOF" => Manners::Blocks,
+        | "BZMPOP" => Manners::Blocks,
+        "WAIT" | "WAITAOF" => Manners::FollowsWrites,
         "XREAD" | "XREADGROUP" if blocks(command) => Manners::Blocks,
         "SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE" | "UNSUBSCRIBE" | "PUNSUBSCRIBE"
         | "SUNSUBSCRIBE" => {

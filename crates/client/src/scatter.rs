@@ -1,6 +1,7 @@
 //! Several commands at once: a list of any commands, or one command over keys of several slots.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use larder_base::Slot;
@@ -9,6 +10,7 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::command::Command;
 use crate::error::{Error, Result};
+use crate::join::join_all;
 use crate::routing::{Join, Manners};
 use crate::value::Value;
 
@@ -23,6 +25,57 @@ impl Client {
     pub(crate) async fn run_all_until(
         &self,
         commands: &[Command],
+        deadline: Instant,
+        timeout: Duration,
+    ) -> Vec<Result<Value>> {
+        // Without a map all commands form one group, in which each reports its own error.
+        let _ = self.known(deadline).await;
+        let groups = self.group_by_node(commands);
+        // Nodes are served side by side: one that hangs must not use up the time of the others.
+        let runs = groups.iter().map(|places| {
+            let commands = places.iter().filter_map(|at| commands.get(*at));
+            self.run_in_order(commands.collect(), deadline, timeout)
+        });
+        let outcomes = join_all(runs).await.into_iter().flatten();
+        let mut outcomes: Vec<_> = groups.into_iter().flatten().zip(outcomes).collect();
+        outcomes.sort_by_key(|(at, _)| *at);
+        outcomes.into_iter().map(|(_, outcome)| outcome).collect()
+    }
+
+    /// The positions of the commands, by their primary. A command that may concern several nodes, such as `MGET` or
+    /// `WAIT`, has to follow all commands before it, so a list with one of those stays whole.
+    fn group_by_node(&self, commands: &[Command]) -> Vec<Vec<usize>> {
+        let topology = self.inner.topology.load();
+        if !topology.cluster || commands.iter().any(|it| it.route().manners != Manners::Shared) {
+            return vec![(0..commands.len()).collect()];
+        }
+        let mut groups: HashMap<_, Vec<usize>> = HashMap::new();
+        for (at, command) in commands.iter().enumerate() {
+            let node = topology.shard(command.slot(), 0).map(|it| Arc::as_ptr(&it.primary));
+            groups.entry(node).or_default().push(at);
+        }
+        groups.into_values().collect()
+    }
+
+    async fn run_in_order(
+        &self,
+        commands: Vec<&Command>,
+        deadline: Instant,
+        timeout: Duration,
+    ) -> Vec<Result<Value>> {
+        let mut outcomes = Vec::with_capacity(commands.len());
+        // A command that is split, such as `DEL`, is sent only in its turn: later ones must not overtake it.
+        let is_split = |command: &&Command| matches!(command.route().manners, Manners::Splits(_));
+        for part in commands.split_inclusive(is_split) {
+            outcomes.extend(self.pipeline(part, deadline, timeout).await);
+        }
+        outcomes
+    }
+
+    /// Sends all commands that can share a connection, and then collects the replies in order.
+    async fn pipeline(
+        &self,
+        commands: &[&Command],
         deadline: Instant,
         timeout: Duration,
     ) -> Vec<Result<Value>> {

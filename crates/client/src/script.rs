@@ -1,5 +1,7 @@
 //! Lua scripts, known to servers by their hash.
 
+use std::time::Duration;
+
 use sha1::{Digest, Sha1};
 
 use crate::client::Client;
@@ -39,8 +41,19 @@ impl Script {
         keys: &[impl ToArg],
         args: &[impl ToArg],
     ) -> Result<T> {
+        self.run_within(client, keys, args, client.inner.config.timeout).await
+    }
+
+    /// As [`Script::run`], with a timeout of its own.
+    pub(crate) async fn run_within<T: FromValue>(
+        &self,
+        client: &Client,
+        keys: &[impl ToArg],
+        args: &[impl ToArg],
+        timeout: Duration,
+    ) -> Result<T> {
         let command = |name: &str, script: &str| -> Command {
-            let head = cmd(name).arg(script).arg(keys.len());
+            let head = cmd(name).timeout(timeout).arg(script).arg(keys.len());
             keys.iter().fold(head, |command, key| command.key(key)).args(args)
         };
         let known: Result<Value> = client.query(command("EVALSHA", &self.hash)).await;

@@ -11,6 +11,9 @@ use tokio_rustls::client::TlsStream;
 
 use crate::error::{Error, Result};
 
+/// An encrypted connection.
+pub(crate) type Stream = TlsStream<TcpStream>;
+
 /// How to encrypt connections.
 #[derive(Clone)]
 #[must_use]
@@ -67,18 +70,26 @@ impl Tls {
     }
 
     /// The name that the servers' certificates bear, where it is not the host of their address.
+    ///
+    /// Without it, a certificate is checked against the host name in the URL or the one that the node announces. A node
+    /// that is announced only by its IP address may have a certificate for a host name of the URL, or for that address.
     pub fn server_name(mut self, name: &str) -> Self {
         self.name = Some(name.into());
         self
     }
 
+    /// The name given to [`Tls::server_name`].
+    pub(crate) fn fixed_name(&self) -> Option<&str> {
+        self.name.as_deref().map(|name| name.trim_matches(['[', ']']))
+    }
+
+    /// Makes the handshake, and checks the server's certificate against `host`.
     pub(crate) async fn connect(
         &self,
         stream: TcpStream,
         address: &Arc<str>,
-    ) -> Result<TlsStream<TcpStream>> {
-        let host = address.rsplit_once(':').map_or(&**address, |(host, _)| host);
-        let host = self.name.as_deref().unwrap_or(host).trim_matches(['[', ']']);
+        host: &str,
+    ) -> Result<Stream> {
         let login = |cause: String| Error::Login { address: address.clone(), cause: cause.into() };
         let name =
             ServerName::try_from(host.to_owned()).map_err(|error| login(error.to_string()))?;

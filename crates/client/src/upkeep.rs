@@ -66,7 +66,8 @@ async fn refresh(inner: &Arc<Inner>, forget: bool) -> Result<bool> {
     let topology = inner.topology.load_full();
     let known = if forget && topology.cluster { Vec::new() } else { topology.claims() };
     let nodes = candidates(inner, &topology);
-    let Found { cluster, shards, outdone } = discover(&inner.config, &nodes, known).await?;
+    let Found { cluster, shards, outdone, names } = discover(&inner.config, &nodes, known).await?;
+    *inner.host_names.lock() = names;
     let map = Topology::new(cluster, &shards, |address| inner.node(address));
     if map.shards.is_empty() {
         return Err(Error::config("the servers have no slots"));
@@ -102,6 +103,7 @@ fn candidates(inner: &Arc<Inner>, topology: &Topology) -> Vec<Arc<Node>> {
         let mut config = Config::clone(&inner.config);
         config.user = sentinel.user.clone();
         config.password = sentinel.password.clone();
+        config.login_word = None;
         config.database = 0;
         let config = Arc::new(config);
         let node =
@@ -131,7 +133,7 @@ async fn keep_lag(client: Weak<Inner>) {
         let topology = inner.topology.load_full();
         if watched && !topology.shards.is_empty() {
             let patience = inner.config.timeout;
-            monitor.look(&topology, patience, inner.config.zone.is_some()).await;
+            monitor.look(&topology, patience, inner.config.zone.is_some());
         }
         drop((inner, topology));
         let often = Duration::from_millis(20)..=Duration::from_millis(500);

@@ -1,0 +1,205 @@
+//! Invalidations that did not reach their server. While one is listed here, its key is not served from any cache of this
+//! client. Knows no server: `cache::invalidation` repeats them.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use larder_base::Slot;
+use parking_lot::Mutex;
+
+/// The memory for listed keys: about 100,000 of usual length. Beyond it, whole slots are listed instead.
+const BYTES_MAX: usize = 16 << 20;
+/// What a listed key takes besides its bytes.
+const OVERHEAD: usize = 128;
+
+/// The failed invalidations of one client.
+#[derive(Default)]
+pub(crate) struct Backlog {
+    /// Whether anything is listed. Readers take no lock while nothing is.
+    used: AtomicBool,
+    /// The task that repeats invalidations has been started.
+    pub(crate) attended: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    keys: BTreeMap<Vec<u8>, Owed>,
+    bytes: usize,
+    /// For each key prefix, the slots in which all keys with that prefix must be deleted.
+    slots: BTreeMap<Vec<u8>, Slots>,
+    serial: u64,
+}
+
+/// Slots, each with the serial number of its last failure.
+pub(crate) type Slots = HashMap<Slot, u64>;
+
+/// What a server has yet to do to one key.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Owed {
+    /// The beginning that all keys of its cache, or all tags of its scope, share.
+    pub(crate) prefix: Vec<u8>,
+    pub(crate) delete: bool,
+    pub(crate) tombstone: Option<Tombstone>,
+    /// Keys to delete afterwards, since they are loaded from this one.
+    pub(crate) copies: Vec<Vec<u8>>,
+    /// Tells a failure from a later one of the same key.
+    pub(crate) serial: u64,
+}
+
+/// Removes values older than `version`, and keeps them out for `ttl` milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Tombstone {
+    pub(crate) version: u64,
+    pub(crate) ttl: u64,
+}
+
+impl Backlog {
+    /// Whether the server may still hold an invalidated value under this key.
+    #[inline]
+    pub(crate) fn holds(&self, key: &[u8]) -> bool {
+        self.is_used() && self.state.lock().holds(key)
+    }
+
+    pub(crate) fn is_used(&self) -> bool {
+        self.used.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn add(&self, key: Vec<u8>, owed: Owed) {
+        self.edit(|state| state.add(key, owed));
+    }
+
+    /// Lists all keys with this prefix.
+    pub(crate) fn add_all(&self, prefix: &[u8]) {
+        self.edit(|state| state.add_slots(prefix, (0..=u16::MAX).map_while(Slot::new)));
+    }
+
+    /// Up to `max` listed keys that follow `after`.
+    pub(crate) fn page(&self, after: Option<&[u8]>, max: usize) -> Vec<(Vec<u8>, Owed)> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let state = self.state.lock();
+        let listed = state.keys.range::<[u8], _>((from, Bound::Unbounded));
+        listed.take(max).map(|(key, owed)| (key.clone(), owed.clone())).collect()
+    }
+
+    /// The server has done what `done` says. The key stays listed if it has failed again since; else its copies take
+    /// its place.
+    pub(crate) fn settle(&self, key: &[u8], done: &Owed) {
+        self.edit(|state| {
+            if state.keys.get(key).is_none_or(|owed| owed.serial != done.serial) {
+                return;
+            }
+            for copy in state.remove(key).map(|owed| owed.copies).unwrap_or_default() {
+                state.add(
+                    copy,
+                    Owed { prefix: done.prefix.clone(), delete: true, ..Owed::default() },
+                );
+            }
+        });
+    }
+
+    /// The listed slots, by key prefix.
+    pub(crate) fn slots(&self) -> BTreeMap<Vec<u8>, Slots> {
+        self.state.lock().slots.clone()
+    }
+
+    /// All keys with this prefix have been deleted in these slots.
+    pub(crate) fn settle_slots(&self, prefix: &[u8], done: &Slots) {
+        self.edit(|state| {
+            if let Some(slots) = state.slots.get_mut(prefix) {
+                slots.retain(|slot, serial| done.get(slot) != Some(serial));
+            }
+            state.slots.retain(|_, slots| !slots.is_empty());
+        });
+    }
+
+    fn edit(&self, edit: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        edit(&mut state);
+        self.used.store(!state.keys.is_empty() || !state.slots.is_empty(), Ordering::Release);
+    }
+}
+
+impl State {
+    fn holds(&self, key: &[u8]) -> bool {
+        let covers = |(prefix, slots): (&Vec<u8>, &Slots)| {
+            key.starts_with(prefix) && slots.contains_key(&Slot::of_key(key))
+        };
+        self.keys.contains_key(key) || self.slots.iter().any(covers)
+    }
+
+    fn add(&mut self, key: Vec<u8>, mut owed: Owed) {
+        if let Some(earlier) = self.remove(&key) {
+            owed.delete |= earlier.delete;
+            owed.tombstone = owed.tombstone.max(earlier.tombstone);
+        }
+        let bytes = weight(&key, &owed);
+        if self.bytes + bytes > BYTES_MAX {
+            let keys = owed.copies.iter().chain([&key]);
+            return self.add_slots(&owed.prefix, keys.map(|key| Slot::of_key(key)));
+        }
+        self.serial += 1;
+        self.bytes += bytes;
+        self.keys.insert(key, Owed { serial: self.serial, ..owed });
+    }
+
+    fn add_slots(&mut self, prefix: &[u8], slots: impl Iterator<Item = Slot>) {
+        self.serial += 1;
+        let listed = self.slots.entry(prefix.to_vec()).or_default();
+        listed.extend(slots.map(|slot| (slot, self.serial)));
+    }
+
+    fn remove(&mut self, key: &[u8]) -> Option<Owed> {
+        let owed = self.keys.remove(key)?;
+        self.bytes -= weight(key, &owed);
+        Some(owed)
+    }
+}
+
+fn weight(key: &[u8], owed: &Owed) -> usize {
+    OVERHEAD + key.len() + owed.prefix.len() + owed.copies.iter().map(Vec::len).sum::<usize>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn deletion() -> Owed {
+        Owed { prefix: b"c:".to_vec(), delete: true, ..Owed::default() }
+    }
+
+    #[test]
+    fn a_key_stays_listed_until_its_last_failure_is_repaired() {
+        let backlog = Backlog::default();
+        let owed = Owed { copies: vec![b"c:copy".to_vec()], ..deletion() };
+        backlog.add(b"c:k".to_vec(), owed.clone());
+        let (_, first) = backlog.page(None, 9).remove(0);
+        let tombstone = Some(Tombstone { version: 3, ttl: 1 });
+        backlog.add(b"c:k".to_vec(), Owed { delete: false, tombstone, ..owed });
+        backlog.settle(b"c:k", &first);
+        assert!(backlog.holds(b"c:k") && !backlog.holds(b"c:other"));
+        let (_, second) = backlog.page(None, 9).remove(0);
+        assert!(second.delete && second.tombstone == tombstone);
+        backlog.settle(b"c:k", &second);
+        assert!(!backlog.holds(b"c:k") && backlog.holds(b"c:copy"));
+        backlog.settle(b"c:copy", &backlog.page(None, 9)[0].1);
+        assert!(!backlog.is_used());
+    }
+
+    #[test]
+    fn slots_are_listed_when_memory_is_used_up() {
+        let backlog = Backlog::default();
+        backlog.add(vec![0; BYTES_MAX - OVERHEAD - 2], deletion());
+        backlog.add(b"c:{a}1".to_vec(), deletion());
+        assert_eq!(backlog.page(None, 9).len(), 1);
+        assert!(backlog.holds(b"c:{a}1") && backlog.holds(b"c:{a}2"));
+        assert!(!backlog.holds(b"c:{b}1") && !backlog.holds(b"d:{a}1"));
+        let before = backlog.slots();
+        backlog.add(b"c:{a}3".to_vec(), deletion());
+        backlog.settle_slots(b"c:", &before[&b"c:"[..]]);
+        assert!(backlog.holds(b"c:{a}3"), "it failed after the sweep began");
+        backlog.settle_slots(b"c:", &backlog.slots()[&b"c:"[..]]);
+        assert!(!backlog.holds(b"c:{a}3"));
+    }
+}
