@@ -8,11 +8,16 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::change::{Change, Changed};
-use super::entry::{FAILED, Head, Kind, TagStamp, now};
-use super::loading::{loader_error, panic_message};
+use crate::bounds::bounded;
+use crate::join::join_all;
+
+use super::change::Changed;
+use super::entry::TagStamp;
+use super::lease::{FAILED_PAUSE, Held};
+use super::loading::loader_error;
 use super::policy::Policy;
 use super::reading::{Lease, Seen};
+use super::storing::{Encoded, panicked};
 use super::{Cache, CacheError, Cached, Loaded};
 
 /// Reads that are on their way together.
@@ -27,6 +32,12 @@ struct Missing {
     whole: Vec<u8>,
     /// The lease, if this process has it.
     token: Option<u64>,
+}
+
+impl Missing {
+    fn lease(&self) -> Option<Held<'_>> {
+        Some(Held { key: &self.whole, token: self.token? })
+    }
 }
 
 /// The keys of a batch, and what is known of them so far.
@@ -85,9 +96,10 @@ impl<V: Cached> Cache<V> {
         let mut batch = Batch {
             keys,
             whole: keys.iter().map(|key| self.shared.key(key.as_ref(), 0)).collect(),
-            values: keys.iter().map(|_| None).collect(),
+            values: keys.iter().map(|key| self.queued(key.as_ref(), policy)?.value).collect(),
         };
-        let mut open: Vec<usize> = (0..keys.len()).collect();
+        let unknown = batch.values.iter().enumerate().filter(|(_, value)| value.is_none());
+        let mut open: Vec<usize> = unknown.map(|(at, _)| at).collect();
         while !open.is_empty() {
             let seen = self.look_many(&batch.whole, &open, policy).await;
             let missed = self.take_hits(&mut batch, open, seen);
@@ -103,8 +115,10 @@ impl<V: Cached> Cache<V> {
                 open = Vec::new();
             }
             if !missing.is_empty() {
-                let missing = missing.into_iter().map(|(missing, _)| missing).collect();
-                self.load_many(&mut batch, missing, policy, &load).await?;
+                let missing: Vec<_> = missing.into_iter().map(|(missing, _)| missing).collect();
+                let leases: Vec<_> = missing.iter().filter_map(Missing::lease).collect();
+                let work = self.load_many(&mut batch, &missing, policy, &load);
+                self.shared.store.holding(&leases, work).await?;
             } else if !open.is_empty() {
                 sleep(POLL).await;
             }
@@ -141,16 +155,17 @@ impl<V: Cached> Cache<V> {
         let leases = missed.into_iter().filter_map(|(at, seen)| {
             let whole = batch.whole.get(at)?.clone();
             Some(async move {
-                if seen.unusable {
-                    return (Missing { at, whole, token: None }, false);
+                if seen.unusable || seen.lease == Lease::Held {
+                    return (Missing { at, whole, token: None }, !seen.unusable);
                 }
-                let token =
-                    if seen.lease == Lease::Held { None } else { self.lease(&whole, &seen).await };
-                let contended = token.is_none();
-                (Missing { at, whole, token }, contended)
+                let store = &self.shared.store;
+                let token = store.token();
+                let taken = store.take(Held { key: &whole, token }, seen.entry()).await.ok();
+                let token = (taken == Some(Changed::Yes)).then_some(token);
+                (Missing { at, whole, token }, taken == Some(Changed::No))
             })
         });
-        crate::join::join_all(leases).await
+        join_all(leases).await
     }
 
     /// Reads several entries, many at a time.
@@ -162,33 +177,15 @@ impl<V: Cached> Cache<V> {
                 let (cache, key, policy) = (self.clone(), key.clone(), policy.clone());
                 async move { cache.look(&key, &policy, false).await }
             });
-            all.extend(crate::join::join_all(looks).await);
+            all.extend(join_all(looks).await);
         }
         all
-    }
-
-    /// The lease of a key, if nobody has it.
-    async fn lease(&self, key: &[u8], seen: &Seen<V>) -> Option<u64> {
-        let store = &self.shared.store;
-        let token = store.client.inner.random().clamp(1, FAILED - 1);
-        // Not renewed: a batch that takes longer does not store.
-        let ttl = 10_000;
-        let mut entry = Vec::new();
-        let head = Head { lease: token, lease_until: now() + ttl, ..Head::new(Kind::Loading) };
-        head.encode(&mut entry);
-        let taken = if seen.there {
-            let change = Change::Take { entry: &entry, now: now(), ttl, seen: seen.fresh_until };
-            store.change(key, &change).await.map(|changed| changed == Changed::Yes)
-        } else {
-            store.set_new(key, &entry, ttl).await
-        };
-        taken.unwrap_or(false).then_some(token)
     }
 
     async fn load_many<K, F, L, E>(
         &self,
         batch: &mut Batch<'_, K, V>,
-        missing: Vec<Missing>,
+        missing: &[Missing],
         policy: &Policy,
         load: &impl Fn(Vec<K>) -> F,
     ) -> Result<(), CacheError>
@@ -206,67 +203,73 @@ impl<V: Cached> Cache<V> {
         let started = Instant::now();
         let keys =
             missing.iter().filter_map(|missing| batch.keys.get(missing.at).cloned()).collect();
-        let outcome = match tokio::spawn(load(keys)).await {
-            Ok(Ok(found)) => Ok(found),
-            Ok(Err(error)) => Err(loader_error(error.into())),
-            Err(failure) => Err(CacheError::Panicked(panic_message(failure))),
+        let outcome = tokio::spawn(load(keys)).await.map_err(panicked);
+        let load_time = started.elapsed();
+        let loaded = outcome.and_then(|found| found.map_err(|error| loader_error(error.into())));
+        let encoded = match loaded.map(|found| batch.take_loaded(missing, found)) {
+            Ok(all) => {
+                let encode = move |cache: &Self, policy: &Policy| {
+                    all.iter().map(|loaded| cache.encode(loaded, policy)).collect()
+                };
+                self.aside::<Result<Vec<_>, _>>(policy, encode).await.flatten()
+            }
+            Err(error) => Err(error),
         };
-        let mut found = match outcome {
-            Ok(found) => found,
+        let encoded = match encoded {
+            Ok(encoded) => encoded,
             Err(error) => {
                 shared.counters.load_errors.add(1);
-                crate::join::join_all(missing.iter().map(|missing| self.give_back(missing))).await;
+                let leases = missing.iter().filter_map(Missing::lease);
+                join_all(leases.map(|lease| shared.store.release(lease, FAILED_PAUSE))).await;
                 return Err(error);
             }
         };
-        let stores = missing.into_iter().map(|missing| {
-            let found = batch.keys.get(missing.at).and_then(|key| found.remove(key));
-            let loaded = found.map_or(Loaded { value: None, version: 0, ttl: None }, Into::into);
-            if let Some(place) = batch.values.get_mut(missing.at) {
-                place.clone_from(&loaded.value);
-            }
-            self.store_one(missing, loaded, policy, stamps.clone(), started.elapsed())
+        let stores = missing.iter().zip(encoded).filter_map(|(missing, encoded)| {
+            Some(self.store_one(missing.lease()?, encoded, policy, stamps.clone(), load_time))
         });
         let stores: Vec<_> = stores.collect();
-        crate::join::join_all(stores).await;
+        join_all(stores).await;
         Ok(())
     }
 
     async fn store_one(
         &self,
-        missing: Missing,
-        loaded: Loaded<V>,
+        lease: Held<'_>,
+        encoded: Encoded,
         policy: &Policy,
         stamps: Option<Vec<TagStamp>>,
         load_time: Duration,
     ) {
-        let (Some(token), Some(stamps)) = (missing.token, stamps) else {
-            return self.give_back(&missing).await;
-        };
-        if loaded.value.is_none() && policy.absent.is_none() {
-            return self.give_back(&missing).await;
-        }
-        let Ok((entry, ttl)) = self.entry(&loaded, policy, stamps, load_time).await else {
-            return self.give_back(&missing).await;
-        };
-        match self
-            .shared
-            .store
-            .change(&missing.whole, &Change::Fill { entry: &entry, token, ttl })
-            .await
+        if let Some(stamps) = stamps.filter(|_| encoded.is_wanted(policy))
+            && let Ok((entry, ttl)) = self.entry(encoded, policy, stamps, load_time).await
         {
-            Ok(Changed::Yes) => {}
-            Ok(Changed::No | Changed::Foreign) => self.shared.counters.superseded.add(1),
-            Err(_) => self.shared.counters.store_errors.add(1),
+            self.fill(lease, &entry, ttl).await;
+        } else {
+            self.shared.store.release(lease, FAILED_PAUSE).await;
         }
     }
+}
 
-    async fn give_back(&self, missing: &Missing) {
-        if let Some(token) = missing.token {
-            let release = Change::Release { token, until: now() + 1000 };
-            // It runs out by itself if the server does not hear of it.
-            let _ = self.shared.store.change(&missing.whole, &release).await;
-        }
+impl<K: Eq + Hash, V> Batch<'_, K, V> {
+    /// Takes over what the loader found, and returns it in the order of `missing`. A key may be missing twice.
+    fn take_loaded(
+        &mut self,
+        missing: &[Missing],
+        found: HashMap<K, impl Into<Loaded<V>>>,
+    ) -> Vec<Loaded<V>> {
+        let found: HashMap<K, Loaded<V>> =
+            found.into_iter().map(|(key, loaded)| (key, loaded.into())).collect();
+        let take = |missing: &Missing| {
+            let loaded = match self.keys.get(missing.at).and_then(|key| found.get(key)) {
+                Some(loaded) => Loaded { value: loaded.value.clone(), ..*loaded },
+                None => Loaded { value: None, version: 0, ttl: None },
+            };
+            if let Some(place) = self.values.get_mut(missing.at) {
+                place.clone_from(&loaded.value);
+            }
+            loaded
+        };
+        missing.iter().map(take).collect()
     }
 }
 
@@ -319,7 +322,8 @@ impl<V: Cached> Cache<V> {
             // The pace holds for the start of each group: slow loads take nothing from the rate, and lost time is
             // not made up for by a burst.
             let pace = Duration::try_from_secs_f64(as_f64(next.len()) / rate.max(0.001));
-            let pace = tokio::time::Instant::now() + pace.unwrap_or(Duration::from_secs(3600));
+            let pace =
+                tokio::time::Instant::now() + pace.map_or(Duration::from_secs(3600), bounded);
             if let Err(error) = self.get_many_or_load(&next, policy, &load).await {
                 report.progress.failed += 1;
                 report.error = Some(error);

@@ -92,6 +92,17 @@ impl Change<'_> {
         }
     }
 
+    /// The length of the entry that it sends.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Take { entry, .. }
+            | Self::Fill { entry, .. }
+            | Self::Put { entry, .. }
+            | Self::Bury { entry, .. } => entry.len(),
+            Self::Renew { .. } | Self::Release { .. } => 0,
+        }
+    }
+
     /// The request that decides the same on the server, and its arguments behind the key.
     pub(super) fn request(&self) -> (&'static Request, Vec<Vec<u8>>) {
         let text = |n: u64| n.to_string().into_bytes();

@@ -28,7 +28,7 @@ impl Store {
                 .arg(ttl.saturating_add(LONGER));
             pieces.push(set.repeatable());
         }
-        for reply in self.client.run_all(&pieces).await {
+        for reply in self.run_all(&pieces, self.patience_for(body.len())).await {
             reply?.into::<()>()?;
         }
         let len = u64::try_from(body.len()).map_err(|_| Error::usage("a value beyond memory"))?;
@@ -49,7 +49,7 @@ impl Store {
         let commands: Vec<Command> =
             (0..count).map(|at| Command::read("GET", piece_key(id, at))).collect();
         let mut body = Vec::new();
-        for reply in self.client.run_all(&commands).await {
+        for reply in self.run_all(&commands, self.patience_for(len)).await {
             match reply {
                 Ok(Value::Bytes(piece)) => body.extend_from_slice(&piece),
                 _ => return None,

@@ -1,5 +1,5 @@
 //! The form in which values lie on the server: a head of fixed length, which scripts can read, then tags and the
-//! value as JSON, compressed where that pays. Knows no server.
+//! encoded value, compressed where that pays. Knows no server.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -38,6 +38,7 @@ const KINDS: [Kind; 5] = [Kind::Value, Kind::Absent, Kind::Loading, Kind::Buried
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) kind: Kind,
+    /// The value's format in the upper four bits, and its compression in the lower four.
     pub(super) packing: u8,
     pub(super) lease: u64,
     pub(super) lease_until: u64,
@@ -208,6 +209,14 @@ pub(super) fn unpack(mark: u8, body: Bytes) -> Result<Bytes, String> {
             Err(format!("a value in packing {other}: a feature of larder-client is missing"))
         }
     }
+}
+
+/// The hash of the name of a tag or a codec. It is the same in all processes, whatever their version of the standard
+/// library: FNV-1a.
+pub(super) fn name_hash(name: &str) -> u64 {
+    name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
+    })
 }
 
 /// Milliseconds since 1970.

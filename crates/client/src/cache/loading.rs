@@ -1,25 +1,20 @@
 //! `get_or_load`: who loads, who waits, and whose result may be stored.
 
-use std::any::Any;
 use std::error::Error as StdError;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
-use crate::error::Result as StoreResult;
-
-use super::change::{Change, Changed};
-use super::entry::{Entry, FAILED, Head, Kind, TagStamp, millis, now, pack};
+use super::change::Changed;
+use super::entry::{TagStamp, millis};
 use super::flight::{Flight, Outcome};
+use super::lease::{FAILED_PAUSE, Held};
 use super::policy::Policy;
 use super::reading::{Lease, Seen, Worth};
-use super::{Cache, CacheError, Cached, Fetched, Loaded, QueuedChange, Source};
+use super::storing::{Encoded, panicked};
+use super::{Cache, CacheError, Cached, Fetched, Loaded, Source};
 
-/// A lease lasts so long, and is renewed while its holder lives: after a crash others wait no longer.
-const LEASE: Duration = Duration::from_secs(3);
-/// After a failed load others serve the old value for so long before they try.
-const FAILED_PAUSE: Duration = Duration::from_secs(1);
 /// A task that waits for another process's load looks again after a sixteenth of the time waited so far: nobody waits much
 /// longer than the load takes, and long ones cost few looks.
 const POLL_SHARE: u32 = 16;
@@ -34,7 +29,12 @@ impl<V: Cached> Cache<V> {
     /// However many tasks and processes ask at once, one loads. `load` runs in a task of its own and finishes even
     /// if its caller goes away. If the server cannot be reached, values come from `load` alone.
     ///
-    /// A value that was loaded before an acknowledged invalidation is never stored after it.
+    /// A value that was loaded before an acknowledged invalidation is never stored after it. A value that a hit would
+    /// not return unchanged, such as a NaN in JSON, is the error [`CacheError::Value`].
+    ///
+    /// `load` cannot borrow from its caller, since it may run in the background after this call has returned. Give it a
+    /// clone of the pool or `Arc` that it needs: `let db = self.db.clone();`, then
+    /// `move || async move { db.user(id).await }`.
     pub async fn get_or_load<F, L, E>(
         &self,
         key: impl AsRef<[u8]>,
@@ -62,12 +62,15 @@ impl<V: Cached> Cache<V> {
         E: Into<Box<dyn StdError + Send + Sync>> + Send + 'static,
     {
         let (shared, key) = (&*self.shared, key.as_ref());
-        if let Some(change) = shared.queued.get().and_then(|queued| queued.get(key)) {
-            return Ok(self.queued(change, policy));
+        if let Some(found) = self.queued(key, policy) {
+            return Ok(found);
         }
+        let client = &shared.store.client.inner;
         let copy = match shared.copies {
             0 | 1 => 0,
-            n => u32::try_from(shared.store.client.inner.chance()).unwrap_or(0) % n,
+            // The copies are invalidated only after the first one.
+            _ if client.backlog.is_used() && client.backlog.holds(&shared.key(key, 0)) => 0,
+            n => u32::try_from(client.chance()).unwrap_or(0) % n,
         };
         let whole = shared.key(key, copy);
         if let Some(found) = self.near_hit(&whole, policy) {
@@ -80,26 +83,32 @@ impl<V: Cached> Cache<V> {
         let (cache, first, inner_policy) = (self.clone(), shared.key(key, 0), policy.clone());
         let from_first = move || async move {
             let found = cache.fetch_one(first, &inner_policy, load).await?;
-            let ttl = Some(found.fresh_for.max(Duration::from_millis(1)));
+            let ttl = found.fresh_for.min(cache.shared.copy_ttl);
+            let ttl = Some(ttl.max(Duration::from_millis(1)));
             Ok::<_, CacheError>(Loaded { value: found.value, version: found.version, ttl })
         };
         self.fetch_one(whole, &policy.clone().for_copies(), from_first).await
     }
 
     /// A write that the database has yet to get is newer than anything else.
-    fn queued(&self, change: QueuedChange<V>, policy: &Policy) -> Fetched<V> {
-        Fetched {
+    pub(super) fn queued(&self, key: &[u8], policy: &Policy) -> Option<Fetched<V>> {
+        let change = self.shared.queued.get()?.get(key)?;
+        Some(Fetched {
             value: Some(change.value),
             source: Source::Near,
             version: change.version,
             age: Duration::ZERO,
             fresh_for: policy.ttl,
-        }
+        })
     }
 
     pub(super) fn near_hit(&self, key: &[u8], policy: &Policy) -> Option<Fetched<V>> {
         let shared = &*self.shared;
         let max_stale = millis(policy.near?);
+        // Before the lookup: a repeated invalidation ends the near entry first, and leaves the backlog afterwards.
+        if shared.is_invalidated(key, policy) {
+            return None;
+        }
         let kept = shared.near.get(&shared.store.client.inner, key, max_stale)?;
         shared.counters.near_hits.add(1);
         Some(kept.found.clone())
@@ -197,6 +206,14 @@ struct Load<V> {
     began: Instant,
 }
 
+/// What a loader returned.
+struct Finished<V> {
+    found: Fetched<V>,
+    encoded: Encoded,
+    /// How long the loader ran.
+    took: Duration,
+}
+
 /// Whether this process may store what it loads.
 enum Right<V> {
     Lease,
@@ -213,15 +230,13 @@ impl<V: Cached> Load<V> {
         (seen, looked): (Seen<V>, Instant),
         background: bool,
     ) -> Self {
-        // Neither zero nor the mark of a failure.
-        let token = cache.shared.store.client.inner.random().clamp(1, FAILED - 1);
         Self {
             cache: cache.clone(),
             policy: policy.clone(),
             seen,
             looked,
             background,
-            token,
+            token: cache.shared.store.token(),
             began: Instant::now(),
         }
     }
@@ -233,42 +248,51 @@ impl<V: Cached> Load<V> {
         E: Into<Box<dyn StdError + Send + Sync>> + Send + 'static,
     {
         let key = flight.key().to_vec();
-        let leased = match self.right(&key).await {
-            Right::Done(outcome) => return flight.land(outcome),
-            Right::Lease => true,
-            Right::None => false,
-        };
-        if !leased {
-            sleep(GATHER).await;
-        }
-        // A tag that changes during the load ends what is loaded.
-        let stamps = self.cache.shared.stamps(&self.policy).await;
-        let started = Instant::now();
-        let loaded = self.load(&key, leased, load).await;
-        let load_time = started.elapsed();
-        let outcome = match loaded {
-            Ok(loaded) => {
-                let as_of = match stamps {
-                    Ok(stamps) if leased => {
-                        self.store(&key, &loaded, stamps, load_time, started).await
-                    }
-                    Err(_) if leased => {
-                        self.release(&key).await;
-                        started
-                    }
-                    _ => started,
-                };
-                Outcome { result: Ok(self.fetched(&loaded)), as_of }
+        let outcome = match self.right(&key).await {
+            Right::Done(outcome) => outcome,
+            Right::Lease => {
+                let lease = Held { key: &key, token: self.token };
+                self.cache.shared.store.holding(&[lease], self.load_and_store(lease, load)).await
             }
-            Err(error) => {
-                self.cache.shared.counters.load_errors.add(1);
-                if leased {
-                    self.release(&key).await;
+            Right::None => {
+                sleep(GATHER).await;
+                let started = Instant::now();
+                match self.load(load).await {
+                    Ok(done) => Outcome { result: Ok(done.found), as_of: started },
+                    Err(error) => self.failed(error, started),
                 }
-                self.failed(error, started)
             }
         };
         flight.land(outcome);
+    }
+
+    async fn load_and_store<F, L, E>(
+        &self,
+        lease: Held<'_>,
+        load: impl FnOnce() -> F + Send + 'static,
+    ) -> Outcome<V>
+    where
+        F: Future<Output = Result<L, E>> + Send + 'static,
+        L: Into<Loaded<V>> + Send + 'static,
+        E: Into<Box<dyn StdError + Send + Sync>> + Send + 'static,
+    {
+        let shared = &self.cache.shared;
+        // A tag that changes during the load ends what is loaded.
+        let stamps = shared.stamps(&self.policy).await;
+        let started = Instant::now();
+        match (self.load(load).await, stamps) {
+            (Ok(done), Ok(stamps)) if done.encoded.is_wanted(&self.policy) => {
+                let current = self.store(lease, done.encoded, stamps, done.took).await;
+                Outcome { result: Ok(done.found), as_of: current.unwrap_or(started) }
+            }
+            (done, _) => {
+                shared.store.release(lease, FAILED_PAUSE).await;
+                match done {
+                    Ok(done) => Outcome { result: Ok(done.found), as_of: started },
+                    Err(error) => self.failed(error, started),
+                }
+            }
+        }
     }
 
     /// Gets the lease, or waits until somebody else has loaded.
@@ -277,7 +301,8 @@ impl<V: Cached> Load<V> {
             if self.seen.unusable {
                 return Right::None;
             }
-            match self.take(key).await {
+            let lease = Held { key, token: self.token };
+            match self.cache.shared.store.take(lease, self.seen.entry()).await {
                 Ok(Changed::Yes) => return Right::Lease,
                 Ok(Changed::Foreign) => return Right::None,
                 Ok(Changed::No) => {}
@@ -309,37 +334,12 @@ impl<V: Cached> Load<V> {
         }
     }
 
-    async fn take(&self, key: &[u8]) -> StoreResult<Changed> {
-        let store = &self.cache.shared.store;
-        let now = now();
-        let head = Head {
-            lease: self.token,
-            lease_until: now + millis(LEASE),
-            ..Head::new(Kind::Loading)
-        };
-        let mut entry = Vec::new();
-        head.encode(&mut entry);
-        let ttl = millis(LEASE);
-        if !self.seen.there {
-            // The common case needs no script.
-            return Ok(if store.set_new(key, &entry, ttl).await? {
-                Changed::Yes
-            } else {
-                Changed::No
-            });
-        }
-        store
-            .change(key, &Change::Take { entry: &entry, now, ttl, seen: self.seen.fresh_until })
-            .await
-    }
-
-    /// Runs the loader in a task of its own, so that a panic or a blocked thread stays there, and keeps the lease.
+    /// Runs the loader in a task of its own, so that a panic or a blocked thread stays there. Its value is encoded even
+    /// if it will not be stored: whether a call fails must not depend on the state of the cache server.
     async fn load<F, L, E>(
         &self,
-        key: &[u8],
-        leased: bool,
         load: impl FnOnce() -> F + Send + 'static,
-    ) -> Result<Loaded<V>, CacheError>
+    ) -> Result<Finished<V>, CacheError>
     where
         F: Future<Output = Result<L, E>> + Send + 'static,
         L: Into<Loaded<V>> + Send + 'static,
@@ -349,72 +349,46 @@ impl<V: Cached> Load<V> {
         // A little before the callers give up, so that they hear why or get the old value.
         let left = self.policy.timeout.mul_f64(0.9).saturating_sub(self.began.elapsed());
         let task = async move { load().await.map(Into::into).map_err(|error| error.into()) };
-        let mut task = AbortOnDrop(tokio::spawn(task));
-        let end = tokio::time::Instant::now() + left;
-        loop {
-            let next = end.min(tokio::time::Instant::now() + LEASE / 3);
-            match tokio::time::timeout_at(next, &mut task.0).await {
-                Ok(Ok(Ok(loaded))) => return Ok(loaded),
-                Ok(Ok(Err(error))) => return Err(loader_error(error)),
-                Ok(Err(failure)) => return Err(CacheError::Panicked(panic_message(failure))),
-                Err(_) if next == end => return Err(CacheError::Timeout(self.policy.timeout)),
-                Err(_) if leased => {
-                    let (until, ttl) = (now() + millis(LEASE), millis(LEASE));
-                    let renew = Change::Renew { token: self.token, until, ttl };
-                    // A lost lease shows when the value is stored.
-                    let _ = self.cache.shared.store.change(key, &renew).await;
-                }
-                Err(_) => {}
-            }
-        }
+        let (started, mut task) = (Instant::now(), AbortOnDrop(tokio::spawn(task)));
+        let Ok(loaded) = timeout(left, &mut task.0).await else {
+            return Err(CacheError::Timeout(self.policy.timeout));
+        };
+        let loaded: Loaded<V> = loaded.map_err(panicked)?.map_err(loader_error)?;
+        let (found, took) = (self.fetched(&loaded), started.elapsed());
+        let encode = move |cache: &Cache<V>, policy: &Policy| cache.encode(&loaded, policy);
+        Ok(Finished { found, took, encoded: self.cache.aside(&self.policy, encode).await?? })
     }
 
-    /// Stores a value under the lease. Returns the last moment at which it was surely current.
+    /// Stores a value under the lease. If that succeeds, returns a moment at which the value was still current.
     async fn store(
         &self,
-        key: &[u8],
-        loaded: &Loaded<V>,
+        lease: Held<'_>,
+        encoded: Encoded,
         stamps: Vec<TagStamp>,
         load_time: Duration,
-        started: Instant,
-    ) -> Instant {
-        let shared = &self.cache.shared;
-        if loaded.value.is_none() && self.policy.absent.is_none() {
-            self.release(key).await;
-            return started;
-        }
-        let stored = match self.cache.entry(loaded, &self.policy, stamps, load_time).await {
-            Ok((entry, ttl)) => {
-                let before = Instant::now();
-                let fill = Change::Fill { entry: &entry, token: self.token, ttl };
-                shared.store.change(key, &fill).await.map(|changed| (changed, before))
-            }
+    ) -> Option<Instant> {
+        let (shared, policy) = (&self.cache.shared, &self.policy);
+        let (entry, ttl) = match self.cache.entry(encoded, policy, stamps.clone(), load_time).await
+        {
+            Ok(entry) => entry,
             Err(error) => {
                 tracing::warn!(%error, cache = &*shared.name, "cannot store a value");
-                self.release(key).await;
-                return started;
+                shared.counters.store_errors.add(1);
+                shared.store.release(lease, FAILED_PAUSE).await;
+                return None;
             }
         };
-        match stored {
-            Ok((Changed::Yes, before)) => before,
-            Ok((Changed::No | Changed::Foreign, _)) => {
-                shared.counters.superseded.add(1);
-                started
-            }
-            Err(error) => {
-                tracing::debug!(%error, "cannot store a value");
-                shared.counters.store_errors.add(1);
-                started
-            }
+        // The lease survives the invalidation of a tag, and one that has not reached the server. Callers that joined
+        // this load may know of either.
+        let checked = Instant::now();
+        if shared.is_invalidated(lease.key, policy)
+            || shared.stamps(policy).await.ok() != Some(stamps)
+        {
+            shared.counters.superseded.add(1);
+            shared.store.release(lease, Duration::ZERO).await;
+            return None;
         }
-    }
-
-    /// Lets others try: at once where there is nothing to serve, else after a pause.
-    async fn release(&self, key: &[u8]) {
-        let release = Change::Release { token: self.token, until: now() + millis(FAILED_PAUSE) };
-        if let Err(error) = self.cache.shared.store.change(key, &release).await {
-            tracing::debug!(%error, "cannot give a lease back; it will run out");
-        }
+        self.cache.fill(lease, &entry, ttl).await.then_some(checked)
     }
 
     fn fetched(&self, loaded: &Loaded<V>) -> Fetched<V> {
@@ -429,6 +403,7 @@ impl<V: Cached> Load<V> {
 
     /// The old value, if the policy lets it stand in for a failed load.
     fn failed(&self, error: CacheError, started: Instant) -> Outcome<V> {
+        self.cache.shared.counters.load_errors.add(1);
         let old = self.seen.found.clone().filter(|_| self.seen.worth != Worth::Nothing);
         match old {
             Some(found) if !self.policy.on_error.is_zero() => {
@@ -439,45 +414,6 @@ impl<V: Cached> Load<V> {
             }
             _ => Outcome { result: Err(error), as_of: started },
         }
-    }
-}
-
-impl<V: Cached> Cache<V> {
-    /// A value as it is stored, and for how long its key lives. Long ones go into chunks first.
-    pub(super) async fn entry(
-        &self,
-        loaded: &Loaded<V>,
-        policy: &Policy,
-        tags: Vec<TagStamp>,
-        load_time: Duration,
-    ) -> Result<(Vec<u8>, u64), CacheError> {
-        let fresh = match (&loaded.value, loaded.ttl, policy.absent) {
-            (_, Some(ttl), _) => ttl,
-            (None, None, Some(ttl)) => ttl,
-            _ => policy.ttl,
-        };
-        let chance = self.shared.store.client.inner.unit();
-        let fresh = fresh.mul_f64(1.0 - policy.jitter * chance);
-        let life = fresh.saturating_add(policy.revalidate.max(policy.on_error));
-        let now = now();
-        let mut head = Head::new(if loaded.value.is_some() { Kind::Value } else { Kind::Absent });
-        head.version = loaded.version;
-        head.fresh_until = now.saturating_add(millis(fresh).max(1));
-        head.until = now.saturating_add(millis(life).max(1));
-        head.load_ms = u32::try_from(load_time.as_millis()).unwrap_or(u32::MAX);
-        let ttl = super::store::ttl_millis(life);
-        let mut body = Vec::new();
-        if let Some(value) = &loaded.value {
-            let text = serde_json::to_vec(&**value).map_err(|error| {
-                CacheError::Value(format!("the value cannot be written: {error}").into())
-            })?;
-            (head.packing, body) = pack(text, policy.compression, policy.compress_min);
-        }
-        if body.len() > policy.chunk {
-            body = self.shared.store.scatter(body, policy.chunk, ttl).await?;
-            head.kind = Kind::Chunked;
-        }
-        Ok((Entry { head, tags, body: body.into() }.encode(), ttl))
     }
 }
 
@@ -496,11 +432,4 @@ pub(super) fn loader_error(error: Box<dyn StdError + Send + Sync>) -> CacheError
         Ok(own) => *own,
         Err(error) => CacheError::Loader(error.into()),
     }
-}
-
-pub(super) fn panic_message(failure: tokio::task::JoinError) -> Arc<str> {
-    let Ok(panic) = failure.try_into_panic() else { return "its runtime has shut down".into() };
-    let panic: &(dyn Any + Send) = &*panic;
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default().into()
 }

@@ -3,10 +3,15 @@
 #![doc = include_str!("../../docs/patterns.md")]
 
 mod batch;
+mod breaker;
 mod change;
 mod chunks;
+mod codec;
 mod entry;
+mod fingerprint;
 mod flight;
+mod invalidation;
+mod lease;
 mod loading;
 mod near;
 mod policy;
@@ -15,30 +20,33 @@ mod queue;
 mod rabbit;
 mod reading;
 mod store;
+mod storing;
 pub(crate) mod tracking;
 mod write_behind;
 mod writing;
 
 use std::error::Error as StdError;
 use std::fmt;
-use std::marker::PhantomData;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::bounds::bounded;
 use crate::client::Client;
 use crate::error::Error;
 use crate::stats::counters;
 
 pub use batch::{WarmProgress, WarmReport};
+pub use codec::{Codec, CodecError};
 pub use policy::{Compression, Policy};
 pub use queue::{DurableLog, FileLog, Record};
 #[cfg(feature = "rabbitmq")]
 pub use rabbit::RabbitLog;
-pub use write_behind::{Change as QueuedChange, QueueOptions, WriteBehind};
+pub use write_behind::{Change as QueuedChange, QueueOptions, Refused, WriteBehind};
 
+use codec::Encoding;
 use flight::Flights;
 use near::Near;
 use store::Store;
@@ -68,7 +76,10 @@ pub struct Cache<V> {
 /// What clones of a cache share.
 struct Shared<V> {
     name: Box<str>,
+    tag_scope: Box<str>,
     copies: u32,
+    copy_ttl: Duration,
+    encoding: Encoding<V>,
     store: Store,
     flights: Arc<Flights<V>>,
     near: Near<V>,
@@ -82,16 +93,18 @@ pub trait Cached: Serialize + DeserializeOwned + Send + Sync + 'static {}
 
 impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Cached for T {}
 
-/// How a cache is set up. All processes that use one must agree on name and copies.
+/// How a cache is set up. All processes that use one must agree on name, copies, tag scope and codec.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct CacheOptions<V> {
     name: Box<str>,
+    tag_scope: Box<str>,
     copies: u32,
+    copy_ttl: Duration,
     near_bytes: usize,
     scripts: bool,
     patience: Duration,
-    values: PhantomData<fn() -> V>,
+    encoding: Encoding<V>,
 }
 
 impl<V: Cached> CacheOptions<V> {
@@ -99,11 +112,13 @@ impl<V: Cached> CacheOptions<V> {
     pub fn new(name: &str) -> Self {
         Self {
             name: name.into(),
+            tag_scope: name.into(),
             copies: 1,
+            copy_ttl: Duration::from_secs(1),
             near_bytes: 64 << 20,
             scripts: true,
             patience: Duration::from_millis(500),
-            values: PhantomData,
+            encoding: Encoding(None),
         }
     }
 
@@ -111,6 +126,27 @@ impl<V: Cached> CacheOptions<V> {
     /// of them. They are loaded from the first one, and invalidated with it.
     pub fn copies(mut self, n: u32) -> Self {
         self.copies = n.clamp(1, 256);
+        self
+    }
+
+    /// How long a copy lives before it is read again from the first one. A plain `DEL name:key` by another program
+    /// removes only the first, so it takes effect this much later. Default: one second.
+    pub fn copy_ttl(mut self, ttl: Duration) -> Self {
+        self.copy_ttl = ttl;
+        self
+    }
+
+    /// Shares tags among all caches with this scope: [`Cache::invalidate_tag`] on one of them ends the tagged values of
+    /// all. Default: the name of the cache.
+    pub fn tag_scope(mut self, scope: &str) -> Self {
+        self.tag_scope = scope.into();
+        self
+    }
+
+    /// Stores values in another format. By default `Vec<u8>`, `Box<[u8]>`, `Arc<[u8]>` and `Bytes` are stored as they
+    /// are, and all other types as JSON. Values and queued writes in these two formats stay readable.
+    pub fn codec(mut self, codec: impl Codec<V>) -> Self {
+        self.encoding = Encoding(Some(Arc::new(codec)));
         self
     }
 
@@ -122,7 +158,7 @@ impl<V: Cached> CacheOptions<V> {
 
     /// How long to wait for the cache server before the loader is asked instead. Default: 500 ms.
     pub fn patience(mut self, patience: Duration) -> Self {
-        self.patience = patience;
+        self.patience = bounded(patience);
         self
     }
 
@@ -137,7 +173,10 @@ impl<V: Cached> CacheOptions<V> {
     pub fn open(self, client: &Client) -> Cache<V> {
         let shared = Shared {
             name: self.name,
+            tag_scope: self.tag_scope,
             copies: self.copies,
+            copy_ttl: self.copy_ttl,
+            encoding: self.encoding,
             store: Store::new(client.clone(), self.scripts, self.patience),
             flights: Arc::default(),
             near: Near::new(self.near_bytes),
@@ -173,7 +212,7 @@ impl<V> Loaded<V> {
 
     /// A TTL for this value instead of the policy's.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.ttl = Some(ttl);
+        self.ttl = Some(bounded(ttl));
         self
     }
 }
@@ -236,8 +275,18 @@ pub enum CacheError {
     Timeout(Duration),
     /// The cache server could not be told.
     Store(Error),
-    /// The value cannot be written as JSON, or the queue's file failed.
+    /// The value cannot be stored so that it is read back unchanged, or the queue's log failed.
     Value(Arc<str>),
+    /// Writes of a [`WriteBehind`] queue have not reached the database.
+    #[non_exhaustive]
+    Queue {
+        /// The name of the queue, which is that of its cache.
+        queue: Arc<str>,
+        /// What became of the writes.
+        problem: Arc<str>,
+        /// The last error of the function that saves them, if it has failed.
+        cause: Option<Arc<dyn StdError + Send + Sync>>,
+    },
 }
 
 impl fmt::Display for CacheError {
@@ -248,6 +297,10 @@ impl fmt::Display for CacheError {
             Self::Timeout(timeout) => write!(f, "the loader did not finish within {timeout:?}"),
             Self::Store(error) => write!(f, "the cache server was not told: {error}"),
             Self::Value(cause) => f.write_str(cause),
+            Self::Queue { queue, problem, cause } => {
+                write!(f, "write-behind queue {queue:?}: {problem}")?;
+                cause.iter().try_for_each(|cause| write!(f, ": {cause}"))
+            }
         }
     }
 }
@@ -257,6 +310,7 @@ impl StdError for CacheError {
         match self {
             Self::Loader(error) => Some(&**error),
             Self::Store(error) => Some(error),
+            Self::Queue { cause, .. } => cause.as_deref().map(|cause| cause as _),
             Self::Panicked(_) | Self::Timeout(_) | Self::Value(_) => None,
         }
     }
@@ -319,7 +373,12 @@ impl<V> Shared<V> {
         whole
     }
 
+    /// The server's keys for all copies of a key but the first.
+    fn copy_keys(&self, key: &[u8]) -> Vec<Vec<u8>> {
+        (1..self.copies).map(|copy| self.key(key, copy)).collect()
+    }
+
     fn tag_key(&self, tag: &str) -> Vec<u8> {
-        format!("{}\0tag:{tag}", self.name).into_bytes()
+        format!("{}\0tag:{tag}", self.tag_scope).into_bytes()
     }
 }

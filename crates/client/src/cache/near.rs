@@ -13,6 +13,8 @@ use super::tracking::Guard;
 
 /// What an entry takes besides key and value.
 const OVERHEAD: usize = 160;
+/// The map sizes its tables by an estimate of its entries, which `usize::MAX` bytes must not blow up.
+const ITEMS_ESTIMATE_MAX: usize = 1 << 24;
 
 /// The near cache of one [`Cache`](super::Cache), bounded by bytes.
 pub(super) struct Near<V> {
@@ -42,7 +44,7 @@ impl<V> Weighter<Box<[u8]>, Arc<Kept<V>>> for Weigher {
 impl<V> Near<V> {
     pub(super) fn new(bytes_max: usize) -> Self {
         let bytes = u64::try_from(bytes_max).unwrap_or(u64::MAX);
-        Self { map: Map::with_weighter(bytes_max / 512, bytes, Weigher) }
+        Self { map: Map::with_weighter((bytes_max / 512).min(ITEMS_ESTIMATE_MAX), bytes, Weigher) }
     }
 
     /// The value of a key, if it surely was current `max_stale` milliseconds ago.

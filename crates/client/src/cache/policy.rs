@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::bounds::{bounded, fraction};
+
 /// How to cache: how long a value counts as fresh, what may be served after that, and who loads it.
 ///
 /// Only the TTL must be chosen. The rest is set so that a popular key costs one load for each TTL, with nobody
@@ -59,7 +61,7 @@ impl Policy {
     /// Values are fresh for `ttl`, less up to a tenth: keys that were loaded together do not expire together.
     pub fn new(ttl: Duration) -> Self {
         Self {
-            ttl,
+            ttl: bounded(ttl),
             jitter: 0.1,
             early: 1.0,
             revalidate: Duration::ZERO,
@@ -77,7 +79,7 @@ impl Policy {
 
     /// The share of the TTL that chance may take off: 0 to 1. Default: 0.1.
     pub fn jitter(mut self, share: f64) -> Self {
-        self.jitter = share.clamp(0.0, 1.0);
+        self.jitter = fraction(share);
         self
     }
 
@@ -91,19 +93,19 @@ impl Policy {
 
     /// For so long after the TTL the old value is served while a new one is loaded in the background.
     pub fn stale_while_revalidate(mut self, window: Duration) -> Self {
-        self.revalidate = window;
+        self.revalidate = bounded(window);
         self
     }
 
     /// For so long after the TTL the old value is served if the loader fails.
     pub fn stale_if_error(mut self, window: Duration) -> Self {
-        self.on_error = window;
+        self.on_error = bounded(window);
         self
     }
 
     /// Remembers for so long that the loader found nothing. By default it is asked each time.
     pub fn absent(mut self, ttl: Duration) -> Self {
-        self.absent = Some(ttl);
+        self.absent = Some(bounded(ttl));
         self
     }
 
@@ -115,7 +117,8 @@ impl Policy {
     }
 
     /// Ties values to tags; [`Cache::invalidate_tag`](super::Cache::invalidate_tag) ends all of a tag at once.
-    /// All readers of a key must name the same tags.
+    /// All readers of a key must name the same tags. A tag belongs to one cache, unless several caches share a
+    /// [`tag_scope`](super::CacheOptions::tag_scope).
     pub fn tags<T: AsRef<str>>(mut self, tags: &[T]) -> Self {
         self.tags = tags.iter().map(|tag| tag.as_ref().into()).collect();
         self
@@ -133,9 +136,9 @@ impl Policy {
         self
     }
 
-    /// How long a call may take in all, the loader included. Default: 10 seconds.
+    /// How long a call may take in all, the loader included. Default: 10 seconds. `Duration::MAX` means no limit.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+        self.timeout = bounded(timeout);
         self
     }
 

@@ -26,7 +26,8 @@ pub trait DurableLog: Send + 'static {
     /// Records that were appended and not forgotten, in their order, and the highest number that was ever appended.
     /// Numbers go on from there, since what has one up to a forgotten one counts as done.
     fn recover(&mut self) -> io::Result<(Vec<Record>, u64)>;
-    /// Appends records; once this returns they survive a crash.
+    /// Appends records; once this returns they survive a crash. An error of the kind `WouldBlock` says that the log is
+    /// full until records are forgotten: the writes are tried again.
     fn append(&mut self, records: &[Record]) -> io::Result<()>;
     /// Records up to this number are done. It does not matter if a crash undoes that: they are applied again.
     fn forget(&mut self, through: u64) -> io::Result<()>;

@@ -5,6 +5,10 @@
 //! broker, untouched, until its record is done: brokers drop what was fetched and given back too often, and end
 //! consumers that keep messages for long. So messages are fetched by count, and places tell how many are safe to take:
 //! they rise by one, and start again from an unconfirmed one after a failure, but never leave one out.
+//!
+//! Recovery moves the old records to the end of the queue, where they get places. A queue that is full under a
+//! `max-length` policy has no room for that. Its messages stay where they are, count as the first places, and leave
+//! together once all their records are done.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -27,11 +31,14 @@ use larder_base::Rng;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::bounds::bounded;
+
 use super::queue::{DurableLog, Record};
 
 /// Messages that may be on their way in either direction.
 const WINDOW: u16 = 1000;
 const HEAD: usize = 24;
+const FULL: &str = "the queue refuses writes; is it full?";
 /// Seconds between signs of life, unless the URL has others.
 const HEARTBEAT: u16 = 10;
 const RETRY_MIN: Duration = Duration::from_millis(50);
@@ -89,6 +96,18 @@ struct Places {
     done: u64,
     /// The last place that was taken out.
     taken: u64,
+    /// So many of the first places stand for messages of earlier logs.
+    inherited: u64,
+}
+
+/// What recovery has read.
+#[derive(Default)]
+struct Recovered {
+    records: BTreeMap<u64, Vec<u8>>,
+    /// Higher than that of any message.
+    epoch: u64,
+    /// The messages of earlier logs that were left in the queue.
+    inherited: u64,
 }
 
 /// A connection that owns the queue.
@@ -104,6 +123,8 @@ enum Failure {
     Passing(String),
     /// It will not work by itself.
     Lasting(String),
+    /// The queue refuses messages until some are taken out.
+    Full,
 }
 
 type Outcome<T> = Result<T, Failure>;
@@ -141,7 +162,7 @@ impl RabbitLog {
     /// How long a write may wait for a broker that is away or hangs, before it fails. 10 seconds by default.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
-        self.patience = patience;
+        self.patience = bounded(patience);
         self
     }
 
@@ -179,6 +200,7 @@ impl RabbitLog {
                 }
                 Ok(Err(Failure::Lasting(text))) => return Err(self.broker.error(&text)),
                 Ok(Err(Failure::Passing(text))) => cause = Some(text),
+                Ok(Err(Failure::Full)) => cause = Some(FULL.to_owned()),
                 Err(_) => {}
             }
             let pause = retry.mul_f64(0.5 + rng.unit_f64() / 2.0);
@@ -192,14 +214,58 @@ impl RabbitLog {
             retry = (retry * 2).min(RETRY_MAX);
         }
     }
+
+    /// Publishes records at the next places. Tells whether the queue had room for them.
+    fn publish(&mut self, records: &[Record]) -> io::Result<bool> {
+        let (epoch, sent) = (self.places.epoch, self.places.sent);
+        let work = async |link: &Link| {
+            let places = sent + 1..;
+            let messages = places
+                .zip(records)
+                .map(|(place, (number, record))| message([epoch, place, *number], record));
+            link.offer(messages).await
+        };
+        self.handle()?.block_on(self.insist(work))
+    }
+
+    /// Takes out what is done. One attempt: the next write connects again, and the next call takes out what is left.
+    fn trim(&mut self, full: bool) -> io::Result<()> {
+        let handle = self.handle()?;
+        let end = Instant::now() + self.patience;
+        let attempt = async {
+            let link = match self.link.take() {
+                Some(link) => link,
+                None => self.broker.connect().await?,
+            };
+            if full && self.places.held.is_empty() {
+                self.places.clear(&link).await?;
+            }
+            self.places.trim(&link).await.map(|()| link)
+        };
+        let outcome = handle.block_on(async { timeout_at(end, attempt).await });
+        self.trimmed = Instant::now();
+        match outcome {
+            Ok(Ok(link)) => self.link = Some(link),
+            Ok(Err(Failure::Passing(text) | Failure::Lasting(text))) => {
+                return Err(self.broker.error(&text));
+            }
+            Ok(Err(Failure::Full)) => return Err(self.broker.error(FULL)),
+            Err(_) => return Err(self.broker.error("no answer")),
+        }
+        Ok(())
+    }
 }
 
 impl DurableLog for RabbitLog {
     fn recover(&mut self) -> io::Result<(Vec<Record>, u64)> {
-        let (records, epoch) = self.handle()?.block_on(self.insist(renew))?;
-        let held: VecDeque<_> = records.keys().copied().zip(1..).collect();
+        let Recovered { records, epoch, inherited } =
+            self.handle()?.block_on(self.insist(renew))?;
+        let held: VecDeque<_> = match records.keys().next_back() {
+            Some(newest) if inherited > 0 => [(*newest, inherited)].into(),
+            _ => records.keys().copied().zip(1..).collect(),
+        };
         let sent = held.back().map_or(0, |(_, place)| *place);
-        self.places = Places { epoch, sent, held, ..Places::default() };
+        self.places = Places { epoch, sent, held, inherited, ..Places::default() };
         // An empty queue does not know the numbers that it had. A clock is beyond all of them: they begin with it, too,
         // and rise by one a write.
         let last = records.keys().next_back().map_or(0, |number| *number).max(now());
@@ -210,15 +276,13 @@ impl DurableLog for RabbitLog {
         if records.is_empty() {
             return Ok(());
         }
-        let (epoch, sent) = (self.places.epoch, self.places.sent);
-        let work = async |link: &Link| {
-            let places = sent + 1..;
-            let messages = places
-                .zip(records)
-                .map(|(place, (number, record))| message([epoch, place, *number], record));
-            link.publish(messages).await
-        };
-        self.handle()?.block_on(self.insist(work))?;
+        if !self.publish(records)? {
+            // Only this log makes room, so waiting here cannot help.
+            if let Err(error) = self.trim(true) {
+                tracing::warn!(%error, "cannot make room in a full queue");
+            }
+            return Err(io::Error::new(io::ErrorKind::WouldBlock, self.broker.error(FULL)));
+        }
         for (number, _) in records {
             self.places.sent += 1;
             self.places.held.push_back((*number, self.places.sent));
@@ -238,26 +302,7 @@ impl DurableLog for RabbitLog {
         if waiting == 0 || (waiting < WINDOW.into() && self.trimmed.elapsed() < TRIM) {
             return Ok(());
         }
-        // One attempt: the next write connects again, and the next call takes out what is left.
-        let handle = self.handle()?;
-        let end = Instant::now() + self.patience;
-        let attempt = async {
-            let link = match self.link.take() {
-                Some(link) => link,
-                None => self.broker.connect().await?,
-            };
-            self.places.trim(&link).await.map(|()| link)
-        };
-        let outcome = handle.block_on(async { timeout_at(end, attempt).await });
-        self.trimmed = Instant::now();
-        match outcome {
-            Ok(Ok(link)) => self.link = Some(link),
-            Ok(Err(Failure::Passing(text) | Failure::Lasting(text))) => {
-                return Err(self.broker.error(&text));
-            }
-            Err(_) => return Err(self.broker.error("no answer")),
-        }
-        Ok(())
+        self.trim(false)
     }
 }
 
@@ -285,43 +330,87 @@ impl fmt::Debug for RabbitLog {
 
 /// Reads all records, and moves them to the end of the queue in their order. A crash on the way leaves some of them
 /// twice, none of them nowhere.
-async fn renew(link: &Link) -> Outcome<(BTreeMap<u64, Vec<u8>>, u64)> {
+///
+/// A mark at the end of the queue shows when all has been read, messages that the broker is still taking back from a
+/// crashed process included.
+async fn renew(link: &Link) -> Outcome<Recovered> {
     let mark = message([now(), u64::from(std::process::id()), 0], &[]);
-    link.publish([mark.clone()].into_iter()).await?;
-    let (mut records, mut epoch, mut last) = (BTreeMap::new(), now(), None);
-    while last.is_none() {
-        for found in link.fetch(WINDOW, Some(&mark)).await? {
-            let [other, _, number] = head(&found.data)?;
-            epoch = epoch.max(other + 1);
+    let mut found = Recovered { epoch: now(), ..Recovered::default() };
+    let (mut read, mut full) = (0, false);
+    while !link.offer([mark.clone()].into_iter()).await? {
+        // Messages that are fetched and not acknowledged do not count towards the limit.
+        full = true;
+        read += found.read(&link.fetch_waiting(u64::MAX).await?)?;
+        sleep(RETRY_MIN).await;
+    }
+    let mark_tag = loop {
+        let messages = link.fetch(WINDOW, Some(&mark)).await?;
+        read += found.read(&messages)?;
+        if let Some(last) = messages.last().filter(|last| last.data == mark) {
+            break last.delivery_tag;
+        }
+    };
+    if full && !found.records.is_empty() {
+        found.inherited = read - 1;
+        answer(link.channel.basic_ack(mark_tag, BasicAckOptions { multiple: false })).await?;
+        link.give_back(mark_tag - 1).await?;
+        return Ok(found);
+    }
+    // If the copies fill the queue, the next attempt finds it full.
+    let copies = (1..).zip(&found.records);
+    let copies = copies.map(|(at, (number, record))| message([found.epoch, at, *number], record));
+    link.publish(copies).await?;
+    link.done(Some(mark_tag)).await?;
+    Ok(found)
+}
+
+impl Recovered {
+    /// Takes over the records of some messages, and returns how many messages they were.
+    fn read(&mut self, messages: &[Delivery]) -> Outcome<u64> {
+        for message in messages {
+            let [epoch, _, number] = head(&message.data)?;
+            self.epoch = self.epoch.max(epoch + 1);
             if number > 0 {
-                records.insert(number, found.data.get(HEAD..).unwrap_or_default().to_vec());
-            }
-            if found.data == mark {
-                last = Some(found.delivery_tag);
+                self.records.insert(number, message.data.get(HEAD..).unwrap_or_default().to_vec());
             }
         }
+        Ok(u64::try_from(messages.len()).unwrap_or(u64::MAX))
     }
-    let copies = (1..).zip(&records);
-    link.publish(copies.map(|(place, (number, record))| message([epoch, place, *number], record)))
-        .await?;
-    link.done(last).await?;
-    Ok((records, epoch))
 }
 
 impl Places {
-    /// Takes out what is done. Messages of earlier logs among it have copies, or were never confirmed.
+    /// Empties the queue once all records are done. Parts of refused batches have no place, and could keep it full.
+    async fn clear(&mut self, link: &Link) -> Outcome<()> {
+        loop {
+            let found = link.fetch_waiting(u64::MAX).await?;
+            let Some(last) = found.last() else { break };
+            found.iter().try_for_each(|delivery| self.head(delivery).map(|_| ()))?;
+            link.done(Some(last.delivery_tag)).await?;
+        }
+        self.taken = self.done;
+        Ok(())
+    }
+
+    /// The epoch and place of a message that this log may take out.
+    fn head(&self, delivery: &Delivery) -> Outcome<(u64, u64)> {
+        let [epoch, place, _] = head(&delivery.data)?;
+        if epoch > self.epoch {
+            return Err(Failure::Lasting("another process has opened the queue meanwhile".into()));
+        }
+        Ok((epoch, place))
+    }
+
+    /// Takes out what is done. Messages of earlier logs among it have copies, were never confirmed, or are inherited
+    /// and done.
     async fn trim(&mut self, link: &Link) -> Outcome<()> {
         while self.taken < self.done {
-            let count = (self.done - self.taken).min(WINDOW.into()).min(link.length().await?);
-            let Some(count) = u16::try_from(count).ok().filter(|count| *count > 0) else { break };
-            let found = link.fetch(count, None).await?;
+            let found = link.fetch_waiting(self.done - self.taken).await?;
+            if found.is_empty() {
+                break;
+            }
             let (mut good, mut beyond) = (None, None);
             for delivery in &found {
-                let [epoch, place, _] = head(&delivery.data)?;
-                if epoch > self.epoch {
-                    let text = "another process has opened the queue meanwhile";
-                    return Err(Failure::Lasting(text.to_owned()));
-                }
+                let (epoch, place) = self.head(delivery)?;
                 if epoch == self.epoch && place > self.done {
                     // The queue was emptied.
                     self.taken = place - 1;
@@ -330,13 +419,14 @@ impl Places {
                 }
                 if epoch == self.epoch {
                     self.taken = place;
+                } else if self.taken < self.inherited {
+                    self.taken += 1;
                 }
                 good = Some(delivery.delivery_tag);
             }
             link.done(good).await?;
             if let Some(tag) = beyond {
-                let options = BasicNackOptions { multiple: true, requeue: true };
-                answer(link.channel.basic_nack(tag, options)).await?;
+                link.give_back(tag).await?;
                 break;
             }
         }
@@ -377,6 +467,14 @@ impl fmt::Display for Broker {
 }
 
 impl Link {
+    /// As [`Link::publish`], and tells whether the queue had room for all.
+    async fn offer(&self, messages: impl Iterator<Item = Vec<u8>>) -> Outcome<bool> {
+        match self.publish(messages).await {
+            Err(Failure::Full) => Ok(false),
+            outcome => outcome.map(|()| true),
+        }
+    }
+
     /// Returns once all are durable.
     async fn publish(&self, mut messages: impl Iterator<Item = Vec<u8>>) -> Outcome<()> {
         loop {
@@ -399,11 +497,7 @@ impl Link {
             for confirm in confirms {
                 match answer(confirm).await? {
                     Confirmation::Ack(None) => {}
-                    Confirmation::Nack(_) => {
-                        return Err(Failure::Passing(
-                            "the queue refuses writes; is it full?".into(),
-                        ));
-                    }
+                    Confirmation::Nack(_) => return Err(Failure::Full),
                     Confirmation::Ack(Some(_)) | Confirmation::NotRequested => {
                         return Err(Failure::Passing("the queue has gone".into()));
                     }
@@ -417,6 +511,14 @@ impl Link {
         let options = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::default() };
         let queue = self.channel.queue_declare(self.queue.clone(), options, FieldTable::default());
         Ok(answer(queue).await?.message_count().into())
+    }
+
+    /// The first messages of the queue, as far as they wait there now: `max` and a window at most.
+    async fn fetch_waiting(&self, max: u64) -> Outcome<Vec<Delivery>> {
+        match u16::try_from(max.min(self.length().await?)).unwrap_or(WINDOW).min(WINDOW) {
+            0 => Ok(Vec::new()),
+            count => self.fetch(count, None).await,
+        }
     }
 
     /// The first messages of the queue: so many, or up to `last`.
@@ -444,6 +546,12 @@ impl Link {
         }
         answer(self.channel.basic_cancel(consumer.tag(), BasicCancelOptions::default())).await?;
         Ok(found)
+    }
+
+    /// Returns everything fetched up to this message to the queue.
+    async fn give_back(&self, tag: u64) -> Outcome<()> {
+        let options = BasicNackOptions { multiple: true, requeue: true };
+        answer(self.channel.basic_nack(tag, options)).await
     }
 
     /// Everything fetched up to this message may go.

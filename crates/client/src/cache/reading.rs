@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::command::{Command, cmd};
+use crate::command::Command;
 use crate::config::ReadFrom;
 use crate::error::Result;
 use crate::replicas::clock;
 use crate::value::Value;
 
-use super::entry::{Entry, FAILED, Kind, TagStamp, millis, now, unpack};
+use super::entry::{Entry, FAILED, Kind, TagStamp, millis, name_hash, now, unpack};
 use super::near::Kept;
 use super::policy::Policy;
 use super::tracking::{Guard, Tracker};
@@ -22,10 +22,10 @@ pub(super) struct Seen<V> {
     pub(super) worth: Worth,
     pub(super) lease: Lease,
     /// There is an entry, whatever it is worth: a lease goes into it, and not into a new one.
-    pub(super) there: bool,
+    there: bool,
     /// The end of its freshness, by which a lease knows that nobody has stored another one.
-    pub(super) fresh_until: u64,
-    /// The server did not answer, or holds something that is not ours.
+    fresh_until: u64,
+    /// The server did not answer, has missed an invalidation, or holds something that is not ours.
     pub(super) unusable: bool,
 }
 
@@ -52,6 +52,11 @@ pub(super) enum Lease {
 }
 
 impl<V> Seen<V> {
+    /// The end of the entry's freshness, if there is an entry.
+    pub(super) fn entry(&self) -> Option<u64> {
+        self.there.then_some(self.fresh_until)
+    }
+
     fn nothing(there: bool, unusable: bool) -> Self {
         Self {
             found: None,
@@ -75,6 +80,9 @@ impl<V: Cached> Cache<V> {
     /// Reads an entry. `exact` asks the primary, whatever the policy allows.
     pub(super) async fn look(&self, key: &[u8], policy: &Policy, exact: bool) -> Seen<V> {
         let shared = &*self.shared;
+        if shared.is_invalidated(key, policy) {
+            return Seen::nothing(true, true);
+        }
         let answer = match policy.near {
             Some(max_stale) => self.ask_tracked(key, policy, millis(max_stale)).await,
             None => None,
@@ -83,9 +91,12 @@ impl<V: Cached> Cache<V> {
             Some(answer) => answer,
             None => self.ask(key, policy, exact).await,
         };
-        let bytes = match answer.entry.and_then(|value| value.into::<Option<Bytes>>()) {
-            Ok(Some(bytes)) => bytes,
-            Ok(None) => return Seen::nothing(false, false),
+        let stamps: Result<Vec<Option<u64>>> =
+            answer.stamps.into_iter().map(|stamp| stamp?.into()).collect();
+        let entry = answer.entry.and_then(|value| value.into::<Option<Bytes>>());
+        let (bytes, stamps) = match entry.and_then(|entry| Ok((entry, stamps?))) {
+            Ok((Some(bytes), stamps)) => (bytes, stamps),
+            Ok((None, _)) => return Seen::nothing(false, false),
             Err(error) => {
                 tracing::debug!(%error, "cannot read an entry");
                 shared.counters.store_errors.add(1);
@@ -100,14 +111,9 @@ impl<V: Cached> Cache<V> {
             );
             return Seen::nothing(true, true);
         };
-        let stamps = answer.stamps.into_iter().map(|stamp| stamp.ok()?.into::<u64>().ok());
-        let tags: Vec<Option<TagStamp>> = policy
-            .tags
-            .iter()
-            .zip(stamps)
-            .map(|(tag, stamp)| Some((tag_hash(tag), stamp?)))
-            .collect();
-        let current = tags.iter().all(|tag| tag.is_some_and(|tag| entry.tags.contains(&tag)));
+        let current = policy.tags.iter().zip(stamps).all(|(tag, stamp)| {
+            stamp.is_some_and(|stamp| entry.tags.contains(&(name_hash(tag), stamp)))
+        });
         let mut seen = self.judge(&entry, policy, current).await;
         self.keep(key, policy, &mut seen, answer.guards, bytes.len());
         seen
@@ -124,21 +130,27 @@ impl<V: Cached> Cache<V> {
             .chain(tags)
             .map(|key| Command::read("GET", key).read_from(from.clone()))
             .collect();
-        let mut replies = self.shared.store.read(&commands).await.into_iter();
+        let store = &self.shared.store;
+        let mut replies = store.run_all(&commands, store.patience).await.into_iter();
         let entry = replies.next().unwrap_or(Ok(Value::Null));
         Answer { entry, stamps: replies.collect(), guards: Vec::new() }
     }
 
     /// The same with the server watching. Nothing if it does not, now.
     async fn ask_tracked(&self, key: &[u8], policy: &Policy, max_stale: u64) -> Option<Answer> {
-        let client = &self.shared.store.client;
-        let patience = self.shared.store.patience;
-        let tracker = client.inner.tracker.get_or_init(Tracker::new);
-        let (entry, guard) = tracker.get(client, key, max_stale, patience).await?;
+        let store = &self.shared.store;
+        let tracker = store.client.inner.tracker.get_or_init(Tracker::new);
+        let get = |key: Vec<u8>| async move {
+            // The usual way finds out when a failing primary is back, without waiting for it at every call.
+            if store.is_failing(&key) {
+                return None;
+            }
+            tracker.get(&store.client, &key, max_stale, store.patience).await
+        };
+        let (entry, guard) = get(key.to_vec()).await?;
         let (mut stamps, mut guards) = (Vec::new(), vec![guard]);
         for tag in policy.tags.iter() {
-            let (stamp, guard) =
-                tracker.get(client, &self.shared.tag_key(tag), max_stale, patience).await?;
+            let (stamp, guard) = get(self.shared.tag_key(tag)).await?;
             stamps.push(stamp);
             guards.push(guard);
         }
@@ -203,9 +215,10 @@ impl<V: Cached> Cache<V> {
             Kind::Chunked => self.shared.store.gather(&entry.body).await?,
             _ => entry.body.clone(),
         };
-        let text = unpack(entry.head.packing, body);
-        let value =
-            text.and_then(|text| serde_json::from_slice(&text).map_err(|error| error.to_string()));
+        let (format, compression) = (entry.head.packing >> 4, entry.head.packing & 0xf);
+        let value = unpack(compression, body).and_then(|bytes| {
+            self.shared.encoding.decode(format, &bytes).map_err(|error| error.to_string())
+        });
         match value {
             Ok(value) => Some(value),
             Err(cause) => {
@@ -243,18 +256,29 @@ impl<V: Cached> Cache<V> {
 }
 
 impl<V> Shared<V> {
-    /// The stamps of the policy's tags before a load. A tag without one gets a new one, which was never used.
+    /// Whether an invalidation of the key, or of one of the policy's tags, has yet to reach its server.
+    #[inline]
+    pub(super) fn is_invalidated(&self, key: &[u8], policy: &Policy) -> bool {
+        let backlog = &self.store.client.inner.backlog;
+        backlog.is_used()
+            && (backlog.holds(key) || policy.tags.iter().any(|it| backlog.holds(&self.tag_key(it))))
+    }
+
+    /// The stamps of the policy's tags, from their primaries. A tag without one gets a new one, which was never used.
     pub(super) async fn stamps(&self, policy: &Policy) -> Result<Vec<TagStamp>> {
         let mut stamps = Vec::new();
         for tag in policy.tags.iter() {
             let key = self.tag_key(tag);
-            let mut stamp: Option<u64> = self.store.client.get(&key).await?;
-            while stamp.is_none() {
-                let set = cmd("SET").key(&key).arg(self.new_stamp()).arg("NX");
-                self.store.client.query::<()>(set).await?;
-                stamp = self.store.client.get(&key).await?;
-            }
-            stamps.extend(stamp.map(|stamp| (tag_hash(tag), stamp)));
+            let get = Command::read("GET", &key).read_from(ReadFrom::Primary);
+            let stamp = loop {
+                if let Some(stamp) = self.store.run(&get).await?.into::<Option<u64>>()? {
+                    break stamp;
+                }
+                self.store
+                    .run(&Command::write("SET", &key).arg(self.new_stamp()).arg("NX"))
+                    .await?;
+            };
+            stamps.push((name_hash(tag), stamp));
         }
         Ok(stamps)
     }
@@ -264,13 +288,6 @@ impl<V> Shared<V> {
         // Positive as a signed number, which is how servers and scripts read it.
         self.store.client.inner.random() >> 1
     }
-}
-
-/// The same in all processes, whatever their version of the standard library: FNV-1a.
-fn tag_hash(tag: &str) -> u64 {
-    tag.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
 }
 
 #[expect(clippy::cast_precision_loss, reason = "times lie far below 2^53")]

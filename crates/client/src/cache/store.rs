@@ -1,8 +1,8 @@
-//! The cache's way to the server: reads, atomic changes, and a pause after failures, so that an application whose
-//! cache is down does not wait for it at every call.
+//! The cache's way to the servers: reads and atomic changes. A primary that fails is left alone for a while, so that an
+//! application does not wait for it at every call.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use larder_base::Slot;
@@ -11,32 +11,34 @@ use tokio::time::{Instant, timeout};
 use crate::client::Client;
 use crate::command::{Command, cmd};
 use crate::error::{Error, Result};
+use crate::join::join_all;
 use crate::node::Node;
 use crate::replicas::clock;
 use crate::value::Value;
 
+use super::breaker::Breakers;
 use super::change::{Change, Changed, Step};
 use super::entry::HEAD;
 
-/// Failures in a row after which the server is left alone for a while.
-const FAILURES_MAX: u32 = 3;
-/// How long, in milliseconds; then one call tries again.
-const PAUSE: u64 = 1000;
 /// For how long, in milliseconds, a server that refused Larder's commands is not asked for them again. It may be replaced.
 const LEASELESS: u64 = 600_000;
+/// The slowest transfer that is waited for, in bytes per millisecond: a large value gets more time than the patience.
+const BYTES_PER_MILLI: usize = 2048;
 
 /// Access to the entries of a cache.
 pub(super) struct Store {
     pub(super) client: Client,
     /// How long one step may take.
     pub(super) patience: Duration,
-    failures: AtomicU32,
-    /// No call is made before this moment of `clock`.
-    paused_until: AtomicU64,
+    breakers: Breakers,
+    /// Stands for the address of a slot whose primary is not known.
+    unknown: Arc<str>,
     /// Whether to use nothing but `WATCH`.
     only_watch: bool,
     /// The server refuses scripts: `WATCH` does the same in more steps.
     scriptless: AtomicBool,
+    /// A missing right has been logged.
+    warned: AtomicBool,
 }
 
 impl Store {
@@ -44,51 +46,77 @@ impl Store {
         Self {
             client,
             patience,
-            failures: AtomicU32::new(0),
-            paused_until: AtomicU64::new(0),
+            breakers: Breakers::default(),
+            unknown: "the cache server".into(),
             only_watch: !scripts,
             scriptless: AtomicBool::new(false),
+            warned: AtomicBool::new(false),
         }
     }
 
-    /// Sends commands together, and gives up on none but those that fail.
-    pub(super) async fn read(&self, commands: &[Command]) -> Vec<Result<Value>> {
-        if let Err(error) = self.admit() {
-            return commands.iter().map(|_| Err(error.clone())).collect();
+    /// How long a step may take that transfers so many bytes.
+    pub(super) fn patience_for(&self, bytes: usize) -> Duration {
+        let millis = u32::try_from(bytes / BYTES_PER_MILLI).unwrap_or(u32::MAX);
+        self.patience + Duration::from_millis(millis.into())
+    }
+
+    pub(super) async fn run(&self, command: &Command) -> Result<Value> {
+        self.run_within(command, self.patience).await
+    }
+
+    /// Sends commands together. Each succeeds or fails by itself.
+    pub(super) async fn run_all(
+        &self,
+        commands: &[Command],
+        limit: Duration,
+    ) -> Vec<Result<Value>> {
+        match commands {
+            [command] => vec![self.run_within(command, limit).await],
+            _ => join_all(commands.iter().map(|command| self.run_within(command, limit))).await,
         }
-        let replies = match commands {
-            [command] => vec![self.run(command).await],
-            _ => {
-                let deadline = Instant::now() + self.patience;
-                self.client.run_all_until(commands, deadline, self.patience).await
-            }
-        };
-        self.note(replies.iter().find_map(|reply| reply.as_ref().err()));
-        replies
+    }
+
+    async fn run_within(&self, command: &Command, limit: Duration) -> Result<Value> {
+        let address = self.admit(command.slot())?;
+        let reply = self.client.run_until(command, Instant::now() + limit, limit).await;
+        self.note(&address, reply.as_ref().err());
+        reply
     }
 
     /// Changes an entry by the rules of [`Change`].
     pub(super) async fn change(&self, key: &[u8], change: &Change<'_>) -> Result<Changed> {
-        self.admit()?;
-        let changed = timeout(self.patience, self.try_change(key, change)).await;
+        let address = self.admit(Some(Slot::of_key(key)))?;
+        let limit = self.patience_for(change.bytes());
+        let changed = timeout(limit, self.try_change(key, change, limit)).await;
         let changed = changed.unwrap_or_else(|_| {
-            let address = "the cache server".into();
-            Err(Error::Timeout { address, timeout: self.patience, cause: None })
+            Err(Error::Timeout { address: address.clone(), timeout: limit, cause: None })
         });
-        self.note(changed.as_ref().err());
+        self.note(&address, changed.as_ref().err());
         changed
     }
 
-    async fn try_change(&self, key: &[u8], change: &Change<'_>) -> Result<Changed> {
+    /// Whether the last call to the primary of a key failed.
+    pub(super) fn is_failing(&self, key: &[u8]) -> bool {
+        self.breakers.is_failing(&self.address(Some(Slot::of_key(key))))
+    }
+
+    async fn try_change(
+        &self,
+        key: &[u8],
+        change: &Change<'_>,
+        limit: Duration,
+    ) -> Result<Changed> {
         if self.only_watch {
-            return self.change_watched(key, change).await;
+            return self.change_watched(key, change, limit).await;
         }
         let (request, arguments) = change.request();
-        if let Some(changed) = self.change_by_command(key, request.command, &arguments).await? {
+        let command = || Command::write(request.command, key).args(&arguments).timeout(limit);
+        if let Some(changed) = self.change_by_command(key, command).await? {
             return Ok(changed);
         }
         if !self.scriptless.load(Ordering::Relaxed) {
-            match changed(request.script.run(&self.client, &[key], &arguments).await) {
+            match changed(request.script.run_within(&self.client, &[key], &arguments, limit).await)
+            {
                 Err(error) if is_lacking(&error) => {
                     tracing::info!(%error, "the server runs no scripts: using WATCH");
                     self.scriptless.store(true, Ordering::Relaxed);
@@ -96,23 +124,21 @@ impl Store {
                 outcome => return outcome,
             }
         }
-        self.change_watched(key, change).await
+        self.change_watched(key, change, limit).await
     }
 
     /// The same by Larder's own command; nothing where the key's server has none. A cluster may have both kinds.
     async fn change_by_command(
         &self,
         key: &[u8],
-        name: &'static str,
-        arguments: &[Vec<u8>],
+        command: impl FnOnce() -> Command,
     ) -> Result<Option<Changed>> {
         let slot = Some(Slot::of_key(key));
         let refused_until = |node: Arc<Node>| node.leaseless_until.load(Ordering::Relaxed);
         if self.server(slot).is_some_and(|node| refused_until(node) > clock()) {
             return Ok(None);
         }
-        let command = Command::write(name, key).args(arguments);
-        match changed(self.client.query(command).await) {
+        match changed(self.client.query(command()).await) {
             Err(error) if is_lacking(&error) => {
                 // A redirect may have changed the map. Where it changed nothing (ASK), a server is spared its commands
                 // for a while, and runs scripts.
@@ -133,11 +159,16 @@ impl Store {
     }
 
     /// The same by plain commands. A change by others in between begins it anew.
-    async fn change_watched(&self, key: &[u8], change: &Change<'_>) -> Result<Changed> {
-        let deadline = Instant::now() + self.patience;
+    async fn change_watched(
+        &self,
+        key: &[u8],
+        change: &Change<'_>,
+        limit: Duration,
+    ) -> Result<Changed> {
+        let deadline = Instant::now() + limit;
         if let Change::Take { entry, ttl, .. } = change {
             // Nearly always there is no entry, and no connection of its own is needed.
-            if self.set_new(key, entry, *ttl).await? {
+            if self.client.query(set_new(key, entry, *ttl).timeout(limit)).await? {
                 return Ok(Changed::Yes);
             }
         }
@@ -168,7 +199,7 @@ impl Store {
                     commands
                 }
             };
-            if let Some(replies) = watched.commit(&commands).await? {
+            if let Some(replies) = watched.commit_within(&commands, limit).await? {
                 replies.into_iter().try_for_each(Value::into::<()>)?;
                 return Ok(Changed::Yes);
             }
@@ -178,61 +209,49 @@ impl Store {
         }
     }
 
-    /// Creates an entry where there is no key.
-    pub(super) async fn set_new(&self, key: &[u8], entry: &[u8], ttl: u64) -> Result<bool> {
-        let set = Command::write("SET", key).arg(entry).arg("NX").arg("PX").arg(ttl);
-        self.run(&set).await?.into()
+    fn address(&self, slot: Option<Slot>) -> Arc<str> {
+        let map = self.client.inner.topology.load();
+        map.shard(slot, 0).map_or(&self.unknown, |shard| &shard.primary.address).clone()
     }
 
-    async fn run(&self, command: &Command) -> Result<Value> {
-        self.client.run_until(command, Instant::now() + self.patience, self.patience).await
-    }
-
-    /// Refuses calls during a pause; at its end one is let through first.
-    fn admit(&self) -> Result<()> {
-        let until = self.paused_until.load(Ordering::Relaxed);
-        if until == 0 {
-            return Ok(());
+    /// The address of a slot's primary, unless that is being left alone.
+    fn admit(&self, slot: Option<Slot>) -> Result<Arc<str>> {
+        let address = self.address(slot);
+        if self.breakers.admit(&address, clock) {
+            return Ok(address);
         }
-        let now = clock();
-        let probe = now >= until
-            && self
-                .paused_until
-                .compare_exchange(until, now + PAUSE, Ordering::Relaxed, Ordering::Relaxed)
-                .is_ok();
-        if probe { Ok(()) } else { Err(Error::usage("the cache is left alone after failures")) }
+        Err(Error::connect(&address, "it is left alone for a second after repeated failures"))
     }
 
-    /// Counts failures to reach the server; its refusals are none.
-    fn note(&self, error: Option<&Error>) {
-        let unreachable = matches!(
-            error,
+    /// Counts failures to reach a primary; its refusals are none.
+    fn note(&self, address: &Arc<str>, error: Option<&Error>) {
+        let server = &**address;
+        match error {
             Some(
-                Error::Connect { .. }
-                    | Error::Login { .. }
-                    | Error::Disconnected { .. }
-                    | Error::Timeout { .. }
-                    | Error::Protocol { .. }
-                    | Error::Overloaded { .. }
-            )
-        );
-        if !unreachable {
-            if self.failures.load(Ordering::Relaxed) > 0 {
-                self.failures.store(0, Ordering::Relaxed);
-                self.paused_until.store(0, Ordering::Relaxed);
+                error @ (Error::Connect { .. }
+                | Error::Login { .. }
+                | Error::Disconnected { .. }
+                | Error::Timeout { .. }
+                | Error::Protocol { .. }
+                | Error::Overloaded { .. }),
+            ) => {
+                if self.breakers.failed(address, clock()) {
+                    tracing::warn!(%error, server, "unreachable: its keys go to the loader");
+                }
             }
-            return;
-        }
-        let failures = self.failures.fetch_add(1, Ordering::Relaxed).saturating_add(1);
-        if failures >= FAILURES_MAX {
-            self.paused_until.store(clock() + PAUSE, Ordering::Relaxed);
-            if let Some(error) = error
-                && failures == FAILURES_MAX
+            Some(error)
+                if error.has_code("NOPERM") && !self.warned.swap(true, Ordering::Relaxed) =>
             {
-                tracing::warn!(%error, "the cache cannot be reached: loading without it");
+                tracing::warn!(%error, server, "the user lacks a right that the cache needs");
             }
+            _ => self.breakers.answered(address),
         }
     }
+}
+
+/// Creates an entry where there is no key.
+pub(super) fn set_new(key: &[u8], entry: &[u8], ttl: u64) -> Command {
+    Command::write("SET", key).arg(entry).arg("NX").arg("PX").arg(ttl)
 }
 
 /// Reads the reply of a script or command.
@@ -246,10 +265,11 @@ fn changed(reply: Result<i64>) -> Result<Changed> {
     }
 }
 
-/// The server does not know the command, or this user must not run it.
+/// The server does not know the command, or this user must not run it. A forbidden key says nothing about that.
 fn is_lacking(error: &Error) -> bool {
     let Error::Server(refusal) = error else { return false };
-    refusal.code() == "NOPERM" || refusal.text().contains("unknown command")
+    (refusal.code() == "NOPERM" && !refusal.text().contains("to access"))
+        || refusal.text().contains("unknown command")
 }
 
 /// A TTL in milliseconds, at least one.

@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use crate::client::{Client, Inner};
 use crate::command::{Command, cmd};
 use crate::connection::{Connection, Event, OnEvent};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::node::{Node, Purpose};
 use crate::replicas::clock;
 use crate::value::Value;
@@ -39,6 +39,8 @@ pub(crate) struct Tracker {
 struct Groups {
     changes: Box<[AtomicU32]>,
     hasher: RandomState,
+    /// A refusal to track has been logged.
+    warned: AtomicBool,
 }
 
 /// The state of a tracked connection to one node.
@@ -95,6 +97,7 @@ impl Tracker {
         let groups = Groups {
             changes: (0..GROUPS).map(|_| AtomicU32::new(0)).collect(),
             hasher: RandomState::new(),
+            warned: AtomicBool::new(false),
         };
         Self {
             groups: Arc::new(groups),
@@ -125,7 +128,10 @@ impl Tracker {
         let deadline = Instant::now() + patience;
         let commands = [&cmd("CLIENT").arg("CACHING").arg("YES"), &Command::read("GET", key)];
         let reply = line.connection.send_all(&commands, deadline).ok()?.await.ok()?;
-        let value = match reply.into_iter().nth(1)? {
+        let mut replies = reply.into_iter();
+        // After a refused CLIENT CACHING the server does not watch the key.
+        replies.next()?.into::<()>().ok()?;
+        let value = match replies.next()? {
             // Redirects are followed by the usual way.
             Value::Error(refusal) if ["MOVED", "ASK"].contains(&refusal.code()) => return None,
             value => value.into::<Value>(),
@@ -193,9 +199,9 @@ impl Groups {
 /// Opens a tracked connection and proves it alive until it fails.
 async fn serve(client: Weak<Inner>, node: Arc<Node>, groups: Arc<Groups>) {
     let life = Arc::new(Life(AtomicU64::new(clock())));
-    let ending = life.clone();
+    let (ending, noticed) = (life.clone(), groups.clone());
     let on_event: OnEvent = Box::new(move |event| match event {
-        Event::Push(items) => groups.notice(&items),
+        Event::Push(items) => noticed.notice(&items),
         Event::Closed(_) => ending.0.store(0, Ordering::Release),
     });
     let track = cmd("CLIENT").arg("TRACKING").arg("ON").arg("OPTIN");
@@ -211,7 +217,13 @@ async fn serve(client: Weak<Inner>, node: Arc<Node>, groups: Arc<Groups>) {
             }
             beat(&client, &line).await
         }
-        Err(error) => error.to_string(),
+        Err(error) => {
+            if matches!(error, Error::Login { .. }) && !groups.warned.swap(true, Ordering::Relaxed)
+            {
+                tracing::warn!(%error, "the near cache is off: it needs CLIENT TRACKING");
+            }
+            error.to_string()
+        }
     };
     life.0.store(0, Ordering::Release);
     if let Some(inner) = client.upgrade()

@@ -1,26 +1,34 @@
 //! Writes that are acknowledged once they are safe in a log, and reach the database later, in batches.
 
-use std::collections::{BTreeMap, HashMap};
+mod drain;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::error::Error as StdError;
-use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::loading::{loader_error, panic_message};
+use super::codec::Encoding;
 use super::policy::Policy;
 use super::queue::{DurableLog, Record};
+use super::storing::panicked;
 use super::{Cache, CacheError, Cached};
 
 /// Appends that may wait for the disk.
 const APPENDS: usize = 4096;
-const RETRY_MIN: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(10);
-/// How long an idle queue rests before it looks around.
-const IDLE: Duration = Duration::from_secs(1);
+/// The mean pause before a write tries a full log again.
+const FULL_PAUSE: Duration = Duration::from_millis(100);
+/// A record has the format of its value in the upper eight bits of the key's length.
+const FORMAT_SHIFT: u32 = 56;
+
+type AnyError = Box<dyn StdError + Send + Sync>;
+type Handled = Pin<Box<dyn Future<Output = Result<(), AnyError>> + Send>>;
+type DeadLetterHandler<V> = Arc<dyn Fn(Change<V>, CacheError) -> Handled + Send + Sync>;
 
 /// A write on its way to the database.
 #[derive(Debug)]
@@ -37,6 +45,32 @@ pub struct Change<V> {
 impl<V> Clone for Change<V> {
     fn clone(&self) -> Self {
         Self { key: self.key.clone(), value: self.value.clone(), version: self.version }
+    }
+}
+
+/// The error by which `save` says that the database will never accept one of the rows, for instance because it violates
+/// a constraint. That row goes to the [dead-letter handler](WriteBehind::on_dead_letter). Every other error is taken
+/// for an outage, and no row is given up for it.
+#[derive(Debug)]
+pub struct Refused(AnyError);
+
+impl Refused {
+    /// Marks the database's error as permanent. Return it from `save` as it is, in a `Box<dyn Error + Send + Sync>`, or
+    /// as the `source` of an error of your own.
+    pub fn new(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self(error.into())
+    }
+}
+
+impl fmt::Display for Refused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl StdError for Refused {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        Some(&*self.0)
     }
 }
 
@@ -93,6 +127,11 @@ struct Shared<V> {
     log: mpsc::Sender<Order>,
     /// Serialises numbering and the order in which records enter the log.
     last: tokio::sync::Mutex<(u64, u64)>,
+    dead_letters: Mutex<Option<DeadLetterHandler<V>>>,
+    /// The last error of `save`, while writes that have failed are waiting.
+    failure: Mutex<Option<Arc<dyn StdError + Send + Sync>>>,
+    /// The error of a dead letter that no `flush` has reported yet.
+    unreported: Mutex<Option<CacheError>>,
 }
 
 /// Writes that the database does not have yet: for each key the last one.
@@ -116,6 +155,14 @@ struct State<V> {
 enum Order {
     Append(Record, oneshot::Sender<io::Result<()>>),
     Forget(u64),
+}
+
+impl<V> State<V> {
+    /// The change with this number, if it is safe in the log and waits for the database.
+    fn waiting(&self, number: u64) -> Option<(u64, Change<V>)> {
+        let (own, change) = self.by_key.get(self.by_number.get(&number)?)?;
+        (*own == number).then(|| (number, change.clone()))
+    }
 }
 
 impl<V> Pending<V> {
@@ -158,27 +205,48 @@ impl<V> Pending<V> {
         self.moved.notify_waiters();
     }
 
-    /// The oldest changes.
-    fn batch(&self, max: usize) -> Vec<(u64, Change<V>)> {
+    /// The oldest changes, other than those that are set aside.
+    fn batch(&self, max: usize, aside: &HashSet<u64>) -> Vec<(u64, Change<V>)> {
         let state = self.state.lock();
-        let ready = state.by_number.iter().filter_map(|(number, key)| {
-            let (own, change) = state.by_key.get(key)?;
-            (own == number).then(|| (*number, change.clone()))
-        });
-        ready.take(max).collect()
+        let numbers = state.by_number.keys().filter(|number| !aside.contains(number));
+        numbers.filter_map(|number| state.waiting(*number)).take(max).collect()
+    }
+
+    /// The changes with these numbers, as far as no newer ones have replaced them.
+    fn changes(&self, numbers: &[u64]) -> Vec<(u64, Change<V>)> {
+        let state = self.state.lock();
+        numbers.iter().filter_map(|number| state.waiting(*number)).collect()
+    }
+
+    /// Whether a change waits for the database, and no later write of its key is under way.
+    fn is_latest(&self, number: u64) -> bool {
+        let state = self.state.lock();
+        let mut from_it = state.by_number.range(number..);
+        let Some((_, key)) = from_it.next().filter(|(first, _)| **first == number) else {
+            return false;
+        };
+        from_it.all(|(_, other)| other != key)
+    }
+
+    /// Gives up a change that the database refuses.
+    fn discard(&self, number: u64) {
+        let mut state = self.state.lock();
+        if let Some(key) = state.by_number.remove(&number) {
+            state.by_key.remove(&key);
+        }
+        drop(state);
+        self.moved.notify_waiters();
     }
 
     /// Notes that the database has these, unless newer ones have come. They are served from here until the cache
-    /// server has been told, too; beyond `untold_max` the oldest are given up.
-    fn saved(&self, done: &[(u64, Change<V>)], untold_max: usize) {
+    /// server has been told, too; beyond `untold_max` the oldest are given up. Leaves in `done` those to tell.
+    fn saved(&self, done: &mut Vec<(u64, Change<V>)>, untold_max: usize) {
         let mut state = self.state.lock();
-        state.telling = 0;
-        for (number, _) in done {
-            if let Some(key) = state.by_number.remove(number) {
-                state.untold.insert(*number, key);
-                state.telling += 1;
-            }
-        }
+        done.retain(|(number, _)| {
+            let key = state.by_number.remove(number);
+            key.map(|key| state.untold.insert(*number, key)).is_some()
+        });
+        state.telling = done.len();
         while state.untold.len() > untold_max
             && let Some((_, key)) = state.untold.pop_first()
         {
@@ -217,8 +285,12 @@ impl<V> Pending<V> {
 }
 
 impl<V: Cached> WriteBehind<V> {
-    /// Opens a queue. `save` writes a batch to the database, all or nothing; it is called again until it succeeds.
-    /// Writes that a crash left in the log go first.
+    /// Opens a queue. `save` writes a batch to the database, all or nothing. Writes that a crash left in the log go
+    /// first.
+    ///
+    /// A batch that fails is tried again in halves, so a row that the database refuses does not hold up the others. Such
+    /// a row stays in the log and is tried again, unless it goes to the [dead-letter handler](Self::on_dead_letter). The
+    /// writes of one key keep their order; those of different keys may overtake each other after a failure.
     ///
     /// From now on `cache` serves waiting writes in this process even if the server has lost them.
     pub async fn open<F, E>(
@@ -252,18 +324,48 @@ impl<V: Cached> WriteBehind<V> {
         });
         let mut last = (last, 0);
         for (number, record) in records {
-            let change = decode::<V>(&record)?;
+            let change = decode(&cache.shared.encoding, &record)?;
             last.1 = change.version.max(last.1);
             pending.insert(number, change);
         }
         if cache.shared.queued.set(pending.clone()).is_err() {
             return Err(CacheError::Value("this cache has a queue already".into()));
         }
-        let last = tokio::sync::Mutex::new(last);
-        let shared = Shared { cache: cache.clone(), policy, options, pending, log: orders, last };
-        let queue = Self { shared: Arc::new(shared) };
-        tokio::spawn(drain(queue.shared.clone(), save));
-        Ok(queue)
+        let shared = Arc::new(Shared {
+            cache: cache.clone(),
+            policy,
+            options,
+            pending,
+            log: orders,
+            last: tokio::sync::Mutex::new(last),
+            dead_letters: Mutex::default(),
+            failure: Mutex::default(),
+            unreported: Mutex::default(),
+        });
+        let save = Arc::new(save);
+        let save = Box::new(move |changes| -> Handled {
+            let save = save.clone();
+            Box::pin(async move { save(changes).await.map_err(Into::into) })
+        });
+        tokio::spawn(drain::run(shared.clone(), save));
+        Ok(Self { shared })
+    }
+
+    /// Sets the handler for rows that `save` rejects with [`Refused`]. It gets the row and an error that names queue, key
+    /// and cause. Once it has succeeded, the row leaves the queue and the cache. If it fails, or after a crash, it gets
+    /// the row again.
+    pub fn on_dead_letter<F, E>(
+        &self,
+        handler: impl Fn(Change<V>, CacheError) -> F + Send + Sync + 'static,
+    ) where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<Box<dyn StdError + Send + Sync>>,
+    {
+        let handler = Arc::new(handler);
+        *self.shared.dead_letters.lock() = Some(Arc::new(move |change, error| {
+            let handler = handler.clone();
+            Box::pin(async move { handler(change, error).await.map_err(Into::into) })
+        }));
     }
 
     /// Writes a value: once this returns it survives a crash of this process and is visible in the cache.
@@ -276,13 +378,13 @@ impl<V: Cached> WriteBehind<V> {
                 break;
             }
             if timeout_at(deadline, moved).await.is_err() {
-                return Err(CacheError::Timeout(shared.policy.timeout));
+                return Err(shared.backed_up("it is full", shared.policy.timeout));
             }
         }
         // A task of its own: a caller that goes away must not leave a write half done.
         let (shared, key) = (self.shared.clone(), key.as_ref().to_vec());
-        let task = tokio::spawn(async move { shared.write(key, Arc::new(value)).await });
-        task.await.unwrap_or_else(|failure| Err(CacheError::Panicked(panic_message(failure))))
+        let task = tokio::spawn(async move { shared.write(key, Arc::new(value), deadline).await });
+        task.await.map_err(panicked)?
     }
 
     /// Writes that wait for the database.
@@ -292,6 +394,9 @@ impl<V: Cached> WriteBehind<V> {
     }
 
     /// Waits until the database has everything written so far.
+    ///
+    /// Fails with [`CacheError::Queue`] if writes still wait after `patience`, or if a write has gone to the dead-letter
+    /// handler since the last call.
     pub async fn flush(&self, patience: Duration) -> Result<(), CacheError> {
         let wait = async {
             loop {
@@ -302,37 +407,61 @@ impl<V: Cached> WriteBehind<V> {
                 moved.await;
             }
         };
-        timeout(patience, wait).await.map_err(|_| CacheError::Timeout(patience))
+        if timeout(patience, wait).await.is_err() {
+            return Err(self.shared.backed_up("it is not empty", patience));
+        }
+        self.shared.unreported.lock().take().map_or(Ok(()), Err)
     }
 }
 
 impl<V: Cached> Shared<V> {
-    async fn write(&self, key: Vec<u8>, value: Arc<V>) -> Result<(), CacheError> {
-        let dead = || CacheError::Value("the log's thread has died".into());
-        let (done, number, change) = {
+    async fn write(
+        &self,
+        key: Vec<u8>,
+        value: Arc<V>,
+        deadline: Instant,
+    ) -> Result<(), CacheError> {
+        let encoded = self.cache.shared.encoding.encode(&value)?;
+        let mut change = Change { key, value, version: 0 };
+        loop {
             let mut last = self.last.lock().await;
-            let version = super::entry::now().saturating_mul(1000).max(last.1 + 1);
-            let change = Change { key, value, version };
-            let (number, record) = (last.0 + 1, encode(&change)?);
-            let (sender, done) = oneshot::channel();
-            self.pending.reserve(number, &change.key);
-            if self.log.send(Order::Append((number, record), sender)).await.is_err() {
-                self.pending.cancel(number);
-                return Err(dead());
+            last.1 = super::entry::now().saturating_mul(1000).max(last.1 + 1);
+            change.version = last.1;
+            let Err(error) = self.append(last, &change, &encoded).await else { break };
+            // Writers come back at different times: a full log may accept a few records, but not all at once.
+            let next = Instant::now()
+                + FULL_PAUSE.mul_f64(2.0 * self.cache.shared.store.client.inner.unit());
+            if error.kind() != io::ErrorKind::WouldBlock || next > deadline {
+                return Err(file_error(&error));
             }
-            *last = (number, version);
-            (done, number, change)
-        };
-        if let Err(error) = done.await.map_err(|_| dead())?.map_err(|error| file_error(&error)) {
-            self.pending.cancel(number);
-            return Err(error);
+            sleep(next - Instant::now()).await;
         }
-        self.pending.insert(number, change.clone());
         // Safe already: readers here see it in any case, those elsewhere as soon as the server can be told.
         if let Err(error) = self.publish(&change).await {
             tracing::warn!(%error, "a queued write is not in the cache yet");
         }
         Ok(())
+    }
+
+    /// Gives a change the next number, and makes it wait for the database once it is safe in the log.
+    async fn append(
+        &self,
+        mut last: tokio::sync::MutexGuard<'_, (u64, u64)>,
+        change: &Change<V>,
+        encoded: &(u8, Vec<u8>),
+    ) -> io::Result<u64> {
+        last.0 += 1;
+        let (number, (sender, done)) = (last.0, oneshot::channel());
+        self.pending.reserve(number, &change.key);
+        // If the thread has died, the order is dropped, and `done` reports that.
+        let _ = self.log.send(Order::Append((number, encode(change, encoded)), sender)).await;
+        drop(last);
+        let outcome = done.await.unwrap_or_else(|_| Err(io::Error::other("its thread has died")));
+        match outcome {
+            Ok(()) => self.pending.insert(number, change.clone()),
+            Err(_) => self.pending.cancel(number),
+        }
+        outcome.map(|()| number)
     }
 
     async fn publish(&self, change: &Change<V>) -> Result<(), CacheError> {
@@ -342,68 +471,19 @@ impl<V: Cached> Shared<V> {
             .map(|_| ())
     }
 
-    /// Tells the cache server of writes that the database has. An entry that was evicted meanwhile, and loaded anew
-    /// from the old row, is put right, too. What cannot be told waits for the next time.
-    async fn tell(&self) {
-        for (number, change) in self.pending.untold(self.options.batch_max.max(1)) {
-            if let Err(error) = self.publish(&change).await {
-                tracing::debug!(%error, "cannot tell the cache of a written value yet");
-                return;
-            }
-            self.pending.told(number);
-        }
+    /// The error for a caller that has waited for the database in vain.
+    fn backed_up(&self, state: &str, waited: Duration) -> CacheError {
+        let cause = self.failure.lock().clone();
+        let why = if cause.is_some() { "saving failed" } else { "saving has not finished" };
+        let waiting = self.pending.len();
+        self.error(format!("{state} after {waited:?} (waiting writes: {waiting}); {why}"), cause)
     }
-}
 
-/// Gives changes to the database, oldest first.
-async fn drain<V: Cached, F, E>(
-    shared: Arc<Shared<V>>,
-    save: impl Fn(Vec<Change<V>>) -> F + Send + Sync + 'static,
-) where
-    F: Future<Output = Result<(), E>> + Send + 'static,
-    E: Into<Box<dyn StdError + Send + Sync>> + Send + 'static,
-{
-    let mut retry = RETRY_MIN;
-    loop {
-        let moved = shared.pending.moved.notified();
-        let last = shared.last.lock().await.0;
-        if shared.pending.len() == 0 {
-            // Looks up now and then whether anybody still has the queue, and whether the cache is back.
-            if timeout(IDLE, moved).await.is_err() {
-                if Arc::strong_count(&shared) == 1 {
-                    return;
-                }
-                shared.tell().await;
-                if shared.log.send(Order::Forget(shared.pending.through(last))).await.is_err() {
-                    return;
-                }
-            }
-            continue;
-        }
-        drop(moved);
-        sleep(shared.options.linger).await;
-        let batch = shared.pending.batch(shared.options.batch_max.max(1));
-        if batch.is_empty() {
-            continue;
-        }
-        let changes = batch.iter().map(|(_, change)| change.clone()).collect();
-        let saved = match tokio::spawn(save(changes)).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(loader_error(error.into())),
-            Err(failure) => Err(CacheError::Panicked(panic_message(failure))),
-        };
-        if let Err(error) = saved {
-            tracing::warn!(%error, waiting = shared.pending.len(), "the database did not take queued writes");
-            sleep(retry).await;
-            retry = (retry * 2).min(RETRY_MAX);
-            continue;
-        }
-        retry = RETRY_MIN;
-        shared.pending.saved(&batch, shared.options.pending_max);
-        shared.tell().await;
-        shared.pending.tried();
-        if shared.log.send(Order::Forget(shared.pending.through(last))).await.is_err() {
-            return;
+    fn error(&self, problem: String, cause: Option<Arc<dyn StdError + Send + Sync>>) -> CacheError {
+        CacheError::Queue {
+            queue: (*self.cache.shared.name).into(),
+            problem: problem.into(),
+            cause,
         }
     }
 }
@@ -449,24 +529,22 @@ fn serve(
     }
 }
 
-/// Version, length of the key, key, value as JSON.
-fn encode<V: Cached>(change: &Change<V>) -> Result<Vec<u8>, CacheError> {
-    let value = serde_json::to_vec(&*change.value).map_err(|error| {
-        CacheError::Value(format!("the value cannot be written: {error}").into())
-    })?;
-    let len = u64::try_from(change.key.len()).unwrap_or(u64::MAX);
-    Ok([&change.version.to_be_bytes()[..], &len.to_be_bytes(), &change.key, &value].concat())
+/// Version, format and length of the key, key, encoded value.
+fn encode<V>(change: &Change<V>, (format, value): &(u8, Vec<u8>)) -> Vec<u8> {
+    let len = u64::try_from(change.key.len()).unwrap_or(0) | u64::from(*format) << FORMAT_SHIFT;
+    [&change.version.to_be_bytes()[..], &len.to_be_bytes(), &change.key, value].concat()
 }
 
-fn decode<V: Cached>(record: &[u8]) -> Result<Change<V>, CacheError> {
+fn decode<V: Cached>(encoding: &Encoding<V>, record: &[u8]) -> Result<Change<V>, CacheError> {
     let word = |at: usize| Some(u64::from_be_bytes(record.get(at..at + 8)?.try_into().ok()?));
     let parts = || {
-        let end = usize::try_from(word(8)?).ok()?.checked_add(16)?;
-        Some((word(0)?, record.get(16..end)?, record.get(end..)?))
+        let (format, len) = (word(8)? >> FORMAT_SHIFT, word(8)? & ((1 << FORMAT_SHIFT) - 1));
+        let (key, value) = record.get(16..)?.split_at_checked(usize::try_from(len).ok()?)?;
+        Some((word(0)?, u8::try_from(format).ok()?, key, value))
     };
-    let (version, key, value) =
+    let (version, format, key, value) =
         parts().ok_or_else(|| CacheError::Value("a queued write makes no sense".into()))?;
-    let value = serde_json::from_slice(value).map_err(|error| {
+    let value = encoding.decode(format, value).map_err(|error| {
         CacheError::Value(format!("a queued write is not of this cache's type: {error}").into())
     })?;
     Ok(Change { key: key.to_vec(), value: Arc::new(value), version })

@@ -4,15 +4,17 @@ use std::error::Error as StdError;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::backlog::{Owed, Tombstone};
 use crate::command::{Command, cmd};
-use crate::error::Result as StoreResult;
 
 use super::change::{Change, Changed};
-use super::entry::{FAILED, Head, Kind, millis, now};
-use super::loading::{loader_error, panic_message};
+use super::entry::{Head, Kind, millis, now};
+use super::invalidation::Duty;
+use super::lease::Held;
+use super::loading::loader_error;
 use super::policy::Policy;
 use super::store::ttl_millis;
-use super::tracking::Tracker;
+use super::storing::panicked;
 use super::{Cache, CacheError, Cached, Fetched, Loaded};
 
 impl<V: Cached> Cache<V> {
@@ -23,7 +25,8 @@ impl<V: Cached> Cache<V> {
         policy: &Policy,
     ) -> Result<Option<Fetched<V>>, CacheError> {
         let whole = self.shared.key(key.as_ref(), 0);
-        if let Some(found) = self.near_hit(&whole, policy) {
+        let local = self.queued(key.as_ref(), policy).or_else(|| self.near_hit(&whole, policy));
+        if let Some(found) = local {
             return Ok(Some(found));
         }
         let seen = self.look(&whole, policy, false).await;
@@ -34,26 +37,26 @@ impl<V: Cached> Cache<V> {
     /// before is served or stored, wherever it was loaded. (Near caches and replicas follow within the bounds that
     /// their readers chose.)
     ///
-    /// A plain `DEL name:key` by any other program does the same.
+    /// A plain `DEL name:key` by any other program does the same; [copies](super::CacheOptions::copy_ttl) follow it
+    /// within a second.
+    ///
+    /// After an error the client repeats the invalidation in the background, and until that succeeds it does not serve
+    /// the key from the cache. Other processes may serve the old value meanwhile. The same holds for all other methods
+    /// that end or replace values.
     pub async fn invalidate(&self, key: impl AsRef<[u8]>) -> Result<(), CacheError> {
         self.invalidate_all(&[key]).await
     }
 
     /// As [`Cache::invalidate`], for several keys at once.
     pub async fn invalidate_all<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<(), CacheError> {
-        if keys.is_empty() {
-            return Ok(());
-        }
+        let duty = self.duty(keys, None);
         // The first copy goes first: the others are loaded from it.
-        let firsts: Vec<Vec<u8>> =
-            keys.iter().map(|key| self.shared.key(key.as_ref(), 0)).collect();
+        let firsts: Vec<_> = keys.iter().map(|key| self.shared.key(key.as_ref(), 0)).collect();
         self.delete(&firsts).await?;
-        let copies = (1..self.shared.copies)
-            .flat_map(|copy| keys.iter().map(move |key| self.shared.key(key.as_ref(), copy)));
-        let copies: Vec<Vec<u8>> = copies.collect();
-        if !copies.is_empty() {
-            self.delete(&copies).await?;
-        }
+        let copies: Vec<_> =
+            keys.iter().flat_map(|key| self.shared.copy_keys(key.as_ref())).collect();
+        self.delete(&copies).await?;
+        duty.done();
         Ok(())
     }
 
@@ -65,23 +68,25 @@ impl<V: Cached> Cache<V> {
         version: u64,
         remember: Duration,
     ) -> Result<(), CacheError> {
-        let whole = self.shared.key(key.as_ref(), 0);
-        let mut stone = Vec::new();
-        Head { version, ..Head::new(Kind::Buried) }.encode(&mut stone);
-        let bury = Change::Bury { entry: &stone, ttl: ttl_millis(remember) };
-        self.shared.store.change(&whole, &bury).await?;
-        self.forget(&whole);
-        let copies: Vec<_> =
-            (1..self.shared.copies).map(|copy| self.shared.key(key.as_ref(), copy)).collect();
-        if copies.is_empty() { Ok(()) } else { self.delete(&copies).await }
+        let (key, tombstone) = (key.as_ref(), Tombstone { version, ttl: ttl_millis(remember) });
+        let duty = self.duty(&[key], Some(tombstone));
+        self.shared.store.bury(&self.shared.key(key, 0), tombstone).await?;
+        self.delete(&self.shared.copy_keys(key)).await?;
+        duty.done();
+        Ok(())
     }
 
-    /// Ends everything that bears a tag, at once.
+    /// Ends everything that bears a tag, at once: in this cache, and in all that share its
+    /// [`tag_scope`](super::CacheOptions::tag_scope).
     pub async fn invalidate_tag(&self, tag: &str) -> Result<(), CacheError> {
-        let key = self.shared.tag_key(tag);
+        let (store, key) = (&self.shared.store, self.shared.tag_key(tag));
+        // A tag without a stamp matches no entry, so a deletion repeats this.
+        let owed = Owed { prefix: self.shared.tag_key(""), delete: true, ..Owed::default() };
+        let duty = Duty::keys(&store.client, vec![(key.clone(), owed)]);
         let set = Command::write("SET", &key).arg(self.shared.new_stamp()).repeatable();
-        self.shared.store.client.run(&set).await?;
-        self.forget(&key);
+        store.client.run(&set).await?;
+        store.forget(&key);
+        duty.done();
         Ok(())
     }
 
@@ -104,24 +109,24 @@ impl<V: Cached> Cache<V> {
         version: u64,
         policy: &Policy,
     ) -> Result<bool, CacheError> {
+        // If the new value is not stored, the old one must at least go.
+        let duty = self.duty(&[key], Some(Tombstone { version, ttl: ttl_millis(policy.ttl) }));
         let whole = self.shared.key(key, 0);
+        let encoded = self.encode(&Loaded { value: Some(value), version, ttl: None }, policy)?;
         let stamps = self.shared.stamps(policy).await?;
-        let loaded = Loaded { value: Some(value), version, ttl: None };
-        let (entry, ttl) = self.entry(&loaded, policy, stamps, Duration::ZERO).await?;
+        let (entry, ttl) = self.entry(encoded, policy, stamps, Duration::ZERO).await?;
         let changed = self.shared.store.change(&whole, &Change::Put { entry: &entry, ttl }).await?;
         self.forget(&whole);
-        let copies: Vec<_> =
-            (1..self.shared.copies).map(|copy| self.shared.key(key, copy)).collect();
-        if !copies.is_empty() {
-            self.delete(&copies).await?;
-        }
+        self.delete(&self.shared.copy_keys(key)).await?;
+        duty.done();
         Ok(changed == Changed::Yes)
     }
 
     /// Writes to the database by `write`, then to the cache. While the write is under way nothing is cached for this
     /// key; if this process dies in the middle, the next reader loads what the database has.
     ///
-    /// If the cache server cannot be told beforehand, nothing is written. If `write` fails, the key is invalidated.
+    /// If the value cannot be cached or the cache server cannot be told beforehand, nothing is written. If `write` fails,
+    /// the key is invalidated.
     pub async fn write_through<F, E>(
         &self,
         key: impl AsRef<[u8]>,
@@ -133,90 +138,75 @@ impl<V: Cached> Cache<V> {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<Box<dyn StdError + Send + Sync>> + Send + 'static,
     {
-        let whole = self.shared.key(key.as_ref(), 0);
+        let (store, key, value) = (&self.shared.store, key.as_ref(), Arc::new(value));
+        let loaded = Loaded { value: Some(value.clone()), version: 0, ttl: None };
+        let encoded = self.encode(&loaded, policy)?;
         let stamps = self.shared.stamps(policy).await?;
-        let token = self.shared.store.client.inner.random().clamp(1, FAILED - 1);
-        let guard = policy.timeout.saturating_mul(2);
-        let mut entry = Vec::new();
-        let until = now().saturating_add(millis(guard));
-        Head { lease: token, lease_until: until, ..Head::new(Kind::Loading) }.encode(&mut entry);
-        // Takes the place of everything, leases of loaders included.
-        let reserve =
-            Command::write("SET", &whole).arg(entry).arg("PX").arg(ttl_millis(guard)).repeatable();
-        self.shared.store.client.run(&reserve).await?;
-        self.forget(&whole);
+        let whole = self.shared.key(key, 0);
+        let lease = Held { key: &whole, token: store.token() };
+        self.reserve(lease, policy.timeout * 2).await?;
 
-        let value = Arc::new(value);
-        let written = value.clone();
-        let task = tokio::spawn(async move { write(written).await.map_err(Into::into) });
-        let outcome = match tokio::time::timeout(policy.timeout, task).await {
-            Ok(Ok(Ok(()))) => Ok(()),
-            Ok(Ok(Err(error))) => Err(loader_error(error)),
-            Ok(Err(failure)) => Err(CacheError::Panicked(panic_message(failure))),
-            // The write may still happen: the reservation stays until it runs out.
-            Err(_) => return Err(CacheError::Timeout(policy.timeout)),
-        };
-        let loaded = Loaded { value: Some(value), version: 0, ttl: None };
-        let stored = match &outcome {
-            Ok(()) => self.fill(&whole, &loaded, policy, stamps, token).await,
-            Err(_) => Ok(false),
-        };
-        // Another write came in between, and nobody knows which one the database has last.
-        if !matches!(stored, Ok(true)) || self.shared.copies > 1 {
-            let keep_first = matches!(stored, Ok(true));
-            let keys: Vec<_> = (u32::from(keep_first)..self.shared.copies.max(1))
-                .map(|copy| self.shared.key(key.as_ref(), copy))
-                .collect();
-            self.delete(&keys).await?;
+        let task = tokio::spawn(async move { write(value).await.map_err(Into::into) });
+        // After a timeout the write may still happen: the reservation stays until it runs out.
+        let written = tokio::time::timeout(policy.timeout, task).await;
+        let written = written.map_err(|_| CacheError::Timeout(policy.timeout))?;
+        let outcome = written.map_err(panicked).and_then(|done| done.map_err(loader_error));
+        let duty = self.duty(&[key], None);
+        let stored = outcome.is_ok()
+            && match self.entry(encoded, policy, stamps, Duration::ZERO).await {
+                Ok((entry, ttl)) => {
+                    matches!(store.fill(lease, &entry, ttl).await, Ok(Changed::Yes))
+                }
+                Err(_) => false,
+            };
+        // Another write may have come in between, and nobody knows which one the database has last.
+        if !stored {
+            self.delete(std::slice::from_ref(&whole)).await?;
         }
         self.forget(&whole);
+        self.delete(&self.shared.copy_keys(key)).await?;
+        duty.done();
         outcome
     }
 
-    async fn fill(
-        &self,
-        key: &[u8],
-        loaded: &Loaded<V>,
-        policy: &Policy,
-        stamps: Vec<super::entry::TagStamp>,
-        token: u64,
-    ) -> Result<bool, CacheError> {
-        let (entry, ttl) = self.entry(loaded, policy, stamps, Duration::ZERO).await?;
-        let changed =
-            self.shared.store.change(key, &Change::Fill { entry: &entry, token, ttl }).await?;
-        Ok(changed == Changed::Yes)
+    /// Puts a lease in the place of whatever a key holds, leases of loaders included.
+    async fn reserve(&self, lease: Held<'_>, time: Duration) -> Result<(), CacheError> {
+        let (mut entry, lease_until) = (Vec::new(), now() + millis(time));
+        Head { lease: lease.token, lease_until, ..Head::new(Kind::Loading) }.encode(&mut entry);
+        let set = Command::write("SET", lease.key).arg(entry).arg("PX").arg(ttl_millis(time));
+        self.shared.store.client.run(&set.repeatable()).await?;
+        self.forget(lease.key);
+        Ok(())
     }
 
-    /// Deletes entries, leases included.
-    pub(super) async fn delete(&self, keys: &[Vec<u8>]) -> Result<(), CacheError> {
-        let split = Command::split("DEL", crate::routing::Join::Sum);
-        let deleted: StoreResult<()> =
-            self.shared.store.client.run(&split.args(keys).repeatable()).await.map(|_| ());
-        for key in keys {
-            self.forget(key);
-        }
-        Ok(deleted?)
+    /// The duty to end these keys and their copies: by a tombstone, or else by deletion.
+    fn duty(&self, keys: &[impl AsRef<[u8]>], tombstone: Option<Tombstone>) -> Duty<'_> {
+        let shared = &*self.shared;
+        let owed = keys.iter().map(AsRef::as_ref).map(|key| {
+            let (prefix, copies) = (shared.key(b"", 0), shared.copy_keys(key));
+            let owed = Owed { prefix, delete: tombstone.is_none(), tombstone, copies, serial: 0 };
+            (shared.key(key, 0), owed)
+        });
+        Duty::keys(&shared.store.client, owed.collect())
+    }
+
+    async fn delete(&self, keys: &[Vec<u8>]) -> Result<(), CacheError> {
+        keys.iter().for_each(|key| self.shared.near.remove(key));
+        Ok(self.shared.store.delete(keys).await?)
     }
 
     /// What this process changed it does not serve from its own memory any more.
     fn forget(&self, key: &[u8]) {
-        let tracker = self.shared.store.client.inner.tracker.get();
-        if let Some(tracker) = tracker {
-            Tracker::forget(tracker, key);
-        }
+        self.shared.store.forget(key);
         self.shared.near.remove(key);
     }
 
     /// Deletes all entries of this cache, page by page. Loads that are under way meanwhile may store theirs.
     pub async fn clear(&self) -> Result<(), CacheError> {
-        let pattern: String =
-            self.shared.name.chars().flat_map(escaped).chain([':', '*']).collect();
-        let mut keys = Vec::new();
-        self.shared.store.client.scan(&pattern, |page| keys.extend(page)).await?;
-        for page in keys.chunks(500) {
-            let page: Vec<Vec<u8>> = page.iter().map(|key| key.to_vec()).collect();
-            self.delete(&page).await?;
-        }
+        let (store, prefix) = (&self.shared.store, self.shared.key(b"", 0));
+        let duty = Duty::prefix(&store.client, prefix.clone());
+        store.sweep(&prefix, |_| true).await?;
+        duty.done();
         Ok(())
     }
 
@@ -225,10 +215,4 @@ impl<V: Cached> Cache<V> {
         let key = self.shared.key(key.as_ref(), 0);
         Ok(self.shared.store.client.query::<bool>(cmd("EXISTS").arg(key)).await?)
     }
-}
-
-/// A letter of a name as it stands in a pattern.
-fn escaped(letter: char) -> impl Iterator<Item = char> {
-    let special = ['*', '?', '[', ']', '\\'].contains(&letter);
-    special.then_some('\\').into_iter().chain([letter])
 }

@@ -1,0 +1,165 @@
+//! Invalidations on the server, and their repetition in the background after a failure. Knows no value types.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use larder_base::Slot;
+
+use crate::backlog::{Owed, Slots, Tombstone};
+use crate::client::{Client, Inner};
+use crate::command::Command;
+use crate::error::Result;
+use crate::join::join_all;
+use crate::routing::Join;
+
+use super::change::Change;
+use super::entry::{Head, Kind};
+use super::store::Store;
+
+/// The pause between two tries of a failed invalidation.
+const RETRY: Duration = Duration::from_millis(250);
+/// Keys that are sent together.
+const PAGE: usize = 256;
+
+/// An invalidation that is under way. Unless it is marked as done, it goes to the backlog: after an error, and also if
+/// the caller drops the future.
+#[must_use]
+pub(super) struct Duty<'c> {
+    client: &'c Client,
+    keys: Vec<(Vec<u8>, Owed)>,
+    /// Stands for all keys that begin with it.
+    prefix: Option<Vec<u8>>,
+}
+
+impl<'c> Duty<'c> {
+    pub(super) fn keys(client: &'c Client, keys: Vec<(Vec<u8>, Owed)>) -> Self {
+        Self { client, keys, prefix: None }
+    }
+
+    pub(super) fn prefix(client: &'c Client, prefix: Vec<u8>) -> Self {
+        Self { client, keys: Vec::new(), prefix: Some(prefix) }
+    }
+
+    pub(super) fn done(mut self) {
+        (self.keys, self.prefix) = (Vec::new(), None);
+    }
+}
+
+impl Drop for Duty<'_> {
+    fn drop(&mut self) {
+        if self.keys.is_empty() && self.prefix.is_none() {
+            return;
+        }
+        let inner = &self.client.inner;
+        self.keys.drain(..).for_each(|(key, owed)| inner.backlog.add(key, owed));
+        if let Some(prefix) = &self.prefix {
+            inner.backlog.add_all(prefix);
+        }
+        if let Ok(runtime) = tokio::runtime::Handle::try_current()
+            && !inner.backlog.attended.swap(true, Ordering::Relaxed)
+        {
+            runtime.spawn(attend(Arc::downgrade(inner)));
+        }
+    }
+}
+
+/// Repeats failed invalidations for as long as the client lives.
+async fn attend(client: Weak<Inner>) {
+    loop {
+        tokio::time::sleep(RETRY).await;
+        let Some(inner) = client.upgrade() else { return };
+        if inner.backlog.is_used() {
+            let patience = inner.config.timeout;
+            Store::new(Client { inner }, true, patience).repeat_backlog().await;
+        }
+    }
+}
+
+impl Store {
+    /// Deletes entries, leases included.
+    pub(super) async fn delete(&self, keys: &[impl AsRef<[u8]>]) -> Result<()> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let delete = Command::split("DEL", Join::Sum).args(keys.iter().map(AsRef::as_ref));
+        let deleted = self.client.run(&delete.repeatable()).await;
+        keys.iter().for_each(|key| self.forget(key.as_ref()));
+        deleted.map(|_| ())
+    }
+
+    /// Replaces a value that is older than the tombstone.
+    pub(super) async fn bury(&self, key: &[u8], tombstone: Tombstone) -> Result<()> {
+        let mut entry = Vec::new();
+        Head { version: tombstone.version, ..Head::new(Kind::Buried) }.encode(&mut entry);
+        let buried = self.change(key, &Change::Bury { entry: &entry, ttl: tombstone.ttl }).await;
+        self.forget(key);
+        buried.map(|_| ())
+    }
+
+    /// Deletes the keys that begin with `prefix`, in the slots that `chosen` accepts.
+    pub(super) async fn sweep(&self, prefix: &[u8], chosen: impl Fn(Slot) -> bool) -> Result<()> {
+        let pattern: String =
+            String::from_utf8_lossy(prefix).chars().flat_map(escaped).chain(['*']).collect();
+        let mut keys = Vec::new();
+        let visit = |page: Vec<bytes::Bytes>| {
+            keys.extend(page.into_iter().filter(|key| chosen(Slot::of_key(key))));
+        };
+        self.client.scan(&pattern, visit).await?;
+        for page in keys.chunks(PAGE) {
+            self.delete(page).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends the near caches' entries for a key that this process has changed, without waiting for the server's notice.
+    pub(super) fn forget(&self, key: &[u8]) {
+        if let Some(tracker) = self.client.inner.tracker.get() {
+            tracker.forget(key);
+        }
+    }
+
+    /// Tries everything in the backlog once.
+    async fn repeat_backlog(&self) {
+        let backlog = &self.client.inner.backlog;
+        let (mut after, mut failed) = (None::<Vec<u8>>, false);
+        loop {
+            let mut page = backlog.page(after.as_deref(), PAGE);
+            let outcomes = join_all(page.iter().map(|(key, owed)| self.repeat(key, owed))).await;
+            failed |= outcomes.iter().any(Result::is_err);
+            let Some((last, _)) = page.pop() else { break };
+            after = Some(last);
+        }
+        // A sweep scans every primary, which is wasted while one of them is away.
+        if !failed {
+            for (prefix, slots) in backlog.slots() {
+                self.repeat_slots(&prefix, &slots).await;
+            }
+        }
+    }
+
+    async fn repeat(&self, key: &[u8], owed: &Owed) -> Result<()> {
+        if owed.delete {
+            self.run(&Command::write("DEL", key).repeatable()).await?;
+            self.forget(key);
+        }
+        if let Some(tombstone) = owed.tombstone {
+            self.bury(key, tombstone).await?;
+        }
+        self.client.inner.backlog.settle(key, owed);
+        Ok(())
+    }
+
+    async fn repeat_slots(&self, prefix: &[u8], slots: &Slots) {
+        match self.sweep(prefix, |slot| slots.contains_key(&slot)).await {
+            Ok(()) => self.client.inner.backlog.settle_slots(prefix, slots),
+            Err(error) => tracing::debug!(%error, "cannot repeat invalidations yet"),
+        }
+    }
+}
+
+/// A letter of a name as it stands in a pattern.
+fn escaped(letter: char) -> impl Iterator<Item = char> {
+    let special = ['*', '?', '[', ']', '\\'].contains(&letter);
+    special.then_some('\\').into_iter().chain([letter])
+}
