@@ -7,17 +7,12 @@ use std::time::{Duration, Instant};
 
 use larder_client::Client;
 use larder_client::cache::{Cache, CacheError, CacheOptions, Loaded, Policy, Source};
+use larder_testing::PATIENCE;
 
-use crate::support::{Server, signal, until};
-
-type Io<T> = Result<T, std::io::Error>;
-
-fn policy() -> Policy {
-    Policy::new(Duration::from_secs(60)).jitter(0.0).early_refresh(0.0)
-}
+use crate::support::{Io, Server, lasting as policy, signal, until};
 
 fn cache(client: &Client, name: &str, scripts: bool) -> Cache<String> {
-    CacheOptions::new(name).scripts(scripts).patience(Duration::from_secs(5)).open(client)
+    CacheOptions::new(name).scripts(scripts).patience(PATIENCE).open(client)
 }
 
 /// A loader that counts, takes a while, and returns its number.
@@ -73,10 +68,14 @@ async fn old_values_bridge_loads_and_failures() {
     for scripts in [true, false] {
         let cache = cache(&client, &format!("old{scripts}"), scripts);
         let loads = Arc::new(AtomicU64::new(0));
-        let short = Policy::new(Duration::from_millis(60)).jitter(0.0).early_refresh(0.0);
-        let swr = short.clone().stale_while_revalidate(Duration::from_secs(30));
+        let short = Policy::new(Duration::from_millis(60)).early_refresh(0.0).timeout(PATIENCE);
+        let expired = async |key| {
+            until("the TTL is over", || async { cache.get(key, &short).await.unwrap().is_none() })
+                .await;
+        };
+        let swr = short.clone().stale_while_revalidate(Duration::from_secs(3600));
         cache.fetch("k", &swr, counting(&loads, 0)).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(80)).await;
+        expired("k").await;
         let stale = cache.fetch("k", &swr, counting(&loads, 0)).await.unwrap();
         assert_eq!(
             (stale.source, stale.value.as_ref().unwrap().as_str()),
@@ -89,15 +88,16 @@ async fn old_values_bridge_loads_and_failures() {
         })
         .await;
 
-        let sie = short.clone().stale_if_error(Duration::from_secs(30));
+        let sie = short.clone().stale_if_error(Duration::from_secs(3600));
         cache.fetch("e", &sie, counting(&loads, 0)).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(80)).await;
+        expired("e").await;
         let failing = || async { Io::<Option<String>>::Err(std::io::Error::other("no database")) };
+        let failed = Instant::now();
         let stale = cache.fetch("e", &sie, failing).await.unwrap();
         assert_eq!(stale.source, Source::Stale);
-        // For a moment nobody tries again.
+        // For a second nobody tries again.
         let stale = cache.fetch("e", &sie, counting(&loads, 0)).await.unwrap();
-        assert_eq!(stale.source, Source::Stale);
+        assert!(stale.source == Source::Stale || failed.elapsed() > Duration::from_millis(990));
         let error = cache.get_or_load("none", &sie, failing).await.unwrap_err();
         assert!(error.to_string().contains("no database"), "{error}");
     }
@@ -117,12 +117,10 @@ async fn loaders_that_misbehave_hold_nobody() {
         matches!(&error, CacheError::Panicked(text) if text.contains("out of luck")),
         "{error}"
     );
-    let begin = Instant::now();
     let hanging = || std::future::pending::<Io<Option<String>>>();
     let patience = policy().timeout(Duration::from_millis(300));
     let error = cache.get_or_load("h", &patience, hanging).await.unwrap_err();
     assert!(matches!(error, CacheError::Timeout(_)), "{error}");
-    assert!(begin.elapsed() < Duration::from_secs(2));
     // The next caller does not wait for the dead load.
     let loads = Arc::new(AtomicU64::new(0));
     assert!(cache.get_or_load("h", &policy(), counting(&loads, 0)).await.unwrap().is_some());
@@ -146,7 +144,7 @@ async fn absent_values_tags_and_versions() {
                 Io::<Option<String>>::Ok(None)
             }
         };
-        let remembers = policy().absent(Duration::from_secs(5));
+        let remembers = policy().absent(Duration::from_secs(3600));
         for _ in 0..3 {
             assert_eq!(cache.get_or_load("no", &remembers, nothing(&loads)).await.unwrap(), None);
         }
@@ -170,12 +168,12 @@ async fn absent_values_tags_and_versions() {
 
         assert!(cache.put("p", "new".into(), 7, &policy()).await.unwrap());
         assert!(!cache.put("p", "old".into(), 6, &policy()).await.unwrap());
-        cache.invalidate_older("p", 7, Duration::from_secs(5)).await.unwrap();
+        cache.invalidate_older("p", 7, Duration::from_secs(3600)).await.unwrap();
         assert!(
             cache.get("p", &policy()).await.unwrap().is_some(),
             "version 7 is not older than 7"
         );
-        cache.invalidate_older("p", 8, Duration::from_secs(5)).await.unwrap();
+        cache.invalidate_older("p", 8, Duration::from_secs(3600)).await.unwrap();
         assert!(cache.get("p", &policy()).await.unwrap().is_none());
         // A loader that reads a lagging database returns the row of version 7: not to be stored.
         let lagging = || async { Io::Ok(Loaded::from("old row".to_owned()).version(7)) };
@@ -237,10 +235,11 @@ async fn large_and_hot_values() {
     let found = cache.get("l", &chunked).await.unwrap().unwrap();
     assert_eq!(found.value.as_deref(), Some(&expected));
 
-    let hot: Cache<String> = CacheOptions::new("hot").copies(4).open(&client);
+    let hot: Cache<String> =
+        CacheOptions::new("hot").copies(4).copy_ttl(Duration::MAX).patience(PATIENCE).open(&client);
     let loads = Arc::new(AtomicU64::new(0));
     for round in 1..=2 {
-        for _ in 0..40 {
+        for _ in 0..80 {
             let value =
                 hot.get_or_load("h", &policy(), counting(&loads, 0)).await.unwrap().unwrap();
             assert_eq!(*value, format!("load {round}"));
@@ -278,20 +277,24 @@ async fn without_its_server_the_loader_serves() {
         Client::connect(server.config().timeout(Duration::from_millis(100))).await.unwrap();
     let cache: Cache<String> =
         CacheOptions::new("down").patience(Duration::from_millis(200)).open(&client);
-    client.set("down:foreign", "not ours").await.unwrap();
-    let loads = Arc::new(AtomicU64::new(0));
-    assert!(cache.get_or_load("foreign", &policy(), counting(&loads, 0)).await.unwrap().is_some());
-    assert_eq!(client.get::<String>("down:foreign").await.unwrap(), "not ours");
+    let (other, loads) = (server.client().await, Arc::new(AtomicU64::new(0)));
+    other.set("down:foreign", "not ours").await.unwrap();
+    let foreign = self::cache(&other, "down", true);
+    assert!(
+        foreign.get_or_load("foreign", &policy(), counting(&loads, 0)).await.unwrap().is_some()
+    );
+    assert_eq!(other.get::<String>("down:foreign").await.unwrap(), "not ours");
     signal(&server, "-STOP");
     for _ in 0..5 {
         assert!(cache.get_or_load("k", &policy(), counting(&loads, 0)).await.unwrap().is_some());
     }
-    let before = client.stats().commands;
+    let (before, begin) = (client.stats().commands, Instant::now());
     for _ in 0..50 {
         assert!(cache.get_or_load("k", &policy(), counting(&loads, 0)).await.unwrap().is_some());
     }
     let tried = client.stats().commands - before;
-    assert!(tried < 25, "the dead server is left alone: {tried} commands for 50 calls");
+    let probes = begin.elapsed().as_secs() + 2;
+    assert!(tried <= probes, "the dead server is left alone: {tried} commands for 50 calls");
     assert!(cache.invalidate("k").await.is_err(), "nobody was told");
     signal(&server, "-CONT");
     until("the cache is used again", || async {

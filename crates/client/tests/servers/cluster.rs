@@ -1,14 +1,16 @@
-//! A real cluster of six redis-servers. Takes half a minute, so it is started by name:
-//! `cargo test -p larder-client --test servers -- --ignored`.
+//! A real cluster of six servers, whose slots move and one of whose primaries is killed. `ENDURE` makes it longer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use larder_client::{Client, Config, Notice, ReadFrom, Script, cmd};
+use larder_testing::{PATIENCE, Peer};
 
+use crate::endure::amount;
 use crate::near::Watchers;
 use crate::support::{Cluster, Server, until};
+use crate::{logins, wait};
 
 /// Counters that many tasks raise while the cluster suffers: no acknowledged step may be lost, no reply mixed up.
 struct Load {
@@ -20,14 +22,15 @@ struct Load {
 impl Load {
     fn start(client: &Client) -> Self {
         let (stop, steps) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let tasks = (0..32_u64)
+        let tasks = (0..amount(8, 32))
             .map(|task| {
                 let (client, stop, steps) = (client.clone(), stop.clone(), steps.clone());
                 tokio::spawn(async move {
                     let (mut done, mut failed) = (0, 0);
                     while !stop.load(Ordering::Relaxed) {
-                        // Many keys, so that some lie in the slots that move.
-                        let key = format!("load:{task}:{}", done % 20);
+                        // Every other key lies in slot 0, which moves.
+                        let tag = if done % 2 == 0 { "{06S}" } else { "" };
+                        let key = format!("load:{tag}{task}:{}", done % 20);
                         let value = format!("{task}:{done}");
                         match client.set(&key, &value).await {
                             Ok(()) => {
@@ -51,6 +54,12 @@ impl Load {
         Self { tasks, stop, steps }
     }
 
+    /// Waits until a hundred more writes are acknowledged.
+    async fn goes_on(&self) {
+        let before = self.steps.load(Ordering::Relaxed);
+        until("writes go on", || async { self.steps.load(Ordering::Relaxed) > before + 100 }).await;
+    }
+
     async fn end(self) -> (u64, u64) {
         self.stop.store(true, Ordering::Relaxed);
         let mut sum = (0, 0);
@@ -63,11 +72,20 @@ impl Load {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "starts a cluster"]
 async fn a_cluster_that_changes() {
     let mut cluster = Cluster::start();
-    let client = Client::connect(cluster.config().timeout(Duration::from_secs(2))).await.unwrap();
+    let linked = |server: &Server| {
+        let role = server.cli(&["role"]);
+        role.starts_with("master") || role.lines().any(|line| line == "connected")
+    };
+    until("all replicas are in sync", || async { cluster.servers.iter().all(linked) }).await;
+    let replicas = || cluster.servers[0].cli(&["cluster", "nodes"]).matches(" slave ").count();
+    until("the seed knows all replicas", || async { replicas() == 3 }).await;
+    // Without periodic refreshes this client learns of every change by a redirect or an error.
+    let client = Client::connect(cluster.config().refresh(Duration::MAX)).await.unwrap();
     over_all_slots(&client).await;
+    logins::rights_in_a_cluster(&cluster).await;
+    wait::in_a_cluster(&cluster).await;
     slot_on_its_way(&cluster, &client).await;
     moving_slots(&cluster, &client).await;
     killed_primary(&mut cluster, &client).await;
@@ -99,10 +117,9 @@ async fn over_all_slots(client: &Client) {
         Some(Notice::Message { channel: "other".into(), payload: "x".into() })
     );
 
-    let bound = Duration::from_secs(5);
     let before = client.stats().replica_reads;
     until("a replica is known to be fresh enough", || async {
-        let read = cmd("GET").key("key:100").read_from(ReadFrom::replicas(bound));
+        let read = cmd("GET").key("key:100").read_from(ReadFrom::replicas(PATIENCE));
         assert_eq!(client.query::<u64>(read).await.unwrap(), 100);
         client.stats().replica_reads > before
     })
@@ -132,6 +149,12 @@ async fn slot_on_its_way(cluster: &Cluster, client: &Client) {
         server.cli(&["cluster", "setslot", &slot, "node", &id(to)]);
     }
     assert_eq!(client.get::<i64>("wanderer").await.unwrap(), 1);
+    // redis-cli refuses to reshard before all nodes agree.
+    let agree = || {
+        let slots = |server: &Server| server.cli(&["cluster", "slots"]).lines().count();
+        cluster.servers.iter().all(|server| slots(server) == slots(to))
+    };
+    until("all nodes know the new owner", || async { agree() }).await;
 }
 
 /// Slots full of keys wander while the load goes on.
@@ -142,8 +165,10 @@ async fn moving_slots(cluster: &Cluster, client: &Client) {
     let id = |server: &Server| server.cli(&["cluster", "myid"]).trim().to_owned();
     let (from, to) = (id(&cluster.servers[0]), id(&cluster.servers[1]));
     let address = cluster.servers[0].address();
+    let (moved, slots) = (client.stats().moved, amount(10, 400).to_string());
+    load.goes_on().await;
     let reshard = tokio::task::spawn_blocking(move || {
-        let mut command = std::process::Command::new("redis-cli");
+        let mut command = std::process::Command::new(Peer::Redis70.tool("redis-cli"));
         command.args([
             "--cluster",
             "reshard",
@@ -153,26 +178,30 @@ async fn moving_slots(cluster: &Cluster, client: &Client) {
             "--cluster-to",
             &to,
         ]);
-        command.args(["--cluster-slots", "400", "--cluster-yes"]).output().unwrap()
+        command.args(["--cluster-slots", &slots, "--cluster-yes"]).output().unwrap()
     });
     let output = reshard.await.unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    let near_hits = watchers.end().await;
-    assert!(near_hits > 100, "{near_hits} near hits prove nothing");
+    load.goes_on().await;
+    let near_hits = || watchers.hits.load(Ordering::Relaxed);
+    let before = near_hits();
+    until("the near cache is in use", || async { near_hits() > before + 100 }).await;
+    watchers.end().await;
     let (done, failed) = load.end().await;
-    println!(
-        "reshard: {near_hits} near hits, {done} writes, {failed} failed, {:?}",
-        client.stats()
-    );
+    println!("reshard: {done} writes, {failed} failed, {:?}", client.stats());
     assert_eq!(failed, 0, "moving slots is no failure");
-    assert!(client.stats().moved > 0, "nobody met a slot that had moved");
+    assert!(client.stats().moved > moved, "nobody met a slot that had moved");
 }
 
 async fn killed_primary(cluster: &mut Cluster, client: &Client) {
     let load = Load::start(client);
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    load.goes_on().await;
     cluster.servers[0].kill();
+    for server in &cluster.servers[1..] {
+        // However long the election takes, the replica's data must not count as too old.
+        server.cli(&["config", "set", "cluster-replica-validity-factor", "0"]);
+        server.cli(&["config", "set", "cluster-node-timeout", "1500"]);
+    }
     let killed = Instant::now();
     until("all keys can be written again", || async {
         let keys: Vec<String> = (0..64).map(|n| format!("after:{n}")).collect();
@@ -181,16 +210,14 @@ async fn killed_primary(cluster: &mut Cluster, client: &Client) {
     })
     .await;
     println!("written everywhere {:?} after the kill", killed.elapsed());
-    let before = load.steps.load(Ordering::Relaxed);
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(load.steps.load(Ordering::Relaxed) > before);
+    load.goes_on().await;
     let (done, failed) = load.end().await;
     println!("kill -9: {done} writes, {failed} failed, {:?}", client.stats());
 }
 
 #[tokio::test]
 async fn a_primary_and_its_replica() {
-    let primary = Server::start(&[]);
+    let primary = Server::start(&["--repl-diskless-sync-delay", "0"]);
     let mut replica = Server::start(&[
         "--replicaof",
         "127.0.0.1",
@@ -199,7 +226,8 @@ async fn a_primary_and_its_replica() {
         "0",
     ]);
     let url = format!("redis://{},{}", replica.address(), primary.address());
-    let config = Config::new(&url).unwrap().refresh(Duration::from_millis(200));
+    let config = Config::new(&url).unwrap().timeout(PATIENCE).connect_timeout(PATIENCE);
+    let config = config.refresh(Duration::from_millis(200));
     let client = Client::connect(config.read_from(ReadFrom::replicas(Duration::from_secs(2))))
         .await
         .unwrap();

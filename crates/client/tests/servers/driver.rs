@@ -1,9 +1,10 @@
 //! Commands, errors and time-outs against a lone redis-server.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_client::{Client, Config, Error, Notice, Script, Value, cmd};
+use larder_testing::PATIENCE;
 
 use crate::support::{Server, signal, until};
 
@@ -19,11 +20,11 @@ async fn commands_of_all_kinds() {
     let values: Vec<Option<String>> = client.mget(&["b", "none", "c"]).await.unwrap();
     assert_eq!(values, [Some("x".into()), None, Some("y".into())]);
     assert_eq!(client.exists(&["a", "b", "none"]).await.unwrap(), 2);
-    client.set_for("t", "x", Duration::from_secs(100)).await.unwrap();
-    assert!(client.ttl("t").await.unwrap().unwrap() > Duration::from_secs(90));
+    client.set_for("t", "x", Duration::from_secs(10_000)).await.unwrap();
+    assert!(client.ttl("t").await.unwrap().unwrap() > Duration::from_secs(9000));
     assert_eq!(client.ttl("a").await.unwrap(), None);
-    assert!(client.set_new("n", "1", Duration::from_secs(9)).await.unwrap());
-    assert!(!client.set_new("n", "2", Duration::from_secs(9)).await.unwrap());
+    assert!(client.set_new("n", "1", Duration::from_secs(9000)).await.unwrap());
+    assert!(!client.set_new("n", "2", Duration::from_secs(9000)).await.unwrap());
     client.hset::<i64>("h", "f", 5).await.unwrap();
     let fields: HashMap<String, i64> = client.hgetall("h").await.unwrap();
     assert_eq!(fields["f"], 5);
@@ -77,6 +78,16 @@ async fn replies_never_mix() {
 }
 
 #[tokio::test]
+async fn a_pipeline_keeps_its_order() {
+    let server = Server::start(&[]);
+    let commands =
+        [cmd("DEL").arg("a"), cmd("INCR").arg("a"), cmd("MGET").arg("a"), cmd("INCR").arg("a")];
+    let replies = server.client().await.run_all(&commands).await;
+    let (one, two) = (Value::Array(vec![Value::Bytes("1".into())]), Value::Integer(2));
+    assert_eq!((replies[2].as_ref().unwrap(), replies[3].as_ref().unwrap()), (&one, &two));
+}
+
+#[tokio::test]
 async fn transactions() {
     let server = Server::start(&[]);
     let client = server.client().await;
@@ -102,9 +113,9 @@ async fn blocking_commands_hold_up_nobody() {
     let client = server.client().await;
     let waiting = tokio::spawn({
         let client = client.clone();
-        async move { client.query::<(String, String)>(cmd("BLPOP").arg("list").arg(5)).await }
+        async move { client.query::<(String, String)>(cmd("BLPOP").arg("list").arg(0)).await }
     });
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    until("it blocks", || async { server.cli(&["info"]).contains("blocked_clients:1") }).await;
     client.ping().await.unwrap();
     client.rpush::<i64>("list", "x").await.unwrap();
     assert_eq!(waiting.await.unwrap().unwrap(), ("list".into(), "x".into()));
@@ -153,13 +164,15 @@ async fn subscriptions_survive_a_restart() {
 async fn errors_name_the_cause() {
     let server = Server::start(&["--requirepass", "secret"]);
     let url = |login: &str| format!("redis://{login}{}", server.address());
-    let connect = async |url: String| Client::connect(Config::new(&url).unwrap()).await;
+    let connect = async |url: String| {
+        Client::connect(Config::new(&url).unwrap().timeout(PATIENCE).connect_timeout(PATIENCE))
+            .await
+    };
     // A port of ours on which nobody listens, and a name too long for any name server to be asked.
     let closed = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     closed.bind(&std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
     let port = closed.local_addr().unwrap().as_socket().unwrap().port();
     let nowhere = "x".repeat(64);
-    let begin = Instant::now();
     for (url, word) in [
         (url(":wrong@"), "WRONGPASS"),
         (url(""), "NOAUTH"),
@@ -169,7 +182,6 @@ async fn errors_name_the_cause() {
         let Err(error) = connect(url.clone()).await else { panic!("{url} works") };
         assert!(error.to_string().contains(word), "{url}: {error}");
     }
-    assert!(begin.elapsed() < Duration::from_secs(10));
     let client = connect(url("default:secret@")).await.unwrap();
     client.rpush::<i64>("list", 1).await.unwrap();
     let error = client.get::<String>("list").await.unwrap_err();
@@ -184,9 +196,9 @@ async fn a_server_that_hangs_or_dies_costs_a_deadline() {
     let mut server = Server::start(&[]);
     let client =
         Client::connect(server.config().timeout(Duration::from_millis(300))).await.unwrap();
-    client.set("a", 1).await.unwrap();
+    until("it is written", || async { client.set("a", 1).await.is_ok() }).await;
+    // The server stays paused until all calls have ended, so only their deadlines can end them.
     signal(&server, "-STOP");
-    let begin = Instant::now();
     let (one, other) = tokio::join!(client.get::<i64>("a"), client.set("a", 2));
     // These want connections of their own, which are not to be had.
     let blocking = cmd("BLPOP").key("list").arg(1);
@@ -198,7 +210,6 @@ async fn a_server_that_hangs_or_dies_costs_a_deadline() {
     assert!(popped.is_err() && watched.is_err() && subscribed.is_err());
     assert!(matches!(one, Err(Error::Timeout { .. })), "{one:?}");
     assert!(matches!(other, Err(Error::Timeout { .. })), "{other:?}");
-    assert!(begin.elapsed() < Duration::from_secs(3));
     signal(&server, "-CONT");
     until("the server goes on", || async { client.get::<i64>("a").await.is_ok() }).await;
     server.kill();

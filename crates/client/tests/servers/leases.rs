@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use larder_client::cache::{Cache, CacheOptions, Policy};
-use larder_client::{Client, Config};
+use larder_client::Client;
+use larder_client::cache::Cache;
 
-use crate::support::Server;
+use crate::support::{Server, lasting, patient};
 
 const COMMANDS: [&str; 3] = ["lease.take", "lease.set", "lease.renew"];
 
 fn cache(client: &Client) -> Cache<String> {
-    CacheOptions::new("lease").patience(Duration::from_secs(5)).open(client)
+    patient(client, "lease")
 }
 
 async fn load(cache: &Cache<String>, key: u64, loads: &Arc<AtomicU64>) -> String {
@@ -22,7 +22,7 @@ async fn load(cache: &Cache<String>, key: u64, loads: &Arc<AtomicU64>) -> String
         tokio::time::sleep(Duration::from_millis(2)).await;
         Ok::<_, std::io::Error>(Some(format!("value {key}")))
     };
-    let policy = Policy::new(Duration::from_secs(60));
+    let policy = lasting();
     let value = cache.get_or_load(key.to_string(), &policy, load).await.unwrap();
     value.unwrap().to_string()
 }
@@ -75,8 +75,7 @@ async fn who_may_use_only_scripts_shares_leases_with_others() {
         rights.extend(denied.iter().map(String::as_str));
     }
     assert_eq!(server.cli(&rights).trim(), "OK");
-    let old = Config::new(&format!("redis://old:secret@{}", server.address())).unwrap();
-    let old = Client::connect(old.timeout(Duration::from_secs(10))).await.unwrap();
+    let old = Client::connect(server.config().login(Some("old"), "secret")).await.unwrap();
     let caches = [cache(&server.client().await), cache(&old)];
     let loads = Arc::default();
     for key in 0..50 {

@@ -10,17 +10,27 @@
     reason = "tests, helpers included"
 )]
 
+mod api;
 mod cache;
 mod cluster;
+mod dead_letters;
 mod driver;
 mod endure;
 mod leases;
+mod logins;
 mod mock;
 mod near;
+mod outages;
 mod queue;
 mod races;
+mod released;
+mod reshard;
 mod sentinel;
+mod shards;
 mod support;
+mod tags;
 #[cfg(feature = "tls")]
 mod tls;
+mod values;
+mod wait;
 mod zones;

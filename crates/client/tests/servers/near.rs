@@ -4,10 +4,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use larder_client::cache::{Cache, Policy, Source};
+use larder_client::cache::{Cache, Source};
 use larder_client::{Client, cmd};
 
-use crate::support::{Server, signal, until};
+use crate::endure::amount;
+use crate::support::{Server, lasting, patient, signal, until};
 
 const MAX_STALE: Duration = Duration::from_millis(400);
 
@@ -20,7 +21,7 @@ impl Row {
 
     async fn read_key(&self, cache: &Cache<u64>, key: &str) -> (u64, Source) {
         let row = self.0.clone();
-        let policy = Policy::new(Duration::from_secs(60)).near(MAX_STALE).early_refresh(0.0);
+        let policy = lasting().near(MAX_STALE);
         let load = move || async move { Ok::<_, std::io::Error>(row.load(Ordering::SeqCst)) };
         let found = cache.fetch(key, &policy, load).await.unwrap();
         (*found.value.unwrap(), found.source)
@@ -38,15 +39,19 @@ async fn changes_reach_other_processes() {
     let server = Server::start(&[]);
     let (here, there) = (server.client().await, server.client().await);
     let (near, writer): (Cache<u64>, Cache<u64>) =
-        (Cache::new(&here, "near"), Cache::new(&there, "near"));
+        (patient(&here, "near"), patient(&there, "near"));
     let row = Row(Arc::new(AtomicU64::new(1)));
     row.settle(&near).await;
     for value in 2..10 {
         row.0.store(value, Ordering::SeqCst);
         writer.invalidate("row").await.unwrap();
         let changed = Instant::now();
-        until("the change arrives", || async { row.read(&near).await.0 == value }).await;
-        assert!(changed.elapsed() < MAX_STALE + Duration::from_millis(200));
+        until("the change arrives", || async {
+            let (age, found) = (changed.elapsed(), row.read(&near).await.0);
+            assert!(found == value || age <= MAX_STALE, "a read that began {age:?} later is stale");
+            found == value
+        })
+        .await;
         row.settle(&near).await;
         // In the process that changes it, it is gone at once.
         row.0.store(value + 100, Ordering::SeqCst);
@@ -74,24 +79,22 @@ async fn a_lost_connection_ends_what_it_watched() {
     // A server that hangs sends no notices: what it watched is served no longer than promised.
     signal(&server, "-STOP");
     let stopped = Instant::now();
-    let mut last = stopped;
-    while stopped.elapsed() < MAX_STALE * 2 {
-        if row.read(&near).await.1 == Source::Near {
-            last = Instant::now();
-        }
+    let (mut age, mut source) = (Duration::ZERO, Source::Near);
+    while source == Source::Near {
+        assert!(
+            age <= MAX_STALE + Duration::from_millis(2),
+            "served {age:?} after the pause began"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
+        (age, source) = (stopped.elapsed(), row.read(&near).await.1);
     }
-    signal(&server, "-CONT");
-    assert!(
-        last - stopped <= MAX_STALE + Duration::from_millis(50),
-        "served {:?} long",
-        last - stopped
-    );
 }
 
 /// Rows that change all the time, and readers that check how old what they get is.
 pub struct Watchers {
-    tasks: Vec<tokio::task::JoinHandle<u64>>,
+    tasks: Vec<tokio::task::JoinHandle<()>>,
+    /// Reads that the near cache answered.
+    pub hits: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
 }
 
@@ -102,8 +105,8 @@ impl Watchers {
     /// Writers and readers are different clients, like different processes.
     pub fn start(writer: &Client, reader: &Client) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let mut tasks = Vec::new();
-        for key in 0..40 {
+        let (mut tasks, hits) = (Vec::new(), Arc::<AtomicU64>::default());
+        for key in 0..amount(8, 40) {
             let key = format!("row {key}");
             let history: History = Arc::default();
             let row = Row(Arc::new(AtomicU64::new(0)));
@@ -117,15 +120,14 @@ impl Watchers {
                     known.lock().unwrap().push((Instant::now(), next));
                     tokio::time::sleep(Duration::from_millis(150)).await;
                 }
-                0
             }));
             let (cache, over): (Cache<u64>, _) = (Cache::new(reader, "watched"), stop.clone());
+            let hits = hits.clone();
             tasks.push(tokio::spawn(async move {
-                let mut hits = 0;
                 while !over.load(Ordering::Relaxed) {
                     let begin = Instant::now();
                     let (value, source) = row.read_key(&cache, &key).await;
-                    hits += u64::from(source == Source::Near);
+                    hits.fetch_add(u64::from(source == Source::Near), Ordering::Relaxed);
                     let must_know = |(when, _): &&(Instant, u64)| *when + MAX_STALE < begin;
                     let least = history
                         .lock()
@@ -140,19 +142,15 @@ impl Watchers {
                     );
                     tokio::time::sleep(Duration::from_millis(2)).await;
                 }
-                hits
             }));
         }
-        Self { tasks, stop }
+        Self { tasks, hits, stop }
     }
 
-    /// How many reads the near cache answered.
-    pub async fn end(self) -> u64 {
+    pub async fn end(self) {
         self.stop.store(true, Ordering::Relaxed);
-        let mut hits = 0;
         for task in self.tasks {
-            hits += task.await.unwrap();
+            task.await.unwrap();
         }
-        hits
     }
 }

@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use larder_client::cache::{Cache, FileLog, Policy, QueueOptions, QueuedChange, WriteBehind};
+use larder_client::cache::{Cache, FileLog, QueueOptions, QueuedChange, WriteBehind};
+use larder_testing::PATIENCE;
 
-use crate::support::{Server, until};
+use crate::support::{Server, lasting, patient, until};
 
 type Rows = Arc<Mutex<HashMap<Vec<u8>, (u64, u64)>>>;
 
@@ -35,7 +36,7 @@ fn acknowledged_writes_outlive_their_process() {
     let folder = std::env::temp_dir().join(format!("larder-client-queue-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&folder);
     let rows = Rows::default();
-    let policy = Policy::new(Duration::from_secs(60));
+    let policy = lasting();
     // A runtime that is dropped ends all tasks at once, as a crash does.
     let run = |up: bool, writes: std::ops::Range<u64>| {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -45,7 +46,7 @@ fn acknowledged_writes_outlive_their_process() {
             .unwrap();
         runtime.block_on(async {
             let client = server.client().await;
-            let cache: Cache<u64> = Cache::new(&client, "queue");
+            let cache: Cache<u64> = patient(&client, "queue");
             let mut log = None;
             until("the log is free", || {
                 log = FileLog::open(&folder).ok();
@@ -80,7 +81,7 @@ fn acknowledged_writes_outlive_their_process() {
                 assert!(queue.pending() > 0);
                 return;
             }
-            queue.flush(Duration::from_secs(10)).await.unwrap();
+            queue.flush(PATIENCE).await.unwrap();
             assert!(cache.is_stored("k0").await.unwrap(), "still there after the database had it");
         });
     };

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use larder_client::cache::{Cache, CacheOptions, Policy};
+use larder_testing::PATIENCE;
 
-use crate::support::Server;
+use crate::support::{Server, until};
 
 /// A database of one row, whose reads take a while after they have seen it.
 #[derive(Default)]
@@ -22,17 +23,14 @@ async fn race(scripts: bool, copies: u32, through: bool) {
     let server = Server::start(&[]);
     let database = Arc::new(Database::default());
     let policy = Policy::new(Duration::from_millis(200)).jitter(0.5).early_refresh(2.0);
+    let policy = policy.timeout(PATIENCE);
     // Long enough to prove something, on a busy machine, too.
-    let (least, end) =
-        (Instant::now() + Duration::from_millis(800), Instant::now() + Duration::from_secs(15));
+    let (least, end) = (Instant::now() + Duration::from_millis(800), Instant::now() + PATIENCE);
     let mut tasks = Vec::new();
     let (reads, hits) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     for process in 0..3 {
         let client = server.client().await;
-        let options = CacheOptions::new("race")
-            .scripts(scripts)
-            .copies(copies)
-            .patience(Duration::from_secs(5));
+        let options = CacheOptions::new("race").scripts(scripts).copies(copies).patience(PATIENCE);
         let cache: Cache<u64> = options.open(&client);
         for task in 0..6_u64 {
             let (cache, database, policy) = (cache.clone(), database.clone(), policy.clone());
@@ -42,7 +40,15 @@ async fn race(scripts: bool, copies: u32, through: bool) {
                     || reads.load(Ordering::Relaxed) > 300 && hits.load(Ordering::Relaxed) > 50;
                 while Instant::now() < least || (!proven() && Instant::now() < end) {
                     if task == 0 {
-                        write(&cache, &database, &policy, through).await;
+                        // Writers take turns so that the checker knows the order.
+                        let turn = database.writing.lock().await;
+                        let before = hits.load(Ordering::Relaxed);
+                        // On a slow machine every load would lose its race, so some writes wait for hits.
+                        if write(&cache, &database, &policy, through).await.is_multiple_of(4) {
+                            let hit = || hits.load(Ordering::Relaxed) > before + 60 || proven();
+                            until("reads hit", || std::future::ready(hit())).await;
+                        }
+                        drop(turn);
                         tokio::time::sleep(Duration::from_millis(20 + process)).await;
                         continue;
                     }
@@ -77,9 +83,13 @@ async fn race(scripts: bool, copies: u32, through: bool) {
     assert!(hits > 50 && reads > 300, "{hits} hits of {reads} reads prove nothing");
 }
 
-async fn write(cache: &Cache<u64>, database: &Arc<Database>, policy: &Policy, through: bool) {
-    // Writers take turns only so that the checker knows the order.
-    let _turn = database.writing.lock().await;
+/// Changes the row, and returns its new value.
+async fn write(
+    cache: &Cache<u64>,
+    database: &Arc<Database>,
+    policy: &Policy,
+    through: bool,
+) -> u64 {
     let next = database.row.load(Ordering::SeqCst) + 1;
     if through {
         let row = database.clone();
@@ -93,6 +103,7 @@ async fn write(cache: &Cache<u64>, database: &Arc<Database>, policy: &Policy, th
         cache.invalidate("row").await.unwrap();
     }
     database.acknowledged.fetch_max(next, Ordering::SeqCst);
+    next
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

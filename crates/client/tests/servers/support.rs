@@ -3,6 +3,7 @@
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use larder_client::cache::{Cache, CacheOptions, Cached, Policy, Source};
 use larder_client::{Client, Config};
 use larder_testing::{Folder, PATIENCE, Peer, free_port};
 
@@ -71,9 +72,8 @@ impl Server {
 
     pub fn config(&self) -> Config {
         // Patient: tests share their machine.
-        let patience = Duration::from_secs(10);
         let config = Config::new(&format!("redis://{}", self.address())).unwrap();
-        config.timeout(patience).connect_timeout(patience)
+        config.timeout(PATIENCE).connect_timeout(PATIENCE)
     }
 
     pub async fn client(&self) -> Client {
@@ -93,7 +93,8 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn start() -> Self {
-        Self::with_timeout("1500")
+        // No node is taken for dead just because the machine is busy.
+        Self::with_timeout("60000")
     }
 
     /// One whose nodes are taken for dead after so many milliseconds.
@@ -128,6 +129,25 @@ impl Cluster {
         // One seed is enough.
         self.servers[0].config()
     }
+}
+
+/// The result of a loader.
+pub type Io<T> = Result<T, std::io::Error>;
+
+/// A cache that never takes a busy server for a dead one.
+pub fn patient<V: Cached>(client: &Client, name: &str) -> Cache<V> {
+    CacheOptions::new(name).patience(PATIENCE).open(client)
+}
+
+/// A policy under which nothing expires, is refreshed or times out during a test.
+pub fn lasting() -> Policy {
+    Policy::new(Duration::from_secs(3600)).early_refresh(0.0).timeout(PATIENCE)
+}
+
+/// Reads a key with a loader that returns `row`.
+pub async fn read(cache: &Cache<u64>, key: &str, policy: &Policy, row: u64) -> (u64, Source) {
+    let found = cache.fetch(key, policy, move || async move { Io::Ok(row) }).await.unwrap();
+    (*found.value.unwrap(), found.source)
 }
 
 /// Asks again until a condition holds.

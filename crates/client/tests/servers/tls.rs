@@ -2,12 +2,12 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use larder_client::{Client, Config, Tls};
-use larder_testing::free_port;
+use larder_testing::{Folder, PATIENCE, free_port};
 
-use crate::support::Server;
+use crate::shards::{Shards, TAGS};
+use crate::support::{Server, until};
 
 fn openssl(folder: &Path, args: &str) {
     let mut command = Command::new("openssl");
@@ -15,17 +15,66 @@ fn openssl(folder: &Path, args: &str) {
     assert!(status.expect("openssl must be installed").success(), "openssl {args}");
 }
 
-/// An authority, and a certificate of it for `localhost`.
+/// A CA, and its certificates for `localhost` (own.crt), for 127.0.0.1 (ip.crt) and for both (both.crt).
 fn certificates(folder: &Path) {
     std::fs::create_dir_all(folder).unwrap();
     let key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2";
     openssl(folder, &format!("req -x509 {key} -keyout ca.key -out ca.crt -subj /CN=authority"));
     openssl(folder, &format!("req {key} -keyout own.key -out own.csr -subj /CN=localhost"));
-    std::fs::write(folder.join("names"), "subjectAltName=DNS:localhost\n").unwrap();
-    openssl(
-        folder,
-        "x509 -req -in own.csr -CA ca.crt -CAkey ca.key -CAcreateserial -days 2 -extfile names -out own.crt",
-    );
+    for (file, names) in
+        [("own", "DNS:localhost"), ("ip", "IP:127.0.0.1"), ("both", "DNS:localhost,IP:127.0.0.1")]
+    {
+        std::fs::write(folder.join("names"), format!("subjectAltName={names}\n")).unwrap();
+        let sign = "x509 -req -in own.csr -CA ca.crt -CAkey ca.key -CAcreateserial -days 2";
+        openssl(folder, &format!("{sign} -extfile names -out {file}.crt"));
+    }
+}
+
+/// A cluster whose nodes have these certificates, and a client whose URL names the first node as `seed`.
+async fn cluster(certificates: [&str; 3], seed: &str, more: &str) -> (Shards, Client, Folder) {
+    let (folder, ports) = (Folder::new("client-tls"), [(); 3].map(|()| free_port()));
+    self::certificates(&folder.0);
+    let shards = Shards::with_options(|at| {
+        let (port, path) = (ports[at], folder.0.display());
+        let options = format!(
+            "--tls-port {port} --tls-cluster yes --tls-auth-clients no --tls-ca-cert-file {path}/ca.crt \
+             --tls-key-file {path}/own.key --tls-cert-file {path}/{}.crt {more}",
+            certificates[at]
+        );
+        options.split_whitespace().map(str::to_owned).collect()
+    });
+    if more.contains("hostname") {
+        let names = || shards.servers[0].cli(&["cluster", "nodes"]).matches(",localhost").count();
+        until("the seed knows all names", || async { names() == 3 }).await;
+    }
+    let tls = Tls::new(&std::fs::read(folder.path("ca.crt")).unwrap(), None).unwrap();
+    let config = Config::new(&format!("redis://{seed}:{}", ports[0])).unwrap().tls(tls);
+    let client = Client::connect(config.timeout(PATIENCE).connect_timeout(PATIENCE)).await.unwrap();
+    (shards, client, folder)
+}
+
+/// Follows ASK and MOVED, and reaches every shard.
+async fn follows_redirects(shards: &Shards, client: &Client) {
+    shards.begin_move(TAGS[0], 0, 1);
+    client.set(TAGS[0], 1).await.unwrap();
+    shards.end_move(TAGS[0], 0, 1);
+    for key in TAGS {
+        client.set(key, 2).await.unwrap();
+    }
+    assert!(client.stats().asked > 0, "{:?}", client.stats());
+}
+
+#[tokio::test]
+async fn nodes_without_names_may_have_the_name_of_the_seed_or_their_address() {
+    let (shards, client, _folder) = cluster(["own", "own", "ip"], "localhost", "").await;
+    follows_redirects(&shards, &client).await;
+}
+
+#[tokio::test]
+async fn redirects_keep_the_announced_name() {
+    let announce = "--cluster-announce-hostname localhost";
+    let (shards, client, _folder) = cluster(["both", "own", "own"], "127.0.0.1", announce).await;
+    follows_redirects(&shards, &client).await;
 }
 
 #[tokio::test]
@@ -49,7 +98,7 @@ async fn certificates_are_checked() {
     let identity = || Some((&chain[..], &key[..]));
     let connect = async |host: &str, tls: Tls| {
         let config = Config::new(&format!("redis://{host}:{port}")).unwrap();
-        Client::connect(config.connect_timeout(Duration::from_secs(10)).tls(tls)).await
+        Client::connect(config.timeout(PATIENCE).connect_timeout(PATIENCE).tls(tls)).await
     };
     let client = connect("localhost", Tls::new(&authority, identity()).unwrap()).await.unwrap();
     let long = "x".repeat(1_000_000);

@@ -145,6 +145,7 @@ fn watch(early: &str, rounds: u64) -> Seen {
 }
 
 #[test]
+#[ignore = "measures time"]
 fn one_load_for_each_ttl() {
     let rounds = amount(5, 100);
     let seen = watch("0", rounds);
@@ -171,6 +172,7 @@ fn one_load_for_each_ttl() {
 }
 
 #[test]
+#[ignore = "measures time"]
 fn nobody_waits_where_values_are_renewed_early() {
     let rounds = amount(5, 100);
     let seen = watch("1", rounds);

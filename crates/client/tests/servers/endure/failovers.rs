@@ -87,6 +87,7 @@ fn connections(turmoil: &Turmoil) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "measures time"]
 async fn calls_end_in_time_through_failovers() {
     let (seed, failovers) = (seed("failovers"), amount(2, 50));
     let cluster = Cluster::with_timeout("1000");

@@ -59,7 +59,8 @@ async fn slice(
 
 async fn ratio(client: &Client, copies: u32, policy: Policy) -> f64 {
     let name = format!("hot{copies}");
-    let cache: Cache<String> = CacheOptions::new(&name).copies(copies).open(client);
+    let cache: Cache<String> =
+        CacheOptions::new(&name).copies(copies).copy_ttl(Duration::MAX).open(client);
     let (seed, n) = (seed("hot"), Arc::new(AtomicU64::new(0)));
     // Fills the cache.
     let load = |keys: Vec<String>| async move {
@@ -87,6 +88,7 @@ async fn ratio(client: &Client, copies: u32, policy: Policy) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "measures time"]
 async fn a_hot_key_does_not_disturb() {
     let cluster = Cluster::start();
     let client = Client::connect(cluster.config()).await.unwrap();

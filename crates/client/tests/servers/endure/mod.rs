@@ -1,5 +1,5 @@
-//! Long runs of what must hold always, each with a short form that every `cargo test` plays. `ENDURE=1` plays them in
-//! full, `ENDURE=0.1` a tenth of that; `SEED=n` repeats their chance.
+//! Long runs of what must hold always. Those that measure time or kill cluster nodes are ignored unless asked for.
+//! Each has a short form; `ENDURE=1` plays them in full, `ENDURE=0.1` a tenth of that. `SEED=n` chooses their chance.
 
 mod expiry;
 mod failovers;
@@ -31,7 +31,11 @@ pub fn is_long() -> bool {
 /// The seed of a run, which is printed so that it can be repeated.
 pub fn seed(what: &str) -> u64 {
     let given = std::env::var("SEED").ok().and_then(|text| text.parse().ok());
-    let seed = given.unwrap_or_else(|| Rng::new(u64::from(std::process::id())).next_u64() >> 32);
+    let seed = match given {
+        Some(seed) => seed,
+        None if is_long() => Rng::new(u64::from(std::process::id())).next_u64() >> 32,
+        None => 1,
+    };
     println!("{what}: SEED={seed}");
     seed
 }

@@ -93,7 +93,7 @@ async fn write(url: &str, folder: &Path, log: impl DurableLog) {
     let queue = WriteBehind::open(&cache, log, policy.clone(), options, save).await.unwrap();
     let last = given("QUEUE_LAST").is_some();
     if last {
-        queue.flush(Duration::from_secs(30)).await.unwrap();
+        queue.flush(larder_testing::PATIENCE).await.unwrap();
         println!("\n#flushed");
         return;
     }
@@ -262,14 +262,18 @@ async fn a_cache_that_was_away_is_told() {
     let (writer, reader): (Cache<u64>, Cache<u64>) =
         (Cache::new(&here, "away"), Cache::new(&there, "away"));
     let old = || async { Ok::<_, std::io::Error>(1) };
-    assert_eq!(*reader.get_or_load("row", &policy, old).await.unwrap().unwrap(), 1);
+    crate::support::until("the old value is stored", || async {
+        assert_eq!(*reader.get_or_load("row", &policy, old).await.unwrap().unwrap(), 1);
+        reader.get("row", &policy).await.unwrap().is_some()
+    })
+    .await;
     let log = FileLog::open(&folder).unwrap();
     let options = QueueOptions { linger: Duration::from_millis(1), ..QueueOptions::default() };
     let save = |_: Vec<QueuedChange<u64>>| std::future::ready(Ok::<_, std::io::Error>(()));
     let queue = WriteBehind::open(&writer, log, policy.clone(), options, save).await.unwrap();
     server.kill();
     queue.write("row", 2).await.unwrap();
-    queue.flush(Duration::from_secs(10)).await.unwrap();
+    queue.flush(larder_testing::PATIENCE).await.unwrap();
     server.restart();
     crate::support::until("everybody has the new value", || async {
         let own = writer.get_or_load("row", &policy, old).await.unwrap().unwrap();

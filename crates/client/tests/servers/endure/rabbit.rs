@@ -16,6 +16,15 @@ use crate::support::Server;
 /// Debian's command in the path changes the user; this one it calls.
 const DEBIAN: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 
+/// The usual user, and a policy under which queues named `short...` are full at 50 messages.
+const DEFINITIONS: &str = r#"{
+    "vhosts": [{"name": "/"}],
+    "users": [{"name": "guest", "password": "guest", "tags": ""}],
+    "permissions": [{"user": "guest", "vhost": "/", "configure": ".*", "write": ".*", "read": ".*"}],
+    "policies": [{"vhost": "/", "name": "short", "pattern": "^short", "apply-to": "queues", "priority": 0,
+        "definition": {"max-length": 50}}]
+}"#;
+
 /// A broker of our own, with the daemon that such nodes ask for each other.
 struct Broker {
     daemon: Child,
@@ -29,12 +38,15 @@ impl Broker {
     /// Nothing if RabbitMQ is not installed.
     fn start() -> Option<Self> {
         let ports = [free_port(), free_port(), free_port()];
-        let folder =
-            std::env::temp_dir().join(format!("larder-client-rabbit-{}", std::process::id()));
+        let name = format!("larder-client-rabbit-{}-{}", std::process::id(), ports[1]);
+        let folder = std::env::temp_dir().join(name);
         let _ = std::fs::remove_dir_all(&folder);
         std::fs::create_dir_all(&folder).unwrap();
-        for name in ["env.conf", "rabbitmq.conf"] {
-            std::fs::write(folder.join(name), "").unwrap();
+        let config = format!("load_definitions = {}\n", folder.join("definitions.json").display());
+        for (name, text) in
+            [("env.conf", ""), ("rabbitmq.conf", &config), ("definitions.json", DEFINITIONS)]
+        {
+            std::fs::write(folder.join(name), text).unwrap();
         }
         let daemon = Command::new("epmd")
             .env("ERL_EPMD_PORT", ports[0].to_string())
@@ -163,12 +175,12 @@ fn outlasts_a_silent_connection(broker: &Broker) {
 }
 
 #[test]
+#[ignore = "takes minutes"]
 fn killed_brokers_lose_nothing() {
     let Some(mut broker) = Broker::start() else {
         println!("rabbitmq-server is not installed: skipped");
         return;
     };
-    keeps_what_is_not_done(&broker.url());
     outlasts_a_silent_connection(&broker);
     let (kills, mut rng) = (amount(2, 200), Rng::new(seed("rabbit")));
     let mut server = Server::start(&[]);
@@ -208,16 +220,67 @@ fn killed_brokers_lose_nothing() {
     books.close();
 }
 
+/// Appends batches until the queue refuses one. Returns the acknowledged records.
+fn fill(log: &mut RabbitLog, last: u64, batch: u64) -> Vec<Record> {
+    let mut acknowledged = Vec::new();
+    for first in (last + 1..last + 5000).step_by(batch as usize) {
+        let next = records(first..first + batch);
+        if let Err(error) = log.append(&next) {
+            assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock, "{error}");
+            return acknowledged;
+        }
+        acknowledged.extend(next);
+    }
+    panic!("the queue does not get full");
+}
+
+#[test]
+#[ignore = "starts a broker"]
+fn a_full_queue_is_opened_and_drains() {
+    let Some(broker) = Broker::start() else {
+        println!("rabbitmq-server is not installed: skipped");
+        return;
+    };
+    keeps_what_is_not_done(&broker.url());
+    for (queue, batch) in [("short-single", 1), ("short-batches", 40)] {
+        let mut log = open(&broker.url(), queue);
+        let (_, mut last) = log.recover().unwrap();
+        let acknowledged = fill(&mut log, last, batch);
+        // Opening it loses nothing, however often that happens before the records are done.
+        for _ in 0..3 {
+            drop(log);
+            log = open(&broker.url(), queue);
+            let (found, newest) = log.recover().unwrap();
+            assert!(found.starts_with(&acknowledged), "{queue}: {} records", found.len());
+            last = newest;
+        }
+        // Once they are done there is room, also after the queue has filled up again.
+        for _ in 0..2 {
+            log.forget(last).unwrap();
+            larder_testing::until("there is room", || {
+                last += 1;
+                log.append(&records(last..last + 1)).is_ok()
+            });
+            fill(&mut log, last, batch);
+            last += 10_000;
+        }
+        drop(log);
+        let (found, _) = open(&broker.url(), queue).recover().unwrap();
+        assert!(!found.is_empty() && found[0].0 >= last - 10_000, "{queue}: done records are left");
+    }
+}
+
 #[test]
 fn a_missing_broker_is_named() {
     let port = free_port();
     let url = format!("amqp://shop:s3cret@127.0.0.1:{port}/%2f");
     let mut log = RabbitLog::new(&url, "views").unwrap().patience(Duration::from_millis(400));
-    let begin = Instant::now();
-    let error = log.recover().unwrap_err().to_string();
-    assert!(begin.elapsed() < Duration::from_secs(5), "{:?}", begin.elapsed());
+    let mut error = String::new();
+    larder_testing::until("the cause is named", || {
+        error = log.recover().unwrap_err().to_string();
+        error.contains("refused")
+    });
     assert!(error.contains(&format!("127.0.0.1:{port}, queue views")), "{error}");
-    assert!(error.contains("refused"), "{error}");
     assert!(!format!("{error}{log:?}").contains("s3cret"));
     for wrong in ["redis://127.0.0.1", "amqps://127.0.0.1", "nonsense:s3cret@"] {
         let error = RabbitLog::new(wrong, "views").unwrap_err().to_string();

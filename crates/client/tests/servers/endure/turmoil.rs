@@ -171,7 +171,7 @@ fn write_and_wait(server: &Server) {
         .map(|n| format!("wait:{n}"))
         .find(|key| Some(larder_base::Slot::of_key(key.as_bytes()).index()) == slot)
         .unwrap();
-    let mut child = Command::new("redis-cli")
+    let mut child = Command::new(larder_testing::Peer::Redis70.tool("redis-cli"))
         .args(["-p", &server.port.to_string()])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
