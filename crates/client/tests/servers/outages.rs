@@ -1,15 +1,13 @@
 //! The cache while a server hangs or refuses: other shards stay cached, and failed invalidations are repeated.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use larder_client::cache::{Cache, CacheOptions, Source};
 use larder_client::{Client, cmd};
 use larder_testing::PATIENCE;
-use tokio::sync::Notify;
 
 use crate::shards::{Shards, TAGS, ok};
-use crate::support::{Io, Server, lasting, patient, read, signal, until};
+use crate::support::{Server, lasting, patient, read, read_during_load, signal, until};
 
 /// Short enough to wait for. Whatever must succeed within it is repeated until it does.
 const SHORT: Duration = Duration::from_millis(400);
@@ -140,25 +138,10 @@ async fn failed_invalidations_hide_their_keys_and_are_repeated() {
 async fn a_load_from_before_a_failed_invalidation_is_not_stored() {
     let outage = Outage::new().await;
     let cache: Cache<u64> = patient(&outage.client, "row");
-    let (policy, loading, go_on) = (lasting(), Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (began, gate) = (loading.clone(), go_on.clone());
-    let old = cache.get_or_load("k", &policy, move || async move {
-        began.notify_one();
-        gate.notified().await;
-        Io::Ok(1)
-    });
-    let later = async {
-        loading.notified().await;
-        // Only the deletion is refused: the old load could still store its value.
-        ok(&outage.server, "acl setuser app -del");
-        assert!(cache.invalidate("k").await.is_err());
-        let release = async {
-            until("the read has joined the load", || async { cache.stats().misses >= 2 }).await;
-            go_on.notify_one();
-        };
-        tokio::join!(read(&cache, "k", &policy, 2), release).0
-    };
-    assert_eq!(tokio::join!(old, later).1.0, 2);
+    // Only the deletion is refused: the old load could still store its value.
+    ok(&outage.server, "acl setuser app -del");
+    let fail = async { assert!(cache.invalidate("k").await.is_err()) };
+    assert_eq!(read_during_load(&cache, &lasting(), fail).await, (2, Source::Loader));
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use larder_client::cache::{Cache, CacheOptions, Cached, Policy, Source};
 use larder_client::{Client, Config};
 use larder_testing::{Folder, PATIENCE, Peer, free_port};
+use tokio::sync::oneshot;
 
 /// The program to test against: redis-server, or what `SERVER` says, such as `/usr/bin/larder server`.
 fn program() -> Command {
@@ -148,6 +149,30 @@ pub fn lasting() -> Policy {
 pub async fn read(cache: &Cache<u64>, key: &str, policy: &Policy, row: u64) -> (u64, Source) {
     let found = cache.fetch(key, policy, move || async move { Io::Ok(row) }).await.unwrap();
     (*found.value.unwrap(), found.source)
+}
+
+/// Starts a load of the key `k` that returns 1, runs `meanwhile`, and then reads the key with a loader that returns 2.
+/// The first load ends only after that read has joined it.
+pub async fn read_during_load(
+    cache: &Cache<u64>,
+    policy: &Policy,
+    meanwhile: impl Future<Output = ()>,
+) -> (u64, Source) {
+    let ((began, loading), (go_on, gate)) = (oneshot::channel(), oneshot::channel());
+    let old = cache.get_or_load("k", policy, move || async move {
+        began.send(()).unwrap();
+        gate.await.map(|()| 1)
+    });
+    let later = async {
+        loading.await.unwrap();
+        meanwhile.await;
+        let release = async {
+            until("the read has joined the load", || async { cache.stats().misses >= 2 }).await;
+            go_on.send(()).unwrap();
+        };
+        tokio::join!(read(cache, "k", policy, 2), release).0
+    };
+    tokio::join!(old, later).1
 }
 
 /// Asks again until a condition holds.

@@ -1,13 +1,11 @@
 //! Tags against loads that are under way, tags of several caches, and a plain `DEL` against copies.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use larder_client::cache::{Cache, CacheOptions, Source};
 use larder_testing::PATIENCE;
-use tokio::sync::Notify;
 
-use crate::support::{Io, Server, lasting, patient, read, until};
+use crate::support::{Server, lasting, patient, read, read_during_load, until};
 
 #[tokio::test]
 async fn a_read_after_invalidate_tag_does_not_get_an_older_load() {
@@ -21,23 +19,8 @@ async fn a_read_after_invalidate_tag_does_not_get_an_older_load() {
             read(&ender, "k", &policy, 0).await;
             ender.invalidate_tag("other").await.unwrap();
         }
-        let (loading, go_on) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let (began, gate) = (loading.clone(), go_on.clone());
-        let old = cache.get_or_load("k", &policy, move || async move {
-            began.notify_one();
-            gate.notified().await;
-            Io::Ok(1)
-        });
-        let later = async {
-            loading.notified().await;
-            ender.invalidate_tag("prices").await.unwrap();
-            let release = async {
-                until("the read has joined the load", || async { cache.stats().misses >= 2 }).await;
-                go_on.notify_one();
-            };
-            tokio::join!(read(&cache, "k", &policy, 2), release).0
-        };
-        assert_eq!(tokio::join!(old, later).1, (2, Source::Loader), "{name}");
+        let end = async { ender.invalidate_tag("prices").await.unwrap() };
+        assert_eq!(read_during_load(&cache, &policy, end).await, (2, Source::Loader), "{name}");
         assert_eq!(read(&cache, "k", &policy, 3).await, (2, Source::Server), "{name}");
     }
 }

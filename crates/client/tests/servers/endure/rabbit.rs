@@ -181,6 +181,7 @@ fn killed_brokers_lose_nothing() {
         println!("rabbitmq-server is not installed: skipped");
         return;
     };
+    keeps_what_is_not_done(&broker.url());
     outlasts_a_silent_connection(&broker);
     let (kills, mut rng) = (amount(2, 200), Rng::new(seed("rabbit")));
     let mut server = Server::start(&[]);
@@ -241,7 +242,6 @@ fn a_full_queue_is_opened_and_drains() {
         println!("rabbitmq-server is not installed: skipped");
         return;
     };
-    keeps_what_is_not_done(&broker.url());
     for (queue, batch) in [("short-single", 1), ("short-batches", 40)] {
         let mut log = open(&broker.url(), queue);
         let (_, mut last) = log.recover().unwrap();
