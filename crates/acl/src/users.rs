@@ -33,7 +33,7 @@ impl Users {
     /// The user `default` alone, with all rights and without a password.
     pub fn new(catalog: &Catalog) -> Users {
         let mut default = User::new(DEFAULT, catalog, Defaults { all_channels: true });
-        for rule in [b"on".as_slice(), b"nopass", b"~*", b"&*", b"+@all"] {
+        for rule in [b"on".as_slice(), b"nopass", b"sanitize-payload", b"~*", b"&*", b"+@all"] {
             let applied = default.apply(catalog, Defaults::default(), rule);
             debug_assert_eq!(applied, Ok(()), "these rules hold for every catalog");
         }

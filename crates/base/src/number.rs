@@ -4,6 +4,7 @@
 //! No locale and no allocation on the integer paths. The command that reads the number owns the
 //! words of the error.
 
+mod grisu;
 mod hex;
 mod long_double;
 
@@ -91,127 +92,84 @@ fn mantissa_is_nonzero(text: &[u8]) -> bool {
     text.iter().take_while(|b| !b.eq_ignore_ascii_case(&b'e')).any(|b| matches!(b, b'1'..=b'9'))
 }
 
-/// Writes a double as Redis 7.0 replies it: the text of C's `%.17g`, so `3`, `0.10000000000000001`,
-/// `1e+20`, `inf`.
+/// Writes a double as Redis 7.4 does: a whole number up to 2^62 as an integer, and any other
+/// number with about the fewest digits that read back the same: `3`, `0.1`, `1e+20`, `inf`.
 pub fn write_f64(out: &mut Vec<u8>, value: f64) {
-    if value.is_infinite() {
-        out.extend_from_slice(if value > 0.0 { b"inf" } else { b"-inf" });
-        return;
+    match exact_i64(value) {
+        Some(whole) if whole != 0 => write_i64(out, whole),
+        _ => write_f64_short(out, value),
     }
+}
+
+/// Like [`write_f64`], but a whole number may get an exponent too (`1e+8`). DEBUG DIGEST hashes
+/// this form.
+pub fn write_f64_short(out: &mut Vec<u8>, value: f64) {
     if value.is_nan() {
-        out.extend_from_slice(if value.is_sign_negative() { b"-nan" } else { b"nan" });
-        return;
+        return out.extend_from_slice(b"nan");
     }
-    if let Some(n) = exact_i64(value) {
-        return write_i64(out, n);
-    }
-    if value < 0.0 || value.is_sign_negative() {
+    if value.is_sign_negative() {
         out.push(b'-');
     }
-    let (digits, exponent) =
-        middling_digits(value.abs()).unwrap_or_else(|| formatted_digits(value.abs()));
-    general_format(out, digits, exponent);
+    if value.is_infinite() {
+        out.extend_from_slice(b"inf");
+    } else if value == 0.0 {
+        out.push(b'0');
+    } else {
+        write_decimal(out, grisu::digits(value.abs()));
+    }
 }
 
-/// The 17 first digits of `value`, rounded half to even, and the decimal exponent of
-/// the first one; for fractions that 128 bits are enough for, which is nearly all there are.
-fn middling_digits(value: f64) -> Option<(u64, i32)> {
-    const ABOVE: u64 = 100_000_000_000_000_000;
-    if !(1e-4..1e17).contains(&value) {
-        return None;
+/// Writes a double as C's `%.17g` does: `3`, `0.10000000000000001`, `1e+17`.
+pub fn write_f64_long(out: &mut Vec<u8>, value: f64) {
+    if !value.is_finite() || exact_i64(value).is_some() && value.abs() < 1e17 {
+        return write_f64(out, value);
     }
-    let bits = value.to_bits();
-    let mantissa = u128::from((bits & ((1 << 52) - 1)) | (1 << 52));
-    // The unit of the mantissa is 2^-shift: at most 2^-66 for 0.0001, and below 1 for a fraction.
-    let shift = 1075u32.checked_sub(u32::try_from(bits >> 52).ok()?)?;
-    if !(1..=66).contains(&shift) {
-        return None;
-    }
-    let half = 1u128 << (shift - 1);
-    // The logarithm may be off by one next to a power of ten, and rounding may add a digit: the
-    // count of digits tells.
-    #[expect(clippy::cast_possible_truncation, reason = "between -5 and 17")]
-    let mut exponent = value.log10().floor() as i32;
-    for _ in 0..3 {
-        let places = u32::try_from(16 - exponent).ok()?;
-        // 53 bits times at most 10^21, 70 bits.
-        let scaled = mantissa.checked_mul(10u128.checked_pow(places)?)?;
-        let kept = scaled >> shift;
-        let dropped = scaled & (half | (half - 1));
-        let up = dropped > half || (dropped == half && kept & 1 == 1);
-        let digits = u64::try_from(kept).ok()?.checked_add(u64::from(up))?;
-        match digits {
-            ABOVE.. => exponent += 1,
-            0..10_000_000_000_000_000 => exponent -= 1,
-            _ => return Some((digits, exponent)),
-        }
-    }
-    None
+    let trimmed = |text: &str| text.trim_end_matches('0').trim_end_matches('.').to_owned();
+    let scientific = format!("{value:.16e}");
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+    let text = match exponent.parse::<i32>().unwrap_or(0) {
+        exponent @ -4..16 => trimmed(&format!("{value:.*}", exponent.abs_diff(16) as usize)),
+        exponent => format!("{}e{exponent:+03}", trimmed(mantissa)),
+    };
+    out.extend_from_slice(text.as_bytes());
 }
 
-/// As [`middling_digits`] for every finite value, by way of the standard library's formatting.
-#[cold]
-fn formatted_digits(value: f64) -> (u64, i32) {
-    let text = format!("{value:.16e}");
-    let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-    let digits = mantissa.bytes().filter(u8::is_ascii_digit);
-    let digits = digits.fold(0u64, |n, b| n * 10 + u64::from(b - b'0'));
-    (digits, exponent.parse().unwrap_or(0))
-}
-
-/// The integer equal to `value`, where `%.17g` would print it without point or exponent. Negative
-/// zero is not one: it keeps its sign.
+/// The integer equal to `value`, if Redis treats it as one.
 #[inline]
-fn exact_i64(value: f64) -> Option<i64> {
-    const EXACT_BELOW: f64 = 1e17;
-    let negative_zero = value == 0.0 && value.is_sign_negative();
-    if value.is_nan() || value.abs() >= EXACT_BELOW || negative_zero {
-        return None;
-    }
-    #[expect(clippy::cast_possible_truncation, reason = "below 1e17, and compared again below")]
-    let n = value as i64;
-    (n as f64 == value).then_some(n)
+#[must_use]
+pub fn exact_i64(value: f64) -> Option<i64> {
+    const MAX: f64 = (1u64 << 62) as f64;
+    #[expect(clippy::cast_possible_truncation, reason = "bounded and compared again below")]
+    let whole = value as i64;
+    (value.abs() <= MAX && whole as f64 == value).then_some(whole)
 }
 
-/// Writes digits as `%.17g` does: trailing zeros go, and the exponent is written only when it is
-/// below -4 or above 16.
-fn general_format(out: &mut Vec<u8>, digits: u64, exponent: i32) {
-    let text = decimal(digits);
+/// Writes `significand * 10^scale`, in plain notation where Redis uses it and in scientific
+/// notation otherwise.
+fn write_decimal(out: &mut Vec<u8>, (significand, scale): (u64, i32)) {
+    let text = decimal(significand);
     let digits = text.as_bytes();
-    let significant = digits.iter().rposition(|&b| b != b'0').map_or(1, |at| at + 1);
-    let (digits, _) = digits.split_at_checked(significant).unwrap_or((digits, &[]));
-    match exponent {
-        0..=16 => {
-            let whole = usize::try_from(exponent).unwrap_or(0) + 1;
-            out.extend_from_slice(digits.get(..whole).unwrap_or(digits));
-            for _ in digits.len()..whole {
-                out.push(b'0');
-            }
-            if let Some(fraction) = digits.get(whole..).filter(|f| !f.is_empty()) {
-                out.push(b'.');
-                out.extend_from_slice(fraction);
-            }
+    let exponent = scale + significand.checked_ilog10().unwrap_or(0).cast_signed();
+    let zeros = |count: i32| std::iter::repeat_n(b'0', count.unsigned_abs() as usize);
+    if (0..8).contains(&scale) {
+        out.extend_from_slice(digits);
+        out.extend(zeros(scale));
+    } else if scale < 0 && (scale > -7 || exponent.abs() < 4) {
+        let whole = digits.len().saturating_sub(scale.unsigned_abs() as usize);
+        let (whole, fraction) = digits.split_at(whole);
+        out.extend_from_slice(if whole.is_empty() { b"0" } else { whole });
+        out.push(b'.');
+        out.extend(zeros((exponent + 1).min(0)));
+        out.extend_from_slice(fraction);
+    } else {
+        let (first, fraction) = digits.split_at(1);
+        out.extend_from_slice(first);
+        if !fraction.is_empty() {
+            out.push(b'.');
+            out.extend_from_slice(fraction);
         }
-        -4..=-1 => {
-            out.extend_from_slice(b"0.");
-            for _ in exponent..-1 {
-                out.push(b'0');
-            }
-            out.extend_from_slice(digits);
-        }
-        _ => {
-            let (first, fraction) = digits.split_at_checked(1).unwrap_or((digits, &[]));
-            out.extend_from_slice(first);
-            if !fraction.is_empty() {
-                out.push(b'.');
-                out.extend_from_slice(fraction);
-            }
-            out.extend_from_slice(if exponent < 0 { b"e-" } else { b"e+" });
-            if exponent.abs() < 10 {
-                out.push(b'0');
-            }
-            write_i64(out, i64::from(exponent.abs()));
-        }
+        out.extend_from_slice(if exponent < 0 { b"e-" } else { b"e+" });
+        write_u64(out, exponent.unsigned_abs().into());
     }
 }
 

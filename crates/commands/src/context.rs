@@ -23,8 +23,8 @@ pub struct Context<'a> {
     pub may_block: bool,
     /// Whether a script asks: what has no order comes in one to it.
     pub in_script: bool,
-    /// The key for whose sake a command that waited is run again; it looks at no other. Whichever key became
-    /// ready first serves, wherever it stands in the request.
+    /// The key whose change makes a blocked command run again. If that key can serve the command, the command runs
+    /// as if it had just been sent, on all its keys.
     pub ready: Option<&'a [u8]>,
     /// Bytes of output above which the connection is closed without sending them: who writes very much may
     /// stop there. `usize::MAX` = none.

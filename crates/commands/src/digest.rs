@@ -63,7 +63,7 @@ impl Digest {
         if let Some(sorted) = record.get::<SortedSet>() {
             for (member, score) in sorted.iter() {
                 let mut text = Vec::new();
-                number::write_f64(&mut text, score);
+                number::write_f64_short(&mut text, score);
                 let mut digest = Digest::default();
                 digest.then_text(member);
                 digest.then(&text);

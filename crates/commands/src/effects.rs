@@ -106,7 +106,7 @@ mod tests {
 
     use crate::testing::CommandHarness;
 
-    /// What redis-server 7.0.15 writes into its AOF for the same commands (field deadlines: Valkey 9).
+    /// What Redis writes into its AOF for the same commands (field deadlines: Valkey 9).
     #[test]
     fn a_copy_repeats_what_happened_not_what_was_asked() {
         let mut harness = CommandHarness::new();
@@ -210,6 +210,11 @@ mod tests {
             ("SET a 3 IFEQ 2 GET KEEPTTL", "SET a 3 KEEPTTL"),
             ("SET a 4 IFEQ 3 PXAT 4000000000000", "SET a 4 PXAT 4000000000000"),
             ("DELIFEQ a 4", "DEL a"),
+            ("SET a hello IFNE other", "SET a hello"),
+            ("SET a 5 IFDNE 9555e8555c62dcfd", ""),
+            ("SET a 5 IFDEQ 9555e8555c62dcfd KEEPTTL", "SET a 5 KEEPTTL"),
+            ("DELEX a IFNE 5", ""),
+            ("DELEX a", "DEL a"),
             ("MSETEX 2 a 1 b 2 NX", "MSET a 1 b 2"),
             ("MSETEX 2 a 1 b 2 NX", ""),
             ("MSETEX 2 a 3 b 4 XX KEEPTTL", "SET a 3 KEEPTTL; SET b 4 KEEPTTL"),

@@ -92,7 +92,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 1,
         flags: READ.or(Flags::WHOLE_KEYSPACE).or(Flags::LOCKS_INCREMENTALLY),
         summary: "Answers the name of a key picked at random.",
-        tips: &["request_policy:all_shards", "nondeterministic_output"],
+        tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
         ..Command::data(Group::Generic, randomkey)
     },
     Command {
@@ -121,7 +121,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(1) a call, O(N) for all N keys",
         summary: "Lists the keys of the database in steps, led by a cursor.",
         usage: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
-        tips: &["nondeterministic_output", "request_policy:special"],
+        tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
         ..Command::data(Group::Generic, scan)
     },
     Command {
@@ -387,7 +387,8 @@ fn scan(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     let (mut pattern, mut wanted, mut count) = (None, None, 10usize);
     let mut at = 2;
     while at < args.len() {
-        let value = args.get(at + 1).ok_or(CommandError::SYNTAX)?;
+        let unknown = || crate::support::unknown_scan_option(args, at);
+        let value = args.get(at + 1).ok_or_else(unknown)?;
         if args.is(at, "COUNT") {
             let number = args.i64(at + 1)?;
             count = usize::try_from(number).ok().filter(|n| *n > 0).ok_or(CommandError::SYNTAX)?;
@@ -396,7 +397,7 @@ fn scan(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
         } else if args.is(at, "TYPE") {
             wanted = Some(value);
         } else {
-            return Err(CommandError::SYNTAX);
+            return Err(unknown());
         }
         at += 2;
     }

@@ -54,7 +54,7 @@ fn expire_named<'a>(
     }
     let mut gone: Vec<Vec<u8>> = Vec::new();
     let wanted = ctx.effects.are_wanted();
-    let Some(hash) = ctx.keys.write::<Hash>(key)? else { return Ok(()) };
+    let Some(mut hash) = ctx.keys.write_hash(key)? else { return Ok(()) };
     let mut tell = |field: &[u8]| {
         if wanted {
             gone.push(field.to_vec());
@@ -67,6 +67,7 @@ fn expire_named<'a>(
             removed += 1;
         }
     }
+    drop(hash);
     if removed > 0 {
         ctx.keys.tally.expired_members += removed as u64;
         ctx.keys.signal(key, EventClass::Hash, "hexpired");
@@ -177,13 +178,14 @@ fn set_pairs(ctx: &mut Context<'_>, args: Args<'_>, name: &str) -> Result<usize,
     }
     let key = args.at(1);
     expire_fields(ctx, key)?;
-    let hash = ctx.keys.write_or_create::<Hash>(key)?;
+    let mut hash = ctx.keys.write_or_create_hash(key)?;
     let mut created = 0;
     for pair in args.from(2).chunks_exact(2) {
         if let [field, value] = pair {
             created += usize::from(hash.set(field, value, now, limits));
         }
     }
+    drop(hash);
     ctx.keys.signal_members(key, EventClass::Hash, "hset", args.from(2).len() / 2);
     Ok(created)
 }
@@ -208,7 +210,7 @@ fn hsetnx(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError
     let held = ctx.keys.peek::<Hash>(key)?;
     let exists = held.is_some_and(|hash| hash.get(args.at(2), now).is_some());
     if !exists {
-        ctx.keys.write_or_create::<Hash>(key)?.set(args.at(2), args.at(3), now, limits);
+        ctx.keys.write_or_create_hash(key)?.set(args.at(2), args.at(3), now, limits);
         ctx.keys.signal(key, EventClass::Hash, "hset");
     }
     ctx.reply.integer(i64::from(!exists));
@@ -219,8 +221,8 @@ fn hdel(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     let now = ctx.keys.gone_by();
     let key = args.at(1);
     expire_named(ctx, key, args.from(2).iter().copied())?;
-    let removed = match ctx.keys.write::<Hash>(key)? {
-        Some(hash) => args.from(2).iter().filter(|field| hash.remove(field, now)).count(),
+    let removed = match ctx.keys.write_hash(key)? {
+        Some(mut hash) => args.from(2).iter().filter(|field| hash.remove(field, now)).count(),
         None => 0,
     };
     if removed > 0 {
@@ -305,7 +307,7 @@ fn set_value(
 ) -> Result<(), CommandError> {
     let limits = &ctx.settings.thresholds;
     let now = ctx.keys.gone_by();
-    let hash = ctx.keys.write_or_create::<Hash>(key)?;
+    let mut hash = ctx.keys.write_or_create_hash(key)?;
     hash.overwrite(field, value, now, limits);
     Ok(())
 }
@@ -450,10 +452,13 @@ mod tests {
             ("HEXPIRE h 5 GT FIELDS 1 a", "*1 :0"),
             ("HEXPIRE h 5 XX LT FIELDS 2 a b", "*2 :1 :0"),
             ("HEXPIRE h 10 xx gt FIELDS 2 a b", "*2 :1 :0"),
-            ("HEXPIRE h 10 XX xx FIELDS 2 a b", "-ERR syntax error"),
+            (
+                "HEXPIRE h 10 XX xx FIELDS 2 a b",
+                "-ERR Mandatory argument FIELDS is missing or not at the right position",
+            ),
             (
                 "HEXPIRE h 10 NX XX FIELDS 1 a",
-                "-ERR NX and XX, GT or LT options at the same time are not compatible",
+                "-ERR Mandatory argument FIELDS is missing or not at the right position",
             ),
             ("HTTL h FIELDS 3 a b x", "*3 :10 :-1 :-2"),
             ("HPERSIST h FIELDS 1 a", "*1 :1"),

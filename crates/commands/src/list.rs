@@ -208,10 +208,7 @@ impl Search {
                 usize::try_from(value).map_err(|_| CommandError::text(text))
             };
             if args.is(at, "RANK") {
-                search.rank = args.i64(at + 1)?;
-                if search.rank == i64::MIN {
-                    return Err(CommandError::text("ERR value is out of range"));
-                }
+                search.rank = negatable(args, at + 1)?;
                 if search.rank == 0 {
                     return Err(CommandError::text(RANK_ZERO));
                 }
@@ -230,6 +227,16 @@ impl Search {
 
 const RANK_ZERO: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \
                          second ... or use negative to start from the end of the list";
+
+/// An integer argument whose sign gives a direction, so that its negation must exist.
+fn negatable(args: Args<'_>, at: usize) -> Result<i64, CommandError> {
+    match args.i64(at)? {
+        i64::MIN => Err(CommandError::text(
+            "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
+        )),
+        value => Ok(value),
+    }
+}
 
 fn lpos(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let search = Search::parse(args)?;
@@ -307,7 +314,8 @@ fn rpop(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
 
 fn lrem(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let limits = &ctx.settings.thresholds;
-    let count = args.i64(2)?;
+    // Older primaries accept every integer, and their replicas must follow.
+    let count = if ctx.keys.repeats() { args.i64(2) } else { negatable(args, 2) }?;
     let key = args.at(1);
     let Some(list) = ctx.keys.write::<List>(key)? else {
         ctx.reply.integer(0);
@@ -483,7 +491,7 @@ mod tests {
             ("LTRIM l 1 2", "+OK"),
             ("LINDEX l 0", "$1 b"),
             ("LINDEX l -9223372036854775808", "$-1"),
-            ("LREM l -9223372036854775808 b", ":1"),
+            ("LREM l -9223372036854775807 b", ":1"),
             ("LMOVE l d RIGHT LEFT", "$1 x"),
             ("EXISTS l", ":0"),
             ("RPOPLPUSH d d", "$1 x"),

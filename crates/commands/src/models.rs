@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use larder_base::time::Millis;
+use larder_store::{DbIndex, Hash};
 use proptest::prelude::*;
 
 use crate::testing::CommandHarness;
@@ -313,6 +315,32 @@ proptest! {
                 prop_assert_eq!(run(&mut harness, &[b"PTTL", &key]), format!(":{ttl}"));
                 let value = harness.raw(&[b"GET", &key]);
                 prop_assert_eq!(value, entry.map_or(b"$-1\r\n".to_vec(), |(value, _)| bulk(value)));
+            }
+        }
+    }
+}
+
+proptest! {
+    /// The count behind `subexpiry` of INFO follows every way in which a hash gains or loses deadlines of fields.
+    #[test]
+    fn hashes_with_expiring_fields_are_counted(steps in prop::collection::vec((0usize..20, 0u8..3, 0u8..3), 1..150)) {
+        const STEPS: [&str; 20] = [
+            "HSET K # 1", "HSET K # 1", "HPEXPIRE K 50 FIELDS 1 #", "HPEXPIRE K 900 FIELDS 1 #", "HPEXPIRE K 0 FIELDS 1 #",
+            "HSETEX K PX 90 FIELDS 1 # 1", "HGETEX K PX 70 FIELDS 1 #", "HGETEX K PERSIST FIELDS 1 #", "HPERSIST K FIELDS 1 #",
+            "HGETDEL K FIELDS 1 #", "HDEL K #", "HINCRBY K # 1", "HSETNX K # 1", "HLEN K", "DEL K", "SET K text", "PEXPIRE K 60",
+            "RENAME K k0", "COPY K k1 REPLACE", "MOVE K 1",
+        ];
+        let mut harness = CommandHarness::new();
+        for (step, key, field) in steps {
+            harness.run(&STEPS[step].replace(" K", &format!(" k{key}")).replace('#', &format!("f{field}")));
+            harness.now.0 += 10;
+            for db in [DbIndex(0), DbIndex(1)] {
+                let mut found = 0;
+                let mut view = harness.keyspace.view_all(&harness.settings, db, Millis(i64::MIN));
+                view.for_each_key(|_, record| {
+                    found += usize::from(record.get::<Hash>().is_some_and(|hash| hash.volatile_len() > 0));
+                });
+                prop_assert_eq!(harness.keyspace.expiring_hashes(db), found);
             }
         }
     }

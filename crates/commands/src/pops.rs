@@ -56,16 +56,13 @@ fn take_first<T: Ends>(
     count: Option<usize>,
 ) -> Result<bool, CommandError> {
     let limits = &ctx.settings.thresholds;
+    if ctx.ready.is_some_and(|ready| !matches!(ctx.keys.peek::<T>(ready), Ok(Some(_)))) {
+        // A value of another type does not wake a blocked client.
+        return Ok(false);
+    }
     for key in keys {
-        if ctx.ready.is_some_and(|ready| ready != *key) {
+        if ctx.keys.peek::<T>(key)?.is_none_or(Typed::is_empty) {
             continue;
-        }
-        match ctx.keys.peek::<T>(key) {
-            Ok(found) if found.is_none_or(Typed::is_empty) => continue,
-            Ok(_) => {}
-            // A client that waits already is blind to keys of other types.
-            Err(_) if ctx.ready.is_some() => continue,
-            Err(wrong) => return Err(wrong.into()),
         }
         let Some(found) = ctx.keys.write::<T>(key)? else { continue };
         let wanted = count.map(|count| count.min(found.count()));

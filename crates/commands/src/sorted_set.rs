@@ -207,7 +207,10 @@ fn zmscore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
 
 fn rank(ctx: &mut Context<'_>, args: Args<'_>, reverse: bool) -> Result<Outcome, CommandError> {
     let with_score = args.len() > 3;
-    if with_score && (args.len() > 4 || !args.is(3, "WITHSCORE")) {
+    if args.len() > 4 {
+        return Err(CommandError::arity(if reverse { "zrevrank" } else { "zrank" }));
+    }
+    if with_score && !args.is(3, "WITHSCORE") {
         return Err(CommandError::SYNTAX);
     }
     let sorted = ctx.keys.read::<SortedSet>(args.at(1))?;
@@ -375,17 +378,6 @@ fn zrandmember(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Command
     Ok(Outcome::Done)
 }
 
-/// The integer that Redis keeps in a listpack for this score, and which ZSCAN alone shows as it lies there.
-fn listed(score: f64) -> Option<i64> {
-    const MAX: f64 = 4_611_686_018_427_387_904.0;
-    if score.is_nan() || score.abs() > MAX {
-        return None;
-    }
-    #[expect(clippy::cast_possible_truncation, reason = "at most 2^62, and compared again below")]
-    let whole = score as i64;
-    (whole as f64 == score).then_some(whole)
-}
-
 fn zscan(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     ScanOptions::cursor(args)?;
     ctx.reply.array(2);
@@ -398,17 +390,16 @@ fn zscan(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
     let mut shown = Vec::new();
     let (mut count, mut text) = (0, Vec::new());
     let mut inner = Reply::new(&mut shown, ctx.reply.version());
-    let is_list = sorted.encoding_name() == "listpack";
+    // This is the one reply in which Redis 7.4 still writes 17 digits, and only for large sets.
+    let is_small = sorted.encoding_name() == "listpack";
+    let write_score = if is_small { number::write_f64 } else { number::write_f64_long };
     let next = sorted.scan(options.cursor, options.count, |member, score| {
         if member.with_bytes(|bytes| options.shows(bytes)) {
             bulk(&mut inner, member);
             count += 1;
             if !options.bare {
                 text.clear();
-                match listed(score).filter(|_| is_list) {
-                    Some(whole) => number::write_i64(&mut text, whole),
-                    None => number::write_f64(&mut text, score),
-                }
+                write_score(&mut text, score);
                 inner.bulk(&text);
                 count += 1;
             }
@@ -423,14 +414,14 @@ mod tests {
     use crate::testing::CommandHarness;
 
     #[test]
-    fn a_scan_shows_whole_scores_of_a_small_set_as_integers() {
+    fn only_the_scan_of_a_large_set_shows_seventeen_digits() {
         let mut harness = CommandHarness::new();
         harness.script(&[
             ("ZADD z 1427559239369981952 a", ":1"),
             ("ZSCAN z 0", "*2 $1 0 *2 $1 a $19 1427559239369981952"),
-            ("ZSCORE z a", "$21 1.427559239369982e+18"),
+            ("ZSCORE z a", "$19 1427559239369981952"),
             ("ZADD z 4611686018427388928 a", ":0"),
-            ("ZSCAN z 0", "*2 $1 0 *2 $1 a $22 4.6116860184273889e+18"),
+            ("ZSCAN z 0", "*2 $1 0 *2 $1 a $19 4611686018427389000"),
         ]);
         harness.settings.thresholds.zset_entries = 0;
         harness.script(&[

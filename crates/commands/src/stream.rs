@@ -1,7 +1,8 @@
 //! Commands on streams: adding, listing, deleting and trimming entries. XREAD and XREADGROUP are in `read`, XGROUP and XACK
-//! in `groups`, the pending entries in `claims`, XINFO in `info`.
+//! in `groups`, the pending entries in `claims`, XDELEX and XACKDEL in `deletion`, XINFO in `info`.
 
 mod claims;
+mod deletion;
 mod groups;
 mod ids;
 mod info;
@@ -112,20 +113,14 @@ fn xadd(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     }
     let stream = ctx.keys.write_or_create::<Stream>(key)?;
     stream.add(id, fields, limits);
-    let trimmed = options.trimming.map_or(0, |trimming| trimming.apply(stream));
-    if ctx.effects.are_wanted() {
-        let (text, mut words) = (ids::text(id), args.all().to_vec());
-        let bound = options.trimming.and_then(|trimming| trimming.exact_bound(stream));
-        if let Some(place) = words.get_mut(options.end)
-            && !matches!(wanted, Wanted::Given(_))
-        {
-            *place = &text;
-        }
-        if let (Some(trimming), Some(bound)) = (options.trimming, &bound) {
-            trimming.replace_bound(&mut words, bound);
-        }
-        ctx.effects.replicate_as(&words);
+    let text = ctx.effects.are_wanted().then(|| ids::text(id));
+    let mut words = text.as_ref().map_or_else(Vec::new, |_| args.all().to_vec());
+    if let (Some(place), Some(text)) = (words.get_mut(options.end), &text)
+        && !matches!(wanted, Wanted::Given(_))
+    {
+        *place = text;
     }
+    let trimmed = options.trim(stream, key, words, &mut ctx.effects);
     write_id(&mut ctx.reply, id);
     ctx.keys.signal(key, CLASS, "xadd");
     if trimmed > 0 {
@@ -204,23 +199,18 @@ fn xtrim(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
     let key = args.at(1);
     let block_entries = ctx.settings.thresholds.stream_entries;
     let options = Options::parse(args, false, ctx.keys.repeats(), block_entries)?;
-    let Some(trimming) = options.trimming else {
+    if options.trimming.is_none() {
         return Err(CommandError::text(
             "ERR syntax error, XTRIM must be called with a trimming strategy",
         ));
-    };
+    }
     if ctx.keys.peek::<Stream>(key)?.is_none() {
         ctx.reply.integer(0);
         return Ok(Outcome::Done);
     }
     let Some(stream) = ctx.keys.write::<Stream>(key)? else { return Ok(Outcome::Done) };
-    let trimmed = usize::try_from(trimming.apply(stream)).unwrap_or(usize::MAX);
-    let bound = trimming.exact_bound(stream).filter(|_| trimmed > 0 && ctx.effects.are_wanted());
-    if let Some(bound) = bound {
-        let mut words = args.all().to_vec();
-        trimming.replace_bound(&mut words, &bound);
-        ctx.effects.replicate_as(&words);
-    }
+    let trimmed = options.trim(stream, key, args.all().to_vec(), &mut ctx.effects);
+    let trimmed = usize::try_from(trimmed).unwrap_or(usize::MAX);
     ctx.reply.count(trimmed);
     if trimmed > 0 {
         ctx.keys.signal_members(key, CLASS, "xtrim", trimmed);
@@ -250,7 +240,14 @@ fn xsetid(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError
         }
         at += 2;
     }
+    let repeats = ctx.keys.repeats();
     let stream = ctx.keys.peek::<Stream>(key)?.ok_or(CommandError::NO_SUCH_KEY)?;
+    // Older primaries accept this, and their replicas must follow.
+    if !repeats && last_id < stream.counters().max_deleted_id {
+        return Err(CommandError::text(
+            "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+        ));
+    }
     if stream.ends().is_some_and(|(_, last)| last_id < last) {
         return Err(CommandError::text(
             "ERR The ID specified in XSETID is smaller than the target stream top item",

@@ -14,8 +14,11 @@ use crate::error::CommandError;
 const TOO_LONG: CommandError =
     CommandError::text("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
 
+mod comparison;
 mod rows;
 
+use comparison::Comparison;
+pub use comparison::compares;
 pub use rows::COMMANDS;
 
 /// Answers a string value.
@@ -67,7 +70,7 @@ enum Condition<'a> {
     Always,
     Absent,
     Present,
-    Equal(&'a [u8]),
+    Compared(Comparison<'a>),
 }
 
 struct SetOptions<'a> {
@@ -95,11 +98,13 @@ fn set_options<'a>(
         } else if whole && args.is(at, "GET") {
             options.get = true;
         } else if whole
-            && args.is(at, "IFEQ")
-            && matches!(condition, Condition::Always | Condition::Equal(_))
-            && let Some(value) = args.get(at + 1)
+            && let Some(comparison) = Comparison::parse(args, at)
+            && match condition {
+                Condition::Compared(earlier) => earlier.is_same_option(comparison),
+                other => other == Condition::Always,
+            }
         {
-            options.condition = Condition::Equal(value);
+            options.condition = Condition::Compared(comparison);
             at += 1;
         } else if args.is(at, "KEEPTTL") && options.expiry.is_none() {
             options.keep = true;
@@ -166,17 +171,22 @@ fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
         Condition::Always => true,
         Condition::Absent => !ctx.keys.contains(key),
         Condition::Present => ctx.keys.contains(key),
-        Condition::Equal(wanted) => equals(ctx, key, wanted)?,
+        Condition::Compared(comparison) => match ctx.keys.record(key) {
+            Some(record) => {
+                comparison.holds(record.text_value().ok_or(CommandError::WRONG_TYPE)?)?
+            }
+            None => comparison.is_negated,
+        },
     };
     if holds {
         store(ctx, key, value, deadline);
         match (options.condition, deadline) {
             (_, Deadline::At(_)) => {}
-            // It held here, and replicas before Valkey 8.1 do not know it.
-            (Condition::Equal(_), Deadline::Keep) => {
+            // It held here, and older replicas do not know it.
+            (Condition::Compared(_), Deadline::Keep) => {
                 ctx.effects.replicate_as(&[b"SET", key, value, b"KEEPTTL"]);
             }
-            (Condition::Equal(_), Deadline::None) => {
+            (Condition::Compared(_), Deadline::None) => {
                 ctx.effects.replicate_as(&[b"SET", key, value])
             }
             _ if options.get => {
@@ -362,7 +372,7 @@ fn msetex(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError
     let holds = match options.condition {
         Condition::Absent => !any_exists(ctx, pairs),
         Condition::Present => pairs.iter().step_by(2).all(|key| ctx.keys.contains(key)),
-        Condition::Always | Condition::Equal(_) => true,
+        Condition::Always | Condition::Compared(_) => true,
     };
     if holds {
         store_pairs(ctx, pairs, deadline);
@@ -393,7 +403,13 @@ fn repeat_pairs(ctx: &mut Context<'_>, pairs: &[&[u8]], deadline: Deadline) {
 
 fn delifeq(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let key = args.at(1);
-    let removed = equals(ctx, key, args.at(2))? && ctx.keys.remove(key);
+    let holds = equals(ctx, key, args.at(2))?;
+    delete_if(ctx, key, holds)
+}
+
+/// Deletes a key if a condition holds, and replies whether it did.
+fn delete_if(ctx: &mut Context<'_>, key: &[u8], holds: bool) -> Result<Outcome, CommandError> {
+    let removed = holds && ctx.keys.remove(key);
     if removed {
         ctx.keys.signal(key, EventClass::Generic, "del");
         ctx.effects.replicate_as(&[b"DEL", key]);

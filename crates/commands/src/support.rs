@@ -136,7 +136,7 @@ pub(crate) fn bulk(reply: &mut Reply<'_>, text: Text<'_>) {
 
 /// A cursor of the SCAN family, as `strtoul` reads it: a sign is taken, and nothing at all is 0.
 pub(crate) fn cursor(text: &[u8]) -> Result<u64, CommandError> {
-    let (negative, digits) = match text {
+    let (negative, digits) = match text.trim_ascii_start() {
         [b'-', rest @ ..] => (true, rest),
         [b'+', rest @ ..] => (false, rest),
         rest => (false, rest),
@@ -145,10 +145,19 @@ pub(crate) fn cursor(text: &[u8]) -> Result<u64, CommandError> {
         let digit = digit.is_ascii_digit().then(|| u64::from(digit - b'0'))?;
         sum.checked_mul(10)?.checked_add(digit)
     };
-    let empty = digits.is_empty() && !text.is_empty();
-    let value = digits.iter().try_fold(0, step).filter(|_| !empty);
+    // Redis refuses a negative 64-bit integer and lets every other negative number wrap around.
+    let is_refused = digits.is_empty() || negative && number::parse_i64(text).is_some();
+    let value = digits.iter().try_fold(0, step).filter(|_| !is_refused);
     let value = value.ok_or(CommandError::text("ERR invalid cursor"))?;
     Ok(if negative { value.wrapping_neg() } else { value })
+}
+
+/// The error for an option that this kind of SCAN does not have.
+pub(crate) fn unknown_scan_option(args: Args<'_>, at: usize) -> CommandError {
+    match args.is(at, "NOVALUES") {
+        true => CommandError::text("ERR NOVALUES option can only be used in HSCAN"),
+        false => CommandError::SYNTAX,
+    }
 }
 
 /// Options of SCAN within one key.
@@ -191,7 +200,7 @@ impl<'a> ScanOptions<'a> {
                 options.bare = true;
                 at += 1;
             } else {
-                return Err(CommandError::SYNTAX);
+                return Err(unknown_scan_option(args, at));
             }
         }
         Ok(options)

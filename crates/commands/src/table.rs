@@ -136,9 +136,9 @@ flags! {
     ASKING = 12, Some("asking"), "Implies ASKING.";
     FAST = 13, Some("fast"), "Constant or logarithmic time.";
     NO_AUTH = 14, Some("no_auth"), "Allowed before authentication.";
-    MAY_REPLICATE = 15, Some("may_replicate"), "May propagate without being a write.";
+    MAY_REPLICATE = 15, None, "May propagate without being a write.";
     NO_MANDATORY_KEYS = 16, Some("no_mandatory_keys"), "Keys may be absent.";
-    PROTECTED = 17, Some("protected"), "Needs a switch in the configuration.";
+    PROTECTED = 17, None, "Needs a switch in the configuration.";
     NO_ASYNC_LOADING = 18, Some("no_async_loading"), "Not while loading in the background.";
     NO_MULTI = 19, Some("no_multi"), "Not within MULTI.";
     MOVABLE_KEYS = 20, Some("movablekeys"), "Key positions depend on the arguments.";

@@ -198,6 +198,8 @@ config! {
     latency_tracking_info_percentiles: Vec<f64> = "latency-tracking-info-percentiles",
     /// Shown by HELLO and INFO.
     availability_zone: String = "availability-zone",
+    /// Whether replies leave out the fields that only Valkey has.
+    extended_redis_compatibility: bool = "extended-redis-compatibility",
     /// Threads; 0 = one for each core.
     workers: usize = "workers",
     /// Whether connections are spread over the workers before one is fully busy.

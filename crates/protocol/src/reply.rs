@@ -361,11 +361,7 @@ mod tests {
         assert_same(|r| r.bulk_integer(-12), "$3\r\n-12\r\n");
         assert_both(|r| r.null(), "$-1\r\n", "_\r\n");
         assert_both(|r| r.null_array(), "*-1\r\n", "_\r\n");
-        assert_both(
-            |r| r.double(0.1),
-            "$19\r\n0.10000000000000001\r\n",
-            ",0.10000000000000001\r\n",
-        );
+        assert_both(|r| r.double(0.1), "$3\r\n0.1\r\n", ",0.1\r\n");
         assert_both(|r| r.double(f64::NEG_INFINITY), "$4\r\n-inf\r\n", ",-inf\r\n");
         assert_both(|r| r.boolean(true), ":1\r\n", "#t\r\n");
         assert_both(|r| r.verbatim(b"a\r\nb"), "$4\r\na\r\nb\r\n", "=8\r\ntxt:a\r\nb\r\n");

@@ -1,16 +1,16 @@
-//! Plays the scripts of the folder `replies` and compares each reply with the one that redis-server 7.0.15 gave.
+//! Plays the scripts of the folder `replies` and compares each reply with the one that Redis 7.4 gave.
 //!
 //! A file holds scripts, each followed by `=> ` and its reply with line ends and bytes beyond ASCII escaped, divided by lines of `;;`.
-//! If there is a redis-server, it is asked again, so that no record can be wrong; with `LARDER_RECORD` set, its replies are written down.
+//! If Redis 7.4 is installed, it is asked again, so that no record can be wrong; with `LARDER_RECORD` set, its replies are written down.
 
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::{Command, Stdio};
 
 use larder_protocol::Version;
+use larder_testing::{Peer, free_port};
 
 use crate::testing::{MapHost, eval};
 use crate::{Budget, Interpreter};
@@ -58,7 +58,7 @@ fn replies_are_those_of_redis() {
     let mut wrong = String::new();
     let mut played = 0;
     for file in files() {
-        let mut interpreter = Interpreter::new("7.0.15", 1);
+        let mut interpreter = Interpreter::new("7.4.7", 1);
         let mut host = MapHost::default();
         for case in read(&file) {
             let source = case.script.as_bytes();
@@ -76,43 +76,22 @@ fn replies_are_those_of_redis() {
     assert!(played > 200, "only {played} scripts");
 }
 
-/// A redis-server of this test's own, gone with it.
+/// A Redis 7.4 of this test's own, and a connection to it.
 struct Server {
-    _process: Process,
+    _process: larder_testing::Server,
     stream: BufReader<TcpStream>,
 }
 
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 impl Server {
-    /// `None` if there is none of that version here.
+    /// `None` if it is not installed.
     fn start() -> Option<Server> {
-        let version = Command::new("redis-server").arg("--version").output().ok()?;
-        if !String::from_utf8_lossy(&version.stdout).contains("v=7.0.15") {
-            return None;
-        }
-        let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = free.local_addr().expect("an address");
-        drop(free);
-        let spawned = Command::new("redis-server")
-            .args(["--port", &address.port().to_string(), "--bind", "127.0.0.1", "--save", ""])
-            .stdout(Stdio::null())
-            .spawn();
-        let _process = Process(spawned.expect("it starts"));
-        for _ in 0..200 {
-            if let Ok(stream) = TcpStream::connect(address) {
-                return Some(Server { _process, stream: BufReader::new(stream) });
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        panic!("redis-server does not listen");
+        let (mut command, port) = (Command::new(Peer::Redis74.program()?), free_port());
+        command
+            .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
+            .stdout(Stdio::null());
+        let _process = larder_testing::Server::start(command, port).expect("it starts");
+        let stream = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
+        Some(Server { _process, stream: BufReader::new(stream) })
     }
 
     fn ask(&mut self, words: &[&str]) -> Vec<u8> {

@@ -2,6 +2,7 @@
 //! the records come from.
 
 use std::mem::take;
+use std::sync::atomic::Ordering;
 
 use crate::keyspace::{DbIndex, Keyspace};
 
@@ -18,6 +19,10 @@ impl Keyspace {
         // save any of them. What was flushed keeps its own.
         self.snapshots().adopt(other.lanes());
         for db in (0..self.databases()).filter_map(|db| u8::try_from(db).ok()).map(DbIndex) {
+            let counts = (self.expiring_hashes_counter(db), other.expiring_hashes_counter(db));
+            if let (Some(ours), Some(theirs)) = counts {
+                ours.store(theirs.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+            }
             for slot in other.occupied_slots(db) {
                 let places = (self.slot_for_command(db, slot), other.lock(db, slot));
                 let (Some(ours), Some(mut theirs)) = places else { continue };

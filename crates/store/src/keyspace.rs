@@ -76,6 +76,8 @@ struct Database {
     /// Bit per slot: it has at least one key.
     occupied: OnceLock<Box<[AtomicU64]>>,
     counters: [Counter; COUNTERS],
+    /// Number of hashes that have fields with a deadline.
+    expiring_hashes: AtomicI64,
     /// A tick per slot: nothing in it is to be looked at before. Written under the slot's lock.
     due: OnceLock<Box<[AtomicI64]>>,
 }
@@ -179,6 +181,17 @@ impl Keyspace {
         self.sum(db, |counter| &counter.volatile)
     }
 
+    /// Number of hashes that have fields with a deadline.
+    pub fn expiring_hashes(&self, db: DbIndex) -> usize {
+        let count = self.expiring_hashes_counter(db).map(|count| count.load(Ordering::Relaxed));
+        count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0)
+    }
+
+    #[inline]
+    pub(crate) fn expiring_hashes_counter(&self, db: DbIndex) -> Option<&AtomicI64> {
+        self.database(db).map(|database| &database.expiring_hashes)
+    }
+
     /// Reports every change from now on (keyspace notifications, broadcast tracking), or only those in
     /// slots with an interest.
     pub fn observe_all(&self, on: bool) {
@@ -249,6 +262,9 @@ impl Keyspace {
             self.count(db, slot, -signed(keys), -i64::from(volatile), true);
             Some((slot, std::mem::take(&mut guard.table)))
         };
+        if let Some(count) = self.expiring_hashes_counter(db) {
+            count.store(0, Ordering::Relaxed);
+        }
         let slots = self.occupied_slots(db);
         self.snapshots.flush(self.physical(db), || slots.into_iter().filter_map(take).collect())
     }

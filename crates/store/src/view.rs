@@ -8,6 +8,7 @@
 
 mod changes;
 mod fast_get;
+mod hashes;
 mod locking;
 mod payload;
 mod sweep;
@@ -24,6 +25,7 @@ use smallvec::SmallVec;
 pub use self::changes::{
     Change, Deadline, EventClass, Events, Gone, GoneMembers, Report, Tally, What, WrongType,
 };
+pub use self::hashes::HashMut;
 pub use self::sweep::{SWEPT_TOGETHER, Stop};
 pub use self::walk::SLOT_BITS;
 use crate::expiry;
@@ -532,6 +534,9 @@ impl<'k> View<'k> {
         self.preserve(spot);
         let (db, now, keyspace, settings) = (self.db, self.now, self.keyspace, self.settings);
         let (when, wake) = (record.deadline(), wake(record.as_ref()));
+        if wake.is_some() {
+            self.count_hash(record.as_ref(), 1);
+        }
         let Some((_, slot, data)) = self.guards.get_mut(spot.guard) else { return };
         let old = data.table.at(spot.place).eviction_bits();
         let (meaning, moment) = (settings.eviction_bits, keyspace.moment(now));
@@ -547,6 +552,7 @@ impl<'k> View<'k> {
             data.volatile = data.volatile.saturating_add_signed(change);
             keyspace.count(db, *slot, 0, i64::from(change), false);
         }
+        self.count_hash(old.as_ref(), -1);
         self.discard(old);
     }
 
@@ -562,6 +568,9 @@ impl<'k> View<'k> {
         }
         let (db, now, keyspace) = (self.db, self.now, self.keyspace);
         let (when, wake) = (record.deadline(), wake(record.as_ref()));
+        if wake.is_some() {
+            self.count_hash(record.as_ref(), 1);
+        }
         let (_, slot, data) = self.guards.get_mut(guard)?;
         if let Some(wake) = wake {
             keyspace.note_due((db, *slot), data, at.hash, wake, now);
@@ -588,6 +597,7 @@ impl<'k> View<'k> {
         if data.table.is_empty() {
             data.calendar = None;
         }
+        self.count_hash(record.as_ref(), -1);
         Some(record)
     }
 

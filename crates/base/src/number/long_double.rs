@@ -71,6 +71,14 @@ impl LongDouble {
         (!out_of_range).then_some(value)
     }
 
+    /// The magnitude as `mantissa * 2^exponent`; `None` unless the number is finite.
+    pub(super) fn parts(self) -> Option<(u64, i64)> {
+        match self.class {
+            Class::Finite { mantissa, exponent } => Some((mantissa, exponent)),
+            Class::Infinite | Class::NotANumber => None,
+        }
+    }
+
     /// The sum, rounded to nearest, ties to even, as the processor does.
     #[must_use]
     #[expect(clippy::should_implement_trait, reason = "an operator would hide the rounding")]

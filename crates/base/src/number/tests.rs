@@ -1,4 +1,4 @@
-//! Tests of the numbers; the expected texts are answers of redis-server 7.0.15.
+//! Tests of the numbers; the expected texts are answers of Redis 7.4.
 #![allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_possible_wrap)]
 
 use super::*;
@@ -130,47 +130,41 @@ fn hexadecimal_doubles_round_to_even() {
 }
 
 #[test]
-fn doubles_are_written_as_seventeen_digits() {
-    for (value, text) in [
-        (0.1, "0.10000000000000001"),
-        (3.0, "3"),
-        (2.5, "2.5"),
-        (0.0, "0"),
-        (-0.0, "-0"),
-        (1e16, "10000000000000000"),
-        (1e17, "1e+17"),
-        (123456789012345678.0, "1.2345678901234568e+17"),
-        (1e20, "1e+20"),
-        (1e21, "1e+21"),
-        (1e-7, "9.9999999999999995e-08"),
-        (1e-5, "1.0000000000000001e-05"),
-        (0.0001, "0.0001"),
-        (1.5e300, "1.5000000000000001e+300"),
-        (5e-324, "4.9406564584124654e-324"),
-        (f64::INFINITY, "inf"),
-        (f64::NEG_INFINITY, "-inf"),
-    ] {
-        assert_eq!(text_of(value), text);
+fn doubles_are_written_as_redis_writes_them() {
+    let unchanged = "0 -0 3 2.5 0.1 -12345.678 1700000000.123 100000000000000000 4611686018427387904 \
+        -4611686018427387904 4611686018427389000 5e+18 1.5e+20 123456789012345690000000 \
+        1.2345678901234568e+24 0.000001 1e-7 1.5e-6 0.001234567891 1.234567e-4 \
+        1.2345678912345679e+8 5e-324 2.2250738585072014e-308 1.7976931348623157e+308 inf -inf";
+    for text in unchanged.split_whitespace() {
+        assert_eq!(text_of(text.parse().unwrap()), text);
+    }
+    // Redis does not always find the shortest digits.
+    assert_eq!(text_of(1e23), "99999999999999990000000");
+    assert_eq!(text_of(0.4959708893842458), "0.49597088938424583");
+    assert_eq!(text_of(0.937327172721863), "0.9373271727218629");
+    assert_eq!(text_of(-f64::NAN), "nan");
+}
+
+#[test]
+fn doubles_are_written_with_seventeen_digits_on_request() {
+    let texts = "3 -0 2.5 0.10000000000000001 0.0001 1.0000000000000001e-05 99999999999999984 1e+17 \
+        -1.5000000000000001e+300 inf";
+    for text in texts.split_whitespace() {
+        let mut out = Vec::new();
+        write_f64_long(&mut out, text.parse().unwrap());
+        assert_eq!(out, text.as_bytes());
     }
 }
 
 #[test]
-fn the_short_way_to_the_digits_is_the_long_one() {
-    let mut rng = Rng::new(9);
-    let powers = (-6..19).flat_map(|n| {
-        let power = 10f64.powi(n);
-        [power, power.next_down(), power.next_up(), 5.0 * power, power * 0.999_999]
-    });
-    let drawn = (0..50_000).map(|n| {
-        let unit = rng.unit_f64() * 10f64.powi(n % 24 - 5);
-        if n % 3 == 0 { (unit * 64.0).round() / 64.0 } else { unit }
-    });
-    for value in powers.chain(drawn) {
-        if let Some(found) = middling_digits(value) {
-            assert_eq!(found, formatted_digits(value), "{value:e}");
+fn doubles_of_every_exponent_survive_their_text() {
+    let subnormal = (0..52).map(|bit| 1u64 << bit);
+    for bits in subnormal.chain((1..2047).map(|exponent| exponent << 52)) {
+        let power = f64::from_bits(bits);
+        for value in [power.next_down(), power, power.next_up()] {
+            assert_eq!(parse_f64(text_of(value).as_bytes()), Some(value));
         }
     }
-    assert!(middling_digits(12.345).is_some() && middling_digits(0.00011).is_some());
 }
 
 #[test]

@@ -28,6 +28,7 @@ mod promises;
 mod redis_cli;
 mod released;
 mod replicas;
+mod replies;
 mod restarts;
 mod script_memory;
 mod scripts;

@@ -97,6 +97,17 @@ fn releases() -> impl Iterator<Item = PathBuf> {
     fs::read_dir(releases).unwrap().map(|entry| entry.unwrap().path())
 }
 
+/// A line in which equal scores have equal digits. Earlier releases wrote 17 digits where fewer give the same number.
+fn with_scores_by_value(line: &str) -> String {
+    let mut parts: Vec<String> = line.split('\t').map(str::to_owned).collect();
+    if parts[1] == "zset" {
+        for score in parts.iter_mut().skip(5).step_by(2) {
+            *score = score.parse::<f64>().unwrap().to_string();
+        }
+    }
+    parts.join("\t")
+}
+
 fn assert_holds(mut found: Vec<String>, stored: &Path, file: &str) {
     let expected = fs::read_to_string(stored.join("expected.tsv")).unwrap();
     let mut expected: Vec<&str> = expected.lines().collect();
@@ -104,7 +115,7 @@ fn assert_holds(mut found: Vec<String>, stored: &Path, file: &str) {
     found.sort_unstable();
     let place = format!("{file} of {}", stored.display());
     for (found, expected) in found.iter().zip(&expected) {
-        assert_eq!(found, expected, "in {place}");
+        assert_eq!(with_scores_by_value(found), with_scores_by_value(expected), "in {place}");
     }
     assert_eq!(found.len(), expected.len(), "keys in {place}");
 }

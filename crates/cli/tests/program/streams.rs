@@ -6,6 +6,7 @@ use std::io::Write;
 use std::path::Path;
 
 use crate::harness::{Client, Folder, PROGRAM, Server, until};
+use larder_base::rng::Rng;
 use larder_testing::{Peer, free_port};
 
 const KEYS: [&str; 3] = ["jobs", "log", "empty"];
@@ -56,7 +57,7 @@ fn write_more(server: &Server) {
     }
 }
 
-/// All that a server tells of the streams, but for when it saw consumers last and how its blocks are cut.
+/// All that a server tells of the streams, but for the times of consumers, the lag, and how its blocks are cut.
 fn picture(server: &Server) -> String {
     let mut client = server.connect();
     let mut text = String::new();
@@ -65,7 +66,10 @@ fn picture(server: &Server) -> String {
         text.push_str(&format!("\n{key}"));
         while let Some(word) = words.next() {
             match word.as_str() {
-                "seen-time" | "radix-tree-keys" | "radix-tree-nodes" => drop(words.next()),
+                // Redis 7.0 computes the lag of a trimmed stream differently.
+                "seen-time" | "active-time" | "lag" | "radix-tree-keys" | "radix-tree-nodes" => {
+                    drop(words.next())
+                }
                 _ => text.push_str(&format!(" {word}")),
             }
         }
@@ -158,4 +162,56 @@ fn streams_of_redis_are_the_same_here() {
 #[test]
 fn streams_of_ours_are_the_same_in_redis() {
     every_way(PROGRAM, &Peer::Redis70.tool("redis-server"), "streams-there");
+}
+
+/// Random deletions and conditional writes of Redis 8, mixed with the commands that give them something to work on.
+fn write_as_for_redis_8(server: &Server) {
+    let (mut client, mut rng) = (server.connect(), Rng::new(1));
+    for key in KEYS {
+        client.ask(&format!("XGROUP CREATE {key} g0 0 MKSTREAM"));
+        client.ask(&format!("XGROUP CREATE {key} g1 0"));
+    }
+    for step in 30..1_500 {
+        let (key, group) = (KEYS[rng.below_usize(KEYS.len())], rng.below(2));
+        let mode = ["KEEPREF", "DELREF", "ACKED", "ACKED"][rng.below_usize(4)];
+        let ids: Vec<String> = (0..12).map(|_| (step - rng.below(30)).to_string()).collect();
+        let (ids, len, value) = (ids.join(" "), 3 + rng.below(20), rng.below(3));
+        let line = match rng.below(16) {
+            0..6 => format!("XADD {key} {step} f v"),
+            6 => format!("XADD {key} {mode} MAXLEN ~ {len} {step}-* f v"),
+            7 => format!("XTRIM {key} MAXLEN {len} {mode}"),
+            8 | 9 => format!("XREADGROUP GROUP g{group} c{value} STREAMS {key} >"),
+            10 | 11 => format!("XACK {key} g{group} {ids}"),
+            12 => format!("XACKDEL {key} g{group} {mode} IDS 12 {ids}"),
+            13 => format!("XDELEX {key} {mode} IDS 1 {}", step - len),
+            14 => format!("SET text{len} {value} IFNE {group}"),
+            _ => format!("DELEX text{len} IFEQ {value}"),
+        };
+        assert!(!client.ask(&line)[0].starts_with("ERR"), "{line}");
+    }
+}
+
+#[test]
+fn redis_7_0_replays_the_commands_of_redis_8() {
+    let Some(redis) = Peer::Redis70.program() else { return };
+    let [own, other, logged] = ["source", "copy", "aof"].map(Folder::new);
+    let source = start(PROGRAM, &own, &["--appendonly", "yes", "--stream-node-max-entries", "5"]);
+    let copy = start(&redis, &other, &["--replicaof", "127.0.0.1", &source.port.to_string()]);
+    until("it is linked", || says(&copy, "master_link_status:up"));
+    write_as_for_redis_8(&source);
+    let names: Vec<String> = (3..23).map(|number| format!("text{number}")).collect();
+    let texts = |server: &Server| server.ask(&format!("MGET {}", names.join(" ")));
+    let (streams, strings) = (picture(&source), texts(&source));
+    source.ask("SET done 1");
+    until("it has all", || copy.ask("GET done") == ["1"]);
+    assert_same("replication", &copy, &streams);
+    assert_eq!(texts(&copy), strings);
+    assert!(says(&source, "sync_full:1") && says(&copy, "unexpected_error_replies:0"));
+
+    assert_eq!(source.ask("SHUTDOWN"), ["closed"]);
+    drop(source);
+    copy_folder(&own.path("appendonlydir"), &logged.path("appendonlydir"));
+    let loaded = start(&redis, &logged, &["--appendonly", "yes"]);
+    assert_same("AOF", &loaded, &streams);
+    assert_eq!(texts(&loaded), strings);
 }

@@ -16,7 +16,42 @@ const FIELD_COUNT: CommandError = CommandError::text(
     "ERR numfields should be greater than 0 and match the provided number of fields",
 );
 
-/// `FIELDS numfields field ...` from a position on, with `width` arguments a field.
+const FIELDS_MISSING: CommandError =
+    CommandError::text("ERR Mandatory argument FIELDS is missing or not at the right position");
+/// The errors for a bad `numfields`: HEXPIRE and its related commands have one of their own.
+const BAD_COUNT: &str = "ERR Number of fields must be a positive integer";
+const BAD_COUNT_OF_HEXPIRE: &str = "ERR Parameter `numFields` should be greater than 0";
+
+/// Reads `FIELDS numfields field ...` from a position on, with the errors of Redis.
+fn field_names<'b>(
+    args: Args<'b>,
+    at: usize,
+    bad_count: &'static str,
+) -> Result<&'b [&'b [u8]], CommandError> {
+    if !args.is(at, "FIELDS") {
+        return Err(FIELDS_MISSING);
+    }
+    let count =
+        args.i64(at + 1).ok().filter(|count| *count > 0).ok_or(CommandError::text(bad_count))?;
+    let named = args.from(at + 2);
+    if usize::try_from(count) != Ok(named.len()) {
+        return Err(CommandError::text(
+            "ERR The `numfields` parameter must match the number of arguments",
+        ));
+    }
+    Ok(named)
+}
+
+/// The fields that directly follow the key. A key of another type is reported first.
+fn fields_after_key<'b>(
+    ctx: &mut Context<'_>,
+    args: Args<'b>,
+) -> Result<&'b [&'b [u8]], CommandError> {
+    ctx.keys.peek::<Hash>(args.at(1))?;
+    field_names(args, 2, BAD_COUNT)
+}
+
+/// The fields of HGETEX and HSETEX, with `width` arguments a field and the errors of Valkey.
 fn fields<'b>(args: Args<'b>, at: usize, width: usize) -> Result<&'b [&'b [u8]], CommandError> {
     if !args.is(at, "FIELDS") {
         return Err(CommandError::SYNTAX);
@@ -57,20 +92,24 @@ fn expire(
     let limits = &ctx.settings.thresholds;
     let key = args.at(1);
     let now = ctx.keys.gone_by();
+    ctx.keys.peek::<Hash>(key)?;
+    if args.i64(2)? < 0 {
+        return Err(CommandError::text("ERR invalid expire time, must be >= 0"));
+    }
     let when = moment(ctx, args, 2, clock, name)?;
-    let until = (3..args.len()).find(|at| args.is(*at, "FIELDS")).ok_or(CommandError::SYNTAX)?;
+    let until = (3..args.len()).find(|at| args.is(*at, "FIELDS")).ok_or(FIELDS_MISSING)?;
     let words = args.span(3, until.saturating_sub(3));
-    // To Redis 8 a second condition is a mistake, to Valkey 9 none is: here, one that was given already.
+    // To Redis a second condition is a mistake, to Valkey 9 none is: here, one that was given already.
     let is_repeated =
         |(at, word): (usize, &&[u8])| words.iter().take(at).any(|it| it.eq_ignore_ascii_case(word));
     if words.iter().enumerate().any(is_repeated) {
-        return Err(CommandError::SYNTAX);
+        return Err(FIELDS_MISSING);
     }
-    let conditions = Conditions::parse(words)?;
-    let named = fields(args, until, 1)?;
+    let conditions = Conditions::parse(words).map_err(|_| FIELDS_MISSING)?;
+    let named = field_names(args, until, BAD_COUNT_OF_HEXPIRE)?;
     expire_fields(ctx, key)?;
     ctx.reply.array(named.len());
-    let Some(hash) = ctx.keys.write::<Hash>(key)? else {
+    let Some(mut hash) = ctx.keys.write_hash(key)? else {
         named.iter().for_each(|_| ctx.reply.integer(-2));
         return Ok(Outcome::Done);
     };
@@ -93,6 +132,7 @@ fn expire(
         };
         ctx.reply.integer(answer);
     }
+    drop(hash);
     let (changed, removed) = (!dated.is_empty(), !deleted.is_empty());
     finish(ctx, key, changed.then_some("hexpire"), removed.then_some("hexpired"));
     ctx.keys.tally.expired_members += deleted.len() as u64;
@@ -173,7 +213,7 @@ fn tell(
     args: Args<'_>,
     show: impl Fn(Millis, Millis) -> i64,
 ) -> Result<Outcome, CommandError> {
-    let named = fields(args, 2, 1)?;
+    let named = fields_after_key(ctx, args)?;
     expire_fields(ctx, args.at(1))?;
     let now = ctx.keys.now();
     let hash = ctx.keys.read::<Hash>(args.at(1))?;
@@ -188,8 +228,9 @@ fn tell(
     Ok(Outcome::Done)
 }
 
+/// Milliseconds as seconds. For fields, unlike for keys, Redis rounds up.
 fn rounded(ms: i64) -> i64 {
-    ms.saturating_add(500) / 1000
+    ms.saturating_add(999) / 1000
 }
 
 pub(super) fn httl(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
@@ -211,10 +252,10 @@ pub(super) fn hpexpiretime(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outc
 pub(super) fn hpersist(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let limits = &ctx.settings.thresholds;
     let now = ctx.keys.gone_by();
-    let named = fields(args, 2, 1)?;
+    let named = fields_after_key(ctx, args)?;
     let key = args.at(1);
     expire_named(ctx, key, named.iter().copied())?;
-    let mut hash = ctx.keys.write::<Hash>(key)?;
+    let mut hash = ctx.keys.write_hash(key)?;
     ctx.reply.array(named.len());
     let mut changed = false;
     for field in named {
@@ -230,16 +271,17 @@ pub(super) fn hpersist(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome,
             }
         });
     }
+    drop(hash);
     finish(ctx, key, changed.then_some("hpersist"), None);
     Ok(Outcome::Done)
 }
 
 pub(super) fn hgetdel(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let now = ctx.keys.gone_by();
-    let named = fields(args, 2, 1)?;
+    let named = fields_after_key(ctx, args)?;
     let key = args.at(1);
     expire_named(ctx, key, named.iter().copied())?;
-    let mut hash = ctx.keys.write::<Hash>(key)?;
+    let mut hash = ctx.keys.write_hash(key)?;
     ctx.reply.array(named.len());
     let mut removed: Vec<&[u8]> = Vec::new();
     for field in named {
@@ -251,6 +293,7 @@ pub(super) fn hgetdel(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, 
             removed.push(field);
         }
     }
+    drop(hash);
     finish(ctx, key, None, (!removed.is_empty()).then_some("hdel"));
     repeat_removed(ctx, key, &removed);
     Ok(Outcome::Done)
@@ -269,7 +312,7 @@ pub(super) fn hgetex(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
     }
     let named = fields(args, at, 1)?;
     expire_fields(ctx, key)?;
-    let mut hash = ctx.keys.write::<Hash>(key)?;
+    let mut hash = ctx.keys.write_hash(key)?;
     ctx.reply.array(named.len());
     let (mut changed, mut removed) = (None, None);
     let mut touched: Vec<&[u8]> = Vec::new();
@@ -301,6 +344,7 @@ pub(super) fn hgetex(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
             None => {}
         }
     }
+    drop(hash);
     finish(ctx, key, changed, removed);
     if removed.is_some() {
         ctx.keys.tally.expired_members += touched.len() as u64;
@@ -351,7 +395,7 @@ pub(super) fn hsetex(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
         ctx.reply.integer(0);
         return Ok(Outcome::Done);
     }
-    let hash = ctx.keys.write_or_create::<Hash>(key)?;
+    let mut hash = ctx.keys.write_or_create_hash(key)?;
     for pair in pairs.chunks_exact(2) {
         let [field, value] = pair else { continue };
         let old = hash.deadline(field, now).flatten();
@@ -369,6 +413,7 @@ pub(super) fn hsetex(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
             NewDeadline::Keep | NewDeadline::Drop => {}
         }
     }
+    drop(hash);
     ctx.keys.note_members(key);
     ctx.keys.signal(key, EventClass::Hash, "hset");
     if let NewDeadline::At(when) = when {

@@ -38,7 +38,7 @@ pub const COMMANDS: &[Command] = &[
     HASH.row(
         "hexpire",
         -6,
-        FAST_WRITE,
+        FAST_GROW,
         UPDATE,
         "9.0.0",
         PER_FIELD,
@@ -51,7 +51,7 @@ pub const COMMANDS: &[Command] = &[
     HASH.row(
         "hexpireat",
         -6,
-        FAST_WRITE,
+        FAST_GROW,
         UPDATE,
         "9.0.0",
         PER_FIELD,
@@ -166,7 +166,7 @@ pub const COMMANDS: &[Command] = &[
         "hmset",
         -4,
         FAST_GROW,
-        ADD,
+        UPDATE,
         "2.0.0",
         PER_FIELD,
         ("key field value [field value ...]", "Sets the values of fields, as HSET does."),
@@ -185,7 +185,7 @@ pub const COMMANDS: &[Command] = &[
     HASH.row(
         "hpexpire",
         -6,
-        FAST_WRITE,
+        FAST_GROW,
         UPDATE,
         "9.0.0",
         PER_FIELD,
@@ -198,7 +198,7 @@ pub const COMMANDS: &[Command] = &[
     HASH.row(
         "hpexpireat",
         -6,
-        FAST_WRITE,
+        FAST_GROW,
         UPDATE,
         "9.0.0",
         PER_FIELD,
@@ -263,7 +263,7 @@ pub const COMMANDS: &[Command] = &[
         "hset",
         -4,
         FAST_GROW,
-        ADD,
+        UPDATE,
         "2.0.0",
         PER_FIELD,
         ("key field value [field value ...]", "Sets the values of fields."),

@@ -20,7 +20,7 @@ pub const COMMANDS: &[Command] = &[
     LIST.row(
         "blmove",
         6,
-        GROW.or(WAIT.or(Flags::NOSCRIPT)),
+        GROW.or(WAIT),
         MOVE,
         "6.2.0",
         "O(1)",
@@ -46,7 +46,7 @@ pub const COMMANDS: &[Command] = &[
     LIST.row(
         "blpop",
         -3,
-        WAIT.or(Flags::NOSCRIPT),
+        WAIT,
         &[KeySpec::range(1, -2, 1, "RW access delete")],
         "2.0.0",
         "O(N) with N = number of keys",
@@ -59,7 +59,7 @@ pub const COMMANDS: &[Command] = &[
     LIST.row(
         "brpop",
         -3,
-        WAIT.or(Flags::NOSCRIPT),
+        WAIT,
         &[KeySpec::range(1, -2, 1, "RW access delete")],
         "2.0.0",
         "O(N) with N = number of keys",
@@ -72,7 +72,7 @@ pub const COMMANDS: &[Command] = &[
     LIST.row(
         "brpoplpush",
         4,
-        GROW.or(WAIT.or(Flags::NOSCRIPT)),
+        GROW.or(WAIT),
         MOVE,
         "2.2.0",
         "O(1)",

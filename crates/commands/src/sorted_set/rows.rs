@@ -49,7 +49,7 @@ pub const COMMANDS: &[Command] = &[
     SORTED_SET.row(
         "bzpopmax",
         -3,
-        WAIT.or(Flags::NOSCRIPT).or(FAST),
+        WAIT.or(FAST),
         POP_MANY,
         "5.0.0",
         LOG,
@@ -62,7 +62,7 @@ pub const COMMANDS: &[Command] = &[
     SORTED_SET.row(
         "bzpopmin",
         -3,
-        WAIT.or(Flags::NOSCRIPT).or(FAST),
+        WAIT.or(FAST),
         POP_MANY,
         "5.0.0",
         LOG,

@@ -111,6 +111,20 @@ impl Claim<'_> {
         CommandError::quoting(parts.concat())
     }
 
+    /// Records that the consumer asked for entries, and creates the consumer if it is new. Monitoring tools tell a live
+    /// consumer from a dead one by this, also while there is nothing to deliver.
+    pub fn note_attempt(&self, ctx: &mut Context<'_>) -> Result<(), CommandError> {
+        let (Claim { key, group: name, consumer }, now) = (*self, ctx.keys.now());
+        let group = ctx.keys.write::<Stream>(key)?.and_then(|stream| stream.group_mut(name));
+        let group = group.ok_or_else(|| self.no_group())?;
+        if group.hear(consumer, now).is_none() {
+            group.add_consumer(consumer, now);
+            ctx.effects.replicate_as(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer]);
+            super::changed(ctx, key, "xgroup-createconsumer");
+        }
+        Ok(())
+    }
+
     /// Replicates that an entry is pending for this consumer. `last`: the last id that the group has delivered.
     pub fn repeat(
         &self,
@@ -220,6 +234,7 @@ impl<'a> Claiming<'a> {
         let Some(consumer) = group.hear(self.claim.consumer, self.now) else {
             return Claimed::Left;
         };
+        group.set_active(self.claim.consumer, Some(self.now));
         group.assign(Pending { id, delivered: self.delivered, count, consumer });
         self.claim.repeat(effects, text, self.delivered, count, group.last_id);
         self.changes += 1;
@@ -227,11 +242,13 @@ impl<'a> Claiming<'a> {
     }
 
     /// Reports what was done.
-    fn finish(&self, ctx: &mut Context<'_>) {
+    fn finish(&self, ctx: &mut Context<'_>) -> Result<Outcome, CommandError> {
         ctx.keys.tally.dirty += self.changes;
         if self.made_consumer {
             ctx.keys.notify(self.claim.key, CLASS, "xgroup-createconsumer");
         }
+        self.claim.note_attempt(ctx)?;
+        Ok(Outcome::Done)
     }
 }
 
@@ -316,8 +333,7 @@ pub(super) fn xclaim(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
         ctx.effects.replicate_as(&[b"XGROUP", b"SETID", key, group, &last, b"ENTRIESREAD", &read]);
         claiming.changes += 1;
     }
-    claiming.finish(ctx);
-    Ok(Outcome::Done)
+    claiming.finish(ctx)
 }
 
 pub(super) fn xautoclaim(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
@@ -372,8 +388,7 @@ pub(super) fn xautoclaim(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcom
     }
     reply.array(deleted.len());
     deleted.into_iter().for_each(|id| write_id(reply, id));
-    claiming.finish(ctx);
-    Ok(Outcome::Done)
+    claiming.finish(ctx)
 }
 
 fn check_group(ctx: &mut Context<'_>, claim: Claim<'_>) -> Result<(), CommandError> {

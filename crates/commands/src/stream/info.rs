@@ -95,11 +95,13 @@ fn write_full(reply: &mut Reply<'_>, reply_max: usize, stream: &Stream, count: u
         reply.bulk(b"consumers");
         reply.array(group.consumers_len());
         for consumer in group.consumers() {
-            reply.map(4);
+            reply.map(5);
             reply.bulk(b"name");
             reply.bulk(consumer.name().as_bytes());
             reply.bulk(b"seen-time");
             reply.integer(consumer.seen.0);
+            reply.bulk(b"active-time");
+            reply.integer(consumer.active.map_or(-1, |active| active.0));
             number(reply, "pel-count", consumer.pending() as u64);
             reply.bulk(b"pending");
             let (mark, mut shown) = (reply.defer(), 0);
@@ -151,12 +153,14 @@ pub(super) fn consumers(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome
     let reply = &mut ctx.reply;
     reply.array(group.consumers_len());
     for consumer in group.consumers() {
-        reply.map(3);
+        reply.map(4);
         reply.bulk(b"name");
         reply.bulk(consumer.name().as_bytes());
         number(reply, "pending", consumer.pending() as u64);
         reply.bulk(b"idle");
         reply.integer(now.0.saturating_sub(consumer.seen.0).max(0));
+        reply.bulk(b"inactive");
+        reply.integer(consumer.active.map_or(-1, |active| now.0.saturating_sub(active.0).max(0)));
     }
     Ok(Outcome::Done)
 }

@@ -4,14 +4,11 @@ use larder_store::value::stream::{Pending, Stream, StreamId};
 use larder_store::{Kind, WrongType};
 use smallvec::SmallVec;
 
+use super::claims::Claim;
 use super::{CLASS, ids, write_entries, write_entry, write_id};
 use crate::args::Args;
 use crate::context::{Context, Outcome, Wait};
 use crate::error::CommandError;
-
-const STREAM_GONE: CommandError = CommandError::text("UNBLOCKED the stream key no longer exists");
-const GROUP_GONE: CommandError =
-    CommandError::text("NOGROUP the consumer group this client was blocked on no longer exists");
 
 /// The options before the keys.
 #[derive(Default)]
@@ -57,10 +54,12 @@ impl<'a> Reading<'a> {
                 at += 1;
             } else if args.is(at, "STREAMS") && more > 0 {
                 if !more.is_multiple_of(2) {
-                    return Err(CommandError::text(
-                        "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be \
-                         specified.",
-                    ));
+                    let (name, special) =
+                        if grouped { ("xreadgroup", '>') } else { ("xread", '$') };
+                    return Err(CommandError::new(format!(
+                        "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{special}' must be \
+                         specified."
+                    )));
                 }
                 (reading.keys_at, reading.keys) = (at + 1, more / 2);
                 break;
@@ -116,19 +115,20 @@ impl<'a> Reading<'a> {
             return Err(CommandError::quoting(parts.concat()));
         }
         match (text, self.reader.is_some()) {
-            (b"$", true) => Err(CommandError::text(
-                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of \
-                 this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID \
+            ([sign @ (b'$' | b'+')], true) => Err(CommandError::new(format!(
+                "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of \
+                 this consumer by specifying a proper ID, or use the > ID to get new messages. The {0} ID \
                  would just return an empty result set.",
-            )),
+                char::from(*sign)
+            ))),
             (b"$", false) => {
                 let last = stream.map_or(StreamId::MIN, |stream| stream.counters().last_id);
                 Ok(From::Behind(last))
             }
             (b"+", false) => {
-                // The last entry, or the next one.
-                let last = stream.and_then(|stream| stream.counters().last_id.previous());
-                Ok(From::Behind(last.unwrap_or(StreamId::MIN)))
+                let before_last =
+                    stream.and_then(Stream::ends).and_then(|(_, last)| last.previous());
+                Ok(From::Behind(before_last.unwrap_or(StreamId::MIN)))
             }
             (b">", true) => Ok(From::New),
             (b">", false) => Err(CommandError::text(
@@ -137,23 +137,6 @@ impl<'a> Reading<'a> {
             )),
             _ => ids::parse(text, 0).map(From::Behind),
         }
-    }
-
-    /// The same when a blocked command runs again because this key changed: the key or its group may be gone.
-    fn again(
-        &self,
-        ctx: &mut Context<'_>,
-        args: Args<'a>,
-        number: usize,
-    ) -> Result<From, CommandError> {
-        let stream = ctx.keys.peek::<Stream>(args.at(self.keys_at + number));
-        if let Some((group, _)) = self.reader {
-            let stream = stream.ok().flatten().ok_or(STREAM_GONE)?;
-            stream.group(group).ok_or(GROUP_GONE)?;
-            return Ok(From::New);
-        }
-        let text = args.at(self.keys_at + self.keys + number);
-        ids::parse(text, 0).map(From::Behind)
     }
 
     /// Whether there is something to answer for a key that was named so many times before: each time takes its share of what is new.
@@ -192,17 +175,16 @@ fn run(
     args: Args<'_>,
     reading: &Reading<'_>,
 ) -> Result<Outcome, CommandError> {
-    let ready = ctx.ready;
+    // A value of another type does not wake XREAD. A consumer learns that its group is gone.
+    if reading.reader.is_none()
+        && ctx.ready.is_some_and(|ready| !matches!(ctx.keys.peek::<Stream>(ready), Ok(Some(_))))
+    {
+        return Ok(wait(ctx, args, reading, &[]));
+    }
     let mut found: SmallVec<[(&[u8], From); 1]> = SmallVec::new();
     let mut all: SmallVec<[(usize, From); 1]> = SmallVec::with_capacity(reading.keys);
     for number in 0..reading.keys {
-        let key = args.at(reading.keys_at + number);
-        let from = match ready {
-            Some(ready) if ready != key => continue,
-            Some(_) => reading.again(ctx, args, number)?,
-            None => reading.from(ctx, args, number)?,
-        };
-        all.push((number, from));
+        all.push((number, reading.from(ctx, args, number)?));
     }
     for (number, from) in &all {
         let key = args.at(reading.keys_at + number);
@@ -211,6 +193,8 @@ fn run(
         let before = if is_new(from) { same.count() } else { 0 };
         if reading.has_any(ctx, key, *from, before) {
             found.push((key, *from));
+        } else if let Some((group, consumer)) = reading.reader {
+            Claim { key, group, consumer }.note_attempt(ctx)?;
         }
     }
     if found.is_empty() {
@@ -245,7 +229,7 @@ fn run(
     Ok(Outcome::Done)
 }
 
-/// Nothing to read: blocks the client if it asked for that. `$` and `+` keep the meaning that they had at this moment.
+/// Nothing to read: blocks the client if it asked for that. `$` keeps the meaning that it had at this moment.
 fn wait(
     ctx: &mut Context<'_>,
     args: Args<'_>,
@@ -258,10 +242,12 @@ fn wait(
     };
     let ids_at = reading.keys_at + reading.keys;
     let mut resolved = None;
-    if args.from(ids_at).iter().any(|id| matches!(*id, b"$" | b"+")) {
+    if args.from(ids_at).iter().any(|id| *id == b"$") {
         let mut words: Vec<Vec<u8>> = args.all().iter().map(|word| word.to_vec()).collect();
         for (number, from) in all {
-            if let (From::Behind(id), Some(place)) = (from, words.get_mut(ids_at + number)) {
+            if let (From::Behind(id), Some(place)) = (from, words.get_mut(ids_at + number))
+                && place == b"$"
+            {
                 *place = ids::text(*id);
             }
         }
@@ -304,6 +290,7 @@ fn deliver(
     group.last_id = delivered.last().copied().unwrap_or(group.last_id);
     group.place = place.or(group.place);
     if !reading.no_ack {
+        group.set_active(consumer, Some(now));
         for id in &delivered {
             group.assign(Pending { id: *id, delivered: now, count: 1, consumer: owner.clone() });
         }
@@ -315,7 +302,7 @@ fn deliver(
             ctx.effects.replicate_as(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer]);
         }
         if !reading.no_ack {
-            let claim = super::claims::Claim { key, group: name, consumer };
+            let claim = Claim { key, group: name, consumer };
             for id in &delivered {
                 claim.repeat(&mut ctx.effects, &ids::text(*id), now, 1, *id);
             }
@@ -337,11 +324,10 @@ fn history(
     behind: StreamId,
     reading: &Reading<'_>,
 ) -> Result<(), CommandError> {
+    Claim { key, group: name, consumer }.note_attempt(ctx)?;
     let now = ctx.keys.now();
     let stream = ctx.keys.write::<Stream>(key)?.ok_or(WrongType)?;
-    let Some(group) = stream.group_mut(name) else { return Ok(()) };
-    let is_new = group.add_consumer(consumer, now);
-    group.hear(consumer, now);
+    let Some(group) = stream.group(name) else { return Ok(()) };
     let count = reading.count.unwrap_or(usize::MAX);
     let pending: Vec<StreamId> = match (group.consumer(consumer), behind.next()) {
         (Some(consumer), Some(start)) => consumer.pending_from(start).take(count).collect(),
@@ -363,10 +349,6 @@ fn history(
         {
             group.redeliver(id, now, count.saturating_add(1));
         }
-    }
-    if is_new {
-        ctx.effects.replicate_as(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer]);
-        super::changed(ctx, key, "xgroup-createconsumer");
     }
     Ok(())
 }

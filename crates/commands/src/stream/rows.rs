@@ -1,5 +1,6 @@
 //! The rows of the commands on streams.
 
+use super::deletion::{xackdel, xdelex};
 use super::{claims, groups, info, read, xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
 use crate::support::{Family, READ_ONE};
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
@@ -24,14 +25,18 @@ const fn streams(from: i32) -> KeySpec {
 pub const COMMANDS: &[Command] = &[
     Family(STREAM).row("xack", -4, WRITE_FAST, UPDATE, "5.0.0", "O(1) for each id",
         ("key group id [id ...]", "Acknowledges entries: they are pending no longer."), groups::xack),
+    Family(STREAM).row("xackdel", -6, WRITE_FAST, &[KeySpec::one(1, "RW update delete")], "8.2.0", "O(1) for each id",
+        ("key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]", "Acknowledges entries for a group and deletes them."), xackdel),
     Command { tips: UNSTEADY, ..Family(STREAM).row("xadd", -5, WRITE_FAST.or(Flags::DENYOOM), UPDATE, "5.0.0", "O(1), O(N) to trim N entries",
-        ("key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]", "Adds an entry and answers its id."), xadd) },
+        ("key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]", "Adds an entry and answers its id."), xadd) },
     Command { tips: UNSTEADY, ..Family(STREAM).row("xautoclaim", -6, WRITE_FAST, DELETE, "6.2.0", "O(N) where N is the count",
         ("key group consumer min-idle-time start [COUNT count] [JUSTID]", "Takes over entries that have been pending for long, a part at a time."), claims::xautoclaim) },
     Command { tips: UNSTEADY, ..Family(STREAM).row("xclaim", -6, WRITE_FAST, UPDATE, "5.0.0", "O(log N) for each id, N entries pending",
         ("key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]", "Takes over pending entries."), claims::xclaim) },
     Family(STREAM).row("xdel", -3, WRITE_FAST, DELETE, "5.0.0", "O(1) for each id",
         ("key id [id ...]", "Deletes entries and answers how many there were."), xdel),
+    Family(STREAM).row("xdelex", -5, WRITE_FAST, DELETE, "8.2.0", "O(1) for each id",
+        ("key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]", "Deletes entries, with a choice of what happens to groups that refer to them."), xdelex),
     Command { subcommands: XGROUP, ..Family(STREAM).row("xgroup", -2, WRITE.or(Flags::NESTED), &[], "5.0.0", "depends on the subcommand",
         ("", "Container of commands that change groups of consumers."), groups::xgroup) },
     Command { subcommands: XINFO, ..Family(STREAM).row("xinfo", -2, Flags(0), &[], "5.0.0", "depends on the subcommand",
@@ -51,7 +56,7 @@ pub const COMMANDS: &[Command] = &[
     Family(STREAM).row("xsetid", -3, WRITE_FAST.or(Flags::DENYOOM), UPDATE, "5.0.0", "O(1)",
         ("key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]", "Sets the id that the next entry must exceed."), xsetid),
     Command { tips: UNSTEADY, ..Family(STREAM).row("xtrim", -4, WRITE, DELETE, "5.0.0", "O(N) where N is the number of entries that go",
-        ("key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]", "Deletes the oldest entries."), xtrim) },
+        ("key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]", "Deletes the oldest entries."), xtrim) },
 ];
 
 #[rustfmt::skip]

@@ -51,6 +51,9 @@ fn replicas_get_resolved_ids_and_exact_bounds() {
              XGROUP SETID s g 1700000000001-0 ENTRIESREAD 5",
         ),
         ("XREADGROUP GROUP g c STREAMS s >", ""),
+        ("XREADGROUP GROUP g polls STREAMS s >", "XGROUP CREATECONSUMER s g polls"),
+        ("XREADGROUP GROUP g waits BLOCK 0 STREAMS s >", "XGROUP CREATECONSUMER s g waits"),
+        ("XAUTOCLAIM s g claims 5000 0", "XGROUP CREATECONSUMER s g claims"),
         ("XREADGROUP GROUP g new STREAMS s 0", "XGROUP CREATECONSUMER s g new"),
         (
             "XCLAIM s g d 0 1700000000001-0",
@@ -82,7 +85,7 @@ fn a_blocked_reader_keeps_the_id_that_it_resolved() {
         ("XREAD BLOCK 0 STREAMS s none 5 0", "(waits for s none)"),
         // The last entry, as since Redis 7.4.
         ("XREAD BLOCK 0 STREAMS s +", "*1 *2 $1 s *1 *2 $3 5-0 *2 $1 a $1 b"),
-        ("XREAD BLOCK 0 STREAMS none +", "(waits for none with XREAD BLOCK 0 STREAMS none 0-0)"),
+        ("XREAD BLOCK 0 STREAMS none +", "(waits for none)"),
         ("XREAD STREAMS s 4", "*1 *2 $1 s *1 *2 $3 5-0 *2 $1 a $1 b"),
         ("XGROUP CREATE s g $", "+OK"),
         ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "(waits for s until it goes)"),
@@ -98,10 +101,13 @@ fn a_blocked_reader_keeps_the_id_that_it_resolved() {
         ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "(waits for s until it goes)"),
         (
             "XREADGROUP GROUP gone c BLOCK 0 STREAMS s >",
-            "-NOGROUP the consumer group this client was blocked on no longer exists",
+            "-NOGROUP No such key 's' or consumer group 'gone' in XREADGROUP with GROUP option",
         ),
         ("DEL s", ":1"),
-        ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "-UNBLOCKED the stream key no longer exists"),
+        (
+            "XREADGROUP GROUP g c BLOCK 0 STREAMS s >",
+            "-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option",
+        ),
         ("XREAD BLOCK 0 STREAMS s 5-0", "(waits for s)"),
     ]);
 }
@@ -131,7 +137,76 @@ fn pending_entries_are_claimed_by_another_consumer() {
         ("XACK s g 1 2 3", ":2"),
         (
             "XINFO CONSUMERS s g",
-            "*2 *6 $4 name $1 c $7 pending :0 $4 idle :50 *6 $4 name $1 d $7 pending :0 $4 idle :0",
+            "*2 *8 $4 name $1 c $7 pending :0 $4 idle :50 $8 inactive :50 \
+             *8 $4 name $1 d $7 pending :0 $4 idle :0 $8 inactive :0",
         ),
     ]);
+}
+
+#[test]
+fn a_consumer_that_polls_is_not_idle_but_inactive() {
+    let mut harness = CommandHarness::new();
+    let consumer = |idle, inactive| {
+        format!("*1 *8 $4 name $1 c $7 pending :0 $4 idle :{idle} $8 inactive :{inactive}")
+    };
+    harness.run("XGROUP CREATE s g $ MKSTREAM");
+    harness.run("XREADGROUP GROUP g c STREAMS s >");
+    assert_eq!(harness.run("XINFO CONSUMERS s g"), consumer(0, -1));
+    for line in ["XADD s 1 a b", "XREADGROUP GROUP g c STREAMS s >", "XACK s g 1"] {
+        harness.run(line);
+    }
+    harness.now.0 += 700;
+    assert_eq!(harness.run("XINFO CONSUMERS s g"), consumer(700, 700));
+    harness.run("XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
+    assert_eq!(harness.run("XINFO CONSUMERS s g"), consumer(0, 700));
+}
+
+#[test]
+fn entries_that_were_trimmed_unread_are_no_lag() {
+    let mut harness = CommandHarness::new();
+    harness.run("XGROUP CREATE s g 0 MKSTREAM");
+    harness.run("XADD s 1 a b");
+    harness.run("XREADGROUP GROUP g c STREAMS s >");
+    for ms in 2..=50 {
+        harness.run(&format!("XADD s MAXLEN 10 {ms} a b"));
+    }
+    assert!(harness.run("XINFO GROUPS s").ends_with("entries-read :1 $3 lag :10"));
+    harness.run("XREADGROUP GROUP g c COUNT 4 STREAMS s >");
+    assert!(harness.run("XINFO GROUPS s").ends_with("entries-read :44 $3 lag :6"));
+    harness.run("XREADGROUP GROUP g c STREAMS s >");
+    assert!(harness.run("XINFO GROUPS s").ends_with("entries-read :50 $3 lag :0"));
+}
+
+#[test]
+fn deletions_with_regard_to_groups_are_replicated_as_older_commands() {
+    let mut harness = CommandHarness::new();
+    for ms in 1..=9 {
+        harness.run(&format!("XADD s {ms} a b"));
+    }
+    for group in ["g", "h"] {
+        harness.run(&format!("XGROUP CREATE s {group} 0"));
+        harness.run(&format!("XREADGROUP GROUP {group} c COUNT 8 STREAMS s >"));
+    }
+    let cases = [
+        ("XACKDEL s g ACKED IDS 2 1 9", "*2 :2 :-1", "XACK s g 1-0"),
+        ("XACKDEL s h ACKED IDS 1 1", "*1 :1", "XACK s h 1-0; XDEL s 1-0"),
+        ("XDELEX s ACKED IDS 2 2 9", "*2 :2 :2", ""),
+        ("XDELEX s IDS 2 2 2", "*2 :1 :-1", "XDEL s 2-0"),
+        ("XDELEX s DELREF IDS 1 2", "*1 :-1", "XACK s g 2-0; XACK s h 2-0"),
+        ("XACK s g 3 5", ":2", "XACK s g 3 5"),
+        ("XACK s h 3 5", ":2", "XACK s h 3 5"),
+        (
+            "XADD s ACKED MAXLEN 0 10 a b",
+            "$4 10-0",
+            "XADD s 10 a b; XTRIM s MAXLEN = 7; XDEL s 5-0",
+        ),
+        ("XTRIM s MAXLEN 0 ACKED", ":0", ""),
+        ("XTRIM s DELREF MINID 5", ":1", "XACK s g 4-0; XACK s h 4-0; XTRIM s MAXLEN = 5"),
+        ("XTRIM s KEEPREF MAXLEN 4", ":1", "XTRIM s MAXLEN 4"),
+        ("XADD s KEEPREF MAXLEN ~ 2 11-* a b", "$4 11-0", "XADD s MAXLEN = 5 11-0 a b"),
+        ("XADD s DELREF 12 a b", "$4 12-0", "XADD s 12 a b"),
+    ];
+    for (command, reply, effects) in cases {
+        assert_eq!((&*harness.run(command), &*harness.effects), (reply, effects), "{command}");
+    }
 }

@@ -3,8 +3,10 @@
 use larder_base::number;
 use larder_store::value::stream::{Bound, Stream, StreamId};
 
+use super::deletion::{self, References};
 use super::ids;
 use crate::args::Args;
+use crate::effects::Effects;
 use crate::error::CommandError;
 
 /// A bound with the place of its argument.
@@ -27,6 +29,10 @@ pub(super) struct Options {
     pub no_stream: bool,
     /// Where the options end: the place of XADD's id.
     pub end: usize,
+    /// The options are those of XADD.
+    adds: bool,
+    /// KEEPREF, DELREF or ACKED, with the position of that argument.
+    references: Option<(References, usize)>,
 }
 
 impl Options {
@@ -38,7 +44,7 @@ impl Options {
         repeats: bool,
         block_entries: usize,
     ) -> Result<Options, CommandError> {
-        let (mut options, mut limit, mut at) = (Options::default(), None, 2);
+        let (mut options, mut limit, mut at) = (Options { adds, ..Options::default() }, None, 2);
         while at < args.len() {
             let more = args.len() - 1 - at;
             if adds && args.is(at, "*") {
@@ -71,6 +77,8 @@ impl Options {
                     given
                         .map_err(|_| CommandError::text("ERR The LIMIT argument must be >= 0."))?,
                 );
+            } else if let (None, Some(named)) = (options.references, References::parse(args, at)) {
+                options.references = Some((named, at));
             } else if adds && args.is(at, "NOMKSTREAM") {
                 options.no_stream = true;
             } else if adds {
@@ -87,6 +95,40 @@ impl Options {
         }
         options.set_limit(limit, adds, repeats, block_entries)?;
         Ok(options)
+    }
+
+    /// Trims the stream as the options say and returns how many entries were removed. `words` is the request as replicas
+    /// are to get it, before the trimming options are replaced by ones that every server knows.
+    pub fn trim(
+        &self,
+        stream: &mut Stream,
+        key: &[u8],
+        words: Vec<&[u8]>,
+        effects: &mut Effects,
+    ) -> u64 {
+        let references = self.references.map(|(references, _)| references);
+        if let (Some(trimming), Some(references @ (References::Delete | References::Acked))) =
+            (self.trimming, references)
+        {
+            if self.adds {
+                let entry = words.iter().take(2).chain(words.iter().skip(self.end));
+                effects.replicate_as(&entry.copied().collect::<Vec<_>>());
+            }
+            return trimming.apply_by_entry(stream, key, references, effects);
+        }
+        let trimmed = self.trimming.map_or(0, |trimming| trimming.apply(stream));
+        if effects.are_wanted() && (self.adds || trimmed > 0) {
+            let bound = self.trimming.and_then(|trimming| trimming.exact_bound(stream));
+            let mut words: Vec<&[u8]> = words;
+            if let (Some(trimming), Some(bound)) = (self.trimming, &bound) {
+                trimming.replace_bound(&mut words, bound);
+            }
+            if let Some((_, at)) = self.references {
+                words.remove(at);
+            }
+            effects.replicate_as(&words);
+        }
+        trimmed
     }
 
     fn set_limit(
@@ -131,12 +173,53 @@ impl Options {
 
 impl Trimming {
     /// Removes what is too old; returns how many entries that were.
-    pub fn apply(&self, stream: &mut Stream) -> u64 {
+    fn apply(&self, stream: &mut Stream) -> u64 {
         stream.trim(self.bound, self.about, self.limit)
     }
 
+    /// Trims with DELREF or ACKED, which look at each entry. `~` only sets a limit here.
+    ///
+    /// The stream is changed by the same steps that replicas get: the leading entries are trimmed, and entries that follow a
+    /// kept one are deleted by their ids.
+    fn apply_by_entry(
+        &self,
+        stream: &mut Stream,
+        key: &[u8],
+        references: References,
+        effects: &mut Effects,
+    ) -> u64 {
+        let only_acked = references == References::Acked;
+        let read_by_all = stream.groups().map(|group| group.last_id).min().filter(|_| only_acked);
+        let last = read_by_all.unwrap_or(StreamId::MAX);
+        let goes = |id| !only_acked || !stream.is_referenced(id);
+        let chosen = stream.choose_for_trim(self.bound, self.limit, last, goes);
+        let oldest = stream.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id);
+        let leading = oldest.zip(&chosen).take_while(|(oldest, id)| oldest == *id).count();
+        if references == References::Delete {
+            deletion::drop_references(stream, key, &chosen, effects);
+        }
+        if leading > 0 {
+            let len = stream.len() - leading as u64;
+            stream.trim(Bound::Len(len), false, None);
+            effects.replicate_as(&[
+                b"XTRIM",
+                key,
+                b"MAXLEN",
+                b"=",
+                number::decimal(len).as_bytes(),
+            ]);
+        }
+        let scattered = chosen.get(leading..).unwrap_or_default();
+        for id in scattered {
+            stream.delete(*id);
+            stream.note_deleted(*id);
+        }
+        deletion::replicate_for_ids(effects, &[b"XDEL", key], scattered);
+        chosen.len() as u64
+    }
+
     /// The exact bound that removes the same entries elsewhere, if this one depended on blocks.
-    pub fn exact_bound(&self, stream: &Stream) -> Option<Vec<u8>> {
+    fn exact_bound(&self, stream: &Stream) -> Option<Vec<u8>> {
         self.about.then(|| match self.bound {
             Bound::Len(_) => number::decimal(stream.len()).as_bytes().to_vec(),
             // Nothing is left: nor may anything be elsewhere.
@@ -146,7 +229,7 @@ impl Trimming {
     }
 
     /// Puts an exact bound in the place of the approximate one.
-    pub fn replace_bound<'a>(&self, words: &mut [&'a [u8]], exact: &'a [u8]) {
+    fn replace_bound<'a>(&self, words: &mut [&'a [u8]], exact: &'a [u8]) {
         if let Some([sign, bound]) = words.get_mut(self.at - 1..=self.at) {
             (*sign, *bound) = (b"=", exact);
         }

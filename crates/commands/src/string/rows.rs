@@ -42,6 +42,17 @@ pub const COMMANDS: &[Command] = &[
         ..Command::data(Group::String, super::decrby)
     },
     Command {
+        name: "delex",
+        arity: -2,
+        flags: WRITE_FAST,
+        keys: &[KeySpec::one(1, "RW delete variable_flags")],
+        since: "8.4.0",
+        complexity: "O(N) where N is the length of the value",
+        summary: "Deletes a key, if wanted only when its string or that string's digest meets a condition.",
+        usage: "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
+        ..Command::data(Group::String, super::comparison::delex)
+    },
+    Command {
         name: "delifeq",
         arity: 3,
         flags: Flags::WRITE,
@@ -50,6 +61,17 @@ pub const COMMANDS: &[Command] = &[
         summary: "Deletes a key whose string equals the given one.",
         usage: "key value",
         ..Command::data(Group::String, super::delifeq)
+    },
+    Command {
+        name: "digest",
+        arity: 2,
+        flags: READ_FAST,
+        keys: ACCESS,
+        since: "8.4.0",
+        complexity: "O(N) where N is the length of the value",
+        summary: "Returns the XXH3 hash of the string at a key, for use with IFDEQ and IFDNE.",
+        usage: "key",
+        ..Command::data(Group::String, super::comparison::digest)
     },
     Command {
         name: "get",
@@ -177,7 +199,6 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of keys",
         summary: "Sets several keys to strings if none of them exists.",
         usage: "key value [key value ...]",
-        tips: &["request_policy:multi_shard", "response_policy:agg_min"],
         ..Command::data(Group::String, super::msetnx)
     },
     Command {
@@ -196,7 +217,8 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: &[KeySpec::one(1, "RW access update variable_flags")],
         summary: "Sets a key to a string, whatever it held, on conditions if wanted.",
-        usage: "key value [NX | XX | IFEQ comparison-value] [GET] [EX seconds | \
+        usage: "key value [NX | XX | IFEQ comparison-value | IFNE comparison-value | \
+                IFDEQ digest | IFDNE digest] [GET] [EX seconds | \
                 PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
         ..Command::data(Group::String, super::set)
     },

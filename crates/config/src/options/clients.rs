@@ -118,9 +118,8 @@ pub(super) static ROWS: &[Row] = &[
         "extended-redis-compatibility",
         Kind::Bool,
         "no",
-        "Names this server as Redis wherever clients look.",
-    )
-    .harmless("this server always answers with the names and versions that Redis clients expect"),
+        "Hides the fields that only Valkey has in CLIENT INFO, CLIENT LIST, ACL LOG, CLUSTER SHARDS and CLUSTER SLOTS. Older versions of go-redis need this.",
+    ),
     Row::new(
         "availability-zone",
         Kind::Announced(Announced::Name),

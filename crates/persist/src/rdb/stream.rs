@@ -16,11 +16,15 @@ use super::input::{Input, Raw};
 use super::write::WriteError;
 use super::{Error, Reason, Version, code};
 
+/// Stands for the time of a consumer that never had a pending entry.
+const NEVER_ACTIVE: Millis = Millis(-1);
+
 /// The type under which a stream is written: what the version reads.
 pub(super) fn kind(version: Version) -> u8 {
     match version {
         Version::Redis(..10) => code::STREAM,
-        Version::Redis(_) | Version::Valkey(_) => code::STREAM_2,
+        Version::Redis(10) => code::STREAM_2,
+        Version::Redis(_) | Version::Valkey(_) => code::STREAM_3,
     }
 }
 
@@ -46,13 +50,13 @@ impl<W: Write> Output<W> {
             self.length(counters.entries_added)?;
         }
         self.length(stream.groups_len() as u64)?;
-        stream.groups().try_for_each(|group| self.group(group, has_counters))
+        stream.groups().try_for_each(|group| self.group(group, kind(version)))
     }
 
-    fn group(&mut self, group: &Group, has_counters: bool) -> Result<(), WriteError> {
+    fn group(&mut self, group: &Group, kind: u8) -> Result<(), WriteError> {
         self.bytes(group.name().as_bytes())?;
         self.id(group.last_id)?;
-        if has_counters {
+        if kind != code::STREAM {
             self.length(group.entries_read.unwrap_or(u64::MAX))?;
         }
         self.length(group.pending() as u64)?;
@@ -65,6 +69,9 @@ impl<W: Write> Output<W> {
         for consumer in group.consumers() {
             self.bytes(consumer.name().as_bytes())?;
             self.put(&consumer.seen.0.to_le_bytes())?;
+            if kind == code::STREAM_3 {
+                self.put(&consumer.active.unwrap_or(NEVER_ACTIVE).0.to_le_bytes())?;
+            }
             self.length(consumer.pending() as u64)?;
             for id in consumer.pending_from(StreamId::MIN) {
                 self.put(&id.to_bytes())?;
@@ -169,13 +176,15 @@ fn read_consumer<R: BufRead>(
     let offset = input.offset();
     let name = input.text()?.into_bytes();
     let seen = Millis(i64::from_le_bytes(input.array()?));
-    if !matches!(kind, code::STREAM | code::STREAM_2) {
-        // When it got an entry last.
-        input.array::<8>()?;
-    }
+    let active = match kind {
+        // These types lack the time; Redis takes the same substitute.
+        code::STREAM | code::STREAM_2 => seen,
+        _ => Millis(i64::from_le_bytes(input.array()?)),
+    };
     if !group.add_consumer(&name, seen) {
         return Err(invalid(offset, "a consumer twice in a group"));
     }
+    group.set_active(&name, Some(active).filter(|active| *active != NEVER_ACTIVE));
     let consumer = group.hear(&name, seen).ok_or(invalid(offset, "a consumer without a name"))?;
     for _ in 0..input.length()? {
         let offset = input.offset();

@@ -255,7 +255,7 @@ fn log(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
         1 => LogLevel::Verbose,
         2 => LogLevel::Notice,
         3 => LogLevel::Warning,
-        _ => return Err(refuse(vm, "Invalid debug level.")),
+        _ => return Err(refuse(vm, "Invalid log level.")),
     };
     let mut message = Vec::new();
     for at in 1..args.count {
@@ -285,7 +285,7 @@ fn set_resp(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
 
 fn set_repl(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     if args.count != 1 {
-        return Err(refuse(vm, "redis.set_repl() requires two arguments."));
+        return Err(refuse(vm, "redis.set_repl() requires one argument."));
     }
     match vm.to_number(vm.arg(args, 0)).map(number::to_i64) {
         Some(flags @ 0..=3) => {

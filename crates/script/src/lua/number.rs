@@ -74,15 +74,12 @@ pub fn write(out: &mut Vec<u8>, number: f64) {
     }
 }
 
-/// Appends a number with 17 digits, from which it is read back the same: so commands get their arguments.
+/// Appends a number as commands get it for an argument, with enough digits to read it back the same.
 pub fn write_exact(out: &mut Vec<u8>, number: f64) {
-    if number.abs() < 1e17
-        && number.trunc() == number
-        && !(number == 0.0 && number.is_sign_negative())
-    {
-        larder_base::number::write_i64(out, to_i64(number));
-    } else {
-        write_general(out, number, 17, false);
+    match larder_base::number::exact_i64(number) {
+        Some(whole) => larder_base::number::write_i64(out, whole),
+        None if number.is_nan() => write_special(out, number),
+        None => larder_base::number::write_f64(out, number),
     }
 }
 
@@ -272,7 +269,7 @@ mod tests {
         }
         let mut out = Vec::new();
         write_exact(&mut out, 0.1);
-        assert_eq!(out, b"0.10000000000000001");
+        assert_eq!(out, b"0.1");
     }
 
     #[test]

@@ -4,7 +4,8 @@ use larder_acl::{CATEGORIES, CommandId, SetError, Users, category};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_protocol::reply::Reply;
 
-use super::{ControlCommand, Session, bad_subcommand, named};
+use super::valkey_fields::client_line;
+use super::{ControlCommand, ON_ALL_NODES, Session, bad_subcommand, named};
 use crate::request::Request;
 use crate::server::Server;
 use crate::users::{self, catalog};
@@ -43,6 +44,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "deluser",
+        tips: ON_ALL_NODES,
         arity: -3,
         since: "6.0.0",
         complexity: "O(1) amortized time considering the typical user.",
@@ -103,6 +105,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "save",
+        tips: ON_ALL_NODES,
         arity: 2,
         since: "6.0.0",
         complexity: "O(N). Where N is the number of configured users.",
@@ -111,6 +114,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "setuser",
+        tips: ON_ALL_NODES,
         arity: -3,
         since: "6.0.0",
         complexity: "O(N). Where N is the number of rules provided.",
@@ -193,7 +197,10 @@ fn set(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
     let server = session.runner.server;
     let mut all = Users::clone(&server.users.all());
     let defaults = users::defaults(&server.config());
-    all.set(catalog(), defaults, args.at(2), args.from(3)).map_err(|error| match error {
+    // Redis gives every new user this flag. A user from a file is shown as the file has it.
+    let flag = all.find(args.at(2)).is_none().then_some(&b"sanitize-payload"[..]);
+    let rules: Vec<&[u8]> = flag.into_iter().chain(args.from(3).iter().copied()).collect();
+    all.set(catalog(), defaults, args.at(2), &rules).map_err(|error| match error {
         SetError::Name => {
             CommandError::text("ERR Usernames can't contain spaces or null characters")
         }
@@ -283,7 +290,7 @@ fn dry_run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
     let request = Request::resolve(&server.keyspace, entry, request, None);
     match users::judge(user, &request, session.client.db) {
         Ok(()) => session.reply().ok(),
-        Err(refusal) => session.reply().bulk(&refusal.explain()),
+        Err(refusal) => session.reply().bulk(&refusal.explain(user)),
     }
     Ok(())
 }
@@ -326,10 +333,11 @@ fn log(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
     let entries = server.users.log.newest(count);
     let mut reply = session.reply();
     reply.array(entries.len());
-    for entry in entries {
-        reply.map(7);
+    for logged in entries {
+        let entry = logged.last;
+        reply.map(10);
         reply.bulk(b"count");
-        reply.integer(entry.count);
+        reply.integer(logged.count);
         let fields: [(&str, &[u8]); 4] = [
             ("reason", entry.reason.as_bytes()),
             ("context", entry.context.as_bytes()),
@@ -343,7 +351,16 @@ fn log(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
         reply.bulk(b"age-seconds");
         reply.double(seconds(now.since(entry.at)));
         reply.bulk(b"client-info");
-        reply.bulk(entry.client.as_bytes());
+        reply.bulk(client_line(server, entry.client).as_bytes());
+        let numbers = [
+            ("entry-id", logged.id),
+            ("timestamp-created", logged.created.0),
+            ("timestamp-last-updated", entry.at.0),
+        ];
+        for (name, value) in numbers {
+            reply.bulk(name.as_bytes());
+            reply.integer(value);
+        }
     }
     Ok(())
 }

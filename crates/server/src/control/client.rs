@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 
 use self::filter::Filter;
 use super::connection::{BAD_NAME, valid_name};
-use super::{ControlCommand, Session, named};
+use super::valkey_fields::client_line;
+use super::{ControlCommand, ON_ALL_NODES, Session, named};
 use crate::client::{Client, ReplyMode};
 use crate::pubsub::Address;
 use crate::replication::replicas::Replica;
@@ -165,6 +166,7 @@ const CLIENT: &[Command] = &[
     },
     Command {
         name: "setinfo",
+        tips: ON_ALL_NODES,
         arity: 4,
         since: "7.2.0",
         summary: "Tells the server which library talks to it.",
@@ -173,6 +175,7 @@ const CLIENT: &[Command] = &[
     },
     Command {
         name: "setname",
+        tips: ON_ALL_NODES,
         arity: 3,
         since: "2.6.9",
         summary: "Names this connection.",
@@ -221,7 +224,8 @@ fn client(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
             session.reply().integer(id);
         }
         "info" => {
-            let line = session.client.describe(session.runner.now) + "\n";
+            let line = session.client.describe(session.runner.now);
+            let line = client_line(session.runner.server, line) + "\n";
             session.reply().verbatim(line.as_bytes());
         }
         "getname" => {
@@ -333,7 +337,7 @@ fn list(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
     chosen.sort_by_key(|client| client.id);
     let mut text = String::new();
     for client in chosen {
-        text.push_str(&client.describe(now));
+        text.push_str(&client_line(session.runner.server, client.describe(now)));
         text.push('\n');
     }
     session.reply().verbatim(text.as_bytes());

@@ -114,7 +114,8 @@ fn cluster(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
             .cluster
             .query(&query)
             .map_err(|error| CommandError::new(format!("ERR {error}")))?;
-        write(&mut session.reply(), &value);
+        let hidden = super::valkey_fields::hidden_node_field(session.runner.server);
+        write(&mut session.reply(), &value, hidden);
         return Ok(());
     }
     let change = change_of(name, args)?;
@@ -194,7 +195,7 @@ fn change_of(name: &str, args: Args<'_>) -> Result<Change, CommandError> {
             let number = |at: usize, what: &str| {
                 let text = text(args, at);
                 args.i64(at).map_err(|_| {
-                    CommandError::new(format!("ERR Invalid TCP {what} port specified: {text}"))
+                    CommandError::new(format!("ERR Invalid {what} port specified: {text}"))
                 })
             };
             if args.len() > 5 {
@@ -233,7 +234,8 @@ fn slot_ranges(args: Args<'_>, name: &str) -> Result<Vec<(u16, u16)>, CommandErr
     (2..args.len()).step_by(2).map(|at| Ok((slot(args, at)?, slot(args, at + 1)?))).collect()
 }
 
-fn write(reply: &mut Reply<'_>, value: &Value) {
+/// Writes a value without the fields of the name `hidden`.
+fn write(reply: &mut Reply<'_>, value: &Value, hidden: Option<&str>) {
     match value {
         Value::Null => reply.null(),
         Value::Int(number) => reply.integer(*number),
@@ -241,13 +243,14 @@ fn write(reply: &mut Reply<'_>, value: &Value) {
         Value::Verbatim(text) => reply.verbatim(text.as_bytes()),
         Value::List(values) => {
             reply.array(values.len());
-            values.iter().for_each(|value| write(reply, value));
+            values.iter().for_each(|value| write(reply, value, hidden));
         }
         Value::Map(pairs) => {
-            reply.map(pairs.len());
-            for (name, value) in pairs {
+            let shown = pairs.iter().filter(|(name, _)| Some(*name) != hidden);
+            reply.map(shown.clone().count());
+            for (name, value) in shown {
                 reply.bulk(name.as_bytes());
-                write(reply, value);
+                write(reply, value, hidden);
             }
         }
     }

@@ -1,6 +1,7 @@
 //! COMMAND and its subcommands: everything about commands follows from their rows.
 
 use larder_base::glob;
+use larder_commands::string::compares;
 use larder_commands::{Args, Begin, Command, CommandError, Find, Flags, Group, KeySpec};
 use larder_protocol::reply::Reply;
 
@@ -226,7 +227,10 @@ fn exact_flags(name: &str, spec: &KeySpec, request: Args<'_>) -> &'static str {
     match name {
         _ if !spec.flags.contains("variable_flags") => spec.flags,
         "set" if has("GET") => "RW access update",
+        "set" if compares(request, 3) => "RW update",
         "set" => "OW update",
+        "delex" if compares(request, 2) => "RW delete",
+        "delex" => "RM delete",
         "bitfield" if has("SET") || has("INCRBY") => "RW access update",
         "bitfield" => "RO access",
         _ => spec.flags,

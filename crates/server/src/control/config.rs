@@ -7,7 +7,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_engine::restrictions::Restriction;
 
-use super::Session;
+use super::{ON_ALL_NODES, Session};
 use crate::config::{Config, OptionId, SetError, options};
 use crate::dispatch;
 use crate::durability::aof::{self, reason_of};
@@ -35,6 +35,7 @@ pub const SUBCOMMANDS: &[Command] = &[
     Command::help(Group::Server, "5.0.0"),
     Command {
         name: "resetstat",
+        tips: ON_ALL_NODES,
         arity: 2,
         since: "2.0.0",
         summary: "Counters of INFO begin anew.",
@@ -42,6 +43,7 @@ pub const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "rewrite",
+        tips: ON_ALL_NODES,
         arity: 2,
         since: "2.8.0",
         summary: "Writes the options in force into the configuration file.",
@@ -49,7 +51,7 @@ pub const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "set",
-        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        tips: ON_ALL_NODES,
         arity: -4,
         since: "2.0.0",
         complexity: "O(N) when N is the number of configuration parameters provided",

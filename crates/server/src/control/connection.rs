@@ -206,12 +206,11 @@ fn hello(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
         };
     }
     let HelloOptions { name, login, fault } = hello_options(args);
-    // A wrong password before what is wrong is told first.
-    if let Some((user, password)) = login {
-        authenticate(session, args.at(0), user, password)?;
-    }
     if let Some(fault) = fault {
         return Err(fault);
+    }
+    if let Some((user, password)) = login {
+        authenticate(session, args.at(0), user, password)?;
     }
     if !session.client.authenticated {
         return Err(CommandError::text(

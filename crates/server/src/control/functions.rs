@@ -3,7 +3,7 @@
 use larder_base::number::parse_i64;
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
-use super::scripting::{Code, EVAL, EVAL_RO, forget_old_libraries, kill, run};
+use super::scripting::{Code, EVAL, EVAL_RO, forget_old_libraries, kill, run_found};
 use super::{ControlCommand, Session, bad_subcommand, named};
 use crate::durability::record;
 use crate::functions::FunctionRegistry;
@@ -126,12 +126,18 @@ const FUNCTION: &[Command] = &[
 ];
 
 fn call(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let found = find(session, args);
+    run_found(session, args, found)
+}
+
+/// The function that a request names, and its number of keys.
+fn find(session: &Session<'_, '_, '_>, args: Args<'_>) -> Result<(Code, usize), CommandError> {
     let found = session.runner.server.functions.find(args.at(1));
     let (library, function) = found.ok_or(CommandError::text("ERR Function not found"))?;
     let count =
         parse_i64(args.at(2)).ok_or(CommandError::text("ERR Bad number of keys provided"))?;
     let keys = super::scripting::check_count(count, args)?;
-    run(session, args, &Code::Function(library, function), keys)
+    Ok((Code::Function(library, function), keys))
 }
 
 fn function(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {

@@ -69,7 +69,7 @@ const LATENCY: &[Command] = &[
     },
     Command {
         name: "reset",
-        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
         arity: -2,
         summary: "Forgets events.",
         usage: "[event [event ...]]",

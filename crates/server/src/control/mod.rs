@@ -20,6 +20,7 @@ pub mod pubsub;
 pub mod replication;
 mod scripting;
 pub mod server;
+mod valkey_fields;
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, LazyLock};
@@ -38,6 +39,9 @@ use crate::dispatch::{self, CommandRunner, Others, Verdict};
 use crate::durability::record::Transaction;
 use crate::pubsub::Address;
 use crate::server::{Server, now};
+
+/// The tips of a command that a cluster client is to send to every node.
+const ON_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
 /// The surroundings of one control command.
 pub struct Session<'s, 'w, 'g> {

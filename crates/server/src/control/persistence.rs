@@ -26,7 +26,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             arity: -1,
             flags: RARE,
             summary: "Saves the data to disk, while everybody goes on.",
-            usage: "[SCHEDULE]",
+            usage: "[SCHEDULE | CANCEL]",
             ..BASE
         },
         bgsave,
@@ -61,6 +61,9 @@ pub fn modifications(session: &Session<'_, '_, '_>) -> u64 {
 }
 
 fn bgsave(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    if args.len() == 2 && args.is(1, "CANCEL") {
+        return cancel(session);
+    }
     if args.len() > 2 || (args.len() == 2 && !args.is(1, "SCHEDULE")) {
         return Err(CommandError::SYNTAX);
     }
@@ -77,6 +80,23 @@ fn bgsave(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
         other => CommandError::new(format!("ERR {other}")),
     })?;
     session.reply().simple("Background saving started");
+    Ok(())
+}
+
+/// BGSAVE CANCEL. The old file stays, and a cancelled save does not count as a failed one.
+fn cancel(session: &mut Session<'_, '_, '_>) -> Result<(), CommandError> {
+    let saves = &session.runner.server.saves;
+    let answer = if saves.is_running() {
+        saves.give_up();
+        "Background saving cancelled"
+    } else if saves.unschedule() {
+        "Scheduled background saving cancelled"
+    } else {
+        return Err(CommandError::text(
+            "ERR Background saving is currently not in progress or scheduled",
+        ));
+    };
+    session.reply().simple(answer);
     Ok(())
 }
 

@@ -16,7 +16,7 @@ use crate::server::now;
 const BASE: Command = Command { ..Command::control(Group::Server) };
 const ADMIN: Flags = Flags::ADMIN.or(Flags::NOSCRIPT);
 const SYNC: Flags = ADMIN.or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI);
-const WAITS: Flags = Flags::BLOCKING.or(Flags::NOSCRIPT).or(Flags::APART);
+const WAITS: Flags = Flags::BLOCKING.or(Flags::APART);
 const FOLLOW: Command = Command {
     arity: 3,
     flags: ADMIN.or(Flags::NO_ASYNC_LOADING).or(Flags::STALE),
@@ -102,6 +102,7 @@ pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
         Command {
             name: "waitaof",
+            tips: &["request_policy:all_shards", "response_policy:agg_min"],
             arity: 4,
             since: "7.2.0",
             group: Group::Generic,

@@ -170,17 +170,41 @@ thread_local! {
 }
 
 fn eval(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let keys = count_keys(args)?;
-    let script =
-        session.runner.server.scripts.known.eval(args.at(1)).map_err(|error| fault(&error))?;
-    run(session, args, &Code::Script(script), keys)
+    let known = &session.runner.server.scripts.known;
+    let found = count_keys(args).and_then(|keys| {
+        Ok((Code::Script(known.eval(args.at(1)).map_err(|error| fault(&error))?), keys))
+    });
+    run_found(session, args, found)
 }
 
 fn eval_known(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let digest = ScriptDigest::parse(args.at(1)).ok_or(NO_SCRIPT)?;
-    let keys = count_keys(args)?;
-    let script = session.runner.server.scripts.known.find(&digest).ok_or(NO_SCRIPT)?;
-    run(session, args, &Code::Script(script), keys)
+    let known = &session.runner.server.scripts.known;
+    let found = ScriptDigest::parse(args.at(1)).ok_or(NO_SCRIPT).and_then(|digest| {
+        let keys = count_keys(args)?;
+        Ok((Code::Script(known.find(&digest).ok_or(NO_SCRIPT)?), keys))
+    });
+    run_found(session, args, found)
+}
+
+/// Runs the code that a request names, with its number of keys, or fails because it was not found.
+pub fn run_found(
+    session: &mut Session<'_, '_, '_>,
+    args: Args<'_>,
+    found: Result<(Code, usize), CommandError>,
+) -> Result<(), CommandError> {
+    let (code, keys) = found.inspect_err(|_| show_to_monitors(session, args))?;
+    run(session, args, &code, keys)
+}
+
+/// MONITOR shows a script before the commands that it runs, and also when it is refused. A request that has to be tried
+/// again is shown only once.
+fn show_to_monitors(session: &Session<'_, '_, '_>, args: Args<'_>) {
+    let server = session.runner.server;
+    if !server.monitors.is_idle()
+        && let Some(entry) = server.registry.find(args.at(0))
+    {
+        server.monitors.show(server, session.client, entry.command, args);
+    }
 }
 
 fn count_keys(args: Args<'_>) -> Result<usize, CommandError> {
@@ -225,7 +249,7 @@ impl Code {
 
 /// Runs code whose first `keys` arguments are keys: under the locks of their slots if it touches nothing but keys, or else in the
 /// exclusive section.
-pub fn run(
+fn run(
     session: &mut Session<'_, '_, '_>,
     args: Args<'_>,
     code: &Code,
@@ -242,7 +266,7 @@ pub fn run(
     let is_read_only = entry.is_some_and(|entry| entry.command.flags.has(Flags::READONLY));
     let flags = code.flags();
     let (keys, values) = args.from(3).split_at(keys);
-    check(session, flags, is_read_only, keys)?;
+    check(session, flags, is_read_only, keys).inspect_err(|_| show_to_monitors(session, args))?;
     let explores = !is_alone && extent == Extent::Named;
     let only = explores.then(|| server.keyspace.explore(Some(dispatch::patience())));
     if matches!(only, Some(None)) {
@@ -258,9 +282,7 @@ pub fn run(
             None => return Ok(()),
         },
     };
-    if let Some(entry) = entry.filter(|_| !server.monitors.is_idle()) {
-        server.monitors.show(server, session.client, entry.command, args);
-    }
+    show_to_monitors(session, args);
     let (db, version) = (session.client.db, session.client.version);
     let was_in_exec = std::mem::replace(&mut session.in_exec, true);
     // The reply is written behind what the client is owed already.

@@ -65,11 +65,8 @@ impl CommandRunner<'_> {
             )));
         }
         let queued = ended(client, entry).is_some_and(|multi| multi.needs_memory && !multi.broken);
-        // A queue takes memory without end, whatever is queued.
-        let queues =
-            client.multi.is_some() && !crate::transactions::runs_at_once(entry.command.name);
         let takes_memory = flags.or(sub.map_or(flags, |sub| sub.flags)).has(Flags::DENYOOM);
-        let needs_memory = takes_memory || queued || queues;
+        let needs_memory = takes_memory || queued;
         client.lacks_memory = self.server.is_out_of_memory() && !self.make_room(client, token);
         if client.lacks_memory && needs_memory {
             return Err(OUT_OF_MEMORY);

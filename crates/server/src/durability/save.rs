@@ -119,6 +119,11 @@ impl Saves {
         self.scheduled.store(true, Ordering::Release);
     }
 
+    /// Withdraws a scheduled save; false if there is none.
+    pub fn unschedule(&self) -> bool {
+        self.scheduled.swap(false, Ordering::AcqRel)
+    }
+
     /// Has the save in the background given up, if one runs: what it holds was thrown away. Only in the exclusive section.
     pub fn give_up(&self) {
         self.cancelled.store(true, Ordering::Release);

@@ -89,7 +89,9 @@ pub fn evictions(snapshot: &Snapshot<'_>) -> Lines {
 pub fn keyspace(snapshot: &Snapshot<'_>) -> Lines {
     let line = |(number, keys, expires): &(usize, usize, usize)| {
         let ttl = if *expires > 0 { mean_ttl_ms(snapshot, *number) } else { 0 };
-        let value = format!("keys={keys},expires={expires},avg_ttl={ttl}");
+        let db = DbIndex(u8::try_from(*number).unwrap_or(0));
+        let hashes = snapshot.server.keyspace.expiring_hashes(db);
+        let value = format!("keys={keys},expires={expires},avg_ttl={ttl},subexpiry={hashes}");
         (format!("db{number}"), value)
     };
     snapshot.databases.iter().map(line).collect()

@@ -32,7 +32,6 @@ pub fn log_in_by_certificate(server: &Server, client: &mut Client) {
         }
         None => {
             let entry = Entry {
-                count: 1,
                 reason: "tls-cert",
                 context: "toplevel",
                 object: Vec::new(),

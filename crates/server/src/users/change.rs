@@ -87,7 +87,7 @@ fn end_wait(server: &Server, client: &Client, user: &User) {
     if !waiter.end() {
         return;
     }
-    let fault = refusal.fault_in_wait(user);
+    let fault = refusal.fault(user);
     server.blocked.remove(waiter);
     let mut out = Vec::new();
     Reply::new(&mut out, client.version).error_bytes(fault.as_bytes());

@@ -28,21 +28,23 @@ pub struct Refusal {
 }
 
 impl Refusal {
+    /// What is missing. Keys, channels and databases are named only if `in_detail`.
+    fn reason(&self, user: &User, in_detail: bool) -> Vec<u8> {
+        let (head, tail): (&[u8], &[u8]) = match (self.denial, in_detail) {
+            (Denial::Command, _) => (b"run the '", b"' command"),
+            (Denial::Database, true) => (b"access database ", b""),
+            (Denial::Key(_), true) => (b"access the '", b"' key"),
+            (Denial::Channel(_), true) => (b"access the '", b"' channel"),
+            (Denial::Database, false) => return b"No permissions to access database".to_vec(),
+            (Denial::Key(_), false) => return b"No permissions to access a key".to_vec(),
+            (Denial::Channel(_), false) => return b"No permissions to access a channel".to_vec(),
+        };
+        [b"User ", user.name(), b" has no permissions to ", head, &self.object, tail].concat()
+    }
+
     /// The error reply to a request.
-    fn fault(&self) -> CommandError {
-        let object = String::from_utf8_lossy(&self.object);
-        match self.denial {
-            Denial::Database => CommandError::text("NOPERM No permissions to access database"),
-            Denial::Command => CommandError::new(format!(
-                "NOPERM this user has no permissions to run the '{object}' command"
-            )),
-            Denial::Key(_) => CommandError::text(
-                "NOPERM this user has no permissions to access one of the keys used as arguments",
-            ),
-            Denial::Channel(_) => CommandError::text(
-                "NOPERM this user has no permissions to access one of the channels used as arguments",
-            ),
-        }
+    pub(super) fn fault(&self, user: &User) -> CommandError {
+        CommandError::quoting([b"NOPERM ", &*self.reason(user, false)].concat())
     }
 
     /// The error reply within the reply of EXEC, for a request that was allowed when it was queued.
@@ -59,46 +61,14 @@ impl Refusal {
         ))
     }
 
-    /// The error reply to a command that waited when its user lost the right to it, in the words of Valkey: Redis 7.0 serves it.
-    pub(super) fn fault_in_wait(&self, user: &User) -> CommandError {
-        let object = String::from_utf8_lossy(&self.object);
-        match self.denial {
-            Denial::Database => CommandError::text("NOPERM No permissions to access database"),
-            Denial::Command => CommandError::new(format!(
-                "NOPERM User {} has no permissions to run the '{object}' command",
-                String::from_utf8_lossy(user.name())
-            )),
-            Denial::Key(_) => CommandError::text("NOPERM No permissions to access a key"),
-            Denial::Channel(_) => CommandError::text("NOPERM No permissions to access a channel"),
-        }
-    }
-
     /// The error that a script gets.
-    fn fault_in_script(&self) -> CommandError {
-        CommandError::text(match self.denial {
-            Denial::Database => "ERR ACL failure in script: No permissions to access database",
-            Denial::Command => {
-                "ERR The user executing the script can't run this command or subcommand"
-            }
-            Denial::Key(_) => {
-                "ERR The user executing the script can't access at least one of the keys mentioned in the command \
-                 arguments"
-            }
-            Denial::Channel(_) => {
-                "ERR The user executing the script can't publish to the channel mentioned in the command"
-            }
-        })
+    fn fault_in_script(&self, user: &User) -> CommandError {
+        CommandError::quoting([b"ERR ACL failure in script: ", &*self.reason(user, false)].concat())
     }
 
     /// The answer of ACL DRYRUN.
-    pub fn explain(&self) -> Vec<u8> {
-        let (head, tail): (&[u8], &[u8]) = match self.denial {
-            Denial::Database => (b"access database ", b""),
-            Denial::Command => (b"run the '", b"' command"),
-            Denial::Key(_) => (b"access the '", b"' key"),
-            Denial::Channel(_) => (b"access the '", b"' channel"),
-        };
-        [b"This user has no permissions to ", head, &self.object, tail].concat()
+    pub fn explain(&self, user: &User) -> Vec<u8> {
+        self.reason(user, true)
     }
 }
 
@@ -120,7 +90,7 @@ pub fn check_request(
             judge(user, request, db).map_err(|refusal| {
                 let context = if queued.is_some() { MULTI } else { TOP_LEVEL };
                 note(server, client, user, &refusal, context, now);
-                refusal.fault()
+                refusal.fault(user)
             })?;
             if queued.is_none() { check_patterns(user, request, db) } else { Ok(()) }
         }
@@ -164,7 +134,7 @@ pub fn check_script_call(
         Some(user) if client.is_limited => {
             judge(user, request, client.db).map_err(|refusal| {
                 note(server, client, user, &refusal, SCRIPT, now);
-                refusal.fault_in_script()
+                refusal.fault_in_script(user)
             })?;
             check_patterns(user, request, client.db)
         }
@@ -316,7 +286,7 @@ fn note(
     };
     let (object, username) = (refusal.object.clone(), user.name().to_vec());
     let client = client.describe(now);
-    let entry = log::Entry { count: 1, reason, context, object, username, at: now, client };
+    let entry = log::Entry { reason, context, object, username, at: now, client };
     server.users.log.add(entry, server.config().acllog_max_len);
 }
 
@@ -329,7 +299,6 @@ pub fn note_wrong_password(
     now: Millis,
 ) {
     let entry = log::Entry {
-        count: 1,
         reason: "auth",
         context: if client.multi.is_some() { MULTI } else { TOP_LEVEL },
         object: command.to_vec(),

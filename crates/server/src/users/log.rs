@@ -1,7 +1,7 @@
 //! ACL LOG: who was refused what. Repetitions within a minute count up in one entry.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use larder_base::time::Millis;
 use parking_lot::Mutex;
@@ -12,11 +12,22 @@ const SAME_WITHIN_MS: i64 = 60_000;
 /// Bytes kept of a key, channel or user name, which a client may choose as long as it likes.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// One entry.
+/// A refusal in the log, with its repetitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct Logged {
+    /// Numbers the entries from 0, so that a reader can tell which ones it has missed.
+    pub id: i64,
     /// How often it happened.
     pub count: i64,
+    /// When it happened first.
+    pub created: Millis,
+    /// The latest occurrence.
+    pub last: Entry,
+}
+
+/// One refusal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
     /// `auth`, `command`, `key`, `channel`, `database` or `tls-cert`.
     pub reason: &'static str,
     /// `toplevel` or `multi`.
@@ -25,7 +36,7 @@ pub struct Entry {
     pub object: Vec<u8>,
     /// The user that the connection was logged in as, or wanted to be.
     pub username: Vec<u8>,
-    /// When it happened last.
+    /// When it happened.
     pub at: Millis,
     /// The connection, as CLIENT LIST shows it.
     pub client: String,
@@ -35,7 +46,8 @@ pub struct Entry {
 #[derive(Default)]
 pub struct AclLog {
     /// Newest first.
-    entries: Mutex<VecDeque<Entry>>,
+    entries: Mutex<VecDeque<Logged>>,
+    next_id: AtomicI64,
     /// How often each of [`REASONS`] was one.
     counts: [AtomicU64; REASONS.len()],
 }
@@ -52,24 +64,26 @@ impl AclLog {
             count.fetch_add(1, Ordering::Relaxed);
         }
         let mut entries = self.entries.lock();
-        let is_same = |known: &Entry| {
+        let is_same = |Logged { last: known, .. }: &Logged| {
             known.reason == entry.reason
                 && known.context == entry.context
                 && known.object == entry.object
                 && known.username == entry.username
                 && entry.at.since(known.at) <= SAME_WITHIN_MS
         };
-        if let Some(known) =
-            entries.iter().position(is_same).and_then(|known| entries.remove(known))
-        {
-            entry.count += known.count;
-        }
-        entries.push_front(entry);
+        let logged = match entries.iter().position(is_same).and_then(|at| entries.remove(at)) {
+            Some(known) => Logged { count: known.count + 1, last: entry, ..known },
+            None => {
+                let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+                Logged { id, count: 1, created: entry.at, last: entry }
+            }
+        };
+        entries.push_front(logged);
         entries.truncate(len_max);
     }
 
     /// The newest entries, at most `count`.
-    pub fn newest(&self, count: usize) -> Vec<Entry> {
+    pub fn newest(&self, count: usize) -> Vec<Logged> {
         self.entries.lock().iter().take(count).cloned().collect()
     }
 
@@ -102,7 +116,6 @@ mod tests {
     fn repetitions_count_up_and_come_first() {
         let log = AclLog::default();
         let entry = |object: &str, at| Entry {
-            count: 1,
             reason: "key",
             context: "toplevel",
             object: object.as_bytes().to_vec(),
@@ -114,8 +127,9 @@ mod tests {
             log.add(entry(object, at), 3);
         }
         let kept = log.newest(9);
-        let kept: Vec<(&[u8], i64)> = kept.iter().map(|e| (&*e.object, e.count)).collect();
-        assert_eq!(kept, [(&b"c"[..], 1), (b"b", 1), (b"a", 2)]);
+        let kept: Vec<_> =
+            kept.iter().map(|e| (&*e.last.object, e.count, e.id, e.created.0)).collect();
+        assert_eq!(kept, [(&b"c"[..], 1, 3, 60_003), (b"b", 1, 2, 60_002), (b"a", 2, 0, 0)]);
         log.clear();
         assert_eq!((log.newest(9), log.count("key"), log.count("command")), (vec![], 5, 0));
         log.reset_counts();

@@ -11,7 +11,7 @@ mod range;
 mod tests;
 mod tree;
 
-use self::block::Block;
+use self::block::{Block, Cursor};
 pub use self::block::{Entry, Place};
 pub use self::group::{Consumer, Group, Name, Pending};
 pub use self::id::StreamId;
@@ -238,6 +238,42 @@ impl Stream {
         removed
     }
 
+    /// The entries that a trim removes if it may take only those up to `last` for which `goes` is true. Like `trim`, it stops
+    /// before a block that could take it beyond `limit`, and after the block in which the bound lies.
+    pub fn choose_for_trim(
+        &self,
+        bound: Bound,
+        limit: Option<u64>,
+        last: StreamId,
+        goes: impl Fn(StreamId) -> bool,
+    ) -> Vec<StreamId> {
+        let mut chosen = Vec::new();
+        for block in self.body.full.iter().chain(&self.body.tail) {
+            if limit.is_some_and(|limit| chosen.len() as u64 + block.live() > limit) {
+                break;
+            }
+            let left = self.body.len - chosen.len() as u64 - block.live();
+            let holds_bound = matches!(bound, Bound::Len(max) if left < max);
+            let mut cursor = Cursor::front(block);
+            while let Some(Entry { id, .. }) = cursor.next() {
+                let is_reached = match bound {
+                    Bound::Len(max) => self.body.len - chosen.len() as u64 <= max,
+                    Bound::Id(min) => id >= min,
+                };
+                if is_reached || id > last {
+                    return chosen;
+                }
+                if goes(id) {
+                    chosen.push(id);
+                }
+            }
+            if holds_bound {
+                break;
+            }
+        }
+        chosen
+    }
+
     /// Removes entries of the first block, which is to stay.
     fn trim_first(&mut self, base: StreamId, bound: Bound) -> u64 {
         let body = &mut *self.body;
@@ -304,11 +340,15 @@ impl Stream {
         Some(rest)
     }
 
-    /// Whether an entry behind this id was deleted, so that entries cannot be counted from there.
-    pub fn has_gaps_after(&self, id: StreamId) -> bool {
+    /// Whether a group still needs the entry with this id: the group has not read that far, or has not acknowledged it.
+    pub fn is_referenced(&self, id: StreamId) -> bool {
+        self.groups().any(|group| group.last_id < id || group.pending_at(id).is_some())
+    }
+
+    /// Whether an entry at or after this id was deleted, so that entries cannot be counted from there.
+    fn has_gaps_from(&self, id: StreamId) -> bool {
         let deleted = self.body.counters.max_deleted_id;
-        // Entries before the first one are gone, one way or the other.
-        id <= deleted && !self.is_empty() && deleted >= self.first_id()
+        deleted != StreamId::MIN && id <= deleted && !self.is_empty()
     }
 
     /// How many entries were ever added up to this id, if that can be told.
@@ -321,7 +361,8 @@ impl Stream {
             return Some(entries_added);
         }
         let first = self.first_id();
-        if id > last_id || max_deleted_id != StreamId::MIN && max_deleted_id >= first {
+        let has_gaps = max_deleted_id != StreamId::MIN && max_deleted_id >= first;
+        if id > last_id || has_gaps || id != StreamId::MIN && id < max_deleted_id {
             return None;
         }
         let before = entries_added.saturating_sub(self.body.len);
@@ -334,15 +375,20 @@ impl Stream {
 
     /// What `entries_read` of a group is once it has read these entries, too, which are its next ones.
     pub fn entries_read_after(&self, group: &[u8], ids: &[StreamId]) -> Option<u64> {
-        let mut read = self.group(group)?.entries_read;
+        let group = self.group(group)?;
+        let (mut read, mut previous) = (group.entries_read, group.last_id);
+        // Entries that were trimmed before the group came to them count as read.
+        let mut is_behind = previous < self.first_id();
         for id in ids {
             read = match read {
-                Some(read) if !self.has_gaps_after(*id) => {
+                Some(read) if !is_behind && !self.has_gaps_from(previous) => {
                     // Copies are told this number, and take none beyond.
                     Some(read.saturating_add(1).min(i64::MAX.cast_unsigned()))
                 }
+                _ if self.body.counters.entries_added == 0 => read,
                 Some(_) | None => self.entries_up_to(*id),
             };
+            (previous, is_behind) = (*id, false);
         }
         read
     }
@@ -351,10 +397,13 @@ impl Stream {
     /// ever were.
     pub fn lag(&self, group: &Group) -> Option<i64> {
         let added = self.body.counters.entries_added;
-        if added == 0 {
+        if added == 0 || self.is_empty() {
             return Some(0);
         }
-        let read = group.entries_read.filter(|_| !self.has_gaps_after(group.last_id));
+        if group.last_id.max(self.body.counters.max_deleted_id) < self.first_id() {
+            return Some(self.len().cast_signed());
+        }
+        let read = group.entries_read.filter(|_| !self.has_gaps_from(group.last_id));
         let read = read.or_else(|| self.entries_up_to(group.last_id))?;
         Some(added.wrapping_sub(read).cast_signed())
     }

@@ -167,6 +167,7 @@ impl View<'_> {
         let Some((_, _, data)) = self.guards.get_mut(guard) else { return };
         let record = data.table.remove(place, keyspace.hasher());
         let heard = data.interest != 0 || keyspace.observed();
+        self.count_hash(record.as_ref(), -1);
         self.tally.expired += 1;
         self.tell_gone(record.key(), self.settings.lazily.expired);
         if heard {
@@ -207,13 +208,16 @@ impl View<'_> {
         }
         self.preserve(spot);
         let mut members: Vec<Box<[u8]>> = Vec::new();
+        let count = self.keyspace.expiring_hashes_counter(self.db);
         let Ok(hash) = self.typed_mut::<Hash>(spot) else { return };
+        let mut hash = super::HashMut::new(hash, count);
         let removed = hash.remove_expired(now, MAX, |field| {
             if journaled {
                 members.push(field.into());
             }
         });
         let left = hash.earliest_expiry().is_some_and(|when| when <= now);
+        drop(hash);
         if removed > 0 {
             self.tally.expired_members += removed as u64;
             if journaled {

@@ -214,6 +214,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "myshardid",
+        tips: &["nondeterministic_output"],
         arity: 2,
         since: "7.2.0",
         flags: ALWAYS_ASKS,

@@ -38,6 +38,24 @@ const NOT_LOCAL: CommandError =
 const STALE: CommandError =
     CommandError::text("ERR Can not execute the command on a stale replica");
 
+/// What a script is told instead of the error with which the cluster refuses a request.
+#[cold]
+fn cluster_refusal(fault: &CommandError, request: &Request<'_>) -> CommandError {
+    match fault.as_bytes() {
+        b"CLUSTERDOWN The cluster is down" => CommandError::text(
+            "ERR Script attempted to execute a command while the cluster is down",
+        ),
+        b"CLUSTERDOWN Hash slot not served" => {
+            CommandError::text("ERR Script attempted to access a slot not served")
+        }
+        text if text.starts_with(b"CROSSSLOT ") => CommandError::new(format!(
+            "ERR Command '{}' in script attempted to access keys that don't hash to the same slot",
+            request.entry.command.name
+        )),
+        _ => NOT_LOCAL,
+    }
+}
+
 /// The slots of a script's declared keys, locked, and what it has done to them.
 pub(super) struct Locked<'c> {
     execution: Execution<'c, 'c>,
@@ -200,8 +218,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let flags = sub.map_or(command.flags, |sub| sub.flags.or(command.flags));
         let probes = server.switches.scripts_probe.load(Ordering::Relaxed)
             && matches!(command.name, "debug" | "client");
-        // Those that would wait keep the flag that Redis 7.0 shows, and answer at once as they do since 7.2.
-        if flags.has(Flags::NOSCRIPT) && !flags.has(Flags::BLOCKING) && !probes {
+        if flags.has(Flags::NOSCRIPT) && !probes {
             return Err(CommandError::text(refusal::NOT_ALLOWED));
         }
         let at = entry.one_key.then(|| server.keyspace.locate(args.at(1)));
@@ -254,7 +271,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         }
         let judged =
             cluster::judge::of_request(server, client, request, self.session.runner.now, true);
-        judged.map_err(|_| NOT_LOCAL)?;
+        judged.map_err(|fault| cluster_refusal(&fault, request))?;
         for key in request.keys.iter().filter(|_| self.keeps_to_slot) {
             if *self.slot.get_or_insert(key.at.slot) != key.at.slot {
                 return Err(CROSS_SLOT);

@@ -77,6 +77,8 @@ pub struct Consumer {
     name: Name,
     /// When it last ran a command.
     pub seen: Millis,
+    /// When an entry last became pending for it; `None` if none ever did.
+    pub active: Option<Millis>,
     /// The entries that are pending for it.
     pending: Tree<StreamId>,
 }
@@ -194,12 +196,20 @@ impl Group {
         Some(consumer.name.clone())
     }
 
+    /// Records when an entry last became pending for a consumer.
+    pub fn set_active(&mut self, name: &[u8], when: Option<Millis>) {
+        if let Some(consumer) = self.consumers.get_mut(name) {
+            consumer.active = when;
+        }
+    }
+
     /// Adds a consumer; false if there is one of this name.
     pub fn add_consumer(&mut self, name: &[u8], now: Millis) -> bool {
         if self.consumers.get(name).is_some() {
             return false;
         }
-        let consumer = Consumer { name: Name::new(name), seen: now, pending: Tree::default() };
+        let consumer =
+            Consumer { name: Name::new(name), seen: now, active: None, pending: Tree::default() };
         self.consumers.insert(consumer);
         true
     }
