@@ -1,12 +1,15 @@
-//! Conformance scripts: the same lines played against Larder and against redis-server, in RESP2 and in
+//! Conformance scripts: the same lines played against Larder and against Redis 7.4, in RESP2 and in
 //! RESP3, every reply compared, error texts included.
 //!
-//! A script is `tests/conformance/<family>.resp`; those in the folder `cluster` are for a node of a cluster. A line is a command in redis-cli's quoting. Lines
-//! beginning with `#` are comments; `@` begins a directive for what follows:
+//! A script is `tests/conformance/<family>.resp`. Those in the folder `cluster` are for a node of a cluster. Those in `redis-8`
+//! and `valkey` are for commands that Redis 7.4 lacks, and are compared with these servers.
+//!
+//! A line is a command in redis-cli's quoting. Lines beginning with `#` are comments; `@` begins a directive for what follows:
 //! `@conn NAME` the connection to use; `@wait COMMAND` sends one that waits, and goes on when both servers have met
 //! it; `@send COMMAND` sends without reading; `@read` reads one reply;
-//! `@until TEXT COMMAND` repeats a command until its reply holds a text;
-//! `@near COMMAND` takes numbers for equal that differ by one: seconds, of which one may end between the two replies;
+//! `@until TEXT COMMANDS` repeats commands, parted by ` ; `, until the last reply holds a text;
+//! `@within MS COMMANDS` repeats commands until they take less than so many milliseconds, and compares their last reply;
+//! `@near COMMAND` is for replies in seconds: they may differ by as much time as the script has run;
 //! `@unordered COMMAND` compares a reply as a set; `@shape COMMAND` compares only its type;
 //! `@expect TEXT` the reply of the next command on Larder alone, for commands newer than the oracle.
 
@@ -15,14 +18,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use larder_protocol::response::Value;
+use larder_testing::Peer;
 
 use crate::foreign;
 use crate::process::{Client, Server};
 
-/// Patience for one reply. Those who wait in a script wait for less.
-const WAIT: Duration = Duration::from_secs(20);
+/// Patience for one reply, and for a state that a script waits for.
+const WAIT: Duration = Duration::from_secs(60);
 
 /// How many replies agreed and how many did not.
 #[derive(Default)]
@@ -52,7 +56,7 @@ impl Tally {
 pub trait Observer {
     /// A line has been played on both servers; `command` is what it sent.
     fn played(&mut self, place: &str, command: &str) -> Result<()>;
-    /// A line has been played on Larder alone.
+    /// A line has been played on Larder alone, or more often on one of the servers.
     fn played_alone(&mut self) -> Result<()>;
 }
 
@@ -88,8 +92,13 @@ pub fn scripts(families: &[String]) -> Result<Vec<(String, PathBuf)>> {
     scripts_in("tests/conformance", families)
 }
 
-/// Scripts for a node of a cluster.
-const CLUSTER: &str = "tests/conformance/cluster";
+/// The folders of scripts, each with its oracle and the options of both servers.
+const FOLDERS: [(&str, Peer, &[&str]); 4] = [
+    ("tests/conformance", Peer::Redis74, &[]),
+    ("tests/conformance/cluster", Peer::Redis74, &["--cluster-enabled", "yes"]),
+    ("tests/conformance/redis-8", Peer::Redis88, &[]),
+    ("tests/conformance/valkey", Peer::Valkey91, &[]),
+];
 
 fn scripts_in(folder: &str, families: &[String]) -> Result<Vec<(String, PathBuf)>> {
     let mut scripts: Vec<_> = fs::read_dir(folder)
@@ -107,15 +116,16 @@ fn scripts_in(folder: &str, families: &[String]) -> Result<Vec<(String, PathBuf)
 pub fn run(args: &[String]) -> Result<Tally> {
     let (subject, families) = options(args)?;
     let mut tally = Tally::default();
-    let (alone, in_cluster) = (scripts(&families)?, scripts_in(CLUSTER, &families)?);
-    play_all(&subject, &alone, &[], &mut tally)?;
-    play_all(&subject, &in_cluster, &["--cluster-enabled", "yes"], &mut tally)?;
+    for (folder, oracle, options) in FOLDERS {
+        play_all(&subject, oracle, &scripts_in(folder, &families)?, options, &mut tally)?;
+    }
     Ok(tally)
 }
 
 /// Plays scripts on servers with these options.
 fn play_all(
     subject: &str,
+    oracle: Peer,
     scripts: &[(String, PathBuf)],
     options: &[&str],
     tally: &mut Tally,
@@ -124,7 +134,7 @@ fn play_all(
         return Ok(());
     }
     let ours = Server::start_with(subject, options)?;
-    let oracle = Server::start_with("redis-server", options)?;
+    let oracle = Server::start_with(&foreign::peer(oracle)?, options)?;
     for (family, script) in scripts {
         let before = (tally.passed, tally.failed);
         for version in ["2", "3"] {
@@ -153,6 +163,17 @@ impl Pair {
         Ok(pair)
     }
 
+    /// Sends the command of a line as its directive says. `alone`: only Larder gets it.
+    fn send(&mut self, directive: &str, command: &str, alone: bool) -> Result<()> {
+        let args = split(command).context("quotes")?;
+        match directive {
+            "read" => Ok(()),
+            "wait" => self.begin_waiting(args),
+            _ if alone => self.ours.send(&args),
+            _ => self.ours.send(&args).and_then(|()| self.oracle.send(&args)),
+        }
+    }
+
     /// Sends a command whose reply comes later. The answer to a PING before it, in the same write, says that it was met.
     fn begin_waiting(&mut self, args: Vec<Vec<u8>>) -> Result<()> {
         let requests = [vec![b"PING".to_vec()], args];
@@ -166,23 +187,46 @@ impl Pair {
 
     /// Both servers come to a state by themselves, each in its time.
     fn wait_until(&mut self, rest: &str) -> Result<()> {
-        let (text, command) = rest.split_once(' ').context("a text and a command")?;
-        let args = split(command).context("quotes")?;
-        for (name, client) in [("Larder", &mut self.ours), ("Redis", &mut self.oracle)] {
-            let until = Instant::now() + Duration::from_secs(20);
-            loop {
-                client.send(&args)?;
-                let reply = render(&client.read(WAIT)?);
-                if reply.contains(text) {
-                    break;
-                }
-                if Instant::now() > until {
-                    bail!("{name} does not come to that: {reply}");
-                }
-                std::thread::sleep(Duration::from_millis(10));
-            }
+        let (text, commands) = rest.split_once(' ').context("a text and a command")?;
+        for client in [&mut self.ours, &mut self.oracle] {
+            repeat(client, commands, |reply, _| render(reply).contains(text))?;
         }
         Ok(())
+    }
+
+    /// Runs commands that must be over before a deadline which they set. Returns both last replies, and whether the first
+    /// attempt succeeded on both servers.
+    fn within(&mut self, rest: &str) -> Result<(Value, Value, bool)> {
+        let (ms, commands) = rest.split_once(' ').context("a time and a command")?;
+        // A deadline is rounded to whole milliseconds.
+        let most = Duration::from_millis(ms.parse::<u64>()?.saturating_sub(2));
+        let (ours, our_attempts) = repeat(&mut self.ours, commands, |_, took| took < most)?;
+        let (oracle, attempts) = repeat(&mut self.oracle, commands, |_, took| took < most)?;
+        Ok((ours, oracle, our_attempts + attempts == 2))
+    }
+}
+
+/// Sends commands until their last reply and the time they took are right. Returns that reply and the number of attempts.
+fn repeat(
+    client: &mut Client,
+    commands: &str,
+    is_right: impl Fn(&Value, Duration) -> bool,
+) -> Result<(Value, usize)> {
+    let words = split(commands).context("quotes")?;
+    let requests: Vec<_> = words.split(|word| word == b";").map(<[_]>::to_vec).collect();
+    let (until, mut attempts) = (Instant::now() + WAIT, 0);
+    loop {
+        let (begun, mut reply) = (Instant::now(), Value::Null);
+        client.send_all(&requests)?;
+        for _ in &requests {
+            reply = client.read(WAIT)?;
+        }
+        attempts += 1;
+        if is_right(&reply, begun.elapsed()) {
+            return Ok((reply, attempts));
+        }
+        ensure!(Instant::now() < until, "a server does not come to that: {}", render(&reply));
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 
@@ -202,7 +246,7 @@ pub fn play(
     for server in [ours, oracle] {
         server.connect()?.call(&["FLUSHALL"])?;
     }
-    let mut expected: Option<String> = None;
+    let (begun, mut expected) = (Instant::now(), None::<String>);
     for (number, line) in text.lines().enumerate() {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
@@ -229,18 +273,14 @@ pub fn play(
             pair.wait_until(rest).with_context(|| place.clone())?;
             continue;
         }
-        let args = split(rest).with_context(|| format!("{place}: quotes"))?;
-        if directive == "wait" {
-            pair.begin_waiting(args).with_context(|| place.clone())?;
+        if directive == "within" {
+            let (got, wanted, at_once) = pair.within(rest).with_context(|| place.clone())?;
+            tally.count(&place, &render(&got), &render(&wanted));
+            if at_once { observer.played(&place, rest) } else { observer.played_alone() }?;
             continue;
         }
-        if directive != "read" {
-            pair.ours.send(&args)?;
-            if expected.is_none() {
-                pair.oracle.send(&args)?;
-            }
-        }
-        if directive == "send" {
+        pair.send(directive, rest, expected.is_some()).with_context(|| place.clone())?;
+        if matches!(directive, "wait" | "send") {
             continue;
         }
         let got = pair.ours.read(WAIT).with_context(|| place.clone())?;
@@ -250,7 +290,7 @@ pub fn play(
             continue;
         }
         let wanted = pair.oracle.read(WAIT).with_context(|| place.clone())?;
-        let forms = forms(directive, &got, &wanted);
+        let forms = forms(directive, &got, &wanted, begun.elapsed());
         let (got, wanted) = forms.with_context(|| format!("{place}: no such directive"))?;
         tally.count(&place, &got, &wanted);
         observer.played(&place, rest)?;
@@ -258,10 +298,12 @@ pub fn play(
     Ok(())
 }
 
-/// Two replies as a directive compares them.
-fn forms(directive: &str, ours: &Value, oracle: &Value) -> Option<(String, String)> {
+/// Two replies as a directive compares them, in a script that has run for some time.
+fn forms(directive: &str, ours: &Value, oracle: &Value, run: Duration) -> Option<(String, String)> {
     let form: fn(&Value) -> String = match (directive, ours, oracle) {
-        ("near", Value::Integer(one), Value::Integer(two)) if one.abs_diff(*two) <= 1 => {
+        ("near", Value::Integer(one), Value::Integer(two))
+            if *one.min(two) >= 0 && one.abs_diff(*two) <= run.as_secs() + 1 =>
+        {
             return Some((render(oracle), render(oracle)));
         }
         ("unordered", ..) => sorted,

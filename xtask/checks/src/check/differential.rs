@@ -1,13 +1,16 @@
-//! Differential test: random commands, the same to Larder and to redis-server, every reply compared.
-//! A difference is shrunk to the fewest commands that still show it, on emptied servers. What differs on
-//! purpose stands in `tests/differential-waivers.txt`, each with its reason. `--fields` plays commands on deadlines of
-//! fields, on a newer redis-server (`--peer`, or one that a package carries); `--scripts` plays nothing but scripts and functions.
+//! Differential test: the same random commands go to Larder and to Redis 7.4, and every reply is compared.
+//! A difference is shrunk to the fewest commands that still show it, on emptied servers. Deliberate differences
+//! are listed with their reasons in `tests/differential-waivers.txt`.
+//!
+//! `--scripts` plays only scripts and functions, and `--fields` only hashes whose fields have deadlines. `--redis-8` plays the
+//! commands that Redis 7.4 lacks, beside Redis 8.8. A seed and a number of replies always give the same commands.
 
 mod compare;
 mod coverage;
 mod event;
 mod fields;
 pub mod generator;
+mod redis_8;
 mod scripts;
 mod shrink;
 mod stage;
@@ -16,9 +19,10 @@ pub mod waivers;
 mod wire;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use larder_testing::Peer;
 
 use crate::foreign;
 use crate::process::Server;
@@ -34,11 +38,9 @@ use waivers::Waivers;
 const SOLO: usize = 4_000;
 const CROWD: usize = 1_500;
 const LANES: usize = 3;
-const WAIT: Duration = Duration::from_secs(20);
+const WAIT: Duration = Duration::from_secs(60);
 /// Different commands with differences after which a run gives up.
 const FOUND_MAX: usize = 30;
-/// Replies from which a run must have met every command and option.
-const WHOLE: usize = 1_000_000;
 
 /// Small forms left early: every encoding is met with few members.
 const TINY: &[&str] = &[
@@ -56,26 +58,44 @@ const TINY: &[&str] = &[
     "4",
     "--hll-sparse-max-bytes",
     "40",
+    "--set-max-listpack-entries",
+    "4",
+    "--stream-node-max-entries",
+    "4",
 ];
 
 /// What a run is about.
 struct Subjects {
-    groups: &'static [Group],
+    groups: &'static [&'static [Group]],
     /// As COMMAND DOCS names them: each of their commands must be met.
     families: &'static [&'static str],
     waivers: &'static str,
+    oracle: Peer,
+    /// The default number of replies. A run of at least this many must have met every command and option.
+    replies: usize,
 }
 
 const ALL: Subjects = Subjects {
-    groups: templates::GROUPS,
+    groups: &[templates::GROUPS, fields::DEADLINES],
     families: coverage::GROUPS,
     waivers: "tests/differential-waivers.txt",
+    oracle: Peer::Redis74,
+    replies: 300_000,
 };
-const SCRIPTS: Subjects = Subjects { groups: &templates::SCRIPTS, families: &["scripting"], ..ALL };
+const SCRIPTS: Subjects =
+    Subjects { groups: &[&templates::SCRIPTS], families: &["scripting"], replies: 20_000, ..ALL };
 const FIELDS: Subjects = Subjects {
-    groups: fields::GROUPS,
+    groups: &[fields::DEADLINES, fields::OTHERS],
     families: &["hash"],
-    waivers: "tests/differential-fields-waivers.txt",
+    replies: 20_000,
+    ..ALL
+};
+const REDIS_8: Subjects = Subjects {
+    groups: &[redis_8::GROUPS],
+    families: &[],
+    waivers: "tests/differential-redis-8-waivers.txt",
+    oracle: Peer::Redis88,
+    replies: 50_000,
 };
 
 /// What a run found.
@@ -86,72 +106,49 @@ pub struct Outcome {
 
 struct Options {
     subject: String,
-    commands: usize,
+    subjects: &'static Subjects,
+    commands: Option<usize>,
     seed: u64,
-    lasts: Option<Duration>,
     workers: String,
     tiny: bool,
-    fields: bool,
-    scripts: bool,
     peer: Option<String>,
 }
 
 fn options(args: &[String]) -> Result<Options> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH)?.subsec_nanos();
     let mut options = Options {
         subject: foreign::subject(args)?,
-        commands: 300_000,
-        seed: u64::from(now),
-        lasts: None,
+        subjects: &ALL,
+        commands: None,
+        seed: 1,
         workers: "1".to_owned(),
         tiny: false,
-        fields: false,
-        scripts: false,
         peer: None,
     };
     let mut words = args.iter();
     while let Some(word) = words.next() {
-        let switch = match word.as_str() {
-            "--tiny" => Some(&mut options.tiny),
-            "--fields" => Some(&mut options.fields),
-            "--scripts" => Some(&mut options.scripts),
-            _ => None,
-        };
-        if let Some(switch) = switch {
-            *switch = true;
-            continue;
-        }
-        let value = words.next().with_context(|| format!("{word} wants a value"))?;
+        let mut value = || words.next().with_context(|| format!("{word} wants a value"));
         match word.as_str() {
-            "--subject" => {}
-            "--peer" => options.peer = Some(value.clone()),
-            "--commands" => options.commands = value.parse()?,
-            "--seed" => options.seed = value.parse()?,
-            "--workers" => options.workers.clone_from(value),
-            "--seconds" => {
-                options.lasts = Some(Duration::from_secs(value.parse()?));
-                options.commands = usize::MAX;
-            }
+            "--tiny" => options.tiny = true,
+            "--fields" => options.subjects = &FIELDS,
+            "--scripts" => options.subjects = &SCRIPTS,
+            "--redis-8" => options.subjects = &REDIS_8,
+            "--subject" => drop(value()?),
+            "--peer" => options.peer = Some(value()?.clone()),
+            "--commands" => options.commands = Some(value()?.parse()?),
+            "--seed" => options.seed = value()?.parse()?,
+            "--workers" => options.workers.clone_from(value()?),
             other => bail!("no option {other}"),
         }
     }
     Ok(options)
 }
 
-/// Runs until the commands or the seconds are spent.
+/// Runs until the wanted number of replies has been compared.
 pub fn run(args: &[String]) -> Result<Outcome> {
     let options = options(args)?;
-    let subjects = match (options.fields, options.scripts) {
-        (true, _) => &FIELDS,
-        (false, true) => &SCRIPTS,
-        (false, false) => &ALL,
-    };
+    let subjects = options.subjects;
     let waivers = Waivers::read(subjects.waivers)?;
-    let peer = match &options.peer {
-        Some(peer) => peer.clone(),
-        None if options.fields => foreign::peer(larder_testing::Peer::Redis74)?,
-        None => "redis-server".to_owned(),
-    };
+    let peer = options.peer.clone().map_or_else(|| foreign::peer(subjects.oracle), Ok)?;
     println!(
         "seed {}, {} workers{}, beside {peer}",
         options.seed,
@@ -171,7 +168,7 @@ pub fn run(args: &[String]) -> Result<Outcome> {
     let mut search = Search {
         servers: &servers,
         waivers: &waivers,
-        generator: Generator::new(options.seed, subjects.groups),
+        generator: Generator::new(options.seed, &subjects.groups.concat()),
         coverage: Coverage::default(),
         found: BTreeMap::new(),
     };
@@ -179,10 +176,8 @@ pub fn run(args: &[String]) -> Result<Outcome> {
     let mut epoch = 0_u64;
     // Both servers are there: what had to be fetched and started for that does not count.
     let started = Instant::now();
-    while search.coverage.compared < options.commands
-        && options.lasts.is_none_or(|lasts| started.elapsed() < lasts)
-        && search.found.len() < FOUND_MAX
-    {
+    let wanted = options.commands.unwrap_or(subjects.replies);
+    while search.coverage.compared < wanted && search.found.len() < FOUND_MAX {
         search.epoch(epoch)?;
         epoch += 1;
     }
@@ -194,7 +189,7 @@ pub fn run(args: &[String]) -> Result<Outcome> {
     let mut failures = search.found.len();
     if !missing.is_empty() {
         println!("never compared with success: {}", missing.join(", "));
-        if compared >= WHOLE {
+        if compared >= subjects.replies {
             failures += missing.len();
         }
     }

@@ -6,8 +6,8 @@ use larder_protocol::response::{Value, parse};
 use super::event::name;
 use crate::check::conformance::render;
 
-/// How far the two clocks may stand apart at one command, in milliseconds.
-const CLOCK_MS: i64 = 5_000;
+/// How far the two clocks may stand apart at one command, in milliseconds: longer than a reply is waited for.
+const CLOCK_MS: i64 = 120_000;
 
 /// The two replies as text if they differ.
 pub fn difference(words: &[Vec<u8>], ours: &[u8], oracle: &[u8]) -> Option<(String, String)> {
@@ -109,7 +109,8 @@ fn canonical(words: &[Vec<u8>], value: &Value) -> String {
             }
             _ => render(value),
         },
-        ("XPENDING", Value::Array(rows)) if has(b"IDLE") => pending(rows),
+        ("XPENDING", Value::Array(rows)) if words.len() > 3 => pending(rows),
+        ("XINFO|STREAM" | "XINFO|CONSUMERS", _) => render(&without_times(value, b"")),
         // What is drawn is random; its number is not, if no member may come twice.
         ("SRANDMEMBER" | "HRANDFIELD" | "ZRANDMEMBER", Value::Array(items)) => drawn(items),
         ("SRANDMEMBER" | "HRANDFIELD" | "ZRANDMEMBER" | "RANDOMKEY", Value::Bulk(_)) => {
@@ -124,7 +125,6 @@ fn canonical(words: &[Vec<u8>], value: &Value) -> String {
             let none = items.get(1).is_some_and(|name| *name == Value::Null);
             format!("{left} left{}", if none { ", nothing" } else { "" })
         }
-        ("XINFO|CONSUMERS", Value::Array(rows)) => rows.iter().map(consumer).collect(),
         ("FUNCTION|LIST", Value::Array(libraries)) => pairs(libraries, 1),
         // Compressed otherwise, and of libraries in any order.
         ("FUNCTION|DUMP", Value::Bulk(_)) => "a payload".to_owned(),
@@ -170,18 +170,33 @@ fn pending(rows: &[Value]) -> String {
     rows.iter().map(|one| row(one).join(" ")).collect::<Vec<_>>().join("; ")
 }
 
-/// A consumer without the time for which it is idle, which comes last.
-fn consumer(row: &Value) -> String {
-    let mut row = row.clone();
-    let idle = match &mut row {
-        Value::Array(parts) => parts.last_mut(),
-        Value::Map(fields) => fields.last_mut().map(|(_, value)| value),
-        _ => None,
-    };
-    if let Some(Value::Integer(idle)) = idle {
-        *idle = 0;
+/// A part of a reply of XINFO that stands under the name `field`, with every time set to 0. The -1 for "never" stays.
+fn without_times(value: &Value, field: &[u8]) -> Value {
+    const TIMES: [&[u8]; 4] = [b"idle", b"inactive", b"seen-time", b"active-time"];
+    let named = |name: &Value, value| without_times(value, name.as_bytes().unwrap_or_default());
+    match value {
+        Value::Integer(0..) if TIMES.contains(&field) => Value::Integer(0),
+        // Each pending entry ends with its time and its count.
+        Value::Array(rows) if field == b"pending" => {
+            let mut rows = rows.clone();
+            for row in &mut rows {
+                if let Value::Array(row) = row
+                    && let [.., time, _] = &mut row[..]
+                {
+                    *time = Value::Integer(0);
+                }
+            }
+            Value::Array(rows)
+        }
+        Value::Array(items) => {
+            let before = std::iter::once(&Value::Null).chain(items);
+            Value::Array(before.zip(items).map(|(name, item)| named(name, item)).collect())
+        }
+        Value::Map(pairs) => {
+            Value::Map(pairs.iter().map(|(name, item)| (name.clone(), named(name, item))).collect())
+        }
+        other => other.clone(),
     }
-    render(&row)
 }
 
 /// HELLO's fields without the version and the connection's number.

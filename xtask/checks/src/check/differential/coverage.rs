@@ -34,6 +34,7 @@ const ABSENT: &[(&str, &str)] = &[
     ("MIGRATE", "comes with the cluster"),
     ("SCRIPT|KILL", "needs a slow script"),
     ("FUNCTION|KILL", "needs a slow function"),
+    ("FUNCTION|FLUSH", "crashes Redis 7.4.7 after a function has passed nil to redis.call"),
     ("SCRIPT|DEBUG", "there is no debugger"),
     ("PFDEBUG", "the inside of another program"),
     ("PFSELFTEST", "the inside of another program"),

@@ -34,11 +34,12 @@ const HOSTILE: &[&str] = &[
     "$-1\r\n",
 ];
 
-/// Commands whose number of words is never changed: they take more of them than the oracle's, or would
-/// draw at random, or leave an order open.
+/// Commands whose number of words is never changed: they would draw at random, leave an order open, or take
+/// an id for a time.
 const FIXED: &[&str] = &[
-    "ZRANK",
-    "ZREVRANK",
+    "XCLAIM",
+    "XAUTOCLAIM",
+    "XPENDING",
     "SPOP",
     "SORT",
     "SORT_RO",
@@ -78,6 +79,8 @@ pub struct Generator {
     rng: Rng,
     /// The moment in the latest id of a stream's entry.
     moment: u64,
+    /// How many lengths of time were made.
+    lifetimes: i64,
     groups: Vec<Group>,
     /// Some commands are put into scripts.
     wraps: bool,
@@ -99,7 +102,7 @@ impl Generator {
             crowd: group.crowd,
             templates: group.templates.iter().map(|text| template(text)).collect(),
         });
-        Generator { rng: Rng::new(seed), moment: 1, groups: groups.collect(), wraps }
+        Generator { rng: Rng::new(seed), moment: 1, lifetimes: 0, groups: groups.collect(), wraps }
     }
 
     /// Tells the table which options there are.
@@ -209,11 +212,11 @@ impl Generator {
                 Node::Atom(kind) => {
                     let hostile =
                         !b"rkshltzqgGXLCjJQuaTMBKHNAFWYZ".contains(kind) && self.rng.below(60) == 0;
-                    let value = match hostile {
-                        true => HOSTILE[self.rng.below_usize(HOSTILE.len())].as_bytes().to_vec(),
-                        false => self.atom(*kind),
-                    };
-                    out.push(value);
+                    let odd = hostile.then(|| HOSTILE[self.rng.below_usize(HOSTILE.len())]);
+                    // These two would be valid lengths of time that repeat.
+                    let odd =
+                        odd.filter(|text| !(b"SPD".contains(kind) && text.starts_with("429")));
+                    out.push(odd.map_or_else(|| self.atom(*kind), |text| text.as_bytes().to_vec()));
                 }
                 Node::Hashed(kind) => out.push([b"#".to_vec(), self.atom(*kind)].concat()),
                 Node::Maybe(choices) => {
@@ -329,6 +332,13 @@ impl Generator {
         format!("{}{number}", char::from(letter)).into_bytes()
     }
 
+    /// A length of time that differs by far from all recent ones, so that GT and LT decide alike on a slow machine.
+    fn lifetime_s(&mut self) -> i64 {
+        const DIFFERENT: i64 = 10_007;
+        self.lifetimes += 1;
+        7_200 + 1_000 * (self.lifetimes * 3_571 % DIFFERENT)
+    }
+
     fn numeric(&mut self, kind: u8) -> Vec<u8> {
         let number = match kind {
             // `B`: never the least integer, at which Redis's check of a bit field overflows.
@@ -341,13 +351,13 @@ impl Generator {
             b'r' => self.number(-9, 9),
             b'o' => self.number(0, 700),
             b'd' => self.number(0, 9_000),
-            b'S' => self.number(7_200, 99_999),
-            b'P' => self.number(7_200_000, 99_999_999),
+            b'S' => self.lifetime_s(),
+            b'P' => self.lifetime_s() * 1000 + self.number(0, 999),
             // Any length of time, but none that ends while the test runs: each server removes what is due in its time.
             b'D' => match self.rng.below(6) {
                 0 => self.rng.next_u64().cast_signed(),
                 1 | 2 => self.number(-200, 0),
-                _ => self.number(7_200_000, 99_999_999),
+                _ => self.lifetime_s() * 1000,
             },
             b'T' => self.number(4_000_000_000, 4_000_009_999),
             b'M' => self.number(4_000_000_000_000, 4_000_009_999_999),
@@ -369,6 +379,9 @@ impl Generator {
             (b'm', 0) => "inf".to_owned(),
             (b'm', 1) | (b'b', 0) => "-inf".to_owned(),
             (b'm', 2) => format!("{}", self.rng.unit_f64()),
+            (b'm', 3) => {
+                format!("{:e}", self.rng.unit_f64() * 2f64.powf(self.number(-80, 80) as f64))
+            }
             (b'b', 1) => "+inf".to_owned(),
             (b'b', 2..5) => format!("({}", self.number(-9, 9)),
             _ => self.number(-9, 9).to_string(),

@@ -9,6 +9,9 @@ use larder_persist::rdb::dump_functions;
 
 use super::event::{Words, name};
 
+/// The libraries of functions are named `lib0`, `lib1` and so on, below this number.
+pub const LIBRARIES: u64 = 3;
+
 /// Rules within each other.
 const DEPTH: u32 = 3;
 
@@ -17,7 +20,7 @@ type Rules = [&'static [&'static str]; 2];
 
 #[rustfmt::skip]
 const NUMBERS: Rules = [
-    &["@i", "@i", "0.5", "-2.75", "255", "1e15", "2^31", "-2^53", "3.14159", "#ARGV", "#KEYS"],
+    &["@i", "@i", "0.5", "-2.75", "255", "4.35", "1e15", "1.7e18", "1e-7", "2^31", "-2^53", "3.14159", "#ARGV", "#KEYS"],
     &[
         "(@n + @n)", "(@n - @n)", "(@n * @n)", "(@n / 4)", "(@n % 7)", "(- @n)", "(@n) ^ 2", "#(@s)", "#(@t)", "(tonumber(@s) or 0)", "(tonumber(@s, 16) or 0)",
         "math.floor(@n)", "math.ceil(@n)", "math.abs(@n)", "math.max(@n, @n)", "math.min(@n, @n)", "math.fmod(@n, 3)", "(math.modf(@n))",
@@ -87,10 +90,10 @@ pub fn script(rng: &mut Rng) -> String {
     format!("{shebang}{}", body(rng))
 }
 
-/// One of three libraries, with the function `f` and its number.
+/// One of the libraries, with the function `f` and its number.
 pub fn library(rng: &mut Rng) -> String {
     let (number, flags) =
-        (rng.below(3), pick(rng, &["", "", "'no-writes'", "'allow-oom'", "'what'"]));
+        (rng.below(LIBRARIES), pick(rng, &["", "", "'no-writes'", "'allow-oom'", "'what'"]));
     format!(
         "#!lua name=lib{number}\nredis.register_function{{function_name = 'f{number}', flags = {{{flags}}}, callback = function(KEYS, ARGV) {} end}}",
         body(rng)

@@ -5,7 +5,7 @@
 //! been sent messages is drained up to a fence, a PING with a text of its own, before anything else.
 
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use larder_protocol::encode::encode_command;
@@ -13,6 +13,7 @@ use larder_protocol::encode::encode_command;
 use super::compare::{difference, shown};
 use super::coverage::Coverage;
 use super::event::{Event, Kind, Words, line};
+use super::scripts::LIBRARIES;
 use super::waivers::Waivers;
 use super::wire::{Wire, elements, is_by_pattern, is_message};
 use crate::process::Server;
@@ -22,8 +23,6 @@ const BATCH: usize = 500;
 /// Length of a pause: longer than the short deadlines that the generator sets.
 const PAUSE: Duration = Duration::from_millis(4);
 const FENCE: &[u8] = b"~fence~";
-/// Pauses granted to a message that has not come yet.
-const LATE: usize = 5;
 
 /// The two servers.
 pub struct Servers {
@@ -92,10 +91,12 @@ impl<'s> Stage<'s> {
         let (found, lanes_max) = (None, lanes);
         let lanes = Vec::new();
         let mut stage = Stage { servers, waivers, version, wait, control, lanes, found, coverage };
-        for wire in &mut stage.control {
-            for words in [&[&b"FLUSHALL"[..]][..], &[b"SCRIPT", b"FLUSH"], &[b"FUNCTION", b"FLUSH"]]
-            {
-                wire.send(&encoded(words))?;
+        // The libraries are deleted one by one, because FUNCTION FLUSH can crash Redis 7.4.7.
+        let deletions = (0..LIBRARIES).map(|number| format!("FUNCTION DELETE lib{number}"));
+        for command in ["FLUSHALL", "SCRIPT FLUSH"].map(str::to_owned).into_iter().chain(deletions)
+        {
+            for wire in &mut stage.control {
+                wire.send(format!("{command}\r\n").as_bytes())?;
                 wire.frame()?;
             }
         }
@@ -189,14 +190,9 @@ impl<'s> Stage<'s> {
         Ok(())
     }
 
-    /// Whether databases may be swapped now, or a result stored. Which of several keys that come by SWAPDB serves who waits
-    /// for them is left to chance in Redis (the order of a table that is keyed at random); and whoever waits for a key that a
-    /// result is written over is served by Larder alone.
+    /// Whether databases may be swapped now. Redis then looks at the keys that clients wait for in a random order.
     fn wants_nobody_to_wait(&self, events: &[Event]) -> bool {
-        let is = |words: &Words| {
-            words.first().is_some_and(|name| name == b"SWAPDB" || name.ends_with(b"STORE"))
-                || words.iter().any(|word| word.starts_with(b"STORE"))
-        };
+        let is = |words: &Words| words.first().is_some_and(|name| name == b"SWAPDB");
         events.iter().any(|event| {
             let queued = self.lanes[event.lane].queued.iter().flatten();
             let ends = event.words.first().is_some_and(|name| name == b"EXEC");
@@ -334,7 +330,8 @@ impl<'s> Stage<'s> {
     /// Whether a message comes before the reply that is written at the same time is left open, so they
     /// are compared apart; so is the order in which the patterns of one client are met.
     fn compare_messages(&mut self, lane: usize, at: usize) -> Result<()> {
-        for _ in 0..LATE {
+        let until = Instant::now() + self.wait;
+        while Instant::now() < until {
             let counts = self.lanes[lane].messages.each_ref().map(Vec::len);
             let Some(late) = (0..2).find(|side| counts[*side] < counts[1 - *side]) else { break };
             std::thread::sleep(PAUSE);
@@ -410,10 +407,11 @@ impl<'s> Stage<'s> {
 fn group(events: &[Event]) -> usize {
     let first = &events[0];
     // Alone: what answers as often as there are subscriptions, so that all of it is known as its reply, and
-    // what changes how messages are written, so that those before it are read first.
+    // what changes how messages are written, so that those before it are read first. Also AUTH, whose error
+    // Redis 7.4 drops behind other replies.
     let alone = |event: &Event| match &event.words[0][..] {
         b"UNSUBSCRIBE" | b"PUNSUBSCRIBE" | b"SUNSUBSCRIBE" => event.words.len() == 1,
-        b"RESET" | b"HELLO" => true,
+        b"RESET" | b"HELLO" | b"AUTH" => true,
         _ => false,
     };
     if alone(first) {

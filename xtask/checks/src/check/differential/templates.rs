@@ -28,7 +28,8 @@ pub struct Group {
     pub templates: &'static [&'static str],
 }
 
-const fn plain(weight: u64, templates: &'static [&'static str]) -> Group {
+/// A group of commands that have one reply each.
+pub const fn plain(weight: u64, templates: &'static [&'static str]) -> Group {
     Group { weight: 10 * weight, kind: Kind::Plain, crowd: false, templates }
 }
 
@@ -45,8 +46,9 @@ pub const SCRIPTS: [Group; 2] = [
         "FCALL <f0|f1|f2|F1> 1 $s $v", "FCALL <f0|f1|f2> 1 $s $v", "FCALL_RO <f0|f1|f2> 1 $s $v", "FCALL f0 <0|3|-1|x> $s",
     ]),
     plain(1, &[
-        "SCRIPT FLUSH [SYNC|ASYNC|x]", "SCRIPT KILL", "SCRIPT HELP", "FUNCTION DELETE <lib0|lib1|lib2>", "FUNCTION FLUSH [SYNC|ASYNC|x]", "FUNCTION KILL", "FUNCTION HELP",
+        "SCRIPT FLUSH [SYNC|ASYNC|x]", "SCRIPT KILL", "SCRIPT HELP", "FUNCTION DELETE <lib0|lib1|lib2>", "FUNCTION KILL", "FUNCTION HELP",
         "FUNCTION LIST [LIBRARYNAME_<lib1|*2|x>] [WITHCODE]", "FUNCTION STATS", "FUNCTION DUMP", "DEL $s", "SET $s $i", "FUNCTION RESTORE $W [FLUSH|APPEND|REPLACE|x]",
+        "FUNCTION DELETE lib0 ; FUNCTION DELETE lib1 ; FUNCTION DELETE lib2 ; FUNCTION RESTORE $W APPEND ; FUNCTION RESTORE $W <FLUSH|REPLACE>",
     ]),
 ];
 
@@ -67,7 +69,7 @@ pub const GROUPS: &[Group] = &[
         "EXPIREAT $k $U [NX|XX|GT|LT]", "PEXPIREAT $k $V [NX|XX|GT|LT]", "EXPIRE $k $D <NX|XX|GT|LT> <NX|XX|GT|LT>", "TTL $k", "PTTL $k", "EXPIRETIME $k", "PEXPIRETIME $k", "PERSIST $k",
         "RENAME $k $k", "RENAMENX $k $k", "COPY $k $k [DB_<0|1|99|x>] [REPLACE]", "MOVE $k <1|0|99|x>", "KEYS $p", "DBSIZE", "RANDOMKEY",
         "OBJECT ENCODING $k", "OBJECT ENCODING $k", "OBJECT FREQ $k", "DEL i0 ; RPUSH i0 $e ; OBJECT IDLETIME i0 ; OBJECT REFCOUNT i0 ; OBJECT FREQ i0", "OBJECT HELP",
-        "SCAN 0 COUNT 100000 [MATCH_$p] [TYPE_<string|list|hash|zset|set|stream|what>]", "SCAN x [COUNT_$x]", "SCAN -1 COUNT <0|-1|x>", "WAIT 0 <0|1|-1|x>", "WAIT x 1",
+        "SCAN 0 COUNT 100000 [MATCH_$p] [TYPE_<string|list|hash|zset|set|stream|what>]", "SCAN x [COUNT_$x]", "SCAN <0|-1|-0|+0> <COUNT_<0|-1|x>|novalues>", "WAIT 0 <0|1|-1|x>", "WAIT x 1", "WAITAOF <0|1|x> 0 <0|-1>",
         "SORT $j [LIMIT_$x_$x] [GET_<#|s*|h*->f1>] [ASC|DESC] [ALPHA] [STORE_$l]", "SORT $j BY <s*|h*->m1|m*> [LIMIT_$x_$x] [GET_<#|s*|h*->f1>] [ASC|DESC]",
         "SORT $j BY <nosort|s*|h*->m1|m*> [GET_<#|s*|h*->f1>] [ASC|DESC] ALPHA", "SORT_RO $j [BY_<s*|h*->m1>] [LIMIT_$x_$x] [GET_<#|s*>] [ASC|DESC]", "SORT_RO $j [LIMIT_$x_$x] [ALPHA] [DESC]", "ZADD $j ($m_$i)",
         "DEL i0 ; RPUSH i0 ($i) ($i) ; SORT i0 [BY_nosort] [LIMIT_$x_$x] [ASC|DESC] ; SORT i0 BY nosort [ALPHA] [DESC] [STORE_l0]",
@@ -78,7 +80,7 @@ pub const GROUPS: &[Group] = &[
     plain(16, &[
         "HSET $h ($e_$v)", "HSET $h ($e_$i)", "HMSET $h ($e_$v)", "HSETNX $h $e $v", "HGET $h $e", "HMGET $h ($e)", "HGETALL $h", "HDEL $h ($e)",
         "HEXISTS $h $e", "HLEN $h", "HSTRLEN $h $e", "HKEYS $h", "HVALS $h", "HINCRBY $h $e $i", "HINCRBYFLOAT $h $e $f",
-        "HSET $h f1 $i", "HRANDFIELD $h [$r] [WITHVALUES]", "HRANDFIELD $h $r WITHVALUES", "HSCAN $h 0 COUNT 100000 [MATCH_$p]", "DEL h9 ; HSET h9 a 1 ; HRANDFIELD h9 [$r] [WITHVALUES]",
+        "HSET $h f1 $i", "HRANDFIELD $h [$r] [WITHVALUES]", "HRANDFIELD $h $r WITHVALUES", "HSCAN $h 0 COUNT 100000 [MATCH_$p] [NOVALUES]", "DEL h9 ; HSET h9 a 1 ; HRANDFIELD h9 [$r] [WITHVALUES]",
     ]),
     // Lists.
     plain(16, &[
@@ -97,7 +99,7 @@ pub const GROUPS: &[Group] = &[
     // Sorted sets.
     plain(26, &[
         "ZADD $z [NX|XX] [GT|LT] [CH] ($m_$e)", "ZADD $z ($m_$e)", "ZADD $z [NX|XX] INCR $m $e", "ZADD $z [GT|LT] [CH] INCR $m $e", "ZINCRBY $z $m $e", "ZREM $z ($e)", "ZSCORE $z $e",
-        "ZMSCORE $z ($e)", "ZCARD $z", "ZCOUNT $z $b $b", "ZRANK $z $e", "ZREVRANK $z $e",
+        "ZMSCORE $z ($e)", "ZCARD $z", "ZCOUNT $z $b $b", "ZRANK $z $e [WITHSCORE]", "ZREVRANK $z $e [WITHSCORE]",
         "ZRANGE $z $x $x [REV] [WITHSCORES]", "ZRANGE $z $b $b BYSCORE [REV] [LIMIT_$x_$x] [WITHSCORES]", "ZRANGE $z $x $x [LIMIT_$x_$x] [WITHSCORES]",
         "ZREVRANGE $z $x $x [WITHSCORES]", "ZRANGEBYSCORE $z $b $b [WITHSCORES] [LIMIT_$x_$x]", "ZREVRANGEBYSCORE $z $b $b [WITHSCORES] [LIMIT_$x_$x]",
         "ZRANGESTORE $z $z $x $x [REV]", "ZRANGESTORE $z $z $b $b BYSCORE [REV] [LIMIT_$x_$x]", "ZREMRANGEBYRANK $z $x $x", "ZREMRANGEBYSCORE $z $b $b",
@@ -108,17 +110,17 @@ pub const GROUPS: &[Group] = &[
         "ZINTERSTORE $z 2 $z <$z|$t> [WEIGHTS_$m_$m] [AGGREGATE_<SUM|MIN|MAX>]", "ZDIFFSTORE $z 2 $z $z", "ZDIFFSTORE $z $n ($z)", "ZINTERCARD 2 $z $z [LIMIT_$n]",
         "ZSCAN $z 0 COUNT 100000 [MATCH_$p]", "DEL z9 ; ZADD z9 $m a ; ZRANDMEMBER z9 [$r] [WITHSCORES]",
     ]),
-    // Streams. What tells times is left out, or asked where it has none to tell.
+    // Streams.
     plain(26, &[
         "XADD $K $H ($e_$v)", "XADD $K $H ($e_$v)", "XADD $K $H f $v g $i", "XADD $K [NOMKSTREAM] [MAXLEN_$n|MAXLEN_~_$n|MAXLEN_=_$n|MINID_$I|MINID_~_$I] $H f $v",
         "XADD $K <MAXLEN|MINID> ~ $I LIMIT $n $H f $v", "XADD $K <MAXLEN|MINID|LIMIT> <~|=|$I> $I [LIMIT_$x] $I f $v", "XADD $K $I ($e_$v)",
         "XLEN $K", "XRANGE $K $R $R [COUNT_$x]", "XREVRANGE $K $R $R [COUNT_$x]", "XDEL $K ($I)", "XTRIM $K <MAXLEN_$n|MAXLEN_~_$n|MINID_$I|MINID_~_$I>", "XTRIM $K <MAXLEN|MINID> ~ $n LIMIT $x",
-        "XSETID $K $I [ENTRIESADDED_$n] [MAXDELETEDID_$I]", "XREAD [COUNT_$x] STREAMS $K $I", "XREAD [COUNT_$x] [BLOCK_1] STREAMS $K $K 0 $I",
+        "XSETID $K $I [ENTRIESADDED_$n] [MAXDELETEDID_$I]", "XREAD [COUNT_$x] STREAMS $K <$I|$I|+|$>", "XREAD [COUNT_$x] [BLOCK_1] STREAMS $K $K 0 $I",
         "XGROUP CREATE $K <g1|g2> <$I|$> [MKSTREAM] [ENTRIESREAD_$x]", "XGROUP CREATE $K <g1|g2> 0 MKSTREAM", "XGROUP SETID $K <g1|g2> <$I|$> [ENTRIESREAD_$x]", "XGROUP DESTROY $K <g1|g2>",
         "XGROUP CREATECONSUMER $K <g1|g2> <c1|c2>", "XGROUP DELCONSUMER $K <g1|g2> <c1|c2>", "XGROUP HELP", "XGROUP NOSUCH $K",
         "XREADGROUP GROUP <g1|g2> <c1|c2> [COUNT_$x] [NOACK] STREAMS $K $N", "XREADGROUP GROUP <g1|g2> <c1|c2> [COUNT_$n] STREAMS $K $N", "XREADGROUP GROUP g1 c1 [BLOCK_1] STREAMS $K $K $N $N",
-        "XACK $K <g1|g2> ($I)", "XPENDING $K <g1|g2>", "XPENDING $K <g1|g2> IDLE 99999999 $R $R $x [c1|c2]", "XCLAIM $K <g1|g2> <c1|c2> <0|99999999> ($I) [IDLE_$n|TIME_$n] [RETRYCOUNT_$x] [FORCE] [JUSTID] [LASTID_$I]",
-        "XAUTOCLAIM $K <g1|g2> <c1|c2> <0|99999999> $R [COUNT_$x] [JUSTID]", "XINFO STREAM $K", "XINFO GROUPS $K", "XINFO CONSUMERS $K <g1|g2>", "XINFO GROUPS $K", "XINFO HELP", "XINFO NOSUCH $K",
+        "XACK $K <g1|g2> ($I)", "XPENDING $K <g1|g2>", "XPENDING $K <g1|g2> [IDLE_99999999] $R $R $x [c1|c2]", "XCLAIM $K <g1|g2> <c1|c2> <0|99999999> ($I) [IDLE_$n|TIME_$n] [RETRYCOUNT_$x] [FORCE] [JUSTID] [LASTID_$I]",
+        "XAUTOCLAIM $K <g1|g2> <c1|c2> <0|99999999> $R [COUNT_$x] [JUSTID]", "XINFO STREAM $K", "XINFO STREAM $K FULL [COUNT_$n]", "XINFO GROUPS $K", "XINFO CONSUMERS $K <g1|g2>", "XINFO GROUPS $K", "XINFO HELP", "XINFO NOSUCH $K",
     ]),
     // Lexical ranges, over members of one score.
     plain(6, &[
@@ -150,16 +152,18 @@ pub const GROUPS: &[Group] = &[
     // Blocking commands. In a transaction they never wait.
     plain(1, &["BLPOP $l <-1|x|inf|1e30|nan>", "BZPOPMIN $z <-1|x>", "BLMPOP <-1|x> 1 $l LEFT", "BLMOVE $l $l <LEFT|up> RIGHT <-1|x>"]),
     // What waits for a tick of the servers' clocks: seldom.
-    Group { weight: 1, kind: Kind::Plain, crowd: false, templates: &["WAIT 1 1", "CLIENT PAUSE 1 [ALL|WRITE] ; CLIENT UNPAUSE", "BLPOP ($l) 0.001", "BRPOP ($l) 0.001", "BLMOVE $l $l <LEFT|RIGHT> <LEFT|RIGHT> 0.001", "BRPOPLPUSH $l $l 0.001",
+    Group { weight: 2, kind: Kind::Plain, crowd: false, templates: &["WAIT 1 1", "CLIENT PAUSE 1 [WRITE] ; CLIENT PAUSE 1 WRITE ; CLIENT PAUSE 1 ALL ; CLIENT UNPAUSE", "BLPOP ($l) 0.001", "BRPOP ($l) 0.001", "BLMOVE $l $l <LEFT|RIGHT> <LEFT|RIGHT> 0.001", "BRPOPLPUSH $l $l 0.001",
         "BLMPOP 0.001 1 $l <LEFT|RIGHT> [COUNT_$n]", "BZPOPMIN ($z) 0.001", "BZPOPMAX ($z) 0.001", "BZMPOP 0.001 1 $z <MIN|MAX> [COUNT_$n]"] },
     // Transactions and connections. The generator makes most transactions itself.
-    plain(5, &["MULTI ; MULTI ; <EXEC|DISCARD>", "EXEC", "DISCARD", "WATCH ($k)", "WATCH ($k)", "UNWATCH", "PING [$v]", "ECHO $v", "SELECT <0|99|x|->", "NOSUCH $v", "AUTH $v [$v]", "AUTH default $v",
-        "CLIENT GETNAME", "CLIENT SETNAME <n1|n2>", "CLIENT SETNAME $v", "CLIENT ID", "CLIENT INFO", "CLIENT LIST [TYPE_<normal|pubsub|what>]", "CLIENT NO-EVICT <on|off|x>", "CLIENT REPLY <ON|x>",
+    plain(5, &["MULTI ; MULTI ; <EXEC|DISCARD>", "EXEC", "DISCARD", "WATCH ($k)", "WATCH ($k)", "UNWATCH", "PING [$v]", "ECHO $v", "SELECT <0|99|x|->", "NOSUCH $v",
+        "CLIENT GETNAME", "CLIENT SETNAME <n1|n2>", "CLIENT SETNAME $e", "CLIENT ID", "CLIENT INFO", "CLIENT LIST [TYPE_<normal|pubsub|what>]", "CLIENT NO-EVICT <on|off|x>", "CLIENT NO-TOUCH <on|off|x>", "CLIENT SETINFO <LIB-NAME|LIB-VER|x> $e", "CLIENT REPLY <ON|x>",
         "CLIENT GETREDIR", "CLIENT TRACKINGINFO", "CLIENT CACHING <yes|no|x>", "CLIENT UNBLOCK <99999999|x> [TIMEOUT|ERROR|x]",
-        "CLIENT KILL <ID_99999999|ADDR_1.2.3.4:5|LADDR_1.2.3.4:5_SKIPME_<yes|no|x>|ID_x|type_what|user_nobody|1.2.3.4:5>", "CLIENT UNPAUSE", "CLIENT PAUSE <x|-1>", "CLIENT PAUSE 1 x", "CLIENT HELP", "CLIENT NOSUCH",
-        "HELLO [2|3|4|x]", "HELLO <2|3> [AUTH_<default|x>_$v] [SETNAME_<n1|$v>]",
+        "CLIENT KILL <ID_99999999|ADDR_1.2.3.4:5|LADDR_1.2.3.4:5_SKIPME_<yes|no|x>|ID_x|MAXAGE_<99999999|x|0>|type_what|user_nobody|1.2.3.4:5>", "CLIENT UNPAUSE", "CLIENT PAUSE <x|-1>", "CLIENT PAUSE 1 x", "CLIENT HELP", "CLIENT NOSUCH",
+        "HELLO [2|3|4|x]", "HELLO <2|3> [SETNAME_$e]",
         "PUBSUB CHANNELS [$p]", "PUBSUB NUMSUB [($u)]", "PUBSUB NUMPAT", "PUBSUB SHARDCHANNELS [$p]", "PUBSUB SHARDNUMSUB [($u)]", "PUBSUB HELP", "PUBSUB NOSUCH", "RESET",
     ]),
+    // Redis 7.4 sends no error for a wrong password while other replies are waiting, so these never stand in a transaction.
+    Group { weight: 4, kind: Kind::Pause, crowd: false, templates: &["AUTH $v [$v]", "AUTH default $v", "HELLO <2|3> AUTH <default|x> $v [SETNAME_$e]"] },
     // Deadlines that pass.
     Group { weight: 3, kind: Kind::Pause, crowd: false, templates: &[
         "SET s9 $v PX 1 ; @pause ; GET s9 ; TTL s9", "DEL h9 ; HSET h9 a b ; PEXPIRE h9 1 ; @pause ; HGETALL h9 ; EXISTS h9", "PSETEX s9 1 $v ; @pause ; SETNX s9 $v ; PTTL s9",
@@ -169,6 +173,7 @@ pub const GROUPS: &[Group] = &[
     Group { weight: 60, kind: Kind::Waits, crowd: true, templates: &[
         "BLPOP ($l) 0", "BRPOP ($l) 0", "BLMOVE $l $l <LEFT|RIGHT> <LEFT|RIGHT> 0", "BRPOPLPUSH $l $l 0", "BLMPOP 0 2 $l $l <LEFT|RIGHT> [COUNT_$n]",
         "BZPOPMIN ($z) 0", "BZPOPMAX ($z) 0", "BZMPOP 0 2 $z $z <MIN|MAX> [COUNT_$n]",
+        "XREAD [COUNT_$n] BLOCK 0 STREAMS $K $K <$|+|$I> $", "XREADGROUP GROUP <g1|g2> <c1|c2> [COUNT_$n] [NOACK] BLOCK 0 STREAMS $K >", "XREADGROUP GROUP g1 c1 BLOCK 0 STREAMS $K $K > >",
     ] },
     Group { weight: 30, kind: Kind::Sealed, crowd: true, templates: &[
         "SUBSCRIBE ($u)", "UNSUBSCRIBE ($u)", "UNSUBSCRIBE", "PSUBSCRIBE ($a)", "PUNSUBSCRIBE ($a)", "PUNSUBSCRIBE", "SSUBSCRIBE ($u)", "SUNSUBSCRIBE ($u)", "SUNSUBSCRIBE",
@@ -177,6 +182,6 @@ pub const GROUPS: &[Group] = &[
         "CLIENT TRACKING on BCAST PREFIX s ; SET s7 $v ; @pause ; CLIENT TRACKING on BCAST PREFIX s1 ; CLIENT TRACKINGINFO ; CLIENT TRACKING off", "CLIENT TRACKING on ; GET s7 ; SET s7 $v ; SET s7 $i ; CLIENT TRACKING off", "RESET", "RESET", "PUBSUB NUMPAT", "PUBSUB NUMSUB ($u)",
     ] },
     Group { weight: 80, kind: Kind::Plain, crowd: true, templates: &["PUBLISH $u $v", "PUBLISH $u $v", "SPUBLISH $u $v", "RPUSH $l ($e)", "LPUSH $l ($e)", "ZADD $z ($m_$e)",
-        "DEL $l ; RPUSH $l a b c", "MULTI ; RPUSH $l a ; RPUSH $l b ; EXEC", "MULTI ; ZADD $z 1 a ; DEL $z ; EXEC", "RENAME $l $l", "SORT $j ALPHA STORE $l", "PUBSUB NUMSUB ($u)", "PUBSUB CHANNELS"] },
+        "DEL $l ; RPUSH $l a b c", "MULTI ; RPUSH $l a ; RPUSH $l b ; EXEC", "MULTI ; ZADD $z 1 a ; DEL $z ; EXEC", "MULTI ; XADD $K $H f $v ; XADD $K $H f $v ; EXEC", "XGROUP CREATE $K g1 $ MKSTREAM", "RENAME $l $l", "SORT $j ALPHA STORE $l", "PUBSUB NUMSUB ($u)", "PUBSUB CHANNELS"] },
     Group { weight: 5, kind: Kind::Ends, crowd: true, templates: &["QUIT"] },
 ];
