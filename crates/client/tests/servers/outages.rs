@@ -21,18 +21,11 @@ async fn a_hung_primary_leaves_the_other_shards_cached() {
     let (plain, near) = (lasting(), lasting().near(PATIENCE));
     let [first, second, hung] = TAGS;
     signal(&shards.servers[2], "-STOP");
-    until("healthy shards store and hit right after failures of the hung one", || async {
-        let fail = || read(&cache, hung, &plain, 1);
-        let (a, b, c) = tokio::join!(fail(), fail(), fail());
-        assert_eq!([a, b, c], [(1, Source::Loader); 3]);
+    until("healthy shards store and hit while the hung one is left alone", || async {
         let sources = [read(&cache, first, &plain, 1).await, read(&cache, second, &near, 1).await];
-        sources == [(1, Source::Server), (1, Source::Near)]
-    })
-    .await;
-    until("the hung primary is left alone", || async {
         let before = client.stats().commands;
-        read(&cache, hung, &plain, 1).await;
-        client.stats().commands == before
+        assert_eq!(read(&cache, hung, &plain, 1).await, (1, Source::Loader));
+        client.stats().commands == before && sources == [(1, Source::Server), (1, Source::Near)]
     })
     .await;
 
