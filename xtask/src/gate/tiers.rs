@@ -86,9 +86,7 @@ pub const CI: Tier = Tier {
             &[REDIS_70],
             &[
                 Cargo("test --workspace --test servers"),
-                Cargo(
-                    "SERVER=SUBJECT test --workspace --test servers -- leases cache races cluster",
-                ),
+                Cargo("SERVER=SUBJECT test --workspace --test servers"),
             ],
         ),
         step("cities", &[PythonPackages], &[Check("cities --seconds 3")]),
@@ -133,7 +131,7 @@ pub const LONG: Tier = Tier {
             "client-crate",
             &[REDIS_70],
             &[Cargo(
-                "SERVER=SUBJECT ENDURE=0.1 test --workspace --test servers -- --include-ignored --skip worker",
+                "SERVER=SUBJECT ENDURE=0.1 test --workspace --test servers -- --include-ignored --skip worker --test-threads 1",
             )],
         ),
         step(
@@ -141,6 +139,13 @@ pub const LONG: Tier = Tier {
             &[],
             &[Cargo(
                 "LARDER_SIM_SEEDS=5000 test --release --package larder-cluster --lib random_faults",
+            )],
+        ),
+        step(
+            "client-tls",
+            &[REDIS_70],
+            &[Cargo(
+                "SERVER=SUBJECT test --package larder-client --features tls,lz4,snappy,zstd --lib --test servers",
             )],
         ),
         step("installed", &[], &[Check("installed")]),
