@@ -129,15 +129,17 @@ fn lat_distance_m(a: f64, b: f64) -> f64 {
     EARTH_RADIUS_M * (b.to_radians() - a.to_radians()).abs()
 }
 
-/// Metres between two places on a sphere.
-pub(super) fn distance_m(a: Place, b: Place) -> f64 {
-    let v = ((b.0.to_radians() - a.0.to_radians()) / 2.0).sin();
-    if v == 0.0 {
-        return lat_distance_m(a.1, b.1);
+/// Metres between two places on a sphere, by the haversine formula.
+pub(super) fn distance_m((lon_a, lat_a): Place, (lon_b, lat_b): Place) -> f64 {
+    let half_sine = |from: f64, to: f64| ((to.to_radians() - from.to_radians()) / 2.0).sin();
+    let (east, north) = (half_sine(lon_a, lon_b), half_sine(lat_a, lat_b));
+    // Along a meridian the arc is known without the rounding of a sine and its inverse.
+    if east == 0.0 {
+        return lat_distance_m(lat_a, lat_b);
     }
-    let (la, lb) = (a.1.to_radians(), b.1.to_radians());
-    let u = ((lb - la) / 2.0).sin();
-    2.0 * EARTH_RADIUS_M * (u * u + la.cos() * lb.cos() * v * v).sqrt().asin()
+    let narrowing = lat_a.to_radians().cos() * lat_b.to_radians().cos();
+    let half_chord = (north * north + narrowing * east * east).sqrt();
+    2.0 * EARTH_RADIUS_M * half_chord.min(1.0).asin()
 }
 
 /// The middle of several places: where the directions to them point together.
@@ -279,20 +281,18 @@ impl Around {
     }
 }
 
-/// Halvings after which a cell is still about as large as the shape.
+/// The halvings of the finest grid whose cells are wider than a shape that reaches so far from its centre.
+///
+/// A cell narrows with the cosine of its latitude. The grid decides the order of unsorted replies, so the
+/// cosine is approximated by the three bands that Redis's replies show.
 fn steps_for(reach_m: f64, lat: f64) -> u32 {
-    if reach_m == 0.0 {
-        return STEPS_MAX;
-    }
-    let mut reach = reach_m;
-    let mut steps = 1;
-    while reach < MERCATOR_MAX_M && steps < 2 * STEPS_MAX {
-        reach *= 2.0;
-        steps += 1;
-    }
-    // Two fewer make sure that most shapes fit; towards the poles cells are narrow.
-    let fewer = 2 + u32::from(lat.abs() > 66.0) + u32::from(lat.abs() > 80.0);
-    steps.saturating_sub(fewer).clamp(1, STEPS_MAX)
+    let narrowing = match lat.abs() {
+        ..=66.0 => 1.0,
+        ..=80.0 => 0.5,
+        _ => 0.25,
+    };
+    let half_width_m = |steps| MERCATOR_MAX_M * narrowing / Grid { steps, ..FINE }.count();
+    (1..=STEPS_MAX).rfind(|&steps| half_width_m(steps) > reach_m).unwrap_or(1)
 }
 
 #[cfg(test)]
