@@ -172,8 +172,10 @@ fn for_each_index(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
 
 // ---- Sorting ----
 
-/// A sort under way. Elements that are equal come out in the order in which Lua 5.1 leaves them, so the steps are the same: the middle
-/// of three as the pivot, the shorter part first.
+/// A sort under way. The sort is not stable, and scripts can observe both the order of equal elements and the calls of their order
+/// function. It therefore follows the design of PUC-Rio's Lua 5.1, which is Sedgewick's quicksort: the first, middle and last element
+/// are put in order, the middle one is the pivot and waits in the last place but one, the scans from both ends stop at elements equal
+/// to the pivot, and the shorter part is sorted first.
 struct Sorter {
     table: TableId,
     order: Option<Value>,

@@ -427,7 +427,7 @@ impl Heap {
             return Ok(Ok(()));
         }
         let before = table.bytes();
-        let done = table.set(key, value, &self.strings);
+        let done = table.insert(key, value, &self.strings);
         let more = table.bytes().saturating_sub(before);
         if more > 0 {
             self.take(more)?;

@@ -1,41 +1,41 @@
-//! Tables: an array part for the indexes from 1 on, and a hash part whose collisions are chained within it.
+//! Tables: an array for the keys 1 to n, and a hash part ([`hashed`]) for all others.
 //!
-//! Sizes, places and growth follow Lua 5.1, so `pairs` and `#` give what they give in Redis, also for tables with holes.
+//! The language promises no order for `next` and `pairs`, and lets `#` return any border of a table with holes. Scripts that were
+//! written for Redis depend on both all the same, and so does the output of `cjson.encode`. The rules below give the same results.
+//! Their design is PUC-Rio's (Ierusalimschy, de Figueiredo and Celes, "The Implementation of Lua 5.0", section 4).
+//!
+//! - A traversal visits the array from index 1 up, and then the slots of the hash part from the first on.
+//! - A table is resized only when the hash part has no slot for a new key. Assigning nil to an absent key also takes a slot.
+//! - The array then gets the largest size n, a power of two, for which more than half of the keys 1 to n are present, counting the
+//!   new key. The hash part gets the smallest power of two that holds the other keys.
+//! - Keys enter the new hash part in this order: those that leave the array, ascending; those of the old slots, from the last slot to
+//!   the first; the new key.
+//! - `#` bisects the array if its last element is nil. Otherwise it doubles an index beyond the array until it meets nil, and bisects
+//!   that last interval.
+
+mod hashed;
 
 use super::heap::Strings;
-use super::number::{count, to_i64, to_index};
-use super::value::{Str, TableId, Value};
+use super::number::{count, to_index};
+use super::value::{TableId, Value};
+use hashed::Hashed;
 
-/// The end of a chain, and no node at all.
-const NONE: u32 = u32::MAX;
-/// Array parts have at most 2 to this power places.
-const ARRAY_BITS: usize = 26;
-/// Steps along a chain that are free of charge.
-const FREE_STEPS: u32 = 16;
+/// A resize makes no array larger than two to this power.
+const ARRAY_BITS_MAX: usize = 26;
+/// The largest index that `#` reaches by doubling.
+const DOUBLED_INDEX_MAX: usize = (1 << 31) - 3;
 
-#[derive(Clone, Copy, Debug)]
-struct Node {
-    key: Value,
-    value: Value,
-    next: u32,
-}
-
-const EMPTY: Node = Node { key: Value::Nil, value: Value::Nil, next: NONE };
-
-/// A table.
+/// A table. Its *places* number the elements of the array and then the slots of the hash part, from 0 on.
 #[derive(Debug, Default)]
 pub struct Table {
     array: Vec<Value>,
-    /// As many as a power of two, or none.
-    nodes: Vec<Node>,
-    /// Free nodes are looked for below this one.
-    last_free: usize,
+    hashed: Hashed,
     pub metatable: Option<TableId>,
-    /// Whether scripts may not change it.
+    /// Scripts cannot change the table. The methods here do not check this.
     pub is_read_only: bool,
 }
 
-/// Why a key cannot be set.
+/// A value that cannot be a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadKey {
     Nil,
@@ -43,393 +43,256 @@ pub enum BadKey {
 }
 
 impl Table {
-    /// An empty table with room for so many elements.
+    /// An empty table with room for the keys 1 to `array`, and for `hash` others.
     pub fn with_sizes(array: usize, hash: usize) -> Table {
-        let mut table = Table { array: vec![Value::Nil; array], ..Table::default() };
-        table.make_nodes(hash);
-        table
+        Table {
+            array: vec![Value::Nil; array],
+            hashed: Hashed::with_room(hash),
+            ..Table::default()
+        }
     }
 
-    /// Bytes that the table takes.
+    /// The memory that the table takes.
     pub fn bytes(&self) -> usize {
-        let parts =
-            self.array.capacity() * size_of::<Value>() + self.nodes.capacity() * size_of::<Node>();
-        size_of::<Table>() + parts
+        size_of::<Table>() + self.array.capacity() * size_of::<Value>() + self.hashed.bytes()
     }
 
-    fn make_nodes(&mut self, count: usize) {
-        let size = if count == 0 { 0 } else { count.next_power_of_two() };
-        self.nodes = vec![EMPTY; size];
-        self.last_free = size;
-    }
-
-    fn node(&self, at: u32) -> Node {
-        self.nodes.get(at as usize).copied().unwrap_or(EMPTY)
-    }
-
-    /// The value of an index from 1 on.
-    #[inline]
-    pub fn get_index(&self, index: usize, strings: &Strings) -> Value {
-        match self.array.get(index.wrapping_sub(1)) {
-            Some(value) => *value,
-            None => self.get_hashed(Value::Number(count(index)), strings),
-        }
-    }
-
-    /// The value of a string key.
-    #[inline]
-    pub fn get_str(&self, key: Str, strings: &Strings) -> Value {
-        let mut at = key.hash & Self::mask(self.nodes.len());
-        let mut steps = 0;
-        while let Some(node) = self.nodes.get(at as usize) {
-            if let Value::Str(found) = node.key
-                && strings.same(found, key)
-            {
-                return node.value;
-            }
-            at = node.next;
-            steps += 1;
-        }
-        strings.charge_steps(steps);
-        Value::Nil
-    }
-
-    #[inline]
-    fn mask(size: usize) -> u32 {
-        super::number::id(size.wrapping_sub(1) & 0xffff_ffff)
-    }
-
-    /// The value of any key.
     #[inline]
     pub fn get(&self, key: Value, strings: &Strings) -> Value {
-        match key {
-            Value::Str(key) => self.get_str(key, strings),
-            Value::Number(number) => match to_index(number) {
-                Some(index) => self.get_index(index, strings),
-                None => self.get_hashed(key, strings),
-            },
-            Value::Nil => Value::Nil,
-            _ => self.get_hashed(key, strings),
+        match array_place(key).and_then(|place| self.array.get(place)) {
+            Some(&value) => value,
+            None => self.hashed.get(key, strings),
         }
     }
 
-    fn get_hashed(&self, key: Value, strings: &Strings) -> Value {
-        self.find(key, strings).map_or(Value::Nil, |at| self.node(at).value)
-    }
-
-    /// The node that holds a key.
-    fn find(&self, key: Value, strings: &Strings) -> Option<u32> {
-        if self.nodes.is_empty() {
-            return None;
-        }
-        let mut at = self.main_place(key);
-        let mut steps = 0;
-        while at != NONE {
-            let node = self.node(at);
-            if strings.raw_equal(node.key, key) {
-                return Some(at);
-            }
-            at = node.next;
-            steps += 1;
-        }
-        strings.charge_steps(steps);
-        None
-    }
-
-    /// Where a key belongs by its hash.
-    fn main_place(&self, key: Value) -> u32 {
-        let mask = Self::mask(self.nodes.len());
-        // Numbers and references are spread by a remainder, as their low bits are alike.
-        let spread = |hash: u32| hash % (mask | 1);
-        match key {
-            Value::Str(text) => text.hash & mask,
-            Value::Bool(value) => u32::from(value) & mask,
-            Value::Number(0.0) | Value::Nil => 0,
-            Value::Number(number) => {
-                let bits = number.to_bits();
-                let (low, high) = (bits & 0xffff_ffff, bits >> 32);
-                let sum = (low + high) & 0xffff_ffff;
-                spread(u32::try_from(sum).unwrap_or_default())
-            }
-            Value::Table(TableId(id)) => spread(id),
-            Value::Function(id) => spread(id.0),
-            Value::Coroutine(id) => spread(id.0),
-            Value::Native(native) => {
-                let place = std::ptr::from_ref(native).addr() & 0xffff_ffff;
-                spread(u32::try_from(place).unwrap_or_default())
-            }
-            Value::Null => 0,
-        }
-    }
-
-    /// Sets a key that is there or an index within the array part; `false` if there is no such place yet.
+    /// Stores a value if its key has a place already, and tells whether it has.
     #[inline]
     pub fn replace(&mut self, key: Value, value: Value, strings: &Strings) -> bool {
-        if let Value::Number(number) = key
-            && let Some(index) = to_index(number)
-            && let Some(place) = self.array.get_mut(index - 1)
-        {
-            *place = value;
-            return true;
-        }
-        match self.find(key, strings).and_then(|at| self.nodes.get_mut(at as usize)) {
-            Some(node) if !key.is_nil() => {
-                node.value = value;
+        match array_place(key).and_then(|place| self.array.get_mut(place)) {
+            Some(element) => {
+                *element = value;
                 true
             }
-            _ => false,
+            None => self.hashed.replace(key, value, strings),
         }
     }
 
-    /// Sets any key.
-    pub fn set(&mut self, key: Value, value: Value, strings: &Strings) -> Result<(), BadKey> {
+    /// Stores a value for a key that [`Table::replace`] did not find.
+    pub fn insert(&mut self, key: Value, value: Value, strings: &Strings) -> Result<(), BadKey> {
         match key {
             Value::Nil => return Err(BadKey::Nil),
             Value::Number(number) if number.is_nan() => return Err(BadKey::NotANumber),
             _ => {}
         }
-        while !self.replace(key, value, strings) {
-            if self.insert(key, value) {
-                break;
-            }
-            self.rehash(key, strings);
+        if !self.hashed.insert(key, value, strings) {
+            let (array, hash) = self.sizes_with(key);
+            self.resize(array, hash, strings);
+            self.put_in_room(key, value, strings);
         }
         Ok(())
     }
 
-    /// Puts a new key into the hash part; `false` if it is full.
-    fn insert(&mut self, key: Value, value: Value) -> bool {
-        if self.nodes.is_empty() {
-            return false;
-        }
-        let mut place = self.main_place(key);
-        let occupant = self.node(place);
-        let mut next = NONE;
-        if !occupant.value.is_nil() {
-            let Some(free) = self.free_node() else { return false };
-            let home = self.main_place(occupant.key);
-            if home == place {
-                // The new key goes into the free node, right after the first of its chain.
-                next = occupant.next;
-                self.link(place, free);
-                place = free;
-            } else {
-                // The occupant stands in another chain's way: it moves, and its chain follows.
-                let mut before = home;
-                while self.node(before).next != place && self.node(before).next != NONE {
-                    before = self.node(before).next;
-                }
-                self.link(before, free);
-                self.put(free, occupant);
-            }
-        } else if !occupant.key.is_nil() {
-            // A deleted key's node stays in its chain.
-            next = occupant.next;
-        }
-        self.put(place, Node { key, value, next });
-        true
-    }
-
-    fn put(&mut self, at: u32, node: Node) {
-        if let Some(place) = self.nodes.get_mut(at as usize) {
-            *place = node;
+    /// Makes the array at least `size` elements long.
+    pub fn grow_array(&mut self, size: usize, strings: &Strings) {
+        if size > self.array.len() {
+            self.resize(size, self.hashed.len(), strings);
         }
     }
 
-    fn link(&mut self, at: u32, next: u32) {
-        if let Some(node) = self.nodes.get_mut(at as usize) {
-            node.next = next;
-        }
-    }
-
-    fn free_node(&mut self) -> Option<u32> {
-        while let Some(at) = self.last_free.checked_sub(1) {
-            self.last_free = at;
-            if self.nodes.get(at).is_some_and(|node| node.key.is_nil()) {
-                return Some(super::number::id(at));
-            }
-        }
-        None
-    }
-
-    /// Gives both parts the sizes that fit all keys and the new one.
-    fn rehash(&mut self, new: Value, strings: &Strings) {
-        let mut by_power = [0_usize; ARRAY_BITS + 1];
-        let mut total = 1;
-        let mut candidates = count_index(new, &mut by_power);
-        for (at, value) in self.array.iter().enumerate() {
+    /// The sizes of the array and the hash part for the present keys and one more.
+    fn sizes_with(&self, new_key: Value) -> (usize, usize) {
+        let mut census = Census::default();
+        for (place, value) in self.array.iter().enumerate() {
             if !value.is_nil() {
-                candidates += count_index(Value::Number(count(at + 1)), &mut by_power);
-                total += 1;
+                census.add(Some(place));
             }
         }
-        for node in &self.nodes {
-            if !node.value.is_nil() {
-                candidates += count_index(node.key, &mut by_power);
-                total += 1;
-            }
-        }
-        strings.charge_steps(super::number::id(total));
-        let (array, within) = array_size(&by_power, candidates);
-        self.resize(array, total - within, strings);
+        self.hashed.entries().for_each(|(key, _)| census.add(array_place(key)));
+        census.add(array_place(new_key));
+        census.sizes()
     }
 
-    /// Moves all elements into parts of other sizes.
     fn resize(&mut self, array: usize, hash: usize, strings: &Strings) {
-        let cut = if array < self.array.len() { self.array.split_off(array) } else { Vec::new() };
-        if array > self.array.len() {
+        strings.charge_bytes(self.bytes());
+        let old = std::mem::replace(&mut self.hashed, Hashed::with_room(hash));
+        if array < self.array.len() {
+            let leaving = self.array.split_off(array);
+            self.array.shrink_to_fit();
+            for (index, value) in (array + 1..).zip(leaving).filter(|(_, value)| !value.is_nil()) {
+                self.put_in_room(Value::Number(count(index)), value, strings);
+            }
+        } else {
             self.array.reserve_exact(array - self.array.len());
             self.array.resize(array, Value::Nil);
         }
-        let old = std::mem::take(&mut self.nodes);
-        self.make_nodes(hash);
-        for (at, value) in cut.into_iter().enumerate() {
-            if !value.is_nil() {
-                self.place(Value::Number(count(array + at + 1)), value, strings);
+        old.entries().rev().for_each(|(key, value)| self.put_in_room(key, value, strings));
+    }
+
+    /// Stores an absent key for which a resize has made room.
+    fn put_in_room(&mut self, key: Value, value: Value, strings: &Strings) {
+        match array_place(key).and_then(|place| self.array.get_mut(place)) {
+            Some(element) => *element = value,
+            None => {
+                let is_stored = self.hashed.insert(key, value, strings);
+                assert!(is_stored, "a resized table has a slot for each of its keys");
             }
         }
-        for node in old.into_iter().rev() {
-            if !node.value.is_nil() {
-                self.place(node.key, node.value, strings);
-            }
-        }
     }
 
-    /// Sets a key after a resize, which has made room for it.
-    fn place(&mut self, key: Value, value: Value, strings: &Strings) {
-        if let Value::Number(number) = key
-            && let Some(index) = to_index(number)
-            && let Some(place) = self.array.get_mut(index - 1)
-        {
-            *place = value;
-        } else if !self.insert(key, value) {
-            self.rehash(key, strings);
-            self.insert(key, value);
-        }
-    }
-
-    /// Makes the array part at least so long.
-    pub fn grow_array(&mut self, size: usize, strings: &Strings) {
-        if size > self.array.len() {
-            let nodes = self.nodes.len();
-            self.resize(size, nodes, strings);
-        }
-    }
-
-    /// A border, as `#` gives it: an index with a value and none after it.
+    /// The result of `#`: an index whose element is present, or 0, and after which comes nil.
     pub fn border(&self, strings: &Strings) -> usize {
-        let size = self.array.len();
-        if self.array.last().is_some_and(|value| value.is_nil()) {
-            let (mut low, mut high) = (0, size);
-            while high - low > 1 {
-                let middle = usize::midpoint(low, high);
-                if self.get_index(middle, strings).is_nil() { high = middle } else { low = middle }
-            }
-            return low;
+        let len = self.array.len();
+        if self.array.last().is_some_and(|last| last.is_nil()) {
+            return bisect(0, len, |index| {
+                self.array.get(index - 1).is_some_and(|value| !value.is_nil())
+            });
         }
-        if self.nodes.is_empty() {
-            return size;
-        }
-        let (mut low, mut high) = (size, size + 1);
-        while !self.get_index(high, strings).is_nil() {
-            low = high;
-            high = high.saturating_mul(2);
-            if high > 1 << 31 {
-                return (1..).find(|&i| self.get_index(i, strings).is_nil()).unwrap_or(1) - 1;
+        let is_present = |index| !self.get(Value::Number(count(index)), strings).is_nil();
+        let (mut present, mut probe) = (len, len + 1);
+        while is_present(probe) {
+            (present, probe) = (probe, 2 * probe);
+            if probe > DOUBLED_INDEX_MAX {
+                // Only a table that was built for it gets here. Its first border will do.
+                let border = (1..).take_while(|&index| is_present(index)).count();
+                strings.charge_bytes(border * size_of::<Value>());
+                return border;
             }
         }
-        while high - low > 1 {
-            let middle = usize::midpoint(low, high);
-            if self.get_index(middle, strings).is_nil() { high = middle } else { low = middle }
-        }
-        low
+        bisect(present, probe, is_present)
     }
 
-    /// The place after a key for [`Table::entry`]; `None` if the key was never there.
+    // ---- Traversal ----
+
+    pub fn places(&self) -> usize {
+        self.array.len() + self.hashed.len()
+    }
+
+    /// The place at which a traversal continues after `key`; `None` if the table never had that key. Nil stands for the beginning.
     pub fn place_after(&self, key: Value, strings: &Strings) -> Option<usize> {
         if key.is_nil() {
             return Some(0);
         }
-        if let Value::Number(number) = key
-            && let Some(index) = to_index(number)
-            && index <= self.array.len()
-        {
-            return Some(index);
-        }
-        self.find(key, strings).map(|at| self.array.len() + at as usize + 1)
+        let in_array = array_place(key).filter(|&place| place < self.array.len());
+        let place =
+            in_array.or_else(|| Some(self.array.len() + self.hashed.slot_of(key, strings)?))?;
+        Some(place + 1)
     }
 
-    /// The first element at a place or after it, and the place after that.
-    pub fn entry(&self, mut place: usize) -> Option<(Value, Value, usize)> {
-        while let Some(value) = self.array.get(place) {
-            place += 1;
-            if !value.is_nil() {
-                return Some((Value::Number(count(place)), *value, place));
-            }
+    /// The first key and value at `place` or after it, and the place that follows them.
+    pub fn entry(&self, place: usize) -> Option<(Value, Value, usize)> {
+        let len = self.array.len();
+        let mut elements = self.array.iter().enumerate().skip(place);
+        if let Some((at, &value)) = elements.find(|(_, value)| !value.is_nil()) {
+            return Some((Value::Number(count(at + 1)), value, at + 1));
         }
-        loop {
-            let node = self.nodes.get(place - self.array.len())?;
-            place += 1;
-            if !node.value.is_nil() {
-                return Some((node.key, node.value, place));
-            }
-        }
+        let (key, value, slot) = self.hashed.entry_from(place.saturating_sub(len))?;
+        Some((key, value, len + slot + 1))
     }
 
-    /// How many places [`Table::entry`] goes through, used or not.
-    pub fn places(&self) -> usize {
-        self.array.len() + self.nodes.len()
-    }
-
-    /// All values and their keys, for the collector.
+    /// All values that the table keeps alive.
     pub fn contents(&self) -> impl Iterator<Item = Value> + '_ {
-        let nodes = self.nodes.iter().filter(|node| !node.value.is_nil());
-        self.array.iter().copied().chain(nodes.flat_map(|node| [node.key, node.value]))
+        self.array.iter().copied().chain(self.hashed.entries().flat_map(<[Value; 2]>::from))
     }
 }
 
-/// Counts a key that could stand in the array part by the power of two that it needs.
-fn count_index(key: Value, by_power: &mut [usize]) -> usize {
-    let Value::Number(number) = key else { return 0 };
-    if to_i64(number) > 1 << ARRAY_BITS {
-        return 0;
+/// The place that a key has in an array which is long enough.
+#[inline]
+fn array_place(key: Value) -> Option<usize> {
+    match key {
+        Value::Number(number) => to_index(number).map(|index| index - 1),
+        _ => None,
     }
-    let Some(index) = to_index(number) else { return 0 };
-    let power = index.next_power_of_two().trailing_zeros() as usize;
-    by_power.get_mut(power).map_or(0, |counted| {
-        *counted += 1;
-        1
-    })
 }
 
-/// The largest size of which more than half would be in use, and how many keys go there.
-fn array_size(by_power: &[usize], candidates: usize) -> (usize, usize) {
-    let (mut size, mut within, mut so_far) = (0, 0, 0);
-    let mut power_size = 1;
-    for &counted in by_power {
-        if power_size / 2 >= candidates {
-            break;
+/// A border between an index that is present (or 0) and a higher one that is absent.
+fn bisect(mut present: usize, mut absent: usize, is_present: impl Fn(usize) -> bool) -> usize {
+    while present + 1 < absent {
+        let middle = usize::midpoint(present, absent);
+        *(if is_present(middle) { &mut present } else { &mut absent }) = middle;
+    }
+    present
+}
+
+/// The keys of a table, counted by the smallest array that would hold each.
+#[derive(Default)]
+struct Census {
+    /// Entry `b` counts the keys that need an array of 2^b elements.
+    by_bits: [usize; ARRAY_BITS_MAX + 1],
+    total: usize,
+}
+
+impl Census {
+    fn add(&mut self, array_place: Option<usize>) {
+        self.total += 1;
+        let bits = array_place.map(|place| (usize::BITS - place.leading_zeros()) as usize);
+        if let Some(keys) = bits.and_then(|bits| self.by_bits.get_mut(bits)) {
+            *keys += 1;
         }
-        if counted > 0 {
-            so_far += counted;
-            if so_far > power_size / 2 {
-                (size, within) = (power_size, so_far);
+    }
+
+    /// The size of the array, and the number of keys that remain for the hash part.
+    fn sizes(&self) -> (usize, usize) {
+        let (mut best, mut covered) = ((0, self.total), 0);
+        for (bits, keys) in self.by_bits.iter().enumerate() {
+            covered += keys;
+            if 2 * covered > 1 << bits {
+                best = (1 << bits, self.total - covered);
             }
         }
-        if so_far == candidates {
-            break;
-        }
-        power_size *= 2;
+        best
     }
-    (size, within)
 }
 
-impl Strings {
-    /// Counts long chains as work, so that keys made to collide use up the budget.
-    #[inline]
-    fn charge_steps(&self, steps: u32) {
-        if steps > FREE_STEPS {
-            self.charge(i64::from(steps));
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::lua::heap::Heap;
+
+    /// Small integers, other numbers and strings. Each string is a new object.
+    fn key(heap: &mut Heap, number: u8) -> Value {
+        match number {
+            ..40 => Value::Number(number.into()),
+            40..50 => Value::Number(f64::from(number) + 0.5),
+            _ => heap.string(&[b'k', number]).unwrap(),
+        }
+    }
+
+    proptest! {
+        /// Collections in between free the keys of removed entries, and new strings take their places in the heap.
+        #[test]
+        fn a_table_holds_what_a_map_holds(
+            changes in prop::collection::vec((0..70_u8, any::<bool>(), any::<bool>()), 0..200),
+        ) {
+            let mut heap = Heap::default();
+            heap.set_budget(usize::MAX);
+            let table = heap.table(Table::default()).unwrap();
+            let mut model = BTreeMap::new();
+            for (step, (number, is_kept, collects)) in changes.into_iter().enumerate() {
+                let key = key(&mut heap, number);
+                heap.put(table, key, if is_kept { Value::Number(count(step)) } else { Value::Nil }).unwrap();
+                _ = if is_kept { model.insert(number, count(step)) } else { model.remove(&number) };
+                if collects {
+                    heap.begin_collection(0);
+                    heap.mark(Value::Table(table));
+                    heap.finish_collection();
+                }
+            }
+            for number in 0..70 {
+                let key = key(&mut heap, number);
+                let expected = model.get(&number).map_or(Value::Nil, |&value| Value::Number(value));
+                prop_assert!(heap.strings.raw_equal(heap.get(table, key), expected));
+            }
+            let table = heap.tables.get(table.0).unwrap();
+            let next = |key| table.entry(table.place_after(key, &heap.strings)?).map(|(key, ..)| key);
+            let keys = std::iter::successors(next(Value::Nil), |&key| next(key));
+            prop_assert_eq!(keys.take(100).count(), model.len());
+            let border = u8::try_from(table.border(&heap.strings)).unwrap();
+            let has_index = |index| index < 40 && model.contains_key(&index);
+            prop_assert!((border == 0 || has_index(border)) && !has_index(border + 1));
         }
     }
 }
