@@ -11,9 +11,9 @@ use crate::error::{Cause, ScriptError};
 use crate::host::Host;
 use crate::interpreter::load_library;
 use crate::lua::Value;
-use crate::lua::compile::{SyntaxError, compile};
+use crate::lua::compile::{Compiled, SyntaxError, compile};
 use crate::lua::op::Prototype;
-use crate::lua::reach::Reach;
+use crate::lua::reach::{Analysis, Reach};
 use crate::shebang::{ScriptFlags, library_head};
 
 /// A library that loads.
@@ -46,22 +46,24 @@ impl Library {
     /// If the shebang or the code is wrong, or it registers no function.
     pub fn new(source: &[u8], version: &str, host: &mut dyn Host) -> Result<Library, ScriptError> {
         let (name, code) = library_head(source)?;
-        let prototype = compile(code, b"@user_function").map_err(|SyntaxError(message)| {
-            let text = [b"ERR Error compiling function: ", &message[..]].concat();
-            ScriptError::new(Cause::Load, text)
-        })?;
+        let Compiled { prototype, tree } =
+            compile(code, b"@user_function").map_err(|SyntaxError(message)| {
+                let text = [b"ERR Error compiling function: ", &message[..]].concat();
+                ScriptError::new(Cause::Load, text)
+            })?;
         let prototype = Arc::new(prototype);
         let (vm, registered) = load_library(version, &prototype, host)?;
         if registered.is_empty() {
             return Err(refused("No functions registered"));
         }
+        let mut analysis = Analysis::of_library(&tree);
         let functions = registered.into_iter().map(|known| {
             let (name, flags, description) = (known.name, known.flags, known.description);
             let function = match known.callback {
                 Value::Function(closure) => vm.function_of(closure),
                 _ => None,
             };
-            let reach = function.map(|function| Reach::of_function(&function.prototype));
+            let reach = function.map(|function| analysis.reach_of(function.prototype.number));
             Arc::new(FunctionInfo { name, flags, description, reach: reach.unwrap_or_default() })
         });
         Ok(Library { name, source: source.into(), functions: functions.collect(), prototype })

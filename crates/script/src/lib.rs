@@ -5,6 +5,8 @@
 
 #[cfg(test)]
 mod abuse_tests;
+#[cfg(test)]
+mod compile_tests;
 pub mod error;
 pub mod functions;
 #[cfg(test)]

@@ -3,10 +3,10 @@
 pub mod c_string;
 pub mod compile;
 pub mod heap;
-mod lexer;
 pub mod number;
 pub mod op;
 pub mod reach;
+pub mod syntax;
 pub mod table;
 pub mod value;
 pub mod vm;

@@ -1,13 +1,14 @@
 //! What the code of a script shows about its commands, compared with those that it runs: random programs that pass about what gives
 //! access to keys.
 
+use std::sync::Arc;
+
 use proptest::prelude::*;
 
 use larder_protocol::{Reply, Version};
 
-use crate::lua::reach::of_script;
 use crate::{
-    Argument, Arguments, Budget, CommandCall, Host, Interpreter, Interruption, LogLevel,
+    Argument, Arguments, Budget, CommandCall, Host, Interpreter, Interruption, Library, LogLevel,
     ReplicationTargets, Script,
 };
 
@@ -40,10 +41,14 @@ impl Host for Recorder {
 
 const KEYS: [&[u8]; 2] = [b"first", b"second"];
 
+/// The keys of a second call.
+const OTHER_KEYS: [&[u8]; 2] = [b"third", b"fourth"];
+const BUDGET: Budget = Budget { instructions: 20_000, memory_bytes: 16 << 20 };
+
 /// Whether a command is one that the code had shown.
-fn is_foreseen(ran: &[Vec<u8>], call: &CommandCall) -> bool {
+fn is_foreseen(keys: &[&[u8]], ran: &[Vec<u8>], call: &CommandCall) -> bool {
     let fits = |(argument, text): (&Argument, &Vec<u8>)| match argument {
-        Argument::Key => KEYS.contains(&text.as_slice()),
+        Argument::Key => keys.contains(&text.as_slice()),
         Argument::Text(known) => **known == *text.as_slice(),
         Argument::Unknown => true,
     };
@@ -81,6 +86,15 @@ fn expression() -> impl Strategy<Value = String> {
         "#KEYS",
         "unpack(KEYS)",
         "{KEYS[1]}",
+        "pcall",
+        "pairs",
+        "'call'",
+        "redis[a]",
+        "a()",
+        "b()",
+        "unpack(a)",
+        "select(2, pcall(a, b))",
+        "setmetatable({}, {__index = a})",
     ];
     let leaf = prop::sample::select(words.to_vec()).prop_map(str::to_owned);
     leaf.prop_recursive(2, 4, 2, |inner| {
@@ -102,6 +116,11 @@ fn statement() -> impl Strategy<Value = String> {
         1 => (variable(), expression()).prop_map(|(a, b)| format!("{a}[1] = {b}")),
         1 => expression().prop_map(|a| format!("KEYS[1] = {a}")),
         1 => variable().prop_map(|f| format!("pcall({f})")),
+        2 => (variable(), expression()).prop_map(|(f, a)| format!("pcall({f}, 'get', {a})")),
+        2 => (variable(), expression()).prop_map(|(f, a)| format!("pcall({f}, {a})")),
+        1 => (expression(), expression()).prop_map(|(a, b)| format!("a, b = {a}, {b}")),
+        1 => expression().prop_map(|a| format!("redis.pcall({a}, KEYS[1])")),
+        1 => variable().prop_map(|a| format!("pcall(table.insert, {a}, 1, 'other')")),
     ];
     simple.prop_recursive(4, 24, 4, |inner| {
         let block = prop::collection::vec(inner, 1..4).prop_map(|all| all.join(" "));
@@ -114,6 +133,11 @@ fn statement() -> impl Strategy<Value = String> {
             (variable(), block.clone()).prop_map(|(f, a)| format!("{f} = function(i) {a} end")),
             (variable(), block.clone())
                 .prop_map(|(f, a)| format!("local function {f}(a) {a} return a end")),
+            (variable(), block.clone(), expression()).prop_map(|(f, a, b)| format!(
+                "{f} = function(b, ...) local c = ... {a} return {b} end"
+            )),
+            (variable(), expression(), block.clone())
+                .prop_map(|(k, t, a)| format!("for i, {k} in pairs({t}) do {a} end")),
             // What fails ends no more than itself.
             block.prop_map(|a| format!("pcall(function() {a} end)")),
         ]
@@ -130,14 +154,42 @@ proptest! {
         let source = format!("local a, b, c local i = 1 {}", statements.join(" "));
         // A call at the beginning of a statement may be read as one of the value before: then it does not compile.
         let Ok(script) = Script::new(source.as_bytes()) else { return Ok(()) };
-        let Some(calls) = of_script(&script.prototype) else { return Ok(()) };
+        let Some(calls) = script.reach().calls() else { return Ok(()) };
         let mut host = Recorder::default();
-        let (mut out, budget) = (Vec::new(), Budget { instructions: 20_000, ..Budget::default() });
+        let mut out = Vec::new();
         let arguments = Arguments { keys: &KEYS, values: &[b"argument"] };
         let mut reply = Reply::new(&mut out, Version::Resp2);
-        let _ = Interpreter::new("7.0.15", 1).run(&script, arguments, &mut host, budget, &mut reply);
+        let _ = Interpreter::new("7.0.15", 1).run(&script, arguments, &mut host, BUDGET, &mut reply);
         for ran in &host.0 {
-            prop_assert!(calls.iter().any(|call| is_foreseen(ran, call)), "{source}\n{ran:?} of {calls:?}");
+            prop_assert!(calls.iter().any(|call| is_foreseen(&KEYS, ran, call)), "{source}\n{ran:?} of {calls:?}");
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 600, ..ProptestConfig::default() })]
+
+    /// Two functions share variables, and each call declares other keys than the call before.
+    #[test]
+    fn a_function_runs_what_its_library_shows(
+        bodies in prop::collection::vec(prop::collection::vec(statement(), 1..3), 2),
+    ) {
+        let mut source = "#!lua name=library\nlocal a, b, c local i = 1".to_owned();
+        for (number, body) in bodies.iter().enumerate() {
+            source += &format!(" redis.register_function('f{number}', function(KEYS, ARGV) {} end)", body.join(" "));
+        }
+        let Ok(library) = Library::new(source.as_bytes(), "7.0.15", &mut Recorder::default()) else { return Ok(()) };
+        let (library, mut interpreter) = (Arc::new(library), Interpreter::new("7.0.15", 1));
+        for (number, keys) in [(0, KEYS), (1, OTHER_KEYS), (1, KEYS), (0, OTHER_KEYS)] {
+            let function = &library.functions()[number];
+            let Some(calls) = function.reach.calls() else { return Ok(()) };
+            let (mut host, mut out) = (Recorder::default(), Vec::new());
+            let arguments = Arguments { keys: &keys, values: &[b"argument"] };
+            let mut reply = Reply::new(&mut out, Version::Resp2);
+            let _ = interpreter.call(&library, &function.name, arguments, &mut host, BUDGET, &mut reply);
+            for ran in &host.0 {
+                prop_assert!(calls.iter().any(|call| is_foreseen(&keys, ran, call)), "{source}\n{ran:?} of {calls:?}");
+            }
         }
     }
 }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use sha1::{Digest, Sha1};
 
 use crate::error::{Cause, ScriptError};
-use crate::lua::compile::{SyntaxError, compile};
+use crate::lua::compile::{Compiled, SyntaxError, compile};
 use crate::lua::op::Prototype;
 use crate::lua::reach::Reach;
 use crate::shebang::{ScriptFlags, script_head};
@@ -32,15 +32,16 @@ impl Script {
     /// Reads the shebang of `source` and compiles the rest.
     pub fn new(source: &[u8]) -> Result<Script, ScriptError> {
         let (flags, code) = script_head(source)?;
-        let prototype = compile(code, b"@user_script").map_err(|SyntaxError(message)| {
-            let text = [b"ERR Error compiling script (new function): ", &message[..]].concat();
-            ScriptError::new(Cause::Load, text)
-        })?;
+        let Compiled { prototype, tree } =
+            compile(code, b"@user_script").map_err(|SyntaxError(message)| {
+                let text = [b"ERR Error compiling script (new function): ", &message[..]].concat();
+                ScriptError::new(Cause::Load, text)
+            })?;
         Ok(Script {
             digest: ScriptDigest::of(source),
             source: source.into(),
             flags,
-            reach: Reach::of_script(&prototype),
+            reach: Reach::of_script(&tree),
             prototype: Arc::new(prototype),
         })
     }

@@ -4,14 +4,17 @@ use std::sync::Arc;
 
 use super::{Functions, natives};
 use crate::host::Host;
-use crate::lua::compile::compile;
+use crate::lua::compile::{Compiled, compile_within};
 use crate::lua::heap::Closure;
 use crate::lua::number;
+use crate::lua::syntax::{Allowance, LEVELS_MAX};
 use crate::lua::vm::{Event, WHOLE};
 use crate::lua::{Args, Raise, Returned, Value, Vm};
 
 /// Values that one call can take or give: registers of a C function in Lua 5.1.
-const VALUES_MAX: usize = 8000;
+pub const VALUES_MAX: usize = 8000;
+/// The work of compiling between two checks of the parser, in instructions.
+const WORK_PER_PARSER_CHECK: i64 = 1000;
 
 /// What the globals hold beside the libraries.
 pub const FUNCTIONS: &Functions = natives! {
@@ -317,12 +320,12 @@ fn unpack(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
     Ok(Returned::Out)
 }
 
-fn load_string(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
+fn load_string(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let source = vm.string_arg(args, 0)?;
     let name = if vm.arg(args, 1).is_nil() { source } else { vm.string_arg(args, 1)? };
     let (source, name) =
         (vm.heap.strings.bytes(source).to_vec(), vm.heap.strings.bytes(name).to_vec());
-    load_source(vm, &source, &name)
+    load_source(vm, host, &source, &name)
 }
 
 /// Reads the source piece by piece from a function.
@@ -351,16 +354,23 @@ fn load(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
             _ => return Err(vm.error("reader function must return a string")),
         }
     }
-    load_source(vm, &source, &name)
+    load_source(vm, host, &source, &name)
 }
 
 /// A function of the source, or nil and why there is none. Compiled code is no source: its first byte begins no token.
-fn load_source(vm: &mut Vm, source: &[u8], name: &[u8]) -> Done {
+fn load_source(vm: &mut Vm, host: &mut dyn Host, source: &[u8], name: &[u8]) -> Done {
     // A compiled function is a few times as large as its text.
     vm.heap.check_room(source.len().saturating_mul(8))?;
     vm.heap.strings.charge(i64::try_from(source.len() / 8).unwrap_or(i64::MAX));
-    match compile(source, name) {
-        Ok(prototype) => {
+    // The parser recurses on the same stack as the calls that are in progress.
+    let levels = LEVELS_MAX.saturating_sub(vm.depth);
+    let mut check = |tree_bytes| {
+        vm.heap.check_room(tree_bytes)?;
+        vm.charge(host, WORK_PER_PARSER_CHECK)
+    };
+    match compile_within(source, name, Allowance { levels, check: &mut check })? {
+        Ok(Compiled { prototype, tree }) => {
+            drop(tree);
             let function = vm.heap.load_chunk(&Arc::new(prototype))?;
             let closure = vm.heap.closure(Closure::Lua { function, upvalues: Box::default() })?;
             Ok(Returned::One(Value::Function(closure)))

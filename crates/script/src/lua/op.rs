@@ -12,6 +12,17 @@ pub struct Operand(pub u16);
 impl Operand {
     /// Registers end here.
     pub const FIRST_CONSTANT: u16 = 256;
+
+    /// The operand for a constant, if its number is small enough.
+    pub fn constant(number: u32) -> Option<Operand> {
+        u16::try_from(number).ok()?.checked_add(Operand::FIRST_CONSTANT).map(Operand)
+    }
+}
+
+impl From<Reg> for Operand {
+    fn from(register: Reg) -> Operand {
+        Operand(register.into())
+    }
 }
 
 /// An instruction. `to` is the place of the next instruction if the jump is taken.
@@ -64,7 +75,7 @@ pub enum Op {
     },
     NewTable {
         a: Reg,
-        array: u16,
+        array: u32,
         hash: u16,
     },
     /// Loads a method into `a` and the object into the register after it.
@@ -110,7 +121,7 @@ pub enum Op {
     Jump {
         to: u32,
     },
-    /// These three leave out the next instruction, a jump, unless the comparison gives `expected`.
+    /// These three leave out the next instruction unless the comparison gives `expected`.
     Equal {
         expected: bool,
         b: Operand,
@@ -246,6 +257,8 @@ pub struct Prototype {
     pub chunk: Arc<[u8]>,
     /// The chunk's name as it was given.
     pub source: Arc<[u8]>,
+    /// The number of the function in its syntax tree.
+    pub number: u32,
     pub code: Vec<Op>,
     pub lines: Vec<u32>,
     pub constants: Vec<Constant>,

@@ -241,9 +241,9 @@ impl Vm {
         Ok(Flow::Next)
     }
 
-    fn new_table(&mut self, place: usize, array: u16, hash: u16) -> Result<Flow, Raise> {
+    fn new_table(&mut self, place: usize, array: u32, hash: u16) -> Result<Flow, Raise> {
         self.collect_if_due(self.free_place());
-        let table = self.heap.table(Table::with_sizes(usize::from(array), usize::from(hash)))?;
+        let table = self.heap.table(Table::with_sizes(array as usize, usize::from(hash)))?;
         self.set_register(place, Value::Table(table));
         Ok(Flow::Next)
     }
@@ -548,7 +548,7 @@ impl Vm {
     }
 }
 
-/// The next instruction, a jump, is run if the condition is as expected.
+/// The next instruction is run if the condition is as expected.
 #[inline]
 fn when(as_expected: bool) -> Flow {
     if as_expected { Flow::Next } else { Flow::Skip }

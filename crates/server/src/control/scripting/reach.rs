@@ -59,9 +59,14 @@ fn names_keys(command: &Command, spec: &KeySpec, args: Args<'_>, given: &[&Argum
         // A word is searched: any argument that is not known might be it.
         _ => (0..given.len()).all(is_text) && command.keys.len() == 1,
     };
-    let mut all_are_keys = true;
-    spec.positions(args, |at| all_are_keys &= matches!(given.get(at), Some(Argument::Key)));
-    is_certain && all_are_keys
+    let (mut all_are_keys, mut found) = (true, 0);
+    spec.positions(args, |at| {
+        all_are_keys &= matches!(given.get(at), Some(Argument::Key));
+        found += 1;
+    });
+    // A number of keys that exceeds the arguments here may fit those of a run.
+    let is_cut_short = matches!(spec.find, Find::KeyNum { .. }) && found == 0;
+    is_certain && all_are_keys && !is_cut_short
 }
 
 #[cfg(test)]
@@ -89,6 +94,8 @@ mod tests {
             "return redis.call('mset', KEYS[1], 1, KEYS[2], 2)",
             "redis.call('zunionstore', KEYS[1], 2, KEYS[2], KEYS[3])",
             "return redis.call('xadd', KEYS[1], '*', unpack(ARGV))",
+            "local function get(key) return redis.call('get', key) end return get(KEYS[1])",
+            "return redis.call(ARGV[1] and 'lpush' or 'rpush', KEYS[1], 1)",
             "return redis.call('object', 'encoding', KEYS[1])",
             "return redis.call('set', KEYS[1], ARGV[1], 'PX', ARGV[2], 'NX')",
         ] {
@@ -106,6 +113,9 @@ mod tests {
             "return redis.call('mset', KEYS[1], 1, ARGV[1], 2)",
             "return redis.call('mset', KEYS[1], 1, unpack(ARGV))",
             "return redis.call('zunionstore', KEYS[1], ARGV[1], KEYS[2], 'x')",
+            "return redis.call('zunionstore', KEYS[1], 9, unpack(ARGV))",
+            "table.insert(KEYS, 'x') return redis.call('del', unpack(KEYS))",
+            "local function push(how, key) redis.call(how, key, 1) end push('lpush', 'a') push('rpush', 'b')",
             "return redis.call('georadius', KEYS[1], 1, 1, 1, 'km', ARGV[1], 'x')",
             "return redis.call('xread', 'streams', 'x', '0')",
             "return redis.call('object', ARGV[1], KEYS[1])",
@@ -121,6 +131,7 @@ mod tests {
             "return redis.call(ARGV[1], ARGV[2], KEYS[1])",
             "return redis.call('keys', '*')",
             "return redis.call('scan', 0)",
+            "return redis.call(ARGV[1] and 'get' or 'keys', KEYS[1])",
             "return redis.call('flushall')",
             "return redis.call('select', 1)",
             "return redis.call('sort', KEYS[1], 'by', 'w_*')",
