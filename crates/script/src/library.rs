@@ -40,6 +40,8 @@ pub struct Session {
     pub fields: reply::Fields,
     /// `KEYS` and `ARGV`, or what stands for them.
     pub arguments: [Value; 2],
+    /// Compiled patterns, which stay from run to run.
+    pub patterns: pattern::Cache,
 }
 
 impl Session {

@@ -235,7 +235,7 @@ fn sha1_hex(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let digest = match vm.arg(args, 0) {
         Value::Str(_) | Value::Number(_) => {
             let text = vm.string_arg(args, 0)?;
-            vm.with_texts(text, text, |vm, text, _| digest(vm, host, text))?
+            vm.with_text(text, |vm, text| digest(vm, host, text))?
         }
         // C takes what is no string for an empty one.
         _ => ScriptDigest::of(b""),

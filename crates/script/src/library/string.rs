@@ -1,8 +1,9 @@
 //! `string`.
 
 use std::ops::Range;
+use std::sync::Arc;
 
-use super::pattern::{Capture, Found, Matcher, Trouble};
+use super::pattern::{Capture, Caret, Found, Pattern, Trouble};
 use super::{Functions, natives};
 use crate::host::Host;
 use crate::lua::c_string::until_zero;
@@ -109,18 +110,42 @@ fn reverse(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
 
 // ---- Patterns ----
 
-/// Looks for a pattern from a place on.
+/// A compiled pattern, from the cache if it is there.
+fn compiled(
+    vm: &mut Vm,
+    host: &mut dyn Host,
+    source: Str,
+    caret: Caret,
+) -> Result<Arc<Pattern>, Raise> {
+    if let Some(known) = vm.session.patterns.get(source.hash, vm.heap.strings.bytes(source), caret)
+    {
+        return Ok(known);
+    }
+    vm.with_text(source, |vm, bytes| {
+        let pattern = Arc::new(Pattern::compile(bytes, caret, &mut meter(vm, host))?);
+        vm.session.patterns.put(source.hash, bytes, caret, &pattern);
+        Ok(pattern)
+    })
+}
+
+/// Counts the work and memory of a pattern against the script's budget.
+fn meter(vm: &mut Vm, host: &mut dyn Host) -> impl FnMut(usize, usize) -> Result<(), Raise> {
+    |work, bytes| {
+        vm.heap.check_room(bytes)?;
+        vm.charge(host, i64::try_from(work).unwrap_or(i64::MAX))
+    }
+}
+
+/// Looks for a pattern from a place on. Only the cache keeps a compiled pattern afterwards, so nested calls cannot pile up large ones.
 fn search(
     vm: &mut Vm,
     host: &mut dyn Host,
     (text, pattern): (Str, Str),
     from: usize,
-    is_anchored: bool,
+    caret: Caret,
 ) -> Result<Option<Found>, Raise> {
-    let found = vm.with_texts(text, pattern, |vm, text, pattern| {
-        let mut charge = |steps| vm.charge(host, i64::from(steps));
-        Matcher::new(text, pattern, &mut charge).find(from, is_anchored)
-    });
+    let pattern = compiled(vm, host, pattern, caret)?;
+    let found = vm.with_text(text, |vm, text| pattern.find(text, from, &mut meter(vm, host)));
     found.map_err(|trouble| raise(vm, trouble))
 }
 
@@ -141,13 +166,13 @@ fn captured(
 ) -> Result<Value, Raise> {
     match found.capture(at).map_err(|trouble| raise(vm, trouble))? {
         Capture::Text(from, to) => vm.substring(host, text, from..to),
-        Capture::Position(at) | Capture::Open(at) => Ok(Value::Number(count(at + 1))),
+        Capture::Position(at) => Ok(Value::Number(count(at + 1))),
     }
 }
 
 /// Adds all captures to the results, or the whole match if the pattern has none.
 fn push_captures(vm: &mut Vm, host: &mut dyn Host, text: Str, found: &Found) -> Result<(), Raise> {
-    for at in 0..found.captures.len().max(1) {
+    for at in 0..found.capture_count().max(1) {
         let value = captured(vm, host, text, found, at)?;
         vm.out.push(value);
     }
@@ -172,10 +197,10 @@ fn find(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
             None => Returned::One(Value::Nil),
         });
     }
-    match search(vm, host, (text, pattern), from, true)? {
+    match search(vm, host, (text, pattern), from, Caret::Anchor)? {
         Some(found) => {
             vm.out.extend([found.from + 1, found.to].map(|at| Value::Number(count(at))));
-            if !found.captures.is_empty() {
+            if found.capture_count() > 0 {
                 push_captures(vm, host, text, &found)?;
             }
             Ok(Returned::Out)
@@ -186,7 +211,7 @@ fn find(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
 
 fn match_text(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let (text, pattern, from) = search_args(vm, args)?;
-    match search(vm, host, (text, pattern), from, true)? {
+    match search(vm, host, (text, pattern), from, Caret::Anchor)? {
         Some(found) => {
             push_captures(vm, host, text, &found)?;
             Ok(Returned::Out)
@@ -225,7 +250,7 @@ fn next_match(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     if from > vm.heap.strings.bytes(text).len() {
         return Ok(Returned::Nothing);
     }
-    let Some(found) = search(vm, host, (text, pattern), from, false)? else {
+    let Some(found) = search(vm, host, (text, pattern), from, Caret::Literal)? else {
         return Ok(Returned::Nothing);
     };
     // An empty match must not come again.
@@ -252,7 +277,7 @@ fn gsub(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let mut out = Vec::new();
     let (mut done, mut at) = (0_i64, 0);
     while done < most {
-        let found = search(vm, host, (text, pattern), at, true)?;
+        let found = search(vm, host, (text, pattern), at, Caret::Anchor)?;
         let Some(found) = found else { break };
         done += 1;
         vm.append(host, &mut out, text, at..found.from)?;
@@ -291,7 +316,7 @@ fn replace(
         }
         _ => {
             let mut captures = Vec::new();
-            for at in 0..found.captures.len().max(1) {
+            for at in 0..found.capture_count().max(1) {
                 captures.push(captured(vm, host, text, found, at)?);
             }
             vm.call_value(host, replacement, &captures)?
@@ -333,7 +358,7 @@ fn expand(
                 let capture = found.capture(usize::from(meant - b'1'));
                 match capture.map_err(|trouble| raise(vm, trouble))? {
                     Capture::Text(from, to) => vm.append(host, out, text, from..to)?,
-                    Capture::Position(at) | Capture::Open(at) => number::write(out, count(at + 1)),
+                    Capture::Position(at) => number::write(out, count(at + 1)),
                 }
             }
             other => out.push(other),

@@ -302,23 +302,15 @@ impl Vm {
         Ok(())
     }
 
-    /// Works on two strings while the rest of the interpreter can be used: they are out of the heap so long.
-    pub fn with_texts<T>(
+    /// Works on a string while the rest of the interpreter can be used: the string is out of the heap so long.
+    pub fn with_text<T>(
         &mut self,
-        a: super::value::Str,
-        b: super::value::Str,
-        work: impl FnOnce(&mut Vm, &[u8], &[u8]) -> T,
+        text: super::value::Str,
+        work: impl FnOnce(&mut Vm, &[u8]) -> T,
     ) -> T {
-        let first = self.heap.strings.lend(a);
-        if a.id == b.id {
-            let result = work(self, &first, &first);
-            self.heap.strings.take_back(a, first);
-            return result;
-        }
-        let second = self.heap.strings.lend(b);
-        let result = work(self, &first, &second);
-        self.heap.strings.take_back(a, first);
-        self.heap.strings.take_back(b, second);
+        let bytes = self.heap.strings.lend(text);
+        let result = work(self, &bytes);
+        self.heap.strings.take_back(text, bytes);
         result
     }
 

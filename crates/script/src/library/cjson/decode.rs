@@ -61,7 +61,7 @@ pub fn decode(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     {
         return Err(vm.error("JSON parser does not support UTF-16 or UTF-32"));
     }
-    let value = vm.with_texts(text, text, |vm, text, _| {
+    let value = vm.with_text(text, |vm, text| {
         let mut reader = Reader {
             text,
             at: 0,
