@@ -145,7 +145,7 @@ fn header(out: &mut Vec<u8>, len: usize, short: Option<(u8, usize)>, long: [Opti
 fn encode_number(out: &mut Vec<u8>, number: f64) {
     let integer = number::to_i64(number);
     if from_i64(integer) != number || !number.is_finite() {
-        let single = super::packing::to_single(number);
+        let single = crate::lua::number::to_single(number);
         if f64::from(single) == number {
             out.push(0xca);
             out.extend(single.to_be_bytes());

@@ -29,6 +29,22 @@ pub fn to_u32(number: f64) -> u32 {
     to_i32(number).cast_unsigned()
 }
 
+/// A number cut to 64 bits without a sign, as x86 does it: a negative one wraps, and one of 2^64 or more becomes 0.
+pub fn to_u64(number: f64) -> u64 {
+    const HIGH_BIT: f64 = 9_223_372_036_854_775_808.0;
+    if number >= HIGH_BIT {
+        to_i64(number - HIGH_BIT).cast_unsigned() ^ 1 << 63
+    } else {
+        to_i64(number).cast_unsigned()
+    }
+}
+
+/// A number rounded to single precision.
+#[expect(clippy::cast_possible_truncation, reason = "rounding is what is asked for")]
+pub fn to_single(number: f64) -> f32 {
+    number as f32
+}
+
 /// A number that is an integer from 1 on as an index from 1 on.
 #[inline]
 pub fn to_index(number: f64) -> Option<usize> {
