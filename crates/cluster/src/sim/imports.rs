@@ -7,6 +7,7 @@ use super::scenarios::{form, variable};
 use super::world::World;
 use crate::membership::{Command, Event, FailoverKind, SlotChange};
 use crate::node_id::NodeId;
+use crate::routing::RoutingTable;
 use crate::slot_import::SlotImport;
 use crate::slot_set::SlotSet;
 
@@ -326,6 +327,8 @@ fn moved_keys_are_deleted_after_a_restart_or_a_failover_of_the_source() {
         world.command(TARGET, Command::FinishImport(name));
         run(&mut world, 50);
         assert!(world.serves(TARGET, 0));
+        let for_full_sync = world.nodes[SOURCE].core.as_ref().unwrap().routing().slot_imports();
+        assert_eq!(RoutingTable::departed_in(&for_full_sync), Some(moved_slots()));
         // The source dies in the middle of the deletion, and its replica restarts too.
         for node in [SOURCE, SOURCE_HEIR] {
             world.stop(node, false);
