@@ -304,3 +304,29 @@ impl Node {
         bits
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bus::{self, Body, Decoded, Kind, Message};
+    use crate::membership::{Core, Start};
+
+    #[test]
+    fn client_addresses_are_sent_to_valkey_8_and_not_to_redis() {
+        let settings =
+            Settings { announce_client_ipv4: "10.0.0.9".to_owned(), ..Settings::default() };
+        let mut core = Core::new(settings, Start::default(), Millis(0)).unwrap();
+        let mut peer = core.members.me.clone();
+        let valkey_8 = flags::EXTENSIONS | flags::LIGHT_PUBLISH;
+        for (peer_flags, address) in [(valkey_8, "10.0.0.9"), (flags::EXTENSIONS, "")] {
+            peer.peer_flags = peer_flags;
+            let message = Message { header: core.header(), body: core.heartbeat(Kind::Ping, None) };
+            let Ok(Decoded::Full(Message { body: Body::Heartbeat { extensions, .. }, .. })) =
+                bus::decode(&bus::encode(&message, peer.extension_set()))
+            else {
+                panic!("a heartbeat");
+            };
+            assert_eq!(extensions.client_ipv4, address);
+        }
+    }
+}

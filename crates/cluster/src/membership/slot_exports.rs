@@ -13,7 +13,7 @@ use super::commands::{Reply, fail, ok};
 use super::core::Core;
 use super::event::LinkId;
 use super::node::NodeKey;
-use crate::bus::{Header, Kind};
+use crate::bus::{Header, Kind, status};
 use crate::node_id::NodeId;
 use crate::slot_set::SlotSet;
 
@@ -23,6 +23,14 @@ const SETTLE_MS: i64 = 2000;
 const PING_MS: i64 = 1000;
 
 impl Core {
+    /// Whether a target waits for the source to release the slots, so that a granted move can be called off safely. Valkey and
+    /// Larder releases without a status byte claim the slots by themselves.
+    #[must_use]
+    pub fn awaits_release(&self, target: NodeId) -> bool {
+        let node = self.members.key_of(target).and_then(|key| self.members.get(key));
+        node.is_some_and(|node| node.reports(status::PRESENT))
+    }
+
     /// Calls off a move after the target was allowed to request the slots. The request can come on one link only, so closing that
     /// link ensures that a late request is never read.
     pub(super) fn keep_slots(&mut self, target: NodeId, slots: &SlotSet) -> Reply {

@@ -173,6 +173,8 @@ struct Export<'s> {
     closed: Option<Instant>,
     /// When writes must resume, once they are held back.
     pause_ends: Option<Millis>,
+    /// The target takes the slots only after this node has released them.
+    awaits_release: bool,
     lag: Lag,
 }
 
@@ -203,10 +205,18 @@ impl<'s> Export<'s> {
             return End::failed(format!("The target node refuses: {reason}"));
         }
         job.heard();
-        let (heard, wants) = (Requests::default(), Wants::default());
-        let stream = peer.into_stream();
-        let (sent, lag) = (Instant::now(), Lag::default());
-        Ok(Export { server, job, stream, heard, wants, sent, closed: None, pause_ends: None, lag })
+        Ok(Export {
+            server,
+            job,
+            stream: peer.into_stream(),
+            heard: Requests::default(),
+            wants: Wants::default(),
+            sent: Instant::now(),
+            closed: None,
+            pause_ends: None,
+            awaits_release: false,
+            lag: Lag::default(),
+        })
     }
 
     fn run(&mut self) -> Result<(), End> {
@@ -330,15 +340,19 @@ impl<'s> Export<'s> {
     /// Ends the move if the pause has lasted too long, or the target seems to be gone: all writers of this node wait meanwhile.
     fn check_pause(&self) -> Result<(), End> {
         let Some(pause_ends) = self.pause_ends else { return Ok(()) };
+        if now() >= pause_ends {
+            return End::failed("Unpaused before migration completed");
+        }
+        // A target that claims the slots by itself may still do so: resuming early would risk writes.
+        if self.job.stage() == Stage::Granted && !self.awaits_release {
+            return Ok(());
+        }
         if self.closed.is_some_and(|at| at.elapsed() > CLOSED) {
             return End::failed("Connection lost to target");
         }
         // A working target sends something every second.
         if self.job.silent_ms() > (self.failover_ms() / 2).max(SILENT_MS_MIN) {
             return End::failed("The target node went silent while writes were paused");
-        }
-        if now() >= pause_ends {
-            return End::failed("Unpaused before migration completed");
         }
         Ok(())
     }
@@ -348,6 +362,9 @@ impl<'s> Export<'s> {
         if !self.owns_all() {
             return End::failed("Slots are no longer owned by myself");
         }
+        let core = &self.server.cluster.core;
+        self.awaits_release =
+            core.lock().as_ref().is_some_and(|core| core.awaits_release(self.job.target));
         self.job.enter(Stage::Granted);
         if self.job.is_cancelled() {
             return Err(End::Cancelled);
