@@ -77,6 +77,7 @@ impl Server {
             return None;
         }
         self.connected.open.fetch_add(1, Ordering::AcqRel);
+        self.reports.note_admitted();
         // Counted here, not where it is given a slot: a burst is admitted before the first of it has a client slot.
         self.connected.unauthenticated.fetch_add(usize::from(unauthenticated), Ordering::Relaxed);
         Some(Admitted { id: self.next_client.fetch_add(1, Ordering::Relaxed), unauthenticated })

@@ -79,7 +79,8 @@ pub struct CommandRunner<'w> {
 /// The other connections of a worker, for a script that takes long.
 pub trait Neighbours {
     /// Has another thread serve them until the script of this client is over, if there may be one. Once at most.
-    fn call_stand_in(&mut self, client: &Client);
+    /// `stats` and `commands` are the counters that the script writes to.
+    fn call_stand_in(&mut self, client: &Client, stats: &Stats, commands: &[CommandStats]);
 
     /// Gives them to `visit`; false if another thread serves them.
     fn visit_held_up(&mut self, visit: &mut dyn FnMut(&mut [ClientSlot])) -> bool;
@@ -92,6 +93,8 @@ pub enum Verdict {
     Done,
     /// Not begun: it must run in the exclusive section.
     NeedsExclusive,
+    /// Not begun: the reports of the workers must be collected first.
+    NeedsReports,
     /// Not begun: somebody holds a slot that it needs for long.
     Barred,
 }
@@ -140,10 +143,11 @@ impl CommandRunner<'_> {
             return Verdict::Done;
         }
         if verdict == judge::Verdict::Alone
-            || needs_exclusive(entry, args)
+            || needs_other_workers(entry, args)
             || (entry.is_exec && crate::transactions::needs_exclusive(self.server, client))
         {
-            return Verdict::NeedsExclusive;
+            let reads = control_of(entry).is_some_and(|control| (control.reads_metrics)(args));
+            return if reads { Verdict::NeedsReports } else { Verdict::NeedsExclusive };
         }
         self.execute(client, token, &request, None)
     }
@@ -168,6 +172,18 @@ impl CommandRunner<'_> {
         args: Args<'_>,
         others: &mut Others<'_>,
     ) -> bool {
+        self.resume(client, token, args, Some(others))
+    }
+
+    /// Runs an admitted request after its worker has let go of its state for a while, and checks the gates again. Returns
+    /// false if a pause holds the request back.
+    pub fn resume(
+        &mut self,
+        client: &mut Client,
+        token: u64,
+        args: Args<'_>,
+        others: Option<&mut Others<'_>>,
+    ) -> bool {
         let Some(entry) = self.server.registry.find(args.at(0)) else { return true };
         if self.server.restrictions.has(Restriction::Paused)
             && self.server.holds(client, Some(entry), args, self.now)
@@ -183,7 +199,7 @@ impl CommandRunner<'_> {
             .and_then(|_| self.check_times(client, entry, sub.unwrap_or(entry.command.flags)))
         {
             Ok(()) => {
-                self.execute(client, token, &request, Some(others));
+                self.execute(client, token, &request, others);
             }
             Err(fault) => self.refuse(client, args, &fault),
         }
@@ -503,10 +519,12 @@ fn switches_replies_on(entry: Entry, args: Args<'_>, were_off: bool) -> bool {
     }
 }
 
-fn needs_exclusive(entry: Entry, args: Args<'_>) -> bool {
+/// Whether a request needs the exclusive section or the reports of all workers.
+fn needs_other_workers(entry: Entry, args: Args<'_>) -> bool {
     let flags = entry.command.flags;
     (flags.has(Flags::WHOLE_KEYSPACE) && !flags.has(Flags::LOCKS_INCREMENTALLY))
-        || control_of(entry).is_some_and(|control| (control.exclusive)(args))
+        || control_of(entry)
+            .is_some_and(|control| (control.exclusive)(args) || (control.reads_metrics)(args))
 }
 
 /// Whether the server is to end.

@@ -48,6 +48,11 @@ pub(crate) fn run_as_sent(client: &mut Client, server: &Server, line: &str) -> b
                     runner.run_exclusive(client, 0, args, &mut [])
                 });
             }
+            Verdict::NeedsReports => {
+                return with_runner(server, line, |runner, args| {
+                    runner.resume(client, 0, args, None)
+                });
+            }
             // It comes again in a later turn.
             Verdict::Barred => {}
         }

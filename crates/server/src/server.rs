@@ -43,6 +43,7 @@ use crate::functions::FunctionRegistry;
 use crate::latency::Latency;
 use crate::listening::BoundListeners;
 use crate::monitor::Monitors;
+use crate::observe::reports::Reports;
 use crate::observe::snapshot_memory::SnapshotMemory;
 use crate::oom_score::OomScore;
 use crate::pubsub::{Address, Message};
@@ -205,6 +206,8 @@ pub struct Server {
     pub monitors: Monitors,
     /// Slow commands (microseconds), large requests and large replies (bytes).
     pub logs: [CommandLog; 3],
+    /// The latest figures of the workers and the applier.
+    pub reports: Reports,
     /// Latency events.
     pub latency: Latency,
     /// Errors answered, by code word.
@@ -331,6 +334,7 @@ impl Server {
             run_id: format!("{:016x}{:016x}{:08x}", mix(k0), mix(k1), mix(k0 ^ k1) >> 32),
             monitors: Monitors::new(restrictions),
             logs: [const { CommandLog::new(-1, 0) }; 3],
+            reports: Reports::default(),
             latency: Latency::default(),
             errors: Mutex::default(),
             pause: Mutex::new(None),

@@ -10,6 +10,7 @@ mod gating;
 pub mod limits;
 pub mod placement;
 mod reading;
+mod reporting;
 mod stand_in;
 mod sweeping;
 mod timers;
@@ -83,6 +84,8 @@ struct Barred {
     took: Duration,
     /// When they are tried again.
     again: Option<Instant>,
+    /// Connections that wait for the reports of other workers instead, and since when.
+    for_reports: Vec<(u64, Instant)>,
 }
 
 /// The thread's own part.
@@ -482,6 +485,7 @@ impl Worker {
             WorkerMessage::Moved(token) => self.take_over(state, token),
             WorkerMessage::Attended(client) => {
                 state.stats.connections += 1;
+                self.server.reports.note_arrived(self.number);
                 let token = state.add_client(client);
                 self.take_over(state, token);
             }
@@ -519,6 +523,7 @@ impl Worker {
         admitted: Admitted,
     ) {
         state.stats.connections += 1;
+        self.server.reports.note_arrived(self.number);
         let client = self.server.client_of(stream, admitted, self.now);
         self.make_counts(state);
         let token = state.add_client(Box::new(client));
@@ -565,6 +570,9 @@ impl Worker {
         token: u64,
     ) -> Option<Box<Client>> {
         let mut client = state.remove(token)?;
+        if !client.gone {
+            self.server.reports.note_left(self.number);
+        }
         self.reactor.deregister(&client.stream);
         if let Some(waiter) = &client.waiting {
             self.timers.cancel(waiter, token);

@@ -13,6 +13,7 @@ use rustix::process::Pid;
 
 use crate::blocking::Waiter;
 use crate::client::{Admitted, Client};
+use crate::observe::reports::Lent;
 use crate::pubsub::Message;
 use crate::worker::WorkerState;
 
@@ -52,10 +53,20 @@ impl WorkerMessage {
     }
 }
 
+/// A worker's state while a stand-in has it. The worker's own lock stays with the script's thread.
+pub struct StandInState {
+    /// The state, which the stand-in locks for each loop turn.
+    pub state: Mutex<WorkerState>,
+    /// The script's connection and counters, as they were when the stand-in started.
+    pub lent: Lent,
+}
+
 /// One worker, as others see it.
 pub struct WorkerHandle {
     /// The worker's state; the lock order in ARCHITECTURE.md says who may lock it when.
     pub state: Mutex<WorkerState>,
+    /// The stand-ins of the worker, for readers of metrics. The last one has the state.
+    pub stand_ins: Mutex<Vec<Arc<StandInState>>>,
     /// Messages to the worker.
     pub mailbox: Mailbox<WorkerMessage>,
     /// The number of its thread, once that runs.
@@ -79,6 +90,7 @@ impl WorkerHandle {
     pub fn new(mailbox: Mailbox<WorkerMessage>) -> WorkerHandle {
         WorkerHandle {
             state: Mutex::default(),
+            stand_ins: Mutex::default(),
             mailbox,
             thread: OnceLock::new(),
             messages: AtomicUsize::new(0),

@@ -18,6 +18,7 @@ mod failover;
 mod first_steps;
 mod harness;
 mod manual;
+mod metrics;
 mod migrate;
 mod mixed;
 mod order;

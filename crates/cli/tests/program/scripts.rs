@@ -10,11 +10,11 @@ use larder_testing::checks_timing;
 const BUSY: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
 
-fn send(client: &mut Client, text: &str) {
+pub fn send(client: &mut Client, text: &str) {
     client.0.get_mut().write_all(text.as_bytes()).unwrap();
 }
 
-fn reply(client: &mut Client) -> String {
+pub fn reply(client: &mut Client) -> String {
     let mut texts = Vec::new();
     client.reply(&mut texts);
     texts.join(" ")
@@ -22,7 +22,9 @@ fn reply(client: &mut Client) -> String {
 
 /// Asks until the script is slow enough to be told of, on whichever worker it runs.
 fn wait_for_busy(server: &Server) {
-    crate::harness::until("the server is busy", || server.ask("INFO")[0].starts_with("BUSY"));
+    crate::harness::until("the server is busy", || {
+        server.ask("CLIENT LIST")[0].starts_with("BUSY")
+    });
 }
 
 #[test]

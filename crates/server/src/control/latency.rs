@@ -4,7 +4,7 @@ use larder_commands::{Args, Command, CommandError, Flags, Group};
 
 use super::{ControlCommand, Session, named};
 use crate::latency::Event;
-use crate::observe::snapshot::Snapshot;
+use crate::observe;
 
 const BASE: Command = Command { since: "2.8.13", ..Command::control(Group::Server) };
 const DELAYS: Command = Command {
@@ -14,7 +14,7 @@ const DELAYS: Command = Command {
 };
 
 /// The row.
-pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
+pub const COMMANDS: &[ControlCommand] = &[ControlCommand::reading_metrics(
     Command {
         name: "latency",
         arity: -2,
@@ -133,7 +133,7 @@ fn latest(session: &mut Session<'_, '_, '_>) {
 
 /// Calls and microseconds of the named commands, or of all that ran; a command stands for its subcommands.
 fn histogram(session: &mut Session<'_, '_, '_>, args: Args<'_>) {
-    let snapshot = Snapshot::take(session, true);
+    let snapshot = observe::snapshot(session);
     if !snapshot.options.latency_tracking {
         session.reply().map(0);
         return;
@@ -153,7 +153,7 @@ fn histogram(session: &mut Session<'_, '_, '_>, args: Args<'_>) {
     }
     let found: Vec<_> = chosen
         .into_iter()
-        .filter_map(|(name, number)| Some((name, snapshot.commands.get(*number)?)))
+        .filter_map(|(name, number)| Some((name, snapshot.commands().get(*number)?)))
         .filter(|(_, one)| one.calls > 0)
         .collect();
     let mut reply = session.reply();

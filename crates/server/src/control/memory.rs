@@ -3,15 +3,16 @@
 use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 
 use super::{ControlCommand, Session, named};
+use crate::observe;
 use crate::observe::memory::{beyond_backlog, kept_for_replicas};
-use crate::observe::metrics::unwritten;
+use crate::observe::persistence::unwritten;
 use crate::observe::snapshot::{Memory, Snapshot, TABLE_BYTES_PER_KEY, percent, ratio};
 
 const BASE: Command =
     Command { since: "4.0.0", summary: "Asks about memory.", ..Command::control(Group::Server) };
 
 /// The row.
-pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
+pub const COMMANDS: &[ControlCommand] = &[ControlCommand::reading_metrics(
     Command {
         name: "memory",
         arity: -2,
@@ -73,7 +74,7 @@ fn memory(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
     match named(args, MEMORY) {
         "usage" => return usage(session, args),
         "doctor" => {
-            let text = diagnosis(&Snapshot::take(session, false));
+            let text = diagnosis(&observe::snapshot(session));
             session.reply().verbatim(text.as_bytes());
         }
         "malloc-stats" => {
@@ -98,7 +99,7 @@ enum Figure {
 }
 
 fn stats(session: &mut Session<'_, '_, '_>) {
-    let snapshot = Snapshot::take(session, false);
+    let snapshot = observe::snapshot(session);
     let memory = &snapshot.memory;
     let Memory { used, peak, startup, overhead, .. } = *memory;
     let resident = *memory.resident;
@@ -121,7 +122,7 @@ fn stats(session: &mut Session<'_, '_, '_>) {
     for nothing in ["lua.caches", "functions.caches"] {
         add(nothing, Figure::Bytes(0));
     }
-    for (number, keys, _) in &snapshot.databases {
+    for (larder_store::DbIndex(number), keys, _) in &snapshot.databases {
         // Deadlines lie beside the addresses of their records, in the same table.
         add(&format!("db.{number}"), Figure::Tables(keys * TABLE_BYTES_PER_KEY, 0));
     }

@@ -119,17 +119,19 @@ pub struct ControlCommand {
     pub run: ControlFn,
     /// Whether a request needs the exclusive section.
     pub exclusive: fn(Args<'_>) -> bool,
+    /// Whether a request reads metrics, so that the reports of the workers must be collected first.
+    pub reads_metrics: fn(Args<'_>) -> bool,
 }
 
 impl ControlCommand {
     /// One that runs on its own worker alone.
     pub const fn new(command: Command, run: ControlFn) -> ControlCommand {
-        ControlCommand { command, run, exclusive: |_| false }
+        ControlCommand { command, run, exclusive: |_| false, reads_metrics: |_| false }
     }
 
     /// One that runs in the exclusive section.
     pub const fn exclusive(command: Command, run: ControlFn) -> ControlCommand {
-        ControlCommand { command, run, exclusive: |_| true }
+        ControlCommand { command, run, exclusive: |_| true, reads_metrics: |_| false }
     }
 
     /// One of which only some requests run in the exclusive section.
@@ -138,7 +140,16 @@ impl ControlCommand {
         run: ControlFn,
         exclusive: fn(Args<'_>) -> bool,
     ) -> ControlCommand {
-        ControlCommand { command, run, exclusive }
+        ControlCommand { command, run, exclusive, reads_metrics: |_| false }
+    }
+
+    /// One of which some or all requests read metrics.
+    pub const fn reading_metrics(
+        command: Command,
+        run: ControlFn,
+        reads_metrics: fn(Args<'_>) -> bool,
+    ) -> ControlCommand {
+        ControlCommand { command, run, exclusive: |_| false, reads_metrics }
     }
 }
 

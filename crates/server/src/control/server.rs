@@ -12,8 +12,7 @@ use crate::databases;
 use crate::dispatch;
 use crate::durability::record;
 use crate::durability::save::{self, SaveError};
-use crate::observe::info;
-use crate::observe::snapshot::Snapshot;
+use crate::observe::{self, info};
 use crate::shutdown::{self, ShutdownOptions};
 
 use crate::config::REDIS_VERSION;
@@ -105,7 +104,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             Ok(())
         },
     ),
-    ControlCommand::exclusive(
+    ControlCommand::reading_metrics(
         Command {
             name: "info",
             tips: &[
@@ -121,6 +120,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             ..BASE
         },
         info,
+        |_| true,
     ),
     ControlCommand::sometimes_exclusive(
         Command {
@@ -264,7 +264,7 @@ fn shutdown(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
 }
 
 fn info(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let text = info::text(&Snapshot::take(session, info::wants_commands(args)), args);
+    let text = info::text(&observe::snapshot(session), args);
     session.reply().verbatim(text.as_bytes());
     Ok(())
 }

@@ -10,7 +10,7 @@ const TOP: u32 = 25;
 const COUNTERS: usize = 16 + (TOP as usize - 3) * PARTS as usize;
 
 /// Microseconds of calls.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram {
     counts: [u64; COUNTERS],
 }

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::observe::info::Metric;
-use crate::observe::info::Value::{self, Count, Decimal, Percent, Signed, Size, Word};
+use crate::observe::metric::Metric;
+use crate::observe::metric::Unit::{Bytes, Flag, Number, Percentage, Ratio};
+use crate::observe::metric::Value::{self, Count, Decimal, Percent, Signed, Size, Word};
 use crate::observe::snapshot::{Snapshot, percent, ratio};
 
 const fn of(count: usize) -> Value {
@@ -33,162 +34,212 @@ fn function_interpreters(s: &Snapshot<'_>) -> usize {
 
 /// Where memory is.
 pub const MEMORY: &[Metric] = &[
-    Metric::gauge("used_memory", "Bytes allocated.", |s| of(s.memory.used)),
-    Metric::gauge("used_memory_human", "The same, for people.", |s| Value::size(s.memory.used)),
-    Metric::gauge("used_memory_rss", "Bytes in physical memory.", |s| of(*s.memory.resident)),
-    Metric::gauge("used_memory_rss_human", "The same, for people.", |s| {
+    Metric::gauge("used_memory", Bytes, "Bytes allocated.", |s| of(s.memory.used)),
+    Metric::text("used_memory_human", "used_memory, formatted for people.", |s| {
+        Value::size(s.memory.used)
+    }),
+    Metric::gauge("used_memory_rss", Bytes, "Bytes in physical memory.", |s| {
+        of(*s.memory.resident)
+    }),
+    Metric::text("used_memory_rss_human", "used_memory_rss, formatted for people.", |s| {
         Value::size(*s.memory.resident)
     }),
-    Metric::gauge("used_memory_peak", "The most that was allocated.", |s| of(s.memory.peak)),
-    Metric::gauge("used_memory_peak_human", "The same, for people.", |s| {
+    Metric::gauge("used_memory_peak", Bytes, "The most that was allocated.", |s| of(s.memory.peak)),
+    Metric::text("used_memory_peak_human", "used_memory_peak, formatted for people.", |s| {
         Value::size(s.memory.peak)
     }),
-    Metric::gauge("used_memory_peak_perc", "What is allocated now, as a share of that.", |s| {
-        Percent(percent(s.memory.used, s.memory.peak))
-    }),
+    Metric::gauge(
+        "used_memory_peak_perc",
+        Percentage,
+        "used_memory as a share of used_memory_peak.",
+        |s| Percent(percent(s.memory.used, s.memory.peak)),
+    ),
     Metric::gauge(
         "used_memory_overhead",
+        Bytes,
         "Bytes that are not data: the start, tables, connections.",
         |s| of(s.memory.overhead),
     ),
     Metric::gauge(
         "used_memory_startup",
+        Bytes,
         "Bytes allocated when the server had just started.",
         |s| of(s.memory.startup),
     ),
-    Metric::gauge("used_memory_dataset", "Bytes that are data.", |s| of(s.memory.dataset())),
+    Metric::gauge("used_memory_dataset", Bytes, "Bytes that are data.", |s| of(s.memory.dataset())),
     Metric::gauge(
         "used_memory_dataset_perc",
-        "Their share of what was allocated since the start.",
+        Percentage,
+        "The share of data in the memory allocated since the start.",
         |s| Percent(s.memory.dataset_percent()),
     ),
-    Metric::gauge("allocator_allocated", "Bytes handed out, as the allocator counts.", |s| {
-        of(s.memory.allocator.allocated)
-    }),
-    Metric::gauge("allocator_active", "Bytes in pages that hold something.", |s| {
+    Metric::gauge(
+        "allocator_allocated",
+        Bytes,
+        "Bytes handed out, as the allocator counts.",
+        |s| of(s.memory.allocator.allocated),
+    ),
+    Metric::gauge("allocator_active", Bytes, "Bytes in pages that hold something.", |s| {
         of(s.memory.allocator.active)
     }),
-    Metric::gauge("allocator_resident", "Bytes of the allocator in physical memory.", |s| {
+    Metric::gauge("allocator_resident", Bytes, "Bytes of the allocator in physical memory.", |s| {
         of(s.memory.allocator.resident)
     }),
-    Metric::gauge("allocator_muzzy", "Bytes in pages that the system may take.", |s| {
+    Metric::gauge("allocator_muzzy", Bytes, "Bytes in pages that the system may take.", |s| {
         of(s.memory.allocator.muzzy)
     }),
-    Metric::gauge("total_system_memory", "Memory of the machine.", |s| of(*s.memory.machine)),
-    Metric::gauge("total_system_memory_human", "The same, for people.", |s| {
+    Metric::gauge("total_system_memory", Bytes, "Memory of the machine.", |s| {
+        of(*s.memory.machine)
+    }),
+    Metric::text("total_system_memory_human", "total_system_memory, formatted for people.", |s| {
         Value::size(*s.memory.machine)
     }),
     Metric::gauge(
         "used_memory_lua",
+        Bytes,
         "Bytes of used_memory that interpreters keep for scripts.",
         |s| of(script_interpreters(s)),
     ),
-    Metric::gauge("used_memory_vm_eval", "The same.", |s| of(script_interpreters(s))),
-    Metric::gauge("used_memory_lua_human", "The same, for people.", |s| {
+    Metric::gauge(
+        "used_memory_vm_eval",
+        Bytes,
+        "Bytes of used_memory that interpreters keep for scripts.",
+        |s| of(script_interpreters(s)),
+    ),
+    Metric::text("used_memory_lua_human", "used_memory_lua, formatted for people.", |s| {
         Value::size(script_interpreters(s))
     }),
-    Metric::gauge("used_memory_scripts_eval", "Bytes of scripts that clients sent.", |s| {
+    Metric::gauge("used_memory_scripts_eval", Bytes, "Bytes of scripts that clients sent.", |s| {
         of(s.server.scripts.known.statistics().source_bytes)
     }),
-    Metric::gauge("number_of_cached_scripts", "Scripts that clients sent.", |s| {
+    Metric::gauge("number_of_cached_scripts", Number, "Scripts that clients sent.", |s| {
         of(s.server.scripts.known.statistics().scripts)
     }),
-    Metric::gauge("number_of_functions", "Functions in libraries.", |s| {
+    Metric::gauge("number_of_functions", Number, "Functions in libraries.", |s| {
         of(s.server.functions.read(larder_script::Functions::counts).1)
     }),
-    Metric::gauge("number_of_libraries", "Libraries of functions.", |s| {
+    Metric::gauge("number_of_libraries", Number, "Libraries of functions.", |s| {
         of(s.server.functions.read(larder_script::Functions::counts).0)
     }),
     Metric::gauge(
         "used_memory_vm_functions",
+        Bytes,
         "Bytes of used_memory that interpreters keep for functions.",
         |s| of(function_interpreters(s)),
     ),
-    Metric::gauge("used_memory_vm_total", "Bytes that interpreters keep in all.", |s| {
+    Metric::gauge("used_memory_vm_total", Bytes, "Bytes that interpreters keep in all.", |s| {
         of(script_interpreters(s) + function_interpreters(s))
     }),
-    Metric::gauge("used_memory_vm_total_human", "The same, for people.", |s| {
-        Value::size(script_interpreters(s) + function_interpreters(s))
+    Metric::text(
+        "used_memory_vm_total_human",
+        "used_memory_vm_total, formatted for people.",
+        |s| Value::size(script_interpreters(s) + function_interpreters(s)),
+    ),
+    Metric::gauge("used_memory_functions", Bytes, "Bytes of functions.", |s| of(function_bytes(s))),
+    Metric::gauge("used_memory_scripts", Bytes, "Bytes of scripts and functions.", |s| {
+        of(code_bytes(s))
     }),
-    Metric::gauge("used_memory_functions", "Bytes of functions.", |s| of(function_bytes(s))),
-    Metric::gauge("used_memory_scripts", "Bytes of scripts and functions.", |s| of(code_bytes(s))),
-    Metric::gauge("used_memory_scripts_human", "The same, for people.", |s| {
+    Metric::text("used_memory_scripts_human", "used_memory_scripts, formatted for people.", |s| {
         Value::size(code_bytes(s))
     }),
-    Metric::gauge("maxmemory", "The limit; 0 = none.", |s| Count(s.options.maxmemory)),
-    Metric::gauge("maxmemory_human", "The same, for people.", |s| Size(s.options.maxmemory)),
-    Metric::fact("maxmemory_policy", "What goes first at the limit.", |s| {
+    Metric::gauge("maxmemory", Bytes, "The memory limit; 0 if there is none.", |s| {
+        Count(s.options.maxmemory)
+    }),
+    Metric::text("maxmemory_human", "maxmemory, formatted for people.", |s| {
+        Size(s.options.maxmemory)
+    }),
+    Metric::text("maxmemory_policy", "The eviction policy.", |s| {
         Word(s.options.maxmemory_policy.name())
     }),
     Metric::gauge(
         "allocator_frag_ratio",
+        Ratio,
         "Pages that hold something, by what was handed out.",
         |s| Decimal(ratio(s.memory.allocator.active, s.memory.allocator.allocated), 2),
     ),
-    Metric::gauge("allocator_frag_bytes", "Their difference.", |s| {
-        difference(s.memory.allocator.active, s.memory.allocator.allocated)
-    }),
+    Metric::gauge(
+        "allocator_frag_bytes",
+        Bytes,
+        "allocator_active minus allocator_allocated.",
+        |s| difference(s.memory.allocator.active, s.memory.allocator.allocated),
+    ),
     Metric::gauge(
         "allocator_rss_ratio",
+        Ratio,
         "Physical memory of the allocator, by pages that hold something.",
         |s| Decimal(ratio(s.memory.allocator.resident, s.memory.allocator.active), 2),
     ),
-    Metric::gauge("allocator_rss_bytes", "Their difference.", |s| {
-        difference(s.memory.allocator.resident, s.memory.allocator.active)
-    }),
+    Metric::gauge(
+        "allocator_rss_bytes",
+        Bytes,
+        "allocator_resident minus allocator_active.",
+        |s| difference(s.memory.allocator.resident, s.memory.allocator.active),
+    ),
     Metric::gauge(
         "rss_overhead_ratio",
+        Ratio,
         "Physical memory of the process, by that of the allocator.",
         |s| Decimal(ratio(*s.memory.resident, s.memory.allocator.resident), 2),
     ),
-    Metric::gauge("rss_overhead_bytes", "Their difference.", |s| {
+    Metric::gauge("rss_overhead_bytes", Bytes, "used_memory_rss minus allocator_resident.", |s| {
         difference(*s.memory.resident, s.memory.allocator.resident)
     }),
-    Metric::gauge("mem_fragmentation_ratio", "Physical memory, by what is allocated.", |s| {
-        Decimal(ratio(*s.memory.resident, s.memory.used), 2)
-    }),
-    Metric::gauge("mem_fragmentation_bytes", "Their difference.", |s| {
+    Metric::gauge(
+        "mem_fragmentation_ratio",
+        Ratio,
+        "Physical memory, by what is allocated.",
+        |s| Decimal(ratio(*s.memory.resident, s.memory.used), 2),
+    ),
+    Metric::gauge("mem_fragmentation_bytes", Bytes, "used_memory_rss minus used_memory.", |s| {
         difference(*s.memory.resident, s.memory.used)
     }),
     Metric::gauge(
         "mem_not_counted_for_evict",
+        Bytes,
         "Bytes that the limit does not count: what replicas and the log have yet to take, the list of changed keys, and what is there only for a save or a replica's copy that runs: what changed or went, and what is on its way.",
         |s| of(s.server.uncounted()),
     ),
-    Metric::gauge("mem_replication_backlog", "Bytes of history kept for replicas.", |s| {
+    Metric::gauge("mem_replication_backlog", Bytes, "Bytes of history kept for replicas.", |s| {
         of(kept_for_replicas(s).min(s.options.repl_backlog_size))
     }),
     Metric::gauge(
         "mem_total_replication_buffers",
-        "The same, and what replicas that lag behind have yet to be sent: once for all.",
+        Bytes,
+        "Bytes of the backlog and of the data that lagging replicas still need.",
         |s| of(kept_for_replicas(s)),
     ),
-    Metric::gauge("mem_clients_slaves", "What is kept for replicas that lag behind alone.", |s| {
-        match s.server.replication.replicas.is_empty() {
+    Metric::gauge(
+        "mem_clients_slaves",
+        Bytes,
+        "What is kept for replicas that lag behind alone.",
+        |s| match s.server.replication.replicas.is_empty() {
             true => Count(0),
             false => of(beyond_backlog(s)),
-        }
-    }),
-    Metric::gauge("mem_clients_normal", "Bytes of connections of clients.", |s| {
+        },
+    ),
+    Metric::gauge("mem_clients_normal", Bytes, "Bytes of connections of clients.", |s| {
         of(s.clients.bytes)
     }),
-    Metric::gauge("mem_cluster_links", "Bytes of connections of a cluster.", |s| {
+    Metric::gauge("mem_cluster_links", Bytes, "Bytes of connections of a cluster.", |s| {
         of(s.server.cluster.link_bytes())
     }),
-    Metric::gauge("mem_aof_buffer", "Bytes that wait to be written to a log.", |s| {
-        Count(super::metrics::unwritten(s))
+    Metric::gauge("mem_aof_buffer", Bytes, "Bytes that wait to be written to a log.", |s| {
+        Count(super::persistence::unwritten(s))
     }),
-    Metric::fact("mem_allocator", "The allocator.", |s| Word(s.server.memory.allocator)),
+    Metric::text("mem_allocator", "The allocator.", |s| Word(s.server.memory.allocator)),
     Metric::gauge(
         "mem_overhead_db_hashtable_rehashing",
+        Bytes,
         "Bytes of tables that are being replaced; ours grow in place.",
         |_| Count(0),
     ),
-    Metric::gauge("active_defrag_running", "Whether data is being moved together.", |_| Count(0)),
-    Metric::gauge("lazyfree_pending_objects", "Values that wait to be freed.", |s| {
+    Metric::gauge("active_defrag_running", Flag, "Whether data is being moved together.", |_| {
+        Count(0)
+    }),
+    Metric::gauge("lazyfree_pending_objects", Number, "Values that wait to be freed.", |s| {
         of(s.server.background.waiting())
     }),
-    Metric::counter("lazyfreed_objects", "Values freed in the background.", |s| {
+    Metric::counter("lazyfreed_objects", Number, "Values freed in the background.", |s| {
         Count(s.server.background.freed())
     }),
 ];

@@ -1,22 +1,36 @@
-//! What the server knows about itself: figures, how they are gathered, and how they are named. It changes
-//! nothing but to set counts back.
+//! Metrics: typed rows with labels that any thread can read without stopping the workers.
+//!
+//! Workers count in their own states. `collect` copies those figures into `reports`, and a `snapshot` sums the reports.
+//! The rows that `sections` lists turn a snapshot into samples (`metric`), and `info` is one way to print them.
 
+pub mod collect;
 pub mod histogram;
 pub mod info;
 pub mod lists;
 pub mod memory;
+pub mod metric;
 pub mod metrics;
 mod paused;
+pub mod persistence;
 pub mod recent_rates;
+pub mod replication;
+pub mod replication_status;
+pub mod reports;
+pub mod sections;
 pub mod snapshot;
 pub mod snapshot_memory;
+#[cfg(test)]
+mod tests;
 pub mod turns;
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::control::Session;
+use crate::observe::collect::Scope;
 use crate::observe::recent_rates::Activity;
+use crate::observe::reports::Lent;
+use crate::observe::snapshot::Snapshot;
 use crate::server::Server;
 use crate::stats::CommandStats;
 
@@ -51,7 +65,21 @@ impl Server {
         let commands = applier_state.stats.commands;
         let counts = Activity { commands, received, sent, ..Activity::default() };
         applier_state.recent_rates.beat(Instant::now(), counts, [0; 2]);
+        self.report(self.applier_number(), &applier_state, Scope::Counters);
     }
+}
+
+/// The snapshot for a command that reads metrics. Its worker has collected the reports, unless the command is part of a
+/// transaction or script in the exclusive section.
+pub fn snapshot<'w>(session: &Session<'_, 'w, '_>) -> Snapshot<'w> {
+    report_if_exclusive(session);
+    Snapshot::of_reports(session.runner.server, session.runner.now)
+}
+
+fn report_if_exclusive(session: &Session<'_, '_, '_>) {
+    let (Some(states), runner) = (&session.others, &session.runner) else { return };
+    let lent = Lent::new(session.client, runner.stats, runner.commands);
+    runner.server.report_all(states, Some((runner.worker, &lent)));
 }
 
 /// CONFIG RESETSTAT: counts begin anew; what is there now stays.
@@ -72,4 +100,5 @@ pub fn reset(session: &mut Session<'_, '_, '_>) {
         state.commands.fill(CommandStats::default());
         state.recent_rates.reset();
     }
+    report_if_exclusive(session);
 }

@@ -82,6 +82,11 @@ impl RecentRates {
         }
     }
 
+    /// Whether the last beat was one of every ten, which is about one a second.
+    pub fn is_tenth_beat(&self) -> bool {
+        self.beats.is_multiple_of(10)
+    }
+
     /// The rates of the recent past.
     pub fn rates(&self) -> Activity {
         let none = Activity::default();

@@ -1,21 +1,22 @@
-//! All figures of one moment, gathered in the exclusive section. What they are called is written
-//! elsewhere.
+//! The figures from which metrics are read. Any thread can take a snapshot; it needs neither a session nor the exclusive
+//! section.
 
 use std::cell::{LazyCell, OnceCell};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use larder_base::time::Millis;
 use larder_store::DbIndex;
 
-use crate::client::Client;
 use crate::config::{Config, machine};
-use crate::control::Session;
 use crate::observe::recent_rates::Activity;
-use crate::server::{AllocatorFigures, Server};
-use crate::stats::{CommandStats, Stats};
+use crate::observe::replication_status::ReplicationStatus;
+use crate::observe::reports::{Clients, Totals, UsedCommands};
+use crate::server::{AllocatorFigures, Server, now};
+use crate::stats::Stats;
 
-/// See the head of this file.
+/// The figures of one read. Expensive figures are fetched when a metric first asks for them.
 pub struct Snapshot<'s> {
     /// The server, for what needs no gathering.
     pub server: &'s Server,
@@ -35,36 +36,15 @@ pub struct Snapshot<'s> {
     pub replication_sent: u64,
     /// The longest turn of a worker's event loop in nanoseconds, and the most commands of one.
     pub largest_turn: [u64; 2],
-    /// Statistics of all workers by command, if they were wanted.
-    pub commands: Vec<CommandStats>,
+    commands: OnceCell<UsedCommands>,
+    replication: OnceCell<ReplicationStatus>,
     /// Connections.
     pub clients: Clients,
     /// Memory.
     pub memory: Memory,
     cpu: OnceCell<Cpu>,
     /// Per database: its number, keys, and keys with a deadline; empty ones are left out.
-    pub databases: Vec<(usize, usize, usize)>,
-}
-
-/// What connections are and do.
-#[derive(Debug, Default)]
-pub struct Clients {
-    /// All.
-    pub connected: usize,
-    /// Waiting for keys, or held by a pause.
-    pub blocked: usize,
-    /// Of these, with a limit of time.
-    pub with_timeout: usize,
-    /// Subscribed.
-    pub pubsub: usize,
-    /// With watched keys.
-    pub watching: usize,
-    /// Watching with MONITOR.
-    pub monitors: usize,
-    /// Bytes that their buffers and records hold.
-    pub bytes: usize,
-    /// The largest input and output buffers of the last seconds.
-    pub largest: [usize; 2],
+    pub databases: Vec<(DbIndex, usize, usize)>,
 }
 
 /// Where memory is.
@@ -127,52 +107,33 @@ pub fn ratio(a: usize, b: usize) -> f64 {
 pub const TABLE_BYTES_PER_KEY: usize = 15;
 
 impl<'s> Snapshot<'s> {
-    /// Gathers everything; statistics by command only `with_commands`, since all wait while their histograms are
-    /// added up. Complete only in the exclusive section.
-    pub fn take<'w: 's>(session: &Session<'_, 'w, '_>, with_commands: bool) -> Snapshot<'s> {
-        let server = session.runner.server;
-        // What nobody needs any more is not shown as used.
+    /// Collects the figures of all workers, and waits briefly for those in the middle of a loop turn. A worker that stays
+    /// busy contributes its last report. The caller must hold no worker's state.
+    pub fn take(server: &'s Server) -> Snapshot<'s> {
+        let asked = Instant::now();
+        while !server.try_collect(asked) {}
+        Snapshot::of_reports(server, now())
+    }
+
+    /// Uses the reports as they are, for a caller that has just renewed them.
+    pub fn of_reports(server: &'s Server, now: Millis) -> Snapshot<'s> {
+        // Memory that no reader of the journal needs any more is not shown as used.
         server.journal.trim();
-        // Before anything is gathered: what that takes is gone again when the caller reads of it.
+        // The snapshot's own allocations are gone when its reader sees the figure.
         let used = server.note_memory();
-        let mut stats = *session.runner.stats;
-        let commands = if with_commands { commands(session) } else { Vec::new() };
-        let mut rates = Activity::default();
-        let mut largest_turn = [0; 2];
-        let mut clients = Clients::default();
-        clients.count(session.client);
-        for state in session.others.iter().flat_map(|others| others.iter()) {
-            stats.add(&state.stats);
-            let present =
-                state.clients.iter().filter_map(|client_slot| client_slot.client.as_deref());
-            present.filter(|client| !client.gone).for_each(|client| clients.count(client));
-            rates = rates.join(state.recent_rates.rates(), |sum, one| sum + one);
-            let turn = [state.recent_rates.turn_nanos_max, state.recent_rates.turn_commands_max];
-            for (most, one) in largest_turn.iter_mut().zip(turn) {
-                *most = (*most).max(one);
-            }
-            for (most, one) in clients.largest.iter_mut().zip(state.recent_rates.largest()) {
-                *most = (*most).max(one);
-            }
-        }
-        // The applier's state is the last.
-        let applier_state = session.others.iter().find_map(|others| others.last());
-        let replicated = applier_state
-            .map_or(Activity::default(), |applier_state| applier_state.recent_rates.rates());
-        let databases: Vec<_> = (0..server.keyspace.databases())
-            .map(|number| (number, DbIndex(u8::try_from(number).unwrap_or(0))))
-            .map(|(number, db)| {
-                let (keys, volatile) = server.keyspace.visible_len(db);
-                (number, keys, volatile)
+        let (totals, replicated) = server.reports.totals(server.applier_number());
+        let Totals { stats, clients, rates, largest_turn } = totals;
+        let databases: Vec<_> = (0..=u8::MAX)
+            .take(server.keyspace.databases())
+            .map(|number| {
+                let (keys, volatile) = server.keyspace.visible_len(DbIndex(number));
+                (DbIndex(number), keys, volatile)
             })
             .filter(|(_, keys, _)| *keys > 0)
             .collect();
-        let memory = memory(server, used, &databases, clients.bytes);
-        let options = server.config();
-        let now = session.runner.now;
         Snapshot {
             server,
-            options,
+            options: server.config(),
             now,
             stats,
             rates,
@@ -180,16 +141,26 @@ impl<'s> Snapshot<'s> {
             replication_received: server.replication.counts.received.load(Ordering::Relaxed),
             replication_sent: server.replication.counts.sent.load(Ordering::Relaxed),
             largest_turn,
-            commands,
+            commands: OnceCell::new(),
+            replication: OnceCell::new(),
             clients,
-            memory,
+            memory: memory(server, used, &databases, clients.bytes),
             cpu: OnceCell::new(),
             databases,
         }
     }
 
-    /// Seconds of processor time. It, and what memory says of process and machine, is read from files of the system, and so only
-    /// where somebody wants to know: all workers wait meanwhile.
+    /// Statistics by command, summed over all workers.
+    pub fn commands(&self) -> &UsedCommands {
+        self.commands.get_or_init(|| self.server.reports.commands())
+    }
+
+    /// The state of replication.
+    pub fn replication(&self) -> &ReplicationStatus {
+        self.replication.get_or_init(|| ReplicationStatus::of(self.server, self.now))
+    }
+
+    /// Seconds of processor time, from the files of the system.
     pub fn cpu(&self) -> &Cpu {
         self.cpu.get_or_init(|| cpu(self.server))
     }
@@ -205,37 +176,10 @@ impl<'s> Snapshot<'s> {
     }
 }
 
-impl Clients {
-    fn count(&mut self, client: &Client) {
-        self.connected += 1;
-        self.blocked += usize::from(client.is_blocked());
-        if let Some(waiter) = &client.waiting {
-            self.with_timeout += usize::from(waiter.deadline.is_some());
-        }
-        self.pubsub += usize::from(client.subscription_count() > 0);
-        self.watching += usize::from(!client.watched.is_empty());
-        self.monitors += usize::from(client.monitor);
-        self.bytes += client.memory();
-        let [input, output] = &mut self.largest;
-        *input = (*input).max(client.input.len());
-        *output = (*output).max(client.out.len());
-    }
-}
-
-fn commands(session: &Session<'_, '_, '_>) -> Vec<CommandStats> {
-    let mut sums = session.runner.commands.clone();
-    for state in session.others.iter().flat_map(|others| others.iter()) {
-        for (sum, one) in sums.iter_mut().zip(&state.commands) {
-            sum.add(one);
-        }
-    }
-    sums
-}
-
 fn memory(
     server: &Server,
     used: usize,
-    databases: &[(usize, usize, usize)],
+    databases: &[(DbIndex, usize, usize)],
     clients: usize,
 ) -> Memory {
     let peak = server.memory_marks.peak.load(Ordering::Relaxed);

@@ -236,9 +236,12 @@ impl Worker {
                     ) => {}
             Verdict::NeedsExclusive
                 if answer_beside_script(&self.server, self.number, &mut client, token, args) => {}
-            Verdict::NeedsExclusive => {
+            Verdict::NeedsExclusive | Verdict::NeedsReports => {
                 let ran;
-                (client, ran) = self.run_exclusive(state, client, token, (args, batch))?;
+                (client, ran) = match verdict == Verdict::NeedsExclusive {
+                    true => self.run_exclusive(state, client, token, (args, batch))?,
+                    false => self.run_with_reports(state, client, token, (args, batch))?,
+                };
                 if !ran {
                     return Some((client, false));
                 }

@@ -245,6 +245,8 @@ impl Worker {
             for (token, to) in moves.drain(rest..) {
                 self.move_one(states, token, to);
             }
+            // Reports from before and after a move would count a connection twice or not at all.
+            server.report_all(states, None);
         });
         self.placement.moves = moves;
         self.note_exclusive(moved.is_some());

@@ -16,9 +16,10 @@ use super::{ClientSlot, HEAVY_MAX, Worker, WorkerState};
 use crate::client::Client;
 use crate::clock::Ticks;
 use crate::dispatch::{CommandRunner, Neighbours, Verdict};
+use crate::observe::reports::Lent;
 use crate::server::Server;
-use crate::stats::Stats;
-use crate::worker_messages::WorkerMessage;
+use crate::stats::{CommandStats, Stats};
+use crate::worker_messages::{StandInState, WorkerMessage};
 
 /// A stand-in may come to a long script itself. The one after so many holds the worker's connections up.
 const STAND_INS_MAX: usize = 4;
@@ -62,7 +63,7 @@ struct Post<'w> {
 
 impl Post<'_> {
     /// The stand-in's thread.
-    fn serve(&self) {
+    fn serve(&self, lent: Lent) {
         let (worker, state) = &mut *self.worker.lock();
         worker.batch = self.batch.behind(self.token);
         worker.make_counts(state);
@@ -73,12 +74,20 @@ impl Post<'_> {
                 worker.again.extend(client.pending.then_some(token));
             }
         }
-        let own = Mutex::new(std::mem::take(*state));
-        if let Err(error) = worker.serve(&own, &self.is_over) {
+        let server = Arc::clone(&worker.server);
+        let Some(handle) = server.workers.get(worker.number) else {
+            unreachable!("a stand-in was started for a worker that does not exist")
+        };
+        let own = Arc::new(StandInState { state: Mutex::new(std::mem::take(*state)), lent });
+        handle.stand_ins.lock().push(Arc::clone(&own));
+        if let Err(error) = worker.serve(&own.state, &self.is_over) {
             crate::log::warning(&format!("The event loop of a worker broke: {error}"));
             worker.server.stop();
         }
-        **state = own.into_inner();
+        // Under the state's lock, so that no reader reports the state without its lent part.
+        let mut last = own.state.lock();
+        handle.stand_ins.lock().pop();
+        **state = std::mem::take(&mut *last);
     }
 }
 
@@ -90,7 +99,7 @@ struct StandIn<'scope, 'env, 'w> {
 }
 
 impl Neighbours for StandIn<'_, '_, '_> {
-    fn call_stand_in(&mut self, client: &Client) {
+    fn call_stand_in(&mut self, client: &Client, stats: &Stats, commands: &[CommandStats]) {
         let post = self.post;
         let (worker, _) = &mut *post.worker.lock();
         // With one worker commands run one after the other, as in Redis.
@@ -98,8 +107,9 @@ impl Neighbours for StandIn<'_, '_, '_> {
             return;
         }
         let thread = thread::Builder::new().name(format!("stand-in-{}", worker.number));
+        let lent = Lent::new(client, stats, commands);
         // Without a thread the connections wait, and are told so in time.
-        let Ok(thread) = thread.spawn_scoped(self.scope, || post.serve()) else { return };
+        let Ok(thread) = thread.spawn_scoped(self.scope, move || post.serve(lent)) else { return };
         self.thread = Some(thread);
         worker.reactor.deregister(&client.stream);
         worker.long_scripts.away.push((post.token, vec![WorkerMessage::Moved(post.token)]));

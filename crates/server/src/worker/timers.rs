@@ -12,6 +12,7 @@ use parking_lot::MutexGuard;
 use super::{Worker, WorkerState, client_slots};
 use crate::blocking::Waiter;
 use crate::dispatch;
+use crate::observe::collect::Scope;
 use crate::observe::recent_rates::Activity;
 use crate::recorder::CommandRecorder;
 use crate::stats::Stats;
@@ -163,6 +164,9 @@ impl Worker {
         let Stats { commands, bytes_in, bytes_out, turns, turn_nanos, .. } = state.stats;
         let counts = Activity { commands, received: bytes_in, sent: bytes_out, turns, turn_nanos };
         state.recent_rates.beat(Instant::now(), counts, buffers);
+        // Readers fall back on this report while the worker is busy.
+        let scope = if state.recent_rates.is_tenth_beat() { Scope::All } else { Scope::Counters };
+        self.server.report(self.number, state, scope);
         if self.number == 0 {
             self.server.evictions.watch(self.server.is_out_of_memory(), Instant::now());
             self.server.note_memory();

@@ -313,7 +313,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let Session { runner, client, .. } = &mut *self.session;
         let limit = *self.limit.get_or_insert_with(|| {
             if let Some(neighbours) = &mut runner.neighbours {
-                neighbours.call_stand_in(client);
+                neighbours.call_stand_in(client, runner.stats, runner.commands);
             }
             unless_zero(runner.server.config().script_time_limit)
         });

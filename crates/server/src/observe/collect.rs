@@ -1,0 +1,105 @@
+//! Brings the reports up to date from the states of the workers and the applier, without the exclusive section.
+//!
+//! A reader locks one state at a time, between two of its loop turns. A state that stays locked keeps the report that its
+//! own thread wrote last.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::MutexGuard;
+
+use crate::observe::reports::{Board, Clients, Lent, Update};
+use crate::server::{Server, now};
+use crate::worker::WorkerState;
+
+/// A read waits this long for a loop turn to end. It does not wait at all for a turn that is older.
+const PATIENCE_MS: u32 = 100;
+/// The longest wait for one lock. A worker that reads serves its other connections between two attempts.
+const ATTEMPT: Duration = Duration::from_millis(1);
+
+/// How much of a report is renewed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Counters and rates.
+    Counters,
+    /// Also the totals over the connections, which takes a look at each of them.
+    All,
+}
+
+fn update(board: &mut Board, number: usize, state: &WorkerState, parts: Parts<'_>) {
+    let WorkerState { stats, commands, recent_rates: rates, .. } = state;
+    let (clients, lent) = parts;
+    board.update(number, &Update { stats, commands, rates, clients, lent });
+}
+
+/// The totals of a state's connections, and the figures that are missing from the state.
+type Parts<'a> = (Option<Clients>, &'a [&'a Lent]);
+
+fn clients_of(state: &WorkerState) -> Clients {
+    let mut clients = Clients::default();
+    let present = state.clients.iter().filter_map(|slot| slot.client.as_deref());
+    present.for_each(|client| clients.count(client));
+    clients
+}
+
+impl Server {
+    /// The number under which the applier reports.
+    pub fn applier_number(&self) -> usize {
+        self.workers.len()
+    }
+
+    /// Renews the report of one worker or of the applier from its locked state.
+    pub fn report(&self, number: usize, state: &WorkerState, scope: Scope) {
+        let clients = (scope == Scope::All).then(|| clients_of(state));
+        let stand_ins = self.workers.get(number).map(|worker| worker.stand_ins.lock().clone());
+        let lent: Vec<&Lent> = stand_ins.iter().flatten().map(|one| &one.lent).collect();
+        self.reports.change(|board| update(board, number, state, (clients, &lent)));
+    }
+
+    /// Renews all reports in one step, in the exclusive section. `running` is the worker whose command has the section.
+    pub fn report_all(
+        &self,
+        states: &[MutexGuard<'_, WorkerState>],
+        running: Option<(usize, &Lent)>,
+    ) {
+        self.reports.change(|board| {
+            for (number, state) in states.iter().enumerate() {
+                let lent = running.filter(|(worker, _)| *worker == number).map(|(_, lent)| lent);
+                update(board, number, state, (Some(clients_of(state)), lent.as_slice()));
+            }
+        });
+    }
+
+    /// Makes one attempt to renew every report that is older than `asked`. Returns false if another attempt is worth
+    /// making. The caller must hold no state.
+    pub fn try_collect(&self, asked: Instant) -> bool {
+        let is_patient = asked.elapsed() < Duration::from_millis(PATIENCE_MS.into());
+        let long_ago = now().saturating_add(-i64::from(PATIENCE_MS));
+        (0..=self.applier_number()).all(|number| {
+            let is_busy = self.workers.get(number).is_some_and(|one| one.is_busy_since(long_ago));
+            let waits = is_patient && !is_busy;
+            self.reports.is_complete_since(number, asked)
+                || self.try_report(number, if waits { ATTEMPT } else { Duration::ZERO })
+                || !waits
+        })
+    }
+
+    /// Renews one report if its state can be locked in time.
+    fn try_report(&self, number: usize, wait: Duration) -> bool {
+        let worker = self.workers.get(number);
+        let latest_stand_in = || worker.and_then(|worker| worker.stand_ins.lock().last().cloned());
+        let stand_in = latest_stand_in();
+        let state = match (&stand_in, worker) {
+            (Some(stand_in), _) => &stand_in.state,
+            (None, Some(worker)) => &worker.state,
+            (None, None) => &self.applier_state,
+        };
+        let Some(state) = state.try_lock_for(wait) else { return false };
+        // A stand-in that has ended meanwhile leaves an empty state behind.
+        let is_current = latest_stand_in().as_deref().map(std::ptr::from_ref)
+            == stand_in.as_deref().map(std::ptr::from_ref);
+        if is_current {
+            self.report(number, &state, Scope::All);
+        }
+        is_current
+    }
+}

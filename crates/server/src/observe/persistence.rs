@@ -1,0 +1,257 @@
+//! The metrics of the section Persistence: one row each.
+
+use larder_engine::restrictions::Restriction;
+
+use crate::durability::aof::Status;
+use crate::durability::progress::Figures;
+use crate::observe::metric::Metric;
+use crate::observe::metric::Unit::{Bytes, Flag, Number, Percentage, Seconds};
+use crate::observe::metric::Value::{self, Absent, Count, Decimal, Signed, Word};
+use crate::observe::snapshot::Snapshot;
+use crate::observe::snapshot_memory::SnapshotMemory;
+
+fn running_save(snapshot: &Snapshot<'_>) -> [usize; 2] {
+    if snapshot.server.saves.is_running() { snapshot.server.saves.progress() } else { [0, 0] }
+}
+
+fn seconds(seconds: Option<u64>) -> Value {
+    Signed(seconds.and_then(|seconds| i64::try_from(seconds).ok()).unwrap_or(-1))
+}
+
+/// A figure that there is only while a log is written.
+fn of_log(snapshot: &Snapshot<'_>, value: impl FnOnce(&Status) -> Value) -> Value {
+    let status = snapshot.server.aof.status();
+    if status.on { value(&status) } else { Absent }
+}
+
+/// A figure that there is only while data is loading.
+fn of_loading(snapshot: &Snapshot<'_>, value: impl FnOnce(&Figures) -> Value) -> Value {
+    let server = snapshot.server;
+    match server.restrictions.has_any([Restriction::Loading, Restriction::LoadingBeside]) {
+        true => value(&server.load_progress.figures()),
+        false => Absent,
+    }
+}
+
+/// Bytes of the journal that the log has not taken.
+pub fn unwritten(snapshot: &Snapshot<'_>) -> u64 {
+    let server = snapshot.server;
+    server.gate.taken().map_or(0, |taken| server.journal.end().since(taken))
+}
+
+/// What is kept on disk.
+pub const PERSISTENCE: &[Metric] = &[
+    Metric::gauge("loading", Flag, "Whether data is loading.", |s| {
+        Value::flag(s.server.restrictions.has(Restriction::Loading))
+    }),
+    Metric::gauge(
+        "async_loading",
+        Flag,
+        "Whether new data is being loaded while the old is served (repl-diskless-load swapdb).",
+        |s| Value::of(usize::from(s.server.restrictions.has(Restriction::LoadingBeside))),
+    ),
+    Metric::gauge("current_cow_peak", Bytes, "Most bytes copied by a save that runs.", |s| {
+        let SnapshotMemory { of_save, of_rewrite } = *s.server.snapshot_memory.lock();
+        Value::of(of_save.current.max(of_rewrite.current))
+    }),
+    Metric::gauge("current_cow_size", Bytes, "Bytes copied by a save that runs.", |s| {
+        Value::of(s.server.keyspace.snapshot_bytes())
+    }),
+    Metric::gauge("current_cow_size_age", Seconds, "The age of current_cow_size.", |_| Count(0)),
+    Metric::gauge("current_fork_perc", Percentage, "Progress of a save that runs.", |s| {
+        let [seen, all] = running_save(s);
+        Decimal(100.0 * seen as f64 / all.max(1) as f64, 2)
+    }),
+    Metric::gauge(
+        "current_save_keys_processed",
+        Number,
+        "Keys written by a save that runs.",
+        |s| {
+            let [seen, _] = running_save(s);
+            Value::of(seen)
+        },
+    ),
+    Metric::gauge(
+        "current_save_keys_total",
+        Number,
+        "Keys that the running save has to write.",
+        |s| {
+            let [_, all] = running_save(s);
+            Value::of(all)
+        },
+    ),
+    Metric::gauge(
+        "rdb_changes_since_last_save",
+        Number,
+        "Modifications since the last save, or the start.",
+        |s| Count(s.stats.dirty.saturating_sub(s.server.saves.last().dirty)),
+    ),
+    Metric::gauge(
+        "rdb_bgsave_in_progress",
+        Flag,
+        "Whether a save or a copy to a replica runs.",
+        |s| Value::flag(s.server.saves.is_running() || s.server.replication.gathering.is_copying()),
+    ),
+    Metric::gauge(
+        "rdb_last_save_time",
+        Seconds,
+        "When the data was saved last; the start, if never.",
+        |s| Signed(s.server.saves.last().at_s),
+    ),
+    Metric::text("rdb_last_bgsave_status", "The result of the last save: ok or err.", |s| {
+        Word(if s.server.saves.last().ok { "ok" } else { "err" })
+    }),
+    Metric::gauge(
+        "rdb_last_bgsave_time_sec",
+        Seconds,
+        "The duration of the last save; -1 if there was none.",
+        |s| seconds(s.server.saves.last().took_s),
+    ),
+    Metric::gauge(
+        "rdb_current_bgsave_time_sec",
+        Seconds,
+        "The duration of the running save; -1 if there is none.",
+        |s| seconds(s.server.saves.last().running_since.map(|since| since.elapsed().as_secs())),
+    ),
+    Metric::counter("rdb_saves", Number, "Saves.", |s| Count(s.server.saves.last().count)),
+    Metric::gauge(
+        "rdb_last_cow_size",
+        Bytes,
+        "Most bytes copied by the last save at a time.",
+        |s| Value::of(s.server.snapshot_memory.lock().of_save.last),
+    ),
+    Metric::gauge(
+        "rdb_last_load_keys_expired",
+        Number,
+        "Keys that were due when the data was loaded.",
+        |s| {
+            let [_, expired] = s.server.saves.loaded();
+            Value::of(expired)
+        },
+    ),
+    Metric::gauge("rdb_last_load_keys_loaded", Number, "Keys loaded at the start.", |s| {
+        let [keys, _] = s.server.saves.loaded();
+        Value::of(keys)
+    }),
+    Metric::gauge("aof_enabled", Flag, "Whether the AOF is on.", |s| {
+        Value::flag(s.server.aof.status().on)
+    }),
+    Metric::gauge("aof_rewrite_in_progress", Flag, "Whether an AOF rewrite is running.", |s| {
+        Value::flag(s.server.aof.is_rewriting(s.server))
+    }),
+    Metric::gauge(
+        "aof_rewrite_scheduled",
+        Flag,
+        "Whether an AOF rewrite waits for a running save.",
+        |s| Value::flag(s.server.aof.status().scheduled && s.server.saves.is_running()),
+    ),
+    Metric::gauge(
+        "aof_last_rewrite_time_sec",
+        Seconds,
+        "The duration of the last AOF rewrite; -1 if there was none.",
+        |s| seconds(s.server.aof.status().last_rewrite_s),
+    ),
+    Metric::gauge(
+        "aof_current_rewrite_time_sec",
+        Seconds,
+        "The duration of the running AOF rewrite; -1 if there is none.",
+        |s| seconds(s.server.aof.status().rewriting.map(|since| since.elapsed().as_secs())),
+    ),
+    Metric::text(
+        "aof_last_bgrewrite_status",
+        "The result of the last AOF rewrite: ok or err.",
+        |s| Word(if s.server.aof.status().last_rewrite_ok { "ok" } else { "err" }),
+    ),
+    Metric::counter("aof_rewrites", Number, "AOF rewrites.", |s| {
+        Count(s.server.aof.status().rewrites)
+    }),
+    Metric::gauge(
+        "aof_rewrites_consecutive_failures",
+        Number,
+        "Failed AOF rewrites since the last success.",
+        |s| Count(s.server.aof.status().failures),
+    ),
+    Metric::text(
+        "aof_last_write_status",
+        "The result of the last write to the AOF: ok or err.",
+        |s| Word(if s.server.gate.is_failing() { "err" } else { "ok" }),
+    ),
+    Metric::gauge(
+        "aof_last_cow_size",
+        Bytes,
+        "The most bytes that the last AOF rewrite kept at one time.",
+        |s| Value::of(s.server.snapshot_memory.lock().of_rewrite.last),
+    ),
+    Metric::gauge("aof_current_size", Bytes, "The size of the AOF.", |s| {
+        of_log(s, |status| Count(status.size))
+    }),
+    Metric::gauge(
+        "aof_base_size",
+        Bytes,
+        "The size of the AOF after the last rewrite or the start.",
+        |s| of_log(s, |status| Count(status.base_size)),
+    ),
+    Metric::gauge("aof_pending_rewrite", Flag, "Whether an AOF rewrite is scheduled.", |s| {
+        of_log(s, |status| Count(u64::from(status.scheduled)))
+    }),
+    Metric::gauge("aof_buffer_length", Bytes, "Bytes that wait to be written to the AOF.", |s| {
+        of_log(s, |_| Count(unwritten(s)))
+    }),
+    Metric::gauge("aof_pending_bio_fsync", Number, "Queued fsync jobs; always 0.", |s| {
+        of_log(s, |_| Count(0))
+    }),
+    Metric::counter(
+        "aof_delayed_fsync",
+        Number,
+        "Fsyncs of the AOF that took so long that replies waited.",
+        |s| of_log(s, |status| Count(status.delayed)),
+    ),
+    Metric::gauge(
+        "aof_waiting_clients",
+        Number,
+        "Connections whose replies wait for the disk.",
+        |s| of_log(s, |_| Count(s.server.gate.waiting().into())),
+    ),
+    Metric::gauge(
+        "module_fork_in_progress",
+        Flag,
+        "Whether a module runs a process; there are no modules.",
+        |_| Count(0),
+    ),
+    Metric::gauge(
+        "module_fork_last_cow_size",
+        Bytes,
+        "Bytes copied by a module's process; always 0.",
+        |_| Count(0),
+    ),
+    Metric::gauge("loading_start_time", Seconds, "When the loading began.", |s| {
+        of_loading(s, |figures| Signed(figures.started_s))
+    }),
+    Metric::gauge(
+        "loading_total_bytes",
+        Bytes,
+        "Bytes that are to be loaded; 0 = not known.",
+        |s| of_loading(s, |figures| Count(figures.total)),
+    ),
+    Metric::gauge(
+        "loading_rdb_used_mem",
+        Bytes,
+        "Memory that the loading data used on the server that saved it.",
+        |s| of_loading(s, |figures| Count(figures.used_mem)),
+    ),
+    Metric::gauge("loading_loaded_bytes", Bytes, "Bytes that were loaded.", |s| {
+        of_loading(s, |figures| Count(figures.loaded))
+    }),
+    Metric::gauge(
+        "loading_loaded_perc",
+        Percentage,
+        "The share of the data that was loaded.",
+        |s| of_loading(s, |figures| Decimal(figures.percent(), 2)),
+    ),
+    Metric::gauge(
+        "loading_eta_seconds",
+        Seconds,
+        "The estimated remaining time of the load.",
+        |s| of_loading(s, |figures| Count(figures.left_s(s.now.0 / 1000))),
+    ),
+];

@@ -1,0 +1,65 @@
+//! The list of all metrics, in the sections of INFO. Every output format starts here.
+
+use crate::observe::metric::{Description, Group, Rows};
+use crate::observe::snapshot::Snapshot;
+use crate::observe::{lists, memory, metrics, persistence, replication, turns};
+
+/// When INFO prints a section that was not asked for by name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shown {
+    /// Without arguments, and for `default` and `all`.
+    Usually,
+    /// For `all`.
+    WithAll,
+    /// Never.
+    Alone,
+}
+
+/// The metrics of one topic.
+pub struct Section {
+    /// The heading in INFO.
+    pub name: &'static str,
+    /// When INFO prints the section.
+    pub shown: Shown,
+    rows: &'static [&'static dyn Rows],
+}
+
+impl Section {
+    /// The metrics that the section can contain.
+    pub fn descriptions(&self) -> impl Iterator<Item = &'static Description> {
+        self.rows.iter().flat_map(|rows| rows.descriptions())
+    }
+
+    /// Reads the section's metrics.
+    pub fn read(&self, snapshot: &Snapshot<'_>) -> impl Iterator<Item = Group> {
+        self.rows.iter().flat_map(move |rows| rows.read(snapshot))
+    }
+}
+
+const fn section(name: &'static str, shown: Shown, rows: &'static [&'static dyn Rows]) -> Section {
+    Section { name, shown, rows }
+}
+
+/// All sections, in the order of INFO.
+pub const SECTIONS: &[Section] = &[
+    section("Server", Shown::Usually, &[&metrics::SERVER, &lists::LISTENERS]),
+    section("Clients", Shown::Usually, &[&metrics::CLIENTS]),
+    section("Memory", Shown::Usually, &[&memory::MEMORY]),
+    section("Persistence", Shown::Usually, &[&persistence::PERSISTENCE]),
+    section("Stats", Shown::Usually, &[&metrics::STATS]),
+    section(
+        "Replication",
+        Shown::Usually,
+        &[&replication::ROLE, &replication::REPLICAS, &replication::HISTORY],
+    ),
+    section("CPU", Shown::Usually, &[&metrics::CPU]),
+    section("Modules", Shown::Usually, &[]),
+    section("Commandstats", Shown::WithAll, &[&lists::COMMANDS]),
+    section("Errorstats", Shown::Usually, &[&lists::ERRORS]),
+    section("Latencystats", Shown::WithAll, &[&lists::LATENCIES]),
+    section("Cluster", Shown::Usually, &[&metrics::CLUSTER]),
+    section("Keyspace", Shown::Usually, &[&lists::DATABASES]),
+    section("TLS", Shown::WithAll, &[&lists::CERTIFICATES]),
+    section("Eviction", Shown::WithAll, &[&lists::EVICTIONS]),
+    section("Debug", Shown::Alone, &[&turns::DEBUG]),
+];
