@@ -291,8 +291,7 @@ impl Server {
         [k0, k1]: [u64; 2],
     ) -> Server {
         let (workers, background) = (Arc::new(workers), Arc::new(Background::default()));
-        let host =
-            Surroundings { workers: Arc::clone(&workers), background: Arc::clone(&background) };
+        let host = Surroundings { workers: workers.clone(), background: background.clone() };
         let engine = Engine::new(
             Keyspace::new(KeyHasher::new(k0, k1), config.databases_in_use()),
             settings_of(&config, KeyHasher::new(k1, k0)),
