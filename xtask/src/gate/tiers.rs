@@ -79,7 +79,7 @@ pub const CI: Tier = Tier {
             &[],
             &[Check("crash-points 20000 1"), Check("crash --rounds 5"), Check("faults --count 25")],
         ),
-        step("bad-input", &[REDIS_70], &[Check("bad-input")]),
+        step("bad-input", &[REDIS_74], &[Check("bad-input")]),
         step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
         step(
             "client-crate",
@@ -101,7 +101,7 @@ pub const LONG: Tier = Tier {
         step(BUILD, &[], &[BUILD_ALL, Cargo("build --release"), Call(build_redis_rs)]),
         UNIT_TESTS,
         PROGRAM_TESTS,
-        step("bad-input", &[REDIS_70], &[Check("bad-input")]),
+        step("bad-input", &[REDIS_74], &[Check("bad-input")]),
         step("conformance", &[REDIS_74, REDIS_88, VALKEY_91], &[Check("conformance")]),
         step(
             "differential",

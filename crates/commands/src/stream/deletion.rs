@@ -77,7 +77,7 @@ fn delete(
     let stream = ctx.keys.peek::<Stream>(key)?;
     let (references, named) = parse(args, 2 + usize::from(group.is_some()))?;
     ctx.reply.array(named.len());
-    if !stream.is_some_and(|stream| group.is_none_or(|name| stream.group(name).is_some())) {
+    if stream.is_none_or(|stream| group.is_some_and(|name| stream.group(name).is_none())) {
         named.iter().for_each(|_| ctx.reply.integer(NOT_FOUND));
         return Ok(Outcome::Done);
     }

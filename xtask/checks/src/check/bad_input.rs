@@ -85,7 +85,7 @@ pub fn run(args: &[String]) -> Result<()> {
 
 fn survive(subject: &str, attack: &Attack) -> Result<String> {
     let server = Server::start_with(subject, attack.options)?;
-    let oracle = Server::start(&foreign::peer(Peer::Redis70)?)?;
+    let oracle = Server::start(&foreign::peer(Peer::Redis74)?)?;
     let mut neighbour = server.connect()?;
     if let Some(at) = attack.options.iter().position(|option| *option == "--requirepass") {
         let password = attack.options.get(at + 1).context("no password")?;

@@ -64,7 +64,9 @@ const PATTERNS: &[&str] = &["'a'", "'%a+'", "'(%w)(%w)'", "'[^a-c]'", "'^.-'", "
 #[rustfmt::skip]
 const BODIES: &[&str] = &[
     "return @v", "return @v", "return @t", "return {@v, @v, @v}", "if @b then return @n else return @s end", "local a, b = @v, @v return {b, a}",
-    "return {ok = @s}", "return {err = 'MY ' .. @s}", "return redis.error_reply('MY ' .. @s)", "return redis.status_reply(type(@v))", "error(tostring(@n))",
+    "return {ok = @s}", "return {err = 'MY ' .. @s}", "return redis.error_reply('MY ' .. @s)", "return redis.status_reply(type(@v))",
+    // Redis puts a line break in such an error on the wire as it is.
+    "error((string.gsub(tostring(@n), '%c', ' ')))",
     "redis.setresp(3) return {@b, {double = @i / 4}, {map = {a = @v}}, {set = {a = true}}}",
     "redis.call('set', KEYS[1], @n) return redis.call('get', KEYS[1])", "return redis.pcall('append', KEYS[1], string.sub(@s, 1, 9))", "return redis.pcall('hincrby', KEYS[1], 'f1', @n)",
 ];

@@ -69,7 +69,7 @@ pub const GROUPS: &[Group] = &[
         "EXPIREAT $k $U [NX|XX|GT|LT]", "PEXPIREAT $k $V [NX|XX|GT|LT]", "EXPIRE $k $D <NX|XX|GT|LT> <NX|XX|GT|LT>", "TTL $k", "PTTL $k", "EXPIRETIME $k", "PEXPIRETIME $k", "PERSIST $k",
         "RENAME $k $k", "RENAMENX $k $k", "COPY $k $k [DB_<0|1|99|x>] [REPLACE]", "MOVE $k <1|0|99|x>", "KEYS $p", "DBSIZE", "RANDOMKEY",
         "OBJECT ENCODING $k", "OBJECT ENCODING $k", "OBJECT FREQ $k", "DEL i0 ; RPUSH i0 $e ; OBJECT IDLETIME i0 ; OBJECT REFCOUNT i0 ; OBJECT FREQ i0", "OBJECT HELP",
-        "SCAN 0 COUNT 100000 [MATCH_$p] [TYPE_<string|list|hash|zset|set|stream|what>]", "SCAN x [COUNT_$x]", "SCAN <0|-1|-0|+0> <COUNT_<0|-1|x>|novalues>", "WAIT 0 <0|1|-1|x>", "WAIT x 1", "WAITAOF <0|1|x> 0 <0|-1>",
+        "SCAN 0 COUNT 100000 [MATCH_$p] [TYPE_<string|list|hash|zset|set|stream|what>]", "SCAN x [COUNT_$x]", "SCAN <0|-1|-0|+0> <COUNT_<0|-1|x>|COUNT_100000_novalues>", "WAIT 0 <0|1|-1|x>", "WAIT x 1", "WAITAOF <0|1|x> 0 <0|-1>",
         "SORT $j [LIMIT_$x_$x] [GET_<#|s*|h*->f1>] [ASC|DESC] [ALPHA] [STORE_$l]", "SORT $j BY <s*|h*->m1|m*> [LIMIT_$x_$x] [GET_<#|s*|h*->f1>] [ASC|DESC]",
         "SORT $j BY <nosort|s*|h*->m1|m*> [GET_<#|s*|h*->f1>] [ASC|DESC] ALPHA", "SORT_RO $j [BY_<s*|h*->m1>] [LIMIT_$x_$x] [GET_<#|s*>] [ASC|DESC]", "SORT_RO $j [LIMIT_$x_$x] [ALPHA] [DESC]", "ZADD $j ($m_$i)",
         "DEL i0 ; RPUSH i0 ($i) ($i) ; SORT i0 [BY_nosort] [LIMIT_$x_$x] [ASC|DESC] ; SORT i0 BY nosort [ALPHA] [DESC] [STORE_l0]",
@@ -85,9 +85,11 @@ pub const GROUPS: &[Group] = &[
     // Lists.
     plain(16, &[
         "LPUSH $l ($e)", "RPUSH $l ($e)", "RPUSH $l ($i)", "LPUSHX $l ($e)", "RPUSHX $l ($e)", "LPOP $l [$n]", "RPOP $l [$n]", "LLEN $l", "LINDEX $l $x",
-        "LSET $l $x $v", "LRANGE $l $x $x", "LTRIM $l $x $x", "LREM $l $x $e", "LINSERT $l <BEFORE|AFTER> $e $v",
+        "LRANGE $l $x $x", "LTRIM $l $x $x", "LREM $l $x $e", "LINSERT $l <BEFORE|AFTER> $e $v",
         "LPOS $l $e [RANK_$x] [COUNT_$n] [MAXLEN_$n]", "LMOVE $l $l <LEFT|RIGHT> <LEFT|RIGHT>", "RPOPLPUSH $l $l",
         "LMPOP <1|2|0> ($l) <LEFT|RIGHT> [COUNT_$n]",
+        // Redis 7.4 cuts the index of LSET to 32 bits, and changes the encoding of a full list even if the index is wrong.
+        "LSET $l <0|-1> $v", "LSET $j $r $i ; LRANGE $j 0 -1",
     ]),
     // Sets.
     plain(15, &[
