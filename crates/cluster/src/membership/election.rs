@@ -316,6 +316,14 @@ impl Core {
         if !primary.is_failed() && !request.force_vote && !resigned {
             return Err("its primary has not failed".to_owned());
         }
+        // Two winners in successive epochs would both serve until they hear of each other.
+        let may_have_won = |rival: &Node| {
+            rival.key != node.key
+                && rival.voted_for.is_some_and(|at| self.since(at) < self.timeout() / 2)
+        };
+        if self.members.replicas_of(primary.key).any(may_have_won) {
+            return Err("this node has just voted for another replica of its primary".to_owned());
+        }
         if request.offset == 0 && !request.force_vote && self.knows_better(node, primary) {
             return Err("another replica has the data".to_owned());
         }

@@ -5,8 +5,9 @@ use larder_base::Slot;
 
 use super::action::LogLevel;
 use super::core::Core;
+use super::event::LinkId;
 use super::node::{Node, NodeKey, NodeRole};
-use crate::bus::{Body, Header};
+use crate::bus::{Body, ExtensionSet, Header};
 use crate::node_id::NodeId;
 use crate::slot_set::SlotSet;
 
@@ -47,19 +48,35 @@ impl Core {
     /// Tells a node that claims slots by an older epoch than their owner who that is. It may be a primary that was replaced
     /// while it was away.
     pub(super) fn correct(&mut self, sender: NodeKey, header: &Header) {
+        if let Some(update) = self.correction(sender, header) {
+            self.send_to(sender, update);
+        }
+    }
+
+    /// The same on the link of a ping, ahead of the answer: that answer lets a primary serve again.
+    pub(super) fn correct_before_answer(&mut self, link: LinkId, sender: NodeKey, header: &Header) {
+        let is_known = self.members.get(sender).is_some_and(|node| node.slots == header.slots);
+        if header.replica_of.is_none()
+            && !is_known
+            && let Some(update) = self.correction(sender, header)
+        {
+            self.send_on(link, update, ExtensionSet::default());
+        }
+    }
+
+    fn correction(&self, sender: NodeKey, header: &Header) -> Option<Body> {
         let newer = header.slots.iter().find_map(|slot| {
             let owner = self.members.owner(slot).filter(|owner| *owner != sender)?;
             let node = self.members.get(owner)?;
             let newer = node.config_epoch > header.config_epoch;
             (newer && !self.members.unclaimed.contains(slot)).then_some(node)
         });
-        let Some(owner) = newer else { return };
+        let owner = newer?;
         let mut slots = owner.slots.clone();
         for slot in self.members.unclaimed.iter() {
             slots.remove(slot);
         }
-        let update = Body::Update { owner: owner.id, config_epoch: owner.config_epoch, slots };
-        self.send_to(sender, update);
+        Some(Body::Update { owner: owner.id, config_epoch: owner.config_epoch, slots })
     }
 
     /// Another node knows an owner with a newer epoch.

@@ -169,6 +169,9 @@ impl Core {
             if kind == Kind::Meet {
                 self.meet_received(link, sender, header, gossip);
             }
+            if let Some(key) = sender {
+                self.correct_before_answer(link, key, header);
+            }
             self.send_pong(link);
         }
         if let LinkId::Outbound(_) = link {

@@ -75,4 +75,8 @@ fn replace_living_primary(seed: u64, print: bool) -> Result<(), String> {
 #[test]
 fn a_replaced_primary_answers_no_read() {
     for_each_seed(40, replace_living_primary);
+    // The answer to a ping arrived before the news of the successor.
+    for seed in [1106, 1246] {
+        replace_living_primary(seed, false).unwrap();
+    }
 }

@@ -109,6 +109,8 @@ fn restart_primary(seed: u64, print: bool) -> Result<(), String> {
 #[test]
 fn a_restarted_primary_loses_no_write() {
     for_each_seed(60, restart_primary);
+    // Two replicas won in successive epochs.
+    restart_primary(1347, false).unwrap();
 }
 
 #[test]

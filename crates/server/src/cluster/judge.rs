@@ -136,7 +136,7 @@ impl<'b> Wanted<'b> {
             _ => return,
         };
         self.channels = true;
-        self.channel_count += channels.iter().count();
+        self.channel_count += channels.len();
         self.slots.extend(channels.iter().map(|channel| (Slot::of_key(channel), db, *channel)));
     }
 }
