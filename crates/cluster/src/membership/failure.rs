@@ -7,7 +7,7 @@ use super::action::LogLevel;
 use super::core::Core;
 use super::members::Members;
 use super::node::{Health, Node, NodeKey};
-use crate::bus::{Body, Kind, status};
+use crate::bus::{Body, ExtensionSet, Kind, status};
 use crate::node_id::NodeId;
 
 /// A report counts for so many node timeouts.
@@ -176,9 +176,13 @@ impl Core {
 
     pub(super) fn set_failed(&mut self, key: NodeKey) {
         let now = self.now;
-        if let Some(node) = self.members.get_mut(key) {
-            node.health = Health::Failed(now);
-            self.nodes_changed();
+        let Some(node) = self.members.get_mut(key) else { return };
+        node.health = Health::Failed(now);
+        let (id, link) = (node.id, node.inbound.filter(|_| node.is_voter() && !node.resigned));
+        self.nodes_changed();
+        // An answer on this link may just have renewed that primary's lease, and the other link may be down.
+        if let Some(link) = link.filter(|_| self.members.me.is_voter()) {
+            self.send_on(link, Body::Fail(id), ExtensionSet::default());
         }
     }
 

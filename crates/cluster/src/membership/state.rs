@@ -127,8 +127,10 @@ impl Core {
 
     /// Others may be replacing this primary: it asks them before it goes on.
     pub(super) fn doubt_own_role(&mut self) {
-        if self.members.me.is_voter() {
-            let reason = self.availability.rejoining.map(|(_, reason)| reason);
+        let reason = self.availability.rejoining.map(|(_, reason)| reason);
+        // Every voter may report the failure. Asking again is needed only if an answer has been counted.
+        let is_asking = reason.is_some() && self.members.overview().heard_voters == 0;
+        if self.members.me.is_voter() && !is_asking {
             self.rejoin(reason.unwrap_or(DownReason::Minority));
         }
     }

@@ -75,8 +75,8 @@ fn replace_living_primary(seed: u64, print: bool) -> Result<(), String> {
 #[test]
 fn a_replaced_primary_answers_no_read() {
     for_each_seed(40, replace_living_primary);
-    // The answer to a ping arrived before the news of the successor.
-    for seed in [1106, 1246] {
+    // A cut healed, and the answer to a ping arrived before the news of the successor or of the failure.
+    for seed in [1106, 1246, 1696, 2056] {
         replace_living_primary(seed, false).unwrap();
     }
 }
