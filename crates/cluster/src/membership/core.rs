@@ -166,7 +166,9 @@ impl Core {
         match event {
             Event::Tick => self.tick(),
             Event::Configure(settings) => {
+                let timeout = self.timeout();
                 self.settings = *settings;
+                self.keep_leases(timeout);
                 self.announce_settings();
             }
             Event::Connected(link) => self.link_connected(link),

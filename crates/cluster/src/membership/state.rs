@@ -125,6 +125,14 @@ impl Core {
         }
     }
 
+    /// A shorter node timeout must not end the leases before the next pings are answered. No lease gets longer than it was.
+    pub(super) fn keep_leases(&mut self, old_timeout: i64) {
+        let (now, shorter_by) = (self.now, (old_timeout - self.timeout()).max(0));
+        for node in self.members.others_mut() {
+            node.answered = node.answered.map(|at| at.saturating_add(shorter_by).min(now));
+        }
+    }
+
     /// Others may be replacing this primary: it asks them before it goes on.
     pub(super) fn doubt_own_role(&mut self) {
         let reason = self.availability.rejoining.map(|(_, reason)| reason);

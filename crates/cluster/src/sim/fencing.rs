@@ -3,7 +3,7 @@
 use super::scenarios::{for_each_seed, form};
 use super::world::World;
 use crate::fence::Access;
-use crate::membership::{Command, FailoverKind};
+use crate::membership::{Command, Event, FailoverKind, Settings};
 
 const PRIMARY: usize = 0;
 const REPLICA: usize = 3;
@@ -78,5 +78,18 @@ fn a_replaced_primary_answers_no_read() {
     // A cut healed, and the answer to a ping arrived before the news of the successor or of the failure.
     for seed in [1106, 1246, 1696, 2056] {
         replace_living_primary(seed, false).unwrap();
+    }
+}
+
+#[test]
+fn a_shorter_node_timeout_does_not_interrupt_service() {
+    let mut world = form(1, 3, 6, false);
+    for node_timeout_ms in [60_000, 1000] {
+        for node in 0..6 {
+            let settings = Settings { node_timeout_ms, ..world.nodes[node].settings.clone() };
+            world.handle(node, Event::Configure(Box::new(settings)));
+            assert!(world.serves(PRIMARY, 0));
+        }
+        world.run_until(world.now + 10_000);
     }
 }
