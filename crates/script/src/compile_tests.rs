@@ -3,6 +3,8 @@
 use larder_protocol::Version;
 use proptest::prelude::*;
 
+use crate::lua::compile::compile;
+use crate::lua::names::NamedOperand;
 use crate::testing::{MapHost, eval};
 use crate::{Budget, Interpreter, Script};
 
@@ -147,6 +149,16 @@ fn a_function_may_have_more_constants_than_an_operand_can_name() {
     let numbers: String = (0..70_000).map(|number| format!("{number},")).collect();
     let rest = "local s = {name = 'abc'} return {#t + 0.5 > 7e4 + 0.25, s.name:upper()}";
     assert_eq!(play(&format!("local t = {{{numbers}}} {rest}")), "*2\r\n:1\r\n$3\r\nABC\r\n");
+}
+
+#[test]
+fn operand_names_count_as_memory_of_the_function() {
+    let bytes = |operand: &str| {
+        let source = format!("local b {}", format!("b = -{operand} ").repeat(1000));
+        compile(source.as_bytes(), b"=test").expect("it compiles").prototype.bytes()
+    };
+    // Both operands take one instruction to load, but only the global has a name.
+    assert!(bytes("g") >= bytes("'g'") + 1000 * size_of::<NamedOperand>());
 }
 
 /// The deepest trees for their levels of nesting pass through every stage on a test thread's stack.

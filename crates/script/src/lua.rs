@@ -3,6 +3,7 @@
 pub mod c_string;
 pub mod compile;
 pub mod heap;
+pub mod names;
 pub mod number;
 pub mod op;
 pub mod reach;

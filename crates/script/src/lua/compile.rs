@@ -5,6 +5,7 @@ mod assembler;
 mod condition;
 mod expression;
 mod generator;
+mod naming;
 mod statement;
 
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use super::names::OperandNames;
+
 /// A register of the running function.
 pub type Reg = u8;
 
@@ -16,6 +18,11 @@ impl Operand {
     /// The operand for a constant, if its number is small enough.
     pub fn constant(number: u32) -> Option<Operand> {
         u16::try_from(number).ok()?.checked_add(Operand::FIRST_CONSTANT).map(Operand)
+    }
+
+    /// `None` for a constant.
+    pub fn register(self) -> Option<Reg> {
+        Reg::try_from(self.0).ok()
     }
 }
 
@@ -233,18 +240,9 @@ pub enum Constant {
     Str(Arc<[u8]>),
 }
 
-/// A local variable, for error texts: its register is its place among those that are live at an instruction.
-#[derive(Clone, Debug)]
-pub struct LocalName {
-    pub name: Arc<[u8]>,
-    pub from: u32,
-    pub to: u32,
-}
-
 /// Where a closure takes an upvalue from when it is made.
 #[derive(Clone, Debug)]
 pub struct UpvalueSource {
-    pub name: Arc<[u8]>,
     /// Whether it is a register of the function around it, or else one of that function's upvalues.
     pub from_register: bool,
     pub index: u8,
@@ -263,7 +261,7 @@ pub struct Prototype {
     pub lines: Vec<u32>,
     pub constants: Vec<Constant>,
     pub functions: Vec<Arc<Prototype>>,
-    pub locals: Vec<LocalName>,
+    pub names: OperandNames,
     pub upvalues: Vec<UpvalueSource>,
     pub parameters: u8,
     pub has_varargs: bool,
@@ -282,7 +280,7 @@ impl Prototype {
     pub fn bytes(&self) -> usize {
         let own = self.code.len() * (size_of::<Op>() + 4)
             + self.constants.len() * (size_of::<Constant>() + 24)
-            + self.locals.len() * size_of::<LocalName>();
+            + self.names.bytes();
         own + size_of::<Self>()
             + self.functions.iter().map(|function| function.bytes()).sum::<usize>()
     }

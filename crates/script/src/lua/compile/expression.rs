@@ -2,6 +2,8 @@
 
 use super::assembler::Literal;
 use super::generator::{Generated, Generator};
+use super::naming::Origin;
+use crate::lua::names::NameKind;
 use crate::lua::number::id;
 use crate::lua::op::{Arithmetic, Op, Operand, Reg};
 use crate::lua::syntax::tree::{Chain, Expr, Field, Kind, Name, Path, Step, Unary};
@@ -165,6 +167,9 @@ impl Generator<'_> {
             Unary::Not => Op::Not { a, b },
             Unary::Length => Op::Length { a, b },
         };
+        if operator != Unary::Not {
+            self.name_operand(b, self.origin_of(operand));
+        }
         self.code.emit_at(line, op);
         Ok(())
     }
@@ -184,6 +189,10 @@ impl Generator<'_> {
                 Arithmetic::Subtract => Op::Subtract { a, b, c },
                 op => Op::Arith { op, a, b, c },
             };
+            if at == 0 {
+                self.name_operand(b, self.origin_of(&chain.first));
+            }
+            self.name_operand(c, self.origin_of(right));
             self.code.emit_at(right.line, op);
             left = Some(a.into());
         }
@@ -193,6 +202,9 @@ impl Generator<'_> {
     fn concat(&mut self, operands: &[Expr], to: Reg, line: u32) -> Generated {
         let first = self.code.top;
         operands.iter().try_for_each(|operand| self.push(operand).map(drop))?;
+        for (register, operand) in (first..self.code.top).zip(operands) {
+            self.name_operand(register, self.origin_of(operand));
+        }
         self.code.emit_at(line, Op::Concat { a: to, first, last: self.code.top - 1 });
         Ok(())
     }
@@ -203,39 +215,50 @@ impl Generator<'_> {
     pub fn path(&mut self, path: &Path, ending: Ending) -> Generated {
         let base = self.code.top;
         let mut value = self.in_register(&path.start)?;
+        let mut origin = self.origin_of(&path.start);
         for (at, step) in path.steps.iter().enumerate() {
             let ending = if at + 1 == path.steps.len() { ending } else { Ending::Value(base) };
             match step {
                 Step::Index { key, line } => {
                     let key = self.operand(key)?;
                     let a = if let Ending::Value(to) = ending { to } else { base };
+                    self.name_operand(value, origin);
                     self.code.emit_at(*line, Op::GetIndex { a, table: value, key });
                 }
                 Step::Call { method, arguments, line } => {
-                    self.callee(value, method.as_deref(), base)?;
+                    let callee = self.callee(value, origin, method.as_deref(), base)?;
                     let args = self.push_all(arguments, base + 1)?.encoded();
+                    self.name_operand(base, callee);
                     self.call(base, args, ending, *line);
                 }
             }
             self.code.top = base;
             value = self.code.reserve(1)?;
+            origin = Origin::of_step(step);
         }
         self.code.top = base;
         Ok(())
     }
 
-    /// Puts the function to call into `base`. The object of a method follows as the first argument.
-    fn callee(&mut self, value: Reg, method: Option<&Expr>, base: Reg) -> Generated {
+    /// Puts the function to call into `base` and returns its origin. The object of a method follows as the first argument.
+    fn callee(
+        &mut self,
+        value: Reg,
+        origin: Option<Origin>,
+        method: Option<&Expr>,
+        base: Reg,
+    ) -> Generated<Option<Origin>> {
         self.code.top = base;
         let Some(method) = method else {
             self.code.copy(base, value);
-            return self.code.reserve(1).map(drop);
+            return self.code.reserve(1).map(|_| origin);
         };
         self.code.reserve(2)?;
         let key = self.operand(method)?;
+        self.name_operand(value, origin);
         self.code.emit_at(method.line, Op::Method { a: base, object: value, key });
         self.code.top = base + 2;
-        Ok(())
+        Ok(Some(Origin::of_key(NameKind::Method, method)))
     }
 
     fn call(&mut self, a: Reg, args: u8, ending: Ending, line: u32) {

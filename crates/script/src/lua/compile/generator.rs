@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use super::assembler::{Assembled, Assembler, Label};
+use super::naming::{NameRecorder, Origin};
 use crate::lua::number::id;
-use crate::lua::op::{LocalName, Op, Prototype, Reg, UpvalueSource};
+use crate::lua::op::{Op, Operand, Prototype, Reg, UpvalueSource};
 use crate::lua::syntax::CompileError;
-use crate::lua::syntax::tree::{Capture, Function, Tree, VariableId};
+use crate::lua::syntax::tree::{Capture, Expr, Function, Name, Tree, VariableId};
 
 pub type Generated<T = ()> = Result<T, CompileError>;
 
@@ -25,8 +26,8 @@ pub struct Generator<'t> {
     /// The innermost loop.
     pub current_loop: Option<Loop>,
     /// The variables in scope, by register.
-    in_scope: Vec<InScope>,
-    locals: Vec<LocalName>,
+    in_scope: Vec<VariableId>,
+    names: NameRecorder,
     functions: Vec<Arc<Prototype>>,
 }
 
@@ -38,12 +39,6 @@ pub struct Loop {
     pub base: Reg,
 }
 
-struct InScope {
-    is_captured: bool,
-    /// Its position in [`Generator::locals`].
-    local: usize,
-}
-
 /// Generates a function and all functions within it.
 pub fn generate(chunk: &Chunk<'_>, function: &Function) -> Generated<Prototype> {
     let mut generator = Box::new(Generator {
@@ -51,7 +46,7 @@ pub fn generate(chunk: &Chunk<'_>, function: &Function) -> Generated<Prototype> 
         code: Assembler::default(),
         current_loop: None,
         in_scope: Vec::new(),
-        locals: Vec::new(),
+        names: NameRecorder::default(),
         functions: Vec::new(),
     });
     generator.code.line = function.line.max(1);
@@ -61,7 +56,6 @@ pub fn generate(chunk: &Chunk<'_>, function: &Function) -> Generated<Prototype> 
     generator.statements(&function.body)?;
     // A return closes the captured variables itself.
     generator.code.emit_at(function.end_line, Op::Return { a: 0, count: 1 });
-    generator.forget_from(0);
     generator.finish(function, parameters)
 }
 
@@ -72,22 +66,22 @@ impl Generator<'_> {
 
     /// Brings variables into scope. They take the next free registers, with whatever values those hold.
     pub fn declare(&mut self, variables: &[VariableId]) -> Generated {
-        let tree = self.chunk.tree;
         for &variable in variables {
-            let variable = &tree.variables[variable];
             let register = self.code.reserve(1)?;
-            debug_assert_eq!(register, variable.register, "a temporary value was not released");
-            self.in_scope
-                .push(InScope { is_captured: variable.is_captured, local: self.locals.len() });
-            let (name, from) = (Arc::clone(&tree.symbols[variable.name]), self.code.position());
-            self.locals.push(LocalName { name, from, to: from });
+            debug_assert_eq!(
+                register,
+                self.register_of(variable),
+                "a temporary value was not released"
+            );
+            self.in_scope.push(variable);
         }
         Ok(())
     }
 
     /// Whether a closure captures any of the variables from register `base` on.
     pub fn has_captured_from(&self, base: Reg) -> bool {
-        self.in_scope.iter().skip(base.into()).any(|variable| variable.is_captured)
+        let variables = &self.chunk.tree.variables;
+        self.in_scope.iter().skip(base.into()).any(|&variable| variables[variable].is_captured)
     }
 
     /// Detaches captured variables from their registers, as control is about to leave their scope.
@@ -100,16 +94,23 @@ impl Generator<'_> {
     /// Ends the scope of the variables from register `base` on.
     pub fn end_scope(&mut self, base: Reg) {
         self.close_from(base);
-        self.forget_from(base);
+        self.in_scope.truncate(base.into());
+        self.code.top = base;
     }
 
-    fn forget_from(&mut self, base: Reg) {
-        for variable in self.in_scope.drain(usize::from(base)..) {
-            if let Some(local) = self.locals.get_mut(variable.local) {
-                local.to = self.code.position();
-            }
+    pub fn origin_of(&self, expr: &Expr) -> Option<Origin> {
+        Origin::of(expr, self.chunk.tree)
+    }
+
+    pub fn origin_of_local(&self, variable: VariableId) -> Origin {
+        Origin::of_name(Name::Local(variable), self.chunk.tree)
+    }
+
+    /// Records what error messages call an operand of the next instruction.
+    pub fn name_operand(&mut self, operand: impl Into<Operand>, origin: Option<Origin>) {
+        if let (Some(register), Some(origin)) = (operand.into().register(), origin) {
+            self.names.record(self.code.position(), register, origin);
         }
-        self.code.top = base;
     }
 
     pub fn closure(&mut self, function: &Function, to: Reg) -> Generated {
@@ -122,7 +123,6 @@ impl Generator<'_> {
     fn finish(self: Box<Self>, function: &Function, parameters: u8) -> Generated<Prototype> {
         let Tree { symbols, variables, .. } = self.chunk.tree;
         let source_of = |capture: &Capture| UpvalueSource {
-            name: Arc::clone(&symbols[variables[capture.variable].name]),
             from_register: capture.outer_index.is_none(),
             index: capture.outer_index.unwrap_or(variables[capture.variable].register),
         };
@@ -135,7 +135,7 @@ impl Generator<'_> {
             lines,
             constants,
             functions: self.functions,
-            locals: self.locals,
+            names: self.names.finish(symbols),
             upvalues: function.captures.iter().map(source_of).collect(),
             parameters,
             has_varargs: function.has_varargs,

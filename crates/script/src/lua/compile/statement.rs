@@ -3,6 +3,7 @@
 use super::assembler::{Label, Literal};
 use super::expression::{Count, Ending};
 use super::generator::{Generated, Generator, Loop};
+use super::naming::Origin;
 use crate::lua::op::{Op, Operand, Reg};
 use crate::lua::syntax::CompileError;
 use crate::lua::syntax::tree::{Clause, Expr, ForLoop, Kind, Name, Statement, Target};
@@ -13,7 +14,7 @@ enum Place {
     Local(Reg),
     Upvalue(u8),
     Global(u32),
-    Element(Reg, Operand),
+    Element { table: Reg, key: Operand, origin: Option<Origin> },
 }
 
 impl Generator<'_> {
@@ -147,6 +148,10 @@ impl Generator<'_> {
         // The iterator is called with a copy of the state, in the registers of the variables.
         self.code.top = first;
         self.code.top = self.code.reserve(head.hidden.len())?;
+        // The copy has no name, so a value that cannot be called is reported by its type alone. Redis sometimes adds the name of an
+        // unrelated value that the same register held earlier.
+        let [iterator, ..] = head.hidden;
+        self.name_operand(state, Some(self.origin_of_local(iterator)));
         self.code.emit_at(head.line, Op::ForEach { a: state, results });
         self.code.jump(body);
         Ok(())
@@ -218,14 +223,15 @@ impl Generator<'_> {
         let table =
             if is_overwritten(table) { self.push(table)? } else { self.in_register(table)? };
         let key = if is_overwritten(key) { self.push(key)?.into() } else { self.operand(key)? };
-        Ok(Place::Element(table, key))
+        Ok(Place::Element { table, key, origin: self.origin_of(&element.table) })
     }
 
     fn evaluate_into(&mut self, place: Place, value: &Expr, line: u32) -> Generated {
         match place {
             Place::Local(register) => self.evaluate(value, register)?,
-            Place::Element(table, key) => {
+            Place::Element { table, key, origin } => {
                 let value = self.operand(value)?;
+                self.name_operand(table, origin);
                 self.code.emit_at(line, Op::SetIndex { table, key, value });
             }
             Place::Upvalue(_) | Place::Global(_) => {
@@ -241,7 +247,10 @@ impl Generator<'_> {
             Place::Local(register) => Op::Move { a: register, b: value },
             Place::Upvalue(index) => Op::SetUpvalue { a: value, index },
             Place::Global(constant) => Op::SetGlobal { a: value, constant },
-            Place::Element(table, key) => Op::SetIndex { table, key, value: value.into() },
+            Place::Element { table, key, origin } => {
+                self.name_operand(table, origin);
+                Op::SetIndex { table, key, value: value.into() }
+            }
         };
         self.code.emit_at(line, op);
     }

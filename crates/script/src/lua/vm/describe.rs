@@ -2,18 +2,11 @@
 
 use std::sync::Arc;
 
-use super::super::heap::Function;
-use super::super::op::{Constant, Op, Operand, Prototype};
+use super::super::c_string::until_zero;
+use super::super::names::{NameKind, SourceName};
+use super::super::op::Op;
 use super::super::value::{Str, Value};
 use super::{Args, Frame, Raise, Vm};
-
-/// How a value is called in the source.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SourceName {
-    /// `local`, `global`, `field`, `upvalue` or `method`.
-    pub kind: &'static str,
-    pub name: Vec<u8>,
-}
 
 /// A place in a source.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,8 +97,8 @@ impl Vm {
         let mut text = format!("attempt to {action} ").into_bytes();
         match name {
             Some(SourceName { kind: variable, name }) => {
-                text.extend_from_slice(format!("{variable} '").as_bytes());
-                text.extend_from_slice(&name);
+                text.extend_from_slice(format!("{} '", variable.word()).as_bytes());
+                text.extend_from_slice(until_zero(name));
                 text.extend_from_slice(format!("' (a {kind} value)").as_bytes());
             }
             None => text.extend_from_slice(format!("a {kind} value").as_bytes()),
@@ -113,57 +106,22 @@ impl Vm {
         self.raise_at(self.position(0), &text)
     }
 
-    fn name_of_register(&self, place: usize) -> Option<SourceName> {
+    fn name_of_register(&self, place: usize) -> Option<SourceName<'_>> {
         let frame = self.thread.frames.last()?;
         let function = self.function_of(frame.closure?)?;
         let register = place.checked_sub(frame.base)?;
-        self.name_in(function, self.thread.pc.checked_sub(1)?, register)
+        function.prototype.names.get(self.thread.pc.checked_sub(1)?, register)
     }
 
     /// How the function that runs, one of ours, was called.
-    pub fn own_name(&self) -> Option<SourceName> {
+    fn own_name(&self) -> Option<SourceName<'_>> {
         let at = self.thread.frames.len().checked_sub(2)?;
         let caller = self.thread.frames.get(at)?;
         let function = self.function_of(caller.closure?)?;
         let pc = caller.pc.checked_sub(1)?;
         match function.prototype.code.get(pc)? {
             Op::Call { a, .. } | Op::TailCall { a, .. } | Op::ForEach { a, .. } => {
-                self.name_in(function, pc, usize::from(*a))
-            }
-            _ => None,
-        }
-    }
-
-    /// What the source calls the value of a register at an instruction.
-    fn name_in(&self, function: &Function, pc: usize, register: usize) -> Option<SourceName> {
-        let prototype = &function.prototype;
-        // The way to the instruction is walked: who catches errors in a loop pays for it.
-        self.heap.strings.charge(i64::try_from(pc / 4).unwrap_or(i64::MAX));
-        if let Some(name) = local_name(prototype, pc, register) {
-            return Some(SourceName { kind: "local", name });
-        }
-        let constant = |place: u32| match prototype.constants.get(place as usize) {
-            Some(Constant::Str(text)) => text.to_vec(),
-            _ => b"?".to_vec(),
-        };
-        let key = |operand: Operand| match operand.0.checked_sub(Operand::FIRST_CONSTANT) {
-            Some(place) => constant(u32::from(place)),
-            None => b"?".to_vec(),
-        };
-        match *prototype.code.get(last_writer(prototype, pc, register)?)? {
-            Op::GetGlobal { constant: place, .. } => {
-                Some(SourceName { kind: "global", name: constant(place) })
-            }
-            Op::Move { a, b } if b < a => self.name_in(function, pc, usize::from(b)),
-            Op::GetIndex { key: operand, .. } => {
-                Some(SourceName { kind: "field", name: key(operand) })
-            }
-            Op::GetUpvalue { index, .. } => {
-                let name = prototype.upvalues.get(usize::from(index))?.name.to_vec();
-                Some(SourceName { kind: "upvalue", name })
-            }
-            Op::Method { key: operand, .. } => {
-                Some(SourceName { kind: "method", name: key(operand) })
+                function.prototype.names.get(pc, usize::from(*a))
             }
             _ => None,
         }
@@ -180,9 +138,9 @@ impl Vm {
     /// The same for an argument counted from 1.
     #[cold]
     pub fn numbered_argument_error(&mut self, mut number: usize, reason: &str) -> Raise {
-        let (mut is_method, mut name) = (false, b"?".to_vec());
+        let (mut is_method, mut name) = (false, b"?".as_slice());
         if let Some(own) = self.own_name() {
-            (is_method, name) = (own.kind == "method", own.name);
+            (is_method, name) = (own.kind == NameKind::Method, until_zero(own.name));
         }
         let mut text = Vec::new();
         if is_method {
@@ -190,11 +148,11 @@ impl Vm {
         }
         if is_method && number == 0 {
             text.extend_from_slice(b"calling '");
-            text.extend_from_slice(&name);
+            text.extend_from_slice(name);
             text.extend_from_slice(format!("' on bad self ({reason})").as_bytes());
         } else {
             text.extend_from_slice(format!("bad argument #{number} to '").as_bytes());
-            text.extend_from_slice(&name);
+            text.extend_from_slice(name);
             text.extend_from_slice(format!("' ({reason})").as_bytes());
         }
         self.raise_at(self.position(1), &text)
@@ -277,71 +235,5 @@ impl Vm {
             return Err(self.argument_error(args, at, "value expected"));
         }
         Ok(self.arg(args, at))
-    }
-}
-
-fn local_name(prototype: &Prototype, pc: usize, register: usize) -> Option<Vec<u8>> {
-    let is_live = |from: u32, to: u32| from as usize <= pc && pc < to as usize;
-    let mut live = prototype.locals.iter().filter(|local| is_live(local.from, local.to));
-    live.nth(register).map(|local| local.name.to_vec())
-}
-
-/// The last instruction before `end` that wrote a register, along the way that leads there.
-fn last_writer(prototype: &Prototype, end: usize, register: usize) -> Option<usize> {
-    let mut last = None;
-    let mut pc = 0;
-    while pc < end {
-        let op = prototype.code.get(pc)?;
-        if writes(op, register) {
-            last = Some(pc);
-        }
-        pc += 1;
-        if let Op::Jump { to } | Op::ForLoop { to, .. } | Op::ForPrepare { to, .. } = op {
-            let to = *to as usize;
-            if to > pc && to <= end {
-                pc = to;
-            }
-        }
-    }
-    last
-}
-
-fn writes(op: &Op, register: usize) -> bool {
-    let is = |a: u8| usize::from(a) == register;
-    match *op {
-        Op::Move { a, .. }
-        | Op::LoadConstant { a, .. }
-        | Op::LoadBool { a, .. }
-        | Op::GetUpvalue { a, .. }
-        | Op::GetGlobal { a, .. }
-        | Op::GetIndex { a, .. }
-        | Op::NewTable { a, .. }
-        | Op::Arith { a, .. }
-        | Op::Add { a, .. }
-        | Op::Subtract { a, .. }
-        | Op::Negate { a, .. }
-        | Op::Not { a, .. }
-        | Op::Length { a, .. }
-        | Op::Concat { a, .. }
-        | Op::Test { a, .. }
-        | Op::TestSet { a, .. }
-        | Op::ForPrepare { a, .. }
-        | Op::ForLoop { a, .. }
-        | Op::Closure { a, .. }
-        | Op::Varargs { a, .. } => is(a),
-        Op::LoadNil { a, last } => (usize::from(a)..=usize::from(last)).contains(&register),
-        Op::Method { a, .. } => is(a) || usize::from(a) + 1 == register,
-        Op::Call { a, .. } | Op::TailCall { a, .. } => register >= usize::from(a),
-        Op::ForEach { a, .. } => register >= usize::from(a) + 2,
-        Op::SetUpvalue { .. }
-        | Op::SetGlobal { .. }
-        | Op::SetIndex { .. }
-        | Op::Jump { .. }
-        | Op::Equal { .. }
-        | Op::Less { .. }
-        | Op::LessEqual { .. }
-        | Op::Return { .. }
-        | Op::SetList { .. }
-        | Op::Close { .. } => false,
     }
 }
