@@ -8,7 +8,7 @@ use std::ffi::{c_int, c_void};
 use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
 
 use larder_server::AllocatorFigures;
-use larder_server::thread_priority::{self, Share};
+use larder_server::system::thread_priority::{self, Share};
 use tikv_jemalloc_sys as jemalloc;
 
 /// Counters, each with a cache line of its own. The first is everybody's; each other is written by one thread alone, which

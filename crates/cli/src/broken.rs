@@ -5,7 +5,7 @@
 use std::panic;
 use std::process;
 
-use larder_server::log;
+use larder_server::system::log;
 
 /// From now on a panic ends the process, as if it had been killed: what the disk has is what counts.
 pub fn end_at_once() {

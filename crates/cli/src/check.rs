@@ -10,7 +10,9 @@ use std::process::ExitCode;
 
 use larder_persist::check::{CheckError, Summary, check};
 use larder_server::config::{RawConfig, meant, text};
-use larder_server::{registry, users};
+use larder_server::control::table::catalog;
+use larder_server::server::acl_file;
+use larder_server::startup::registry;
 
 const USAGE: &str = "\
 Usage: larder check [--fix] FILE
@@ -98,17 +100,17 @@ fn notices_of(path: &Path) -> Result<Vec<String>, String> {
     let raw = RawConfig::from_file(path).map_err(|error| error.to_string())?;
     let config = raw.parse().map_err(|error| error.to_string())?;
     registry::check(&config.renamed_commands)?;
-    let mut all = users::check_lines(&raw, &config)?;
+    let mut all = acl_file::check_lines(catalog(), &raw, &config)?;
     let mut notices = [raw.notices(), config.notices()].concat();
     if let Some(name) = &config.aclfile {
         let file = Path::new(&config.dir).join(name).display().to_string();
         // A configuration is often checked on another machine than the one that has its files.
         match File::open(&file) {
-            Ok(_) => all = users::read(&config, &file, all.default_user())?,
+            Ok(_) => all = acl_file::read(catalog(), &config, &file, all.default_user())?,
             Err(error) => notices.push(format!("The ACL file {file} was not checked: {error}")),
         }
     }
-    notices.extend(users::overridden_password(&config, &all));
+    notices.extend(acl_file::overridden_password(&config, &all));
     Ok(notices)
 }
 

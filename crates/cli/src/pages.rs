@@ -10,7 +10,7 @@
 
 use std::time::{Duration, Instant};
 
-use larder_server::thread_priority::{self, Share};
+use larder_server::system::thread_priority::{self, Share};
 
 use crate::pieces::{self, HUGE};
 

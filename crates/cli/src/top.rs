@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use larder_net::{KeyFile, TlsConfig};
-use larder_server::arguments::blot_out;
+use larder_server::system::arguments::blot_out;
 
 use fleet::{Access, Fleet};
 use terminal::{Event, Terminal};

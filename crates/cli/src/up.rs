@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use larder_server::config::TlsAuthClients;
-use larder_server::supervisor::Supervisor;
+use larder_server::system::supervisor::Supervisor;
 
 use arguments::{USAGE, Wanted};
 use folder::Stored;

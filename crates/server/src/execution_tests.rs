@@ -1,15 +1,16 @@
 //! A command that touches a key which it does not declare is refused, whoever runs it.
 
 use larder_commands::{Args, Command, CommandError, Context, Flags, Group, KeySpec, Outcome, Wait};
+use larder_engine::reporting::Ready;
 use larder_store::{DbIndex, Deadline, EventClass, Kind};
 
-use crate::client::Client;
-use crate::dispatch::Ready;
-use crate::dispatch::tests::{client, run_as_sent};
+use crate::client::session::Session;
+use crate::dispatch::tests::{new_session, run_as_sent};
 use crate::durability::apply::tests::{play, server};
 use crate::durability::journal::Mode;
-use crate::server::{Server, now};
-use crate::stats::Stats;
+use crate::server::Server;
+use crate::system::clock::now;
+use crate::telemetry::stats::Stats;
 
 /// `STRAY key other [WAIT]` writes both keys and declares the first alone.
 static STRAY: Command = Command {
@@ -35,11 +36,11 @@ fn stray(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
 
 const REFUSED: &str = "-ERR 'stray' touched a key that it does not declare\r\n";
 
-fn stage() -> (Server, Client) {
+fn stage() -> (Server, Session) {
     let mut server = server();
-    server.engine.registry.add_data(&STRAY);
+    server.node.engine.registry.add_data(&STRAY);
     server.set_journal(Mode::Own, Some(larder_cluster::replication::Offset(0)));
-    (server, client(now()))
+    (server, new_session(now()))
 }
 
 fn holds(server: &Server, key: &str) -> bool {
@@ -47,24 +48,24 @@ fn holds(server: &Server, key: &str) -> bool {
     server.keyspace.view(&server.settings, DbIndex(0), &[at], now()).contains(key.as_bytes())
 }
 
-fn answers(client: &mut Client, server: &Server, lines: &[&str]) -> String {
-    client.out.clear();
-    assert!(lines.iter().all(|line| run_as_sent(client, server, line)));
-    String::from_utf8(client.out.clone()).unwrap()
+fn answers(session: &mut Session, server: &Server, lines: &[&str]) -> String {
+    session.out.clear();
+    assert!(lines.iter().all(|line| run_as_sent(session, server, line)));
+    String::from_utf8(session.out.clone()).unwrap()
 }
 
 #[test]
 fn a_client_is_refused() {
-    let (server, mut client) = stage();
-    assert_eq!(answers(&mut client, &server, &["STRAY a b"]), REFUSED);
+    let (server, mut session) = stage();
+    assert_eq!(answers(&mut session, &server, &["STRAY a b"]), REFUSED);
     assert!(holds(&server, "a") && !holds(&server, "b"));
 }
 
 #[test]
 fn a_transaction_is_refused_with_and_without_the_exclusive_section() {
     for lines in [&["MULTI", "STRAY a b", "EXEC"][..], &["MULTI", "STRAY a b", "DBSIZE", "EXEC"]] {
-        let (server, mut client) = stage();
-        assert!(answers(&mut client, &server, lines).contains(REFUSED), "{lines:?}");
+        let (server, mut session) = stage();
+        assert!(answers(&mut session, &server, lines).contains(REFUSED), "{lines:?}");
         assert!(!holds(&server, "b"), "{lines:?}");
     }
 }
@@ -72,18 +73,18 @@ fn a_transaction_is_refused_with_and_without_the_exclusive_section() {
 #[test]
 fn a_script_is_refused_with_and_without_the_exclusive_section() {
     for first in ["", "redis.call('dbsize');"] {
-        let (server, mut client) = stage();
+        let (server, mut session) = stage();
         let line = format!("EVAL {first}return(redis.pcall('stray',KEYS[1],'b')) 1 a");
-        assert_eq!(answers(&mut client, &server, &[&line]), REFUSED, "{line}");
+        assert_eq!(answers(&mut session, &server, &[&line]), REFUSED, "{line}");
         assert!(!holds(&server, "b"), "{line}");
     }
 }
 
 #[test]
 fn a_client_that_waited_is_refused() {
-    let (server, mut client) = stage();
-    assert_eq!(answers(&mut client, &server, &["STRAY a b WAIT"]), "");
-    let waiter = client.waiting.clone().unwrap();
+    let (server, mut session) = stage();
+    assert_eq!(answers(&mut session, &server, &["STRAY a b WAIT"]), "");
+    let waiter = session.waiting.clone().unwrap();
     let mut ready = vec![Ready { db: DbIndex(0), key: b"a".to_vec() }];
     let at = server.keyspace.locate(b"a");
     server.keyspace.view(&server.settings, DbIndex(0), &[at], now()).set_string(

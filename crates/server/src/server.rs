@@ -1,215 +1,96 @@
-//! What all workers share, and the exclusive section. Which lock is taken before which stands in ARCHITECTURE.md, among
-//! the invariants.
+//! The server: the node and the runtimes put together, and the operations that involve several of them. It runs no
+//! command and knows no event loop.
+
+pub mod acl_file;
+pub mod admission;
+pub mod client_limits;
+pub mod eviction;
+mod hosts;
+pub mod leaving;
+pub mod shutdown;
+pub mod shutdown_state;
+pub mod users;
 
 use std::ops::Deref;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use larder_base::hash::KeyHasher;
-use larder_base::rng::Rng;
+use larder_acl::Catalog;
 use larder_base::time::Millis;
 use larder_cluster::replication::Offset;
-use larder_engine::Engine;
-use larder_engine::host::Host;
-use larder_engine::reporting::Ready;
+use larder_engine::registry::Registry;
 use larder_engine::restrictions::Restriction;
-use larder_persist::limits::TEXT_BYTES_MAX;
-use larder_store::eviction::Eviction;
-use larder_store::settings::{EvictionBits, Lazily};
-use larder_store::value::HASH_PACKED_BYTES;
-use larder_store::{Keyspace, Record, Settings, Thresholds};
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use larder_store::Settings;
+use parking_lot::Mutex;
 
-use crate::background::Background;
-use crate::blocking::Waiter;
-use crate::certificates::Certificates;
-use crate::client::Client;
-use crate::clock::Ticks;
-pub use crate::clock::now;
+use self::shutdown_state::Shutdown;
+use self::users::Accounts;
+use crate::client::reply_budget::Unread;
+use crate::client::session::Session;
 use crate::cluster::Cluster;
-use crate::commandlog::CommandLog;
-use crate::config::{Config, FieldTtlFormat};
-use crate::control;
-use crate::durability::aof::{Aof, LAG_BYTES_MAX};
-use crate::durability::gate::CommitGate;
+use crate::config::Config;
+use crate::durability::host::Durability;
 use crate::durability::journal::Mode;
-use crate::durability::progress::Progress;
-use crate::durability::save::Saves;
 use crate::events::EventFlags;
-use crate::eviction::{Evictions, eviction_of};
-use crate::functions::FunctionRegistry;
-use crate::latency::Latency;
-use crate::listening::BoundListeners;
-use crate::monitor::Monitors;
-use crate::observe::reports::Reports;
-use crate::observe::snapshot_memory::SnapshotMemory;
-use crate::oom_score::OomScore;
-use crate::pubsub::{Address, Message};
+use crate::node::Node;
+use crate::node::listening::BoundListeners;
+use crate::node::memory::{MemoryMarks, MemoryProbe};
+use crate::node::settings::settings_of;
+use crate::node::spread::Spread;
+use crate::node::worker_messages::WorkerHandle;
 use crate::replication::Replication;
-use crate::reply_budget::Unread;
-use crate::shutdown::Shutdown;
-use crate::slot_stats::SlotStats;
-use crate::slow_scripts::AllScripts;
-use crate::stats::Stats;
-use crate::users::Accounts;
-use crate::worker::WorkerState;
-use crate::worker::placement::Spread;
-use crate::worker_messages::{WorkerHandle, WorkerMessage};
-
-/// How the server learns about its allocator.
-#[derive(Clone, Copy)]
-pub struct MemoryProbe {
-    /// Bytes allocated now, counted exactly.
-    pub used: fn() -> usize,
-    /// The allocator's name for INFO.
-    pub allocator: &'static str,
-    /// What the allocator says itself.
-    pub figures: fn() -> AllocatorFigures,
-    /// The allocator's report for people.
-    pub report: fn() -> String,
-    /// Gives free memory back to the system.
-    pub purge: fn(),
-    /// Begins to keep huge pages ready for what is to come, behind everybody's back.
-    pub make_huge: fn(),
-}
-
-/// The allocator's own view, in bytes.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct AllocatorFigures {
-    /// Handed out.
-    pub allocated: usize,
-    /// In pages that hold something handed out.
-    pub active: usize,
-    /// In physical memory, the allocator's own needs included.
-    pub resident: usize,
-    /// In pages that the system may take at any time.
-    pub muzzy: usize,
-}
+use crate::system::clock::now;
+use crate::telemetry::commandlog::CommandLog;
+use crate::telemetry::reports::Reports;
+use crate::telemetry::snapshot_memory::SnapshotMemory;
 
 /// A pause of the clients: until when, and whether only of writes.
 pub type Pause = (Millis, bool);
 
-/// What DEBUG turns off for tests.
-pub struct Switches {
-    /// Keys that are due are deleted unasked (DEBUG SET-ACTIVE-EXPIRE).
-    pub sweeps: AtomicBool,
-    /// Workers do nothing by the clock (DEBUG PAUSE-CRON).
-    pub ticks_paused: AtomicBool,
-    /// Scripts may call DEBUG and CLIENT (DEBUG SET-DISABLE-DENY-SCRIPTS).
-    pub scripts_probe: AtomicBool,
-    /// Moves of whole slots stop before the source holds writes back (DEBUG SLOTMIGRATION).
-    pub holds_exports: AtomicBool,
-    /// They stop before the target claims the slots.
-    pub holds_imports: AtomicBool,
+/// The commands that a server offers. They are defined in a higher layer (`control::table`).
+pub struct CommandSet {
+    /// Commands by name.
+    pub registry: Registry,
+    /// Commands as ACL rules name them.
+    pub catalog: &'static Catalog,
 }
 
-impl Default for Switches {
-    fn default() -> Switches {
-        let [ticks_paused, scripts_probe, holds_exports, holds_imports] =
-            [false; 4].map(AtomicBool::new);
-        Switches {
-            sweeps: AtomicBool::new(true),
-            ticks_paused,
-            scripts_probe,
-            holds_exports,
-            holds_imports,
-        }
-    }
-}
-
-/// Memory in use at two moments, in bytes.
-#[derive(Default)]
-pub struct MemoryMarks {
-    /// The most that was seen.
-    pub peak: AtomicUsize,
-    /// When the server had just started.
-    pub at_start: AtomicUsize,
-}
-
-/// How many connections there are.
-#[derive(Default)]
-pub struct ConnectionCounts {
-    /// Those that are open.
-    pub open: AtomicUsize,
-    /// Those that have yet to authenticate.
-    pub unauthenticated: AtomicUsize,
-    /// Those refused since the start or CONFIG RESETSTAT.
-    pub rejected: AtomicU64,
-}
-
-/// See the head of this file.
+/// A whole server.
 pub struct Server {
-    /// The data plane.
-    pub engine: Engine,
-    /// How saving to disk stands.
-    pub saves: Saves,
-    /// How far the loading is.
-    pub load_progress: Progress,
-    /// Frees big values on a thread of its own.
-    pub background: Arc<Background>,
-    /// Counts of what was evicted.
-    pub evictions: Evictions,
-    /// What the commands of each hash slot take.
-    pub slot_stats: SlotStats,
+    /// What every part shares.
+    pub node: Node,
+    /// Snapshots, the AOF and the commit gate.
+    pub durability: Durability,
     /// The server's part in replication: its primary and its replicas.
     pub replication: Replication,
     /// The server's part in a cluster.
     pub cluster: Cluster,
-    /// Libraries of functions.
-    pub functions: FunctionRegistry,
-    /// Scripts: those that it knows, and those that run for long.
-    pub scripts: AllScripts,
     /// The server itself, for threads that outlive a command.
     myself: OnceLock<Weak<Server>>,
-    /// The append-only file, which is written from the journal.
-    pub aof: Aof,
-    /// The commit gate: which replies may leave.
-    pub gate: CommitGate,
     /// How much memory it took.
     pub memory_marks: MemoryMarks,
     /// How much memory saves and rewrites took.
     pub snapshot_memory: Mutex<SnapshotMemory>,
-    /// Bytes that snapshots were written to and that no disk or replica has taken yet.
-    pub staged: AtomicUsize,
-    /// Counts the configurations that were in force: whoever keeps a copy of options sees that it is old.
-    pub revision: AtomicU64,
     /// Bytes that all connections hold; counted only while `maxmemory-clients` limits them.
     pub clients_memory: AtomicUsize,
     /// Replies that clients have yet to read.
     pub unread: Arc<Unread>,
     /// Requests that wait until their clients have read replies.
     pub unrun: Arc<Unread>,
-    /// The configuration in force; see [`Server::config`].
-    config: RwLock<Arc<Config>>,
     /// The configuration file, for CONFIG REWRITE.
     pub config_path: Option<PathBuf>,
-    /// The kernel's opinion of this process.
-    pub oom_score: OomScore,
-    /// What it shows to those who speak TLS.
-    pub certificates: Certificates,
     /// Where the server listens; the first worker accepts.
     pub listeners: BoundListeners,
     /// `maxclients`, for whoever accepts.
     pub maxclients: AtomicUsize,
-    /// The workers.
-    pub workers: Arc<Vec<WorkerHandle>>,
-    /// How many of them serve connections.
+    /// How many workers serve connections.
     pub spread: Spread,
-    /// The state of the one thread beside the workers that changes data: it repeats a log or a primary's stream, and
-    /// holds this meanwhile.
-    pub applier_state: Mutex<WorkerState>,
-    /// Held by whoever runs in the exclusive section.
-    pub exclusive: Mutex<()>,
-    /// Clients that sent MONITOR.
-    pub monitors: Monitors,
     /// Slow commands (microseconds), large requests and large replies (bytes).
     pub logs: [CommandLog; 3],
     /// The latest figures of the workers and the applier.
     pub reports: Reports,
-    /// Latency events.
-    pub latency: Latency,
     /// Errors answered, by code word.
     pub errors: Mutex<std::collections::BTreeMap<String, u64>>,
     /// The pause that CLIENT PAUSE began, if there is one.
@@ -218,22 +99,10 @@ pub struct Server {
     pub shutdown: Shutdown,
     /// See [`Server::reply_max`].
     pub output_max: AtomicUsize,
-    /// How the server asks its allocator.
-    pub memory: MemoryProbe,
-    /// `maxmemory` in bytes, for the hot path; 0 = no limit.
-    pub maxmemory: AtomicUsize,
     /// The users and what they may do.
     pub users: Accounts,
     /// Whether a password is needed: the default user has one, or may not log in.
     pub protected: AtomicBool,
-    /// How many are connected.
-    pub connected: ConnectionCounts,
-    /// The next client's number.
-    pub next_client: AtomicU64,
-    /// What DEBUG turns off for tests.
-    pub switches: Switches,
-    /// The server is to end.
-    pub stopping: AtomicBool,
     /// When the server started.
     pub started: Millis,
     /// A random name of this run of the server, 40 hex digits.
@@ -241,42 +110,11 @@ pub struct Server {
 }
 
 impl Deref for Server {
-    type Target = Engine;
-    /// What the engine holds is named as if it were the server's own: nearly everything here works on the data.
+    type Target = Node;
+    /// The node's fields, and through it the engine's, are named as if they were the server's own.
     #[inline]
-    fn deref(&self) -> &Engine {
-        &self.engine
-    }
-}
-
-/// What the engine reaches of the server.
-struct Surroundings {
-    workers: Arc<Vec<WorkerHandle>>,
-    background: Arc<Background>,
-}
-
-impl Host for Surroundings {
-    fn tell(&self, to: Address, message: Arc<Message>, first: bool) -> bool {
-        self.workers.get(to.worker).is_some_and(|worker| worker.tell(to.token, message, first))
-    }
-
-    fn answer(&self, waiter: &Arc<Waiter>, reply: Vec<u8>) {
-        if let Some(worker) = self.workers.get(waiter.address.worker) {
-            let token = waiter.address.token;
-            worker.post(WorkerMessage::Served(token, reply, Some(Arc::clone(waiter))));
-        }
-    }
-
-    fn free(&self, values: Vec<Record>) {
-        self.background.free(values);
-    }
-
-    fn nanos(&self) -> u64 {
-        Ticks::now().nanos()
-    }
-
-    fn warn(&self, text: &str) {
-        crate::log::warning(text);
+    fn deref(&self) -> &Node {
+        &self.node
     }
 }
 
@@ -285,80 +123,42 @@ impl Server {
     pub fn new(
         config: Config,
         config_path: Option<PathBuf>,
+        commands: CommandSet,
         listeners: BoundListeners,
         workers: Vec<WorkerHandle>,
         memory: MemoryProbe,
         [k0, k1]: [u64; 2],
     ) -> Server {
-        let (workers, background) = (Arc::new(workers), Arc::new(Background::default()));
-        let host = Surroundings { workers: workers.clone(), background: background.clone() };
-        let engine = Engine::new(
-            Keyspace::new(KeyHasher::new(k0, k1), config.databases_in_use()),
-            settings_of(&config, KeyHasher::new(k1, k0)),
-            control::registry(&config.renamed_commands),
-            Arc::new(host),
-        );
-        let restrictions = engine.restrictions.clone();
+        let node = Node::new(&config, commands.registry, workers, memory, [k0, k1]);
+        let restrictions = node.restrictions.clone();
         let server = Server {
-            engine,
-            background,
+            node,
+            durability: Durability::new(&restrictions),
             memory_marks: MemoryMarks::default(),
-            saves: Saves::new(now().0 / 1000, restrictions.clone()),
-            load_progress: Progress::default(),
-            evictions: Evictions::default(),
-            slot_stats: SlotStats::default(),
-            replication: Replication::new(restrictions.clone()),
+            replication: Replication::new(restrictions),
             cluster: Cluster::new(config.cluster_enabled),
-            functions: FunctionRegistry::default(),
-            scripts: AllScripts::default(),
             myself: OnceLock::new(),
-            aof: Aof::default(),
-            gate: CommitGate::new(restrictions.clone()),
             snapshot_memory: Mutex::default(),
-            staged: AtomicUsize::new(0),
-            workers,
             spread: Spread::default(),
-            applier_state: Mutex::new(WorkerState::default()),
-            exclusive: Mutex::new(()),
-            memory,
-            maxmemory: AtomicUsize::new(0),
             maxclients: AtomicUsize::new(usize::MAX),
-            users: Accounts::new(&config),
+            users: Accounts::new(&config, commands.catalog),
             protected: AtomicBool::new(!config.requirepass.is_empty()),
-            connected: ConnectionCounts::default(),
-            next_client: AtomicU64::new(1),
-            switches: Switches::default(),
-            stopping: AtomicBool::new(false),
             started: now(),
             run_id: format!("{:016x}{:016x}{:08x}", mix(k0), mix(k1), mix(k0 ^ k1) >> 32),
-            monitors: Monitors::new(restrictions),
             logs: [const { CommandLog::new(-1, 0) }; 3],
             reports: Reports::default(),
-            latency: Latency::default(),
             errors: Mutex::default(),
             pause: Mutex::new(None),
             shutdown: Shutdown::default(),
             output_max: AtomicUsize::new(usize::MAX),
-            revision: AtomicU64::new(0),
             clients_memory: AtomicUsize::new(0),
             unread: Arc::new(Unread::replies()),
             unrun: Arc::new(Unread::requests()),
-            config: RwLock::new(Arc::new(Config::default())),
             config_path,
-            certificates: Certificates::default(),
             listeners,
-            oom_score: OomScore::default(),
         };
         server.configure(config);
         server
-    }
-
-    /// Puts others in the place of its workers.
-    #[cfg(test)]
-    pub fn set_workers(&mut self, workers: Vec<WorkerHandle>) {
-        self.workers = Arc::new(workers);
-        let (workers, background) = (Arc::clone(&self.workers), Arc::clone(&self.background));
-        self.engine.host = Arc::new(Surroundings { workers, background });
     }
 
     /// Shares the server, and lets commands start threads that use it.
@@ -373,11 +173,6 @@ impl Server {
     /// The server, to be handed to a thread; `None` if it is not shared (in tests).
     pub fn myself(&self) -> Option<Arc<Server>> {
         self.myself.get()?.upgrade()
-    }
-
-    /// The configuration in force.
-    pub fn config(&self) -> Arc<Config> {
-        Arc::clone(&self.config.read())
     }
 
     /// Lets a configuration take effect: what the hot path reads is kept apart from it.
@@ -399,7 +194,12 @@ impl Server {
         let busy_after_ms = u64::try_from(config.busy_reply_threshold).unwrap_or(0);
         self.scripts.slow.threshold_ms.store(busy_after_ms, Ordering::Relaxed);
         self.scripts.memory_limit.store(config.script_memory_limit, Ordering::Relaxed);
-        let events = EventFlags::parse(&config.notify_keyspace_events.render()).unwrap_or_default();
+        let events = EventFlags::parse(&config.notify_keyspace_events.render());
+        debug_assert!(
+            events.is_some(),
+            "the engine knows every event class that the configuration accepts"
+        );
+        let events = events.unwrap_or_default();
         self.events.store(events.0, Ordering::Release);
         self.latency.configure(config.latency_monitor_threshold, config.latency_tracking);
         self.tracking.configure(config.tracking_table_max_keys);
@@ -413,8 +213,8 @@ impl Server {
         for (log, (limit, len_max)) in self.logs.iter().zip(limits) {
             log.configure(limit, len_max);
         }
-        crate::log::set_level(config.loglevel.into());
-        crate::log::set_role(config.replicaof.is_some());
+        crate::system::log::set_level(config.loglevel.into());
+        crate::system::log::set_role(config.replicaof.is_some());
         if self.replication.kept.load(Ordering::Acquire) {
             self.journal.set_backlog(config.repl_backlog_size);
         }
@@ -425,33 +225,25 @@ impl Server {
         if config.spread_connections {
             self.spread.set(self.workers.len());
         }
-        *self.config.write() = Arc::new(config);
-        self.revision.fetch_add(1, Ordering::AcqRel);
+        self.set_config(config);
         self.cluster.configure(&self.config());
         self.observe();
     }
 
     /// Bytes of output above which a connection is closed: known of ordinary ones only, whose replies grow.
     #[inline]
-    pub fn reply_max(&self, client: &Client) -> usize {
+    pub fn reply_max(&self, session: &Session) -> usize {
         let most = self.output_max.load(Ordering::Relaxed);
-        if most == usize::MAX || client.monitor || client.subscription_count() > 0 {
+        if most == usize::MAX || session.modes.monitor || session.subscription_count() > 0 {
             return usize::MAX;
         }
-        most.saturating_add(client.sent)
+        most.saturating_add(session.delivery.sent)
     }
 
     /// Whether a failed save is a reason to refuse writes.
     pub fn stops_writes(&self) -> bool {
         let config = self.config();
         config.stop_writes_on_bgsave_error && !config.save.is_empty()
-    }
-
-    /// Tells the keyspace whether every change is to be reported. Whoever finds that out last says it last.
-    pub fn observe(&self) {
-        let _one = self.tracking.judged.lock();
-        let all = self.events.load(Ordering::Acquire) != 0 || self.tracking.broadcasts();
-        self.keyspace.observe_all(all);
     }
 
     /// Counts an error reply by its code word.
@@ -465,17 +257,6 @@ impl Server {
         } else if errors.len() < KINDS_MAX {
             errors.insert(code.to_owned(), 1);
         }
-    }
-
-    /// Serves those who wait for keys that became ready, at the present moment: what made them ready may have taken long.
-    pub fn serve_ready(
-        &self,
-        ready: &mut Vec<Ready>,
-        since: Millis,
-        stats: &mut Stats,
-        rng: &mut Rng,
-    ) {
-        self.engine.serve_ready(ready, now().max(since), stats, rng);
     }
 
     /// Whether commands (only writes: those that may write) are paused now.
@@ -527,9 +308,9 @@ impl Server {
         self.journal.set_mode(mode, from);
         if from.is_some() {
             self.replication.waits.begin_anew();
-            self.aof.begin_anew();
+            self.durability.aof.begin_anew();
             // How far the log was says nothing of these offsets, and its thread may hang on the disk.
-            self.gate.set_taken(None);
+            self.durability.gate.set_taken(None);
         }
         self.name_history();
         if mode != Mode::Own || from.is_some() {
@@ -549,151 +330,21 @@ impl Server {
         self.journal.name(id);
     }
 
-    /// Runs `work` while nobody changes anything: with all states locked, those of the workers ascending, then
-    /// the one apart. The caller must hold no state.
-    pub fn exclusively<R>(&self, work: impl FnOnce(&mut [MutexGuard<'_, WorkerState>]) -> R) -> R {
-        let _only = self.exclusive.lock();
-        work(&mut self.all_states())
-    }
-
-    /// The same, unless `stop` comes first: from somebody who is in the exclusive section and waits for the caller.
-    pub fn exclusively_unless<R>(
-        &self,
-        stop: &AtomicBool,
-        work: impl FnOnce(&mut [MutexGuard<'_, WorkerState>]) -> R,
-    ) -> Option<R> {
-        const LOOK: Duration = Duration::from_millis(10);
-        while !stop.load(Ordering::Acquire) {
-            if let Some(_only) = self.exclusive.try_lock_for(LOOK) {
-                return Some(work(&mut self.all_states()));
-            }
-        }
-        None
-    }
-
-    /// The same for a worker, whose connections wait meanwhile; `None` if another has no end of its turn soon, since it runs a script.
-    pub fn exclusively_if_soon<R>(
-        &self,
-        work: impl FnOnce(&mut [MutexGuard<'_, WorkerState>]) -> R,
-    ) -> Option<R> {
-        const PATIENCE: Duration = Duration::from_millis(5);
-        if self.scripts.some_run_long() {
-            return None;
-        }
-        let _only = self.exclusive.try_lock_for(PATIENCE)?;
-        let mut busy = 0;
-        let all = self.states_with(&mut busy, PATIENCE);
-        let mut all = all.or_else(|| self.states_with(&mut busy, PATIENCE))?;
-        Some(work(&mut all))
-    }
-
-    fn all_states(&self) -> Vec<MutexGuard<'_, WorkerState>> {
-        let (mut busy, mut patience) = (0, Duration::from_millis(5));
-        loop {
-            if let Some(all) = self.states_with(&mut busy, patience) {
-                return all;
-            }
-            // Several workers may have long turns.
-            patience *= 2;
-        }
-    }
-
-    /// All states, beginning with that of the worker which was busy last: while it is waited for the others go on.
-    fn states_with(
-        &self,
-        busy: &mut usize,
-        patience: Duration,
-    ) -> Option<Vec<MutexGuard<'_, WorkerState>>> {
-        let states = self.workers.iter().map(|worker| &worker.state);
-        let states = states.chain(std::iter::once(&self.applier_state));
-        let awaited = *busy;
-        let mut first = Some(states.clone().nth(awaited)?.try_lock_for(patience)?);
-        let mut all = Vec::with_capacity(self.workers.len() + 1);
-        for (at, state) in states.enumerate() {
-            *busy = at;
-            all.push(if at == awaited { first.take()? } else { state.try_lock_for(patience)? });
-        }
-        Some(all)
-    }
-
-    /// Up to where the journal is on this server's disk, if it is kept there. A log that has no base yet is as good as none:
-    /// a start would not find it.
-    pub fn durable(&self) -> Option<Offset> {
-        let taken = self.gate.taken().filter(|_| !self.aof.status().begins);
-        taken.map(|_| self.gate.durable())
-    }
-
-    /// Puts a message into the mailbox of the client's worker. Whoever wrote messages calls `wake_all` later,
-    /// outside all slot locks.
-    pub fn post(&self, worker: usize, mail: WorkerMessage) {
-        if let Some(handle) = self.workers.get(worker) {
-            handle.post(mail);
-        }
-    }
-
-    /// Wakes every worker that has messages.
-    pub fn wake_all(&self) {
-        for worker in self.workers.iter().filter(|worker| !worker.mailbox.is_empty()) {
-            worker.mailbox.wake();
-        }
-    }
-
-    /// Whether memory is used up.
-    #[inline]
-    pub fn is_out_of_memory(&self) -> bool {
-        self.memory_excess() > 0
-    }
-
-    /// By how much memory exceeds `maxmemory`.
-    #[inline]
-    pub fn memory_excess(&self) -> usize {
-        let limit = self.maxmemory.load(Ordering::Relaxed);
-        let used = if limit == 0 { 0 } else { (self.memory.used)() };
-        if used <= limit {
-            return 0;
-        }
-        self.background.press();
-        // What waits to be freed is as good as free.
-        let counted = used.saturating_sub(self.uncounted());
-        counted.saturating_sub(self.background.waiting_bytes()).saturating_sub(limit)
-    }
-
-    /// Bytes that no key must go for: what replicas and the log have yet to take, and which keys changed. Each key that
-    /// goes would be one more thing for them to take. Nor for what snapshots alone still hold: a key that they have yet to
-    /// save is there until then, and would free nothing. Nor for what they are written to on the way to their place.
-    #[inline]
-    pub fn uncounted(&self) -> usize {
-        let of_snapshots = self.keyspace.snapshot_bytes() + self.staged.load(Ordering::Relaxed);
-        self.journal.surplus() + self.changed.memory() + of_snapshots
-    }
-
-    /// Whether the append-only file lags far behind.
-    #[inline]
-    pub fn log_lags(&self) -> bool {
-        let taken = self.gate.taken().unwrap_or(self.journal.end());
-        self.journal.end().since(taken) > LAG_BYTES_MAX
-    }
-
     /// Holds a worker back that is about to go on, while the append-only file lags far behind: memory keeps what
     /// it has yet to write. Not where the disk fails, since writes are refused then, nor on a replica, whose workers add
     /// nothing. Outside of all locks.
     #[inline]
     pub fn keep_pace(&self) {
         for _ in 0..100 {
-            let adds = self.journal.records_effects() && !self.gate.is_failing();
-            if !adds || !self.log_lags() || self.stopping.load(Ordering::Relaxed) {
+            let adds = self.journal.records_effects() && !self.durability.gate.is_failing();
+            if !adds
+                || !self.durability.log_lags(&self.journal)
+                || self.stopping.load(Ordering::Relaxed)
+            {
                 return;
             }
             self.journal.wake();
             std::thread::sleep(Duration::from_millis(1));
-        }
-    }
-
-    /// Tells everybody to end.
-    pub fn stop(&self) {
-        self.stopping.store(true, Ordering::Release);
-        for worker in self.workers.iter() {
-            worker.mailbox.wake();
         }
     }
 }
@@ -704,45 +355,8 @@ fn output_max(config: &Config) -> usize {
         0 => usize::MAX,
         hard => {
             let hard = usize::try_from(hard).unwrap_or(usize::MAX);
-            hard.saturating_add(crate::client::UNCOUNTED_OUTPUT)
+            hard.saturating_add(crate::client::session::UNCOUNTED_OUTPUT)
         }
-    }
-}
-
-/// The part of the configuration that the data depends on.
-fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
-    let eviction = eviction_of(config.maxmemory_policy, config.maxmemory_samples);
-    // What is longer could not be read back from a file.
-    let longest = usize::try_from(TEXT_BYTES_MAX).unwrap_or(usize::MAX);
-    Settings {
-        thresholds: Thresholds {
-            hash_entries: config.hash_max_listpack_entries,
-            hash_value: config.hash_max_listpack_value,
-            hash_packed_bytes: HASH_PACKED_BYTES,
-            set_intset: config.set_max_intset_entries,
-            set_entries: config.set_max_listpack_entries,
-            set_value: config.set_max_listpack_value,
-            zset_entries: config.zset_max_listpack_entries,
-            zset_value: config.zset_max_listpack_value,
-            list_size: config.list_max_listpack_size,
-            stream_bytes: config.stream_node_max_bytes,
-            stream_entries: config.stream_node_max_entries,
-            hasher,
-        },
-        eviction,
-        eviction_bits: eviction.map_or(EvictionBits::LastAccess, Eviction::bits),
-        lfu_log_factor: config.lfu_log_factor,
-        lfu_decay_minutes: config.lfu_decay_time,
-        text_max: config.proto_max_bulk_len.min(longest),
-        hll_sparse_max: config.hll_sparse_max_bytes,
-        lazily: Lazily {
-            expired: config.lazyfree_lazy_expire,
-            evicted: config.lazyfree_lazy_eviction,
-            aside: config.lazyfree_lazy_server_del,
-        },
-        field_ttl_as_valkey: config.rdb_field_ttl_format == FieldTtlFormat::Valkey,
-        skip_checksums: false,
-        in_cluster: config.cluster_enabled,
     }
 }
 
@@ -752,18 +366,4 @@ fn mix(seed: u64) -> u64 {
     x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ x >> 31
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_text_may_be_longer_than_a_file_can_tell() {
-        let text_max = |set: &[u8]| {
-            let (config, _) = Config::default().set(&[(b"proto-max-bulk-len", set)]).unwrap();
-            settings_of(&config, KeyHasher::new(1, 2)).text_max
-        };
-        assert_eq!((text_max(b"1gb"), text_max(b"6gb")), (1 << 30, 1 << 31));
-    }
 }

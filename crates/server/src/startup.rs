@@ -1,6 +1,9 @@
 //! From arguments and configuration file to a running server: reads them, opens the listeners, starts
 //! the workers, says what it does, and waits for the end.
 
+pub mod launcher;
+pub mod registry;
+
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,17 +15,22 @@ use std::time::Duration;
 use larder_engine::restrictions::Restriction;
 use larder_net::{Mailbox, Reactor};
 
+use crate::cluster;
 use crate::config::{Config, RawConfig, Supervision};
-use crate::durability::{aof, aof_load, leftovers, save};
-use crate::listening::BoundListeners;
-use crate::log::{notice, warning};
-use crate::server::{MemoryProbe, Server};
-use crate::supervisor::Supervisor;
+use crate::control::table;
+use crate::durability::leftovers::{self, warn_unless_writable};
+use crate::durability::{aof, aof_load, save};
+use crate::node::certificates;
+use crate::node::listening::BoundListeners;
+use crate::node::memory::MemoryProbe;
+use crate::node::worker_messages::WorkerHandle;
+use crate::replication::lifecycle;
+use crate::server::{Server, acl_file, shutdown};
+use crate::system::descriptors::clients_possible;
+use crate::system::log::{notice, warning};
+use crate::system::supervisor::Supervisor;
+use crate::system::{arguments, daemon, memory_limit};
 use crate::worker::Worker;
-use crate::worker_messages::WorkerHandle;
-use crate::{
-    arguments, certificates, cluster, daemon, memory_limit, registry, replication, shutdown, users,
-};
 
 /// Runs a server until it is told to end.
 ///
@@ -31,7 +39,7 @@ use crate::{
 pub fn serve(raw: &RawConfig, memory: MemoryProbe) -> Result<(), String> {
     let config = raw.parse().map_err(|error| error.to_string())?;
     registry::check(&config.renamed_commands)?;
-    users::check_lines(raw, &config)?;
+    acl_file::check_lines(table::catalog(), raw, &config)?;
     let supervisor = Supervisor::find(config.supervised);
     // A supervised server stays where the supervisor sees it, as in Redis.
     let background = config.daemonize && supervisor == Supervisor::Nobody;
@@ -70,7 +78,7 @@ fn run(
     background: bool,
 ) -> Result<(), String> {
     let (server, reactors) = open(raw, config, memory)?;
-    users::load_at_start(&server, raw)?;
+    acl_file::load_at_start(&server, raw)?;
     let pid_file = PidFile::write(server.config().pidfile.clone(), background);
     settle(&server, supervisor);
     leftovers::remove(Path::new("."), &server.config().dbfilename);
@@ -78,10 +86,11 @@ fn run(
     if let Some(advice) = memory_limit::advice(server.config().maxmemory) {
         warning(&advice);
     }
-    save::start(&server).map_err(|error| format!("No thread to save: {error}"))?;
-    server.load_progress.begin(0);
+    save::start(&(Arc::clone(&server) as _))
+        .map_err(|error| format!("No thread to save: {error}"))?;
+    server.durability.load_progress.begin(0);
     server.restrictions.set(Restriction::Loading, true);
-    replication::prepare(&server);
+    lifecycle::prepare(&*server);
     let signalled = watch_signals()?;
     notice(&format!("PID: {} - Server initialized", std::process::id()));
     if background {
@@ -91,14 +100,18 @@ fn run(
     let has_loaded = load_unless_ended(&server, &signalled, &mut workers)?;
     let mut bus = None;
     if has_loaded {
-        // Before `replication::begin` ends the loading state: a node that answers PING must know its cluster.
-        bus = server.cluster.is_on().then(|| cluster::bus::start(&server)).transpose()?;
-        replication::begin(&server)
+        // Before `lifecycle::begin` ends the loading state: a node that answers PING must know its cluster.
+        bus = server
+            .cluster
+            .is_on()
+            .then(|| cluster::bus::start(&(Arc::clone(&server) as _)))
+            .transpose()?;
+        lifecycle::begin(&(Arc::clone(&server) as _))
             .map_err(|error| format!("No thread to follow a primary: {error}"))?;
         workers.start(&server)?;
         announce(&server);
         supervisor.ready();
-        crate::launcher::start_reports(&server)?;
+        crate::startup::launcher::start_reports(&server)?;
         keep_running(&server, &signalled);
     }
     supervisor.stopping();
@@ -126,11 +139,11 @@ fn run(
 
 fn begin_log(raw: &RawConfig, config: &Config) -> Result<(), String> {
     if let Some(path) = &config.logfile {
-        crate::log::open(path)
+        crate::system::log::open(path)
             .map_err(|error| format!("Can't open the log file {path}: {error}"))?;
     }
-    crate::log::set_level(config.loglevel.into());
-    crate::log::set_role(config.replicaof.is_some());
+    crate::system::log::set_level(config.loglevel.into());
+    crate::system::log::set_role(config.replicaof.is_some());
     let version = env!("CARGO_PKG_VERSION");
     notice(&format!("Larder {version} is starting, PID {}", std::process::id()));
     for line in raw.notices().into_iter().chain(config.notices()) {
@@ -159,7 +172,8 @@ fn open(
         reactors.push(reactor);
     }
     let seed = [random()?, random()?];
-    let server = Server::new(config, raw.path.clone(), listeners, workers, memory, seed);
+    let commands = table::command_set(&config.renamed_commands);
+    let server = Server::new(config, raw.path.clone(), commands, listeners, workers, memory, seed);
     server.certificates.set(&mut server.certificates.hold(), stamps, tls);
     Ok((server.share(), reactors))
 }
@@ -209,15 +223,15 @@ impl Workers {
 
 /// What has changed goes to the replicas and to the disk, once nobody changes anything any more.
 fn keep_data(server: &Arc<Server>) {
-    replication::finish(server);
-    server.aof.end(server);
-    if server.saves.is_wanted_at_end()
-        && let Err(error) = save::save_at_end(server)
+    lifecycle::finish(&**server);
+    server.durability.aof.end(&**server);
+    if server.durability.saves.is_wanted_at_end()
+        && let Err(error) = save::save_at_end(&**server)
     {
         warning(&format!("The data was not saved: {error}"));
     }
     // One in the background would leave what it has written behind.
-    server.saves.give_up_running(save::GIVING_UP_MAX);
+    server.durability.saves.give_up_running(save::GIVING_UP_MAX);
 }
 
 /// What is due from time to time, until the end.
@@ -228,10 +242,10 @@ fn keep_running(server: &Arc<Server>, signalled: &AtomicUsize) {
     while !server.stopping.load(Ordering::Acquire) {
         rounds = rounds.wrapping_add(1);
         if rounds.is_multiple_of(10) {
-            save::tick(server);
+            save::tick(&**server);
             server.certificates.look(&server.config(), &server.listeners);
         }
-        replication::tick(server);
+        lifecycle::tick(&**server);
         server.sample_applier_rates();
         std::thread::sleep(ROUND);
         if server.stopping.load(Ordering::Acquire) {
@@ -295,11 +309,12 @@ fn has_data_files(config: &Config) -> bool {
 /// Fills the keyspace from the log or the snapshot, as configured, and lets the log be written on.
 fn load(server: &Arc<Server>) -> Result<(), String> {
     let loaded = match server.config().appendonly {
-        true => aof_load::start(server).map(Some),
-        false => save::load_at_start(server).map(|()| None),
+        true => aof_load::start(&**server).map(Some),
+        false => save::load_at_start(&**server).map(|()| None),
     };
     loaded.and_then(|log| {
-        aof::start(server, log).map_err(|error| format!("No thread for the log: {error}"))
+        aof::start(&(Arc::clone(server) as _), log)
+            .map_err(|error| format!("No thread for the log: {error}"))
     })
 }
 
@@ -333,17 +348,6 @@ impl Drop for PidFile {
         {
             warning(&format!("Can't remove the pidfile {path}: {error}"));
         }
-    }
-}
-
-/// Says whether files can be written in the present folder, which is `dir`: else it would come to light when the data are
-/// to be saved, perhaps at the end.
-pub fn warn_unless_writable(dir: &str) {
-    let name = format!("temp-{}.rdb", std::process::id());
-    let path = Path::new(&name);
-    let tried = leftovers::create(path).and_then(|_| std::fs::remove_file(path));
-    if let Err(error) = tried {
-        warning(&format!("WARNING: data can't be saved: no file can be written in {dir}: {error}"));
     }
 }
 
@@ -390,17 +394,6 @@ fn lower_maxclients(config: &mut Config, workers: usize) {
         ));
         *config = lowered;
     }
-}
-
-/// Asks the system for descriptors for that many clients. Returns how many can be served.
-pub fn clients_possible(wanted: u32, workers: usize) -> u32 {
-    /// For listeners and files.
-    const SHARED: u64 = 32;
-    /// An event loop, its waker, and the spare one.
-    const EACH: u64 = 3;
-    let own = SHARED + EACH * workers as u64;
-    let granted = larder_net::raise_descriptor_limit(u64::from(wanted) + own).unwrap_or(1024);
-    u32::try_from(granted.saturating_sub(own).max(1)).unwrap_or(u32::MAX).min(wanted)
 }
 
 /// The last signal to end that came; 0 = none.

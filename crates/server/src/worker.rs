@@ -3,7 +3,7 @@
 //! once. It knows no command.
 
 mod batch;
-mod client_slots;
+pub mod certificate;
 mod execution;
 mod fast_get;
 mod gating;
@@ -23,21 +23,24 @@ use std::time::{Duration, Instant};
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use larder_engine::reporting::Ready;
 use larder_net::{AcceptError, Event, Interest, Reactor, SpareDescriptor, Stream, Token, Wait};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::client::{Admitted, Client};
-use crate::clock::{self, Ticks};
-use crate::dispatch::{self, Ready};
-use crate::pubsub::{Address, Space};
-use crate::recorder::CommandRecorder;
-use crate::server::{Server, now};
-use crate::stats::CommandStats;
-use crate::transactions;
-use crate::worker_messages::WorkerMessage;
-pub use batch::Batch;
-pub use client_slots::{ClientSlot, WorkerState};
-use limits::Limits;
+use self::batch::Batch;
+use crate::blocking::Waiter;
+use crate::client::connection::{Admitted, Client};
+use crate::control::table;
+use crate::dispatch::recorder::CommandRecorder;
+use crate::dispatch::runner::ControlTable;
+use crate::node::client_slots::{self, WorkerState};
+use crate::node::worker_messages::WorkerMessage;
+use crate::pubsub::Address;
+use crate::server::Server;
+use crate::server::client_limits::Limits;
+use crate::server::leaving::forget;
+use crate::system::clock::{self, Ticks, now};
+use crate::telemetry::stats::CommandStats;
 use sweeping::Sweeper;
 use timers::Timers;
 
@@ -88,19 +91,9 @@ struct Barred {
     for_reports: Vec<(u64, Instant)>,
 }
 
-/// The thread's own part.
-pub struct Worker {
-    server: Arc<Server>,
-    number: usize,
-    reactor: Reactor,
-    spare: SpareDescriptor,
-    /// Listeners are looked at again then: there were no descriptors or no memory left.
-    accept_again: Option<Instant>,
-    rng: Rng,
-    ready: Vec<Ready>,
-    inbox: Vec<WorkerMessage>,
-    now: Millis,
-    batch: Batch,
+/// The connections that a worker has to come back to, by reason.
+#[derive(Default)]
+struct Queues {
     /// Connections to be written in this turn.
     dirty: Vec<u64>,
     /// Connections that have more requests, to be looked at again without an event.
@@ -110,9 +103,41 @@ pub struct Worker {
     /// Connections whose sockets may hold more than was read, which no event reports again; whether their end is known to
     /// come.
     unfinished: Vec<(u64, bool)>,
+    /// Connections above a soft limit of output.
+    above_soft: Vec<u64>,
+    /// Connections that are not read for now, since they do not read.
+    stalled: Vec<u64>,
+    /// Connections that wait for CLIENT PAUSE to end.
+    paused: Vec<u64>,
+    /// Connections that wait for slots which somebody holds for long.
+    barred: Barred,
+    /// Connections that wait at the commit gate.
+    awaiting_commit: gating::AwaitingCommit,
+}
+
+/// What the first worker needs to accept connections.
+struct Accepting {
+    spare: SpareDescriptor,
+    /// Listeners are looked at again then: there were no descriptors or no memory left.
+    accept_again: Option<Instant>,
+    next_worker: usize,
+}
+
+/// The thread's own part.
+pub struct Worker {
+    server: Arc<Server>,
+    number: usize,
+    controls: &'static ControlTable,
+    reactor: Reactor,
+    rng: Rng,
+    accepting: Accepting,
+    queues: Queues,
+    ready: Vec<Ready>,
+    inbox: Vec<WorkerMessage>,
+    now: Millis,
+    batch: Batch,
     sweeper: Sweeper,
     beaten: Instant,
-    next_worker: usize,
     spare_out: Vec<Vec<u8>>,
     load: Load,
     /// When this turn began.
@@ -125,18 +150,8 @@ pub struct Worker {
     limits: Limits,
     /// Bytes of huge requests that were moved in this turn.
     heavy: usize,
-    /// Connections above a soft limit of output.
-    above_soft: Vec<u64>,
-    /// Connections that are not read for now, since they do not read.
-    stalled: Vec<u64>,
     /// Which share of the connections was looked at last for idle ones.
     share: usize,
-    /// Connections that wait for CLIENT PAUSE to end.
-    paused: Vec<u64>,
-    /// Connections that wait for slots which somebody holds for long.
-    barred: Barred,
-    /// Connections that wait at the commit gate.
-    awaiting_commit: gating::AwaitingCommit,
     placement: placement::Placement,
     /// It does not ask for the exclusive section before, for purposes of its own.
     put_off: Option<Instant>,
@@ -150,21 +165,21 @@ impl Worker {
         Worker {
             server,
             number,
+            controls: table::controls(),
             reactor,
-            spare: SpareDescriptor::new(),
-            accept_again: None,
             rng: Rng::new(seed),
+            accepting: Accepting {
+                spare: SpareDescriptor::new(),
+                accept_again: None,
+                next_worker: number,
+            },
+            queues: Queues::default(),
             ready: Vec::new(),
             inbox: Vec::new(),
             now: now(),
             batch: Batch::with_room(),
-            dirty: Vec::new(),
-            again: Vec::new(),
-            first: Vec::new(),
-            unfinished: Vec::new(),
             sweeper: Sweeper::new(now()),
             beaten: Instant::now(),
-            next_worker: number,
             spare_out: Vec::new(),
             load: Load::default(),
             begun: Ticks::now(),
@@ -173,12 +188,7 @@ impl Worker {
             timers: Timers::default(),
             limits: Limits::default(),
             heavy: 0,
-            above_soft: Vec::new(),
-            stalled: Vec::new(),
             share: 0,
-            paused: Vec::new(),
-            barred: Barred::default(),
-            awaiting_commit: gating::AwaitingCommit::default(),
             placement: placement::Placement::default(),
             put_off: None,
             long_scripts: stand_in::LongScripts::default(),
@@ -205,7 +215,7 @@ impl Worker {
         let Some(handle) = server.workers.get(self.number) else { return Ok(()) };
         let mut events = Vec::new();
         let mut next_tick = Instant::now() + self.period();
-        while !dispatch::is_stopping(&server) {
+        while !server.is_stopping() {
             let wake = self.sweeper.again.map_or(next_tick, |again| again.min(next_tick));
             self.wait(&mut events, wake)?;
             let begun = Ticks::now();
@@ -217,14 +227,14 @@ impl Worker {
             self.heavy = 0;
             self.refresh_limits(&mut state);
             self.pass_gate(&mut state);
-            let first = std::mem::take(&mut self.first);
+            let first = std::mem::take(&mut self.queues.first);
             self.on_again(&mut state, first);
             self.read_on(&mut state);
             for event in &events {
                 self.on_event(&mut state, *event);
             }
             self.take_messages(&mut state);
-            let again = std::mem::take(&mut self.again);
+            let again = std::mem::take(&mut self.queues.again);
             self.on_again(&mut state, again);
             self.execute(&mut state);
             self.on_deadlines(&mut state);
@@ -290,10 +300,12 @@ impl Worker {
         const SPIN: Duration = Duration::from_micros(40);
         /// Looks before sleeping where several workers share the cores, half a microsecond each.
         const LOOKS: u32 = 8;
-        let is_done = self.again.is_empty() && self.first.is_empty() && self.unfinished.is_empty();
+        let is_done = self.queues.again.is_empty()
+            && self.queues.first.is_empty()
+            && self.queues.unfinished.is_empty();
         let is_moving = self.placement.is_moving() && !self.is_put_off();
         // A stand-in begins in the middle of a turn.
-        let is_mid_turn = !self.batch.pieces.is_empty() || !self.dirty.is_empty();
+        let is_mid_turn = !self.batch.pieces.is_empty() || !self.queues.dirty.is_empty();
         if !is_done || is_mid_turn || is_moving || !self.mailbox_is_empty() {
             return self.reactor.poll(Wait::Now, events).map(drop);
         }
@@ -353,8 +365,8 @@ impl Worker {
 
     /// The same; what the system refuses is tried again soon, since everybody else is served all the same.
     fn watch_listeners_or_later(&mut self) {
-        self.accept_again = self.watch_listeners().err().map(|error| {
-            crate::log::warning(&format!("Addresses cannot be watched for now: {error}"));
+        self.accepting.accept_again = self.watch_listeners().err().map(|error| {
+            crate::system::log::warning(&format!("Addresses cannot be watched for now: {error}"));
             Instant::now() + ACCEPT_PAUSE
         });
     }
@@ -375,27 +387,28 @@ impl Worker {
                 Ok(stream) => stream,
                 Err(AcceptError::WouldBlock) => return,
                 Err(AcceptError::Failed(error)) => {
-                    crate::log::warning(&format!(
+                    crate::system::log::warning(&format!(
                         "A connection failed before it was accepted: {error}"
                     ));
                     return;
                 }
                 Err(AcceptError::OutOfDescriptors) => {
-                    if !self.spare.turn_away(listener) {
+                    if !self.accepting.spare.turn_away(listener) {
                         // A listener that stays readable would keep the loop turning: look away.
-                        crate::log::warning("No descriptors left to accept connections");
+                        crate::system::log::warning("No descriptors left to accept connections");
                         for bound in listeners.iter_mut().filter(|bound| bound.watched) {
                             self.reactor.deregister(&bound.listener);
                             bound.watched = false;
                         }
-                        self.accept_again = Some(Instant::now() + ACCEPT_PAUSE);
+                        self.accepting.accept_again = Some(Instant::now() + ACCEPT_PAUSE);
                     }
                     return;
                 }
             };
             let Some(admitted) = self.server.admit(&stream) else { continue };
-            self.next_worker = (self.next_worker + 1) % self.server.spread.width();
-            self.server.post(self.next_worker, WorkerMessage::Accepted(stream, admitted));
+            self.accepting.next_worker =
+                (self.accepting.next_worker + 1) % self.server.spread.width();
+            self.server.post(self.accepting.next_worker, WorkerMessage::Accepted(stream, admitted));
         }
     }
 
@@ -410,14 +423,14 @@ impl Worker {
             handle.hand_over(message, first);
         }
         if let Some(client) = state.client(token)
-            && client.push_message(message)
+            && client.session.push_message(message)
         {
             self.limits.weigh(&self.server, client);
             if self.is_left_unread(state, token) {
                 state.stats.dropped += 1;
                 self.close(state, token);
             } else {
-                self.dirty.push(token);
+                self.queues.dirty.push(token);
             }
         }
     }
@@ -447,40 +460,7 @@ impl Worker {
                 self.deliver(state, token, &message, first)
             }
             WorkerMessage::Served(token, bytes, waiter) => {
-                let WorkerState { clients, stats, commands, .. } = &mut **state;
-                if let Some(client) =
-                    client_slots::find(clients, token).filter(|client| !client.gone)
-                {
-                    let start = client.out.len();
-                    client.out.extend_from_slice(&bytes);
-                    if waiter.as_ref().is_some_and(|waiter| !waiter.keys.is_empty()) {
-                        // A WAIT that follows is about this change, too.
-                        client.last_write_end = self.server.journal.end();
-                    }
-                    if self.server.gate.is_closing() {
-                        // The thread that served it has changed data.
-                        let end = self.server.journal.end();
-                        self.server.gate.depend(&mut client.depends, end);
-                        client.depends.wrote = end;
-                    }
-                    if let Some(waiter) = client.waiting.take() {
-                        self.timers.cancel(&waiter, token);
-                        let mut recorder = CommandRecorder {
-                            server: &self.server,
-                            stats,
-                            commands,
-                            now: self.now,
-                        };
-                        recorder.end_wait(client, &waiter, start);
-                    }
-                    self.dirty.push(token);
-                    self.again.push(token);
-                    self.send_home(token);
-                } else if let Some(waiter) = waiter {
-                    // It went away in the moment it was served: what was taken for it goes back.
-                    let (rng, ready) = (&mut self.rng, &mut self.ready);
-                    self.server.give_back(&waiter, &bytes, self.now, stats, rng, ready);
-                }
+                self.on_served(state, token, &bytes, waiter)
             }
             WorkerMessage::Moved(token) => self.take_over(state, token),
             WorkerMessage::Attended(client) => {
@@ -508,6 +488,47 @@ impl Worker {
         }
     }
 
+    /// The reply of a command that had waited has come.
+    fn on_served(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        token: u64,
+        bytes: &[u8],
+        waiter: Option<Arc<Waiter>>,
+    ) {
+        let WorkerState { clients, stats, commands, .. } = &mut **state;
+        if let Some(client) =
+            client_slots::find(clients, token).filter(|client| !client.session.is_gone())
+        {
+            let session = &mut client.session;
+            let start = session.out.len();
+            session.out.extend_from_slice(bytes);
+            if waiter.as_ref().is_some_and(|waiter| !waiter.keys.is_empty()) {
+                // A WAIT that follows is about this change, too.
+                session.replication.last_write_end = self.server.journal.end();
+            }
+            if self.server.durability.gate.is_closing() {
+                // The thread that served it has changed data.
+                let end = self.server.journal.end();
+                self.server.durability.gate.depend(&mut session.delivery.depends, end);
+                session.delivery.depends.wrote = end;
+            }
+            if let Some(waiter) = session.waiting.take() {
+                self.timers.cancel(&waiter, token);
+                let mut recorder =
+                    CommandRecorder { server: &self.server, stats, commands, now: self.now };
+                recorder.end_wait(session, &waiter, start);
+            }
+            self.queues.dirty.push(token);
+            self.queues.again.push(token);
+            self.send_home(token);
+        } else if let Some(waiter) = waiter {
+            // It went away in the moment it was served: what was taken for it goes back.
+            let (rng, ready) = (&mut self.rng, &mut self.ready);
+            self.server.give_back(&waiter, bytes, self.now, stats, rng, ready);
+        }
+    }
+
     /// Makes room for the counts of all commands, half a megabyte, when a worker gets its first connection: many never do.
     fn make_counts(&self, state: &mut WorkerState) {
         if state.commands.is_empty() {
@@ -528,7 +549,10 @@ impl Worker {
         self.make_counts(state);
         let token = state.add_client(Box::new(client));
         if let Some(client) = state.client(token)
-            && self.reactor.register(&client.stream, Token(token), client.interest).is_err()
+            && self
+                .reactor
+                .register(&client.connection.stream, Token(token), client.connection.interest)
+                .is_err()
         {
             self.close(state, token);
         }
@@ -540,8 +564,8 @@ impl Worker {
                 self.execute(state);
             }
             if let Some(client) = state.client(token) {
-                client.pending = false;
-                if client.awaiting_commit {
+                client.connection.pending = false;
+                if client.connection.awaiting_commit {
                     continue;
                 }
                 self.batch.resume(&self.server, client, token);
@@ -558,7 +582,7 @@ impl Worker {
     /// Lets a connection go that replicates or brings slots: threads of its own serve it.
     fn hand_over(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         let Some(mut client) = self.release(state, token) else { return };
-        if let Some(take_over) = client.departs.take() {
+        if let Some(take_over) = client.connection.departs.take() {
             take_over(*client);
         }
     }
@@ -570,64 +594,23 @@ impl Worker {
         token: u64,
     ) -> Option<Box<Client>> {
         let mut client = state.remove(token)?;
-        if !client.gone {
+        if !client.session.is_gone() {
             self.server.reports.note_left(self.number);
         }
-        self.reactor.deregister(&client.stream);
-        if let Some(waiter) = &client.waiting {
+        self.reactor.deregister(&client.connection.stream);
+        if let Some(waiter) = &client.session.waiting {
             self.timers.cancel(waiter, token);
         }
-        if client.awaiting_commit {
-            self.server.gate.unpark();
+        if client.connection.awaiting_commit {
+            self.server.durability.gate.unpark();
         }
-        if client.accounted > 0 {
-            self.server.clients_memory.fetch_sub(client.accounted, Ordering::Relaxed);
+        if client.connection.accounted > 0 {
+            self.server.clients_memory.fetch_sub(client.connection.accounted, Ordering::Relaxed);
         }
-        if client.unauthenticated {
+        if client.connection.unauthenticated {
             self.server.connected.unauthenticated.fetch_sub(1, Ordering::Relaxed);
         }
-        forget(&self.server, Address { worker: self.number, token }, &mut client);
+        forget(&self.server, Address { worker: self.number, token }, &mut client.session);
         Some(client)
-    }
-}
-
-/// Lets a connection be gone for everybody, at once: whoever goes on finds that it waits for nothing, listens to nothing and
-/// runs nothing more. Its worker closes it soon. Only in the exclusive section.
-pub fn dismiss(server: &Server, at: Address, client: &mut Client) {
-    client.gone = true;
-    client.closing = true;
-    client.departs = None;
-    // No other client pays for what it holds until then.
-    server.clients_memory.fetch_sub(std::mem::take(&mut client.accounted), Ordering::Relaxed);
-    forget(server, at, client);
-    server.post(at.worker, WorkerMessage::Close(at.token));
-}
-
-/// Undoes everything that others know of a connection.
-fn forget(server: &Server, at: Address, client: &mut Client) {
-    // It stays, since its worker has noted when it gives up.
-    if let Some(waiter) = &client.waiting {
-        waiter.end();
-        server.blocked.remove(waiter);
-    }
-    transactions::forget_watches(server, client);
-    if let Some(tracker) = client.tracker.take() {
-        server.tracking.end(&tracker);
-        server.observe();
-    }
-    if !server.tracking.is_idle() {
-        server.tracking.closed(server, client.id);
-    }
-    if client.monitor {
-        server.monitors.remove(at);
-    }
-    if client.subscription_count() > 0 {
-        let mut pubsub = server.pubsub.write();
-        let spaces = [Space::Channel, Space::Pattern, Space::Shard];
-        for (space, names) in spaces.into_iter().zip(&mut client.subscriptions) {
-            for name in names.drain() {
-                pubsub.unsubscribe(space, &name, at);
-            }
-        }
     }
 }

@@ -128,7 +128,7 @@ fn keys(command: &Command) -> String {
 
 fn ours() -> BTreeMap<String, Row> {
     let mut all = BTreeMap::new();
-    for entry in control::registry(&[]).iter() {
+    for entry in control::table::registry(&[]).iter() {
         let command = entry.command;
         all.insert(command.name.to_owned(), row(command));
         for sub in command.subcommands {
@@ -174,7 +174,7 @@ fn the_table_agrees_with_the_facts() {
 /// Everybody can look up what a command does: in words, and in the notation of its arguments.
 #[test]
 fn every_row_is_documented() {
-    for entry in control::registry(&[]).iter() {
+    for entry in control::table::registry(&[]).iter() {
         let rows = std::iter::once(entry.command).chain(entry.command.subcommands);
         for row in rows {
             assert!(row.summary.ends_with('.'), "{}: {}", row.name, row.summary);

@@ -24,8 +24,8 @@ const NOT_CLIENTS: &[&str] = &[
 /// What a primary repeats to its replicas, which count it as their own. Were it shown there, a write to a primary with two
 /// replicas would be three commands.
 static REPEATED: LazyLock<HashSet<String>> = LazyLock::new(|| {
-    let writes =
-        control::table().filter(|(_, command)| command.flags.names().any(|name| name == "write"));
+    let writes = control::table::table()
+        .filter(|(_, command)| command.flags.names().any(|name| name == "write"));
     let others = ["multi", "exec", "publish", "spublish"].map(str::to_owned);
     writes.map(|(name, _)| name).chain(others).collect()
 });

@@ -5,7 +5,11 @@ use std::path::{Component, Path, PathBuf};
 
 use larder_server::config::split::quote;
 use larder_server::config::{Config, LoadError, RawConfig, meant};
-use larder_server::{arguments, certificates, registry, users};
+use larder_server::control::table::catalog;
+use larder_server::node::certificates;
+use larder_server::server::{acl_file, users};
+use larder_server::startup::registry;
+use larder_server::system::arguments;
 
 use super::arguments::{OWN_OPTIONS, Wanted};
 use super::network::{Network, Ports};
@@ -234,10 +238,10 @@ fn absolute(path: &Path) -> Result<PathBuf, String> {
 
 /// Checks the users, and returns whether the default user is closed to clients without a password.
 fn needs_login(raw: &RawConfig, config: &Config, first_node: &Path) -> Result<bool, String> {
-    let mut all = users::check_lines(raw, config)?;
+    let mut all = acl_file::check_lines(catalog(), raw, config)?;
     if let Some(path) = &config.aclfile {
         let path = first_node.join(path).display().to_string();
-        all = users::read(config, &path, all.default_user())
+        all = acl_file::read(catalog(), config, &path, all.default_user())
             .map_err(|reason| format!("aclfile cannot be used. {reason}"))?;
     }
     Ok(!users::is_open(all.default_user()))

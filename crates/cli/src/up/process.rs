@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-use larder_server::launcher::{self, Report};
+use larder_server::startup::launcher::{self, Report};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::layout::Node;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use larder_server::launcher::{Report, Role};
+use larder_server::startup::launcher::{Report, Role};
 
 use super::options::Options;
 use super::process::{Process, say, way};

@@ -13,8 +13,7 @@ use std::time::{Duration, Instant};
 
 use larder_base::time::Millis;
 use larder_cluster::membership::{
-    Action, Command, Core, Event, Frame, Lane, Lasting, LinkId, LogLevel, SendQueue, Settings,
-    Start,
+    Action, Command, Core, Event, Frame, Lane, Lasting, LinkId, LogLevel, SendQueue, Start,
 };
 use larder_net::{
     AcceptError, Interest, Listener, Mailbox, PeerAddr, Reactor, ReadOutcome, Stream, TlsConfig,
@@ -23,16 +22,20 @@ use larder_net::{
 use larder_protocol::reply::Reply;
 
 use super::conf_file::ConfFile;
+use super::host::ClusterHost;
+use super::link::Link;
 use super::moves::{self, Events, Moves};
 use super::outbox::Published;
+use super::reporting::report;
 use super::resolver::{Attempt, Resolver};
-use super::{Request, report, slot_import, slots};
+use super::settings::{port, settings};
+use super::{Request, slot_import, slots};
 use crate::blocking::Waiter;
-use crate::config::{self, Config, EndpointType};
-use crate::log::{notice, warning};
-use crate::replication::{Primary, roles};
-use crate::server::{Server, now};
-use crate::worker_messages::WorkerMessage;
+use crate::node::worker_messages::WorkerMessage;
+use crate::replication::primary::Primary;
+use crate::replication::roles;
+use crate::system::clock::now;
+use crate::system::log::{notice, warning};
 
 /// Tokens below are listeners.
 const LISTENERS_MAX: u64 = 1 << 10;
@@ -45,28 +48,9 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// Between two attempts to write nodes.conf.
 const WRITE_AGAIN: Duration = Duration::from_millis(200);
 
-struct Link {
-    id: LinkId,
-    stream: Stream,
-    queue: SendQueue,
-    /// It is still connecting.
-    begun: bool,
-    /// It is to be encrypted, and the two sides have not agreed on how yet. For a link that this node has made, the core hears of
-    /// it after that.
-    shakes: bool,
-    /// When it was made.
-    since: Instant,
-    watches: Interest,
-    /// The peer's other addresses, while the link is still connecting.
-    attempt: Option<Attempt>,
-}
-
-/// What a connection takes without anything to send.
-pub const LINK_BYTES: usize = size_of::<Link>();
-
 /// See the head of this file.
 pub struct Bus {
-    server: Arc<Server>,
+    server: Arc<dyn ClusterHost>,
     reactor: Reactor,
     listeners: Vec<Listener>,
     links: HashMap<u64, Link>,
@@ -96,36 +80,11 @@ enum Waiting {
     Thread(SyncSender<Result<String, String>>),
 }
 
-/// The port of the cluster bus.
-///
-/// # Errors
-/// What is wrong with the client port.
-pub fn port(config: &Config) -> Result<u16, String> {
-    let (name, port) = match config.tls_cluster {
-        true => ("tls-port", config.tls_port),
-        false => ("port", config.port),
-    };
-    if port == 0 {
-        return Err(match config.tls_cluster {
-            true => "Cluster mode with tls-cluster yes needs tls-port".to_owned(),
-            false => "Cluster mode needs port beside tls-port, or tls-cluster yes".to_owned(),
-        });
-    }
-    match config.cluster_port {
-        0 => port.checked_add(10_000).ok_or_else(|| {
-            format!(
-                "{name} {port} is too high for cluster mode: its bus listens on that port + 10000. Choose one up to 55535, or set cluster-port."
-            )
-        }),
-        port => Ok(port),
-    }
-}
-
 /// Opens the bus and starts its thread, which ends with the server. The data is loaded, and no client is served yet.
 ///
 /// # Errors
 /// What to tell the operator.
-pub fn start(server: &Arc<Server>) -> Result<JoinHandle<()>, String> {
+pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
     let config = server.config();
     let (conf, text) = ConfFile::open(PathBuf::from(&config.cluster_config_file))?;
     let port = port(&config)?;
@@ -154,8 +113,8 @@ pub fn start(server: &Arc<Server>) -> Result<JoinHandle<()>, String> {
     }
     let seed =
         getrandom::u64().map_err(|error| format!("The system gives no randomness: {error}"))?;
-    let cluster = &server.cluster;
-    let start = Start { nodes_conf: text, data: report(server), seed };
+    let cluster = server.cluster();
+    let start = Start { nodes_conf: text, data: report(&**server), seed };
     let core = Core::new(settings(&config), start, cluster.clock()).map_err(|error| {
         format!(
             "Unrecoverable error: corrupted cluster config file {}: {error}",
@@ -190,48 +149,12 @@ pub fn start(server: &Arc<Server>) -> Result<JoinHandle<()>, String> {
     thread.spawn(move || bus.run()).map_err(|error| format!("No thread for the cluster: {error}"))
 }
 
-/// What the core needs of the configuration.
-pub fn settings(config: &Config) -> Settings {
-    let announced = |own: u16, announced: u16| if announced == 0 { own } else { announced };
-    Settings {
-        node_timeout_ms: config.cluster_node_timeout,
-        ping_interval_ms: config.cluster_ping_interval,
-        port: announced(config.port, config.cluster_announce_port),
-        tls_port: announced(config.tls_port, config.cluster_announce_tls_port),
-        bus_port: announced(port(config).unwrap_or(0), config.cluster_announce_bus_port),
-        tls_cluster: config.tls_cluster,
-        tls_replication: config.tls_replication,
-        announce_ip: config.cluster_announce_ip.clone(),
-        announce_hostname: config.cluster_announce_hostname.clone(),
-        announce_nodename: config.cluster_announce_human_nodename.clone(),
-        announce_client_ipv4: config.cluster_announce_client_ipv4.clone(),
-        announce_client_ipv6: config.cluster_announce_client_ipv6.clone(),
-        announce_client_port: config.cluster_announce_client_port,
-        announce_client_tls_port: config.cluster_announce_client_tls_port,
-        zone: config.availability_zone.clone(),
-        endpoint_type: match config.cluster_preferred_endpoint_type {
-            EndpointType::Ip => larder_cluster::membership::EndpointType::Ip,
-            EndpointType::Hostname => larder_cluster::membership::EndpointType::Hostname,
-            EndpointType::Unknown => larder_cluster::membership::EndpointType::Unknown,
-        },
-        require_full_coverage: config.cluster_require_full_coverage,
-        allow_replica_migration: config.cluster_allow_replica_migration,
-        migration_barrier: config.cluster_migration_barrier,
-        replica_no_failover: config.cluster_replica_no_failover,
-        replica_validity_factor: config.cluster_replica_validity_factor,
-        replication_ping_ms: u64::from(config.repl_ping_replica_period) * 1000,
-        manual_failover_timeout_ms: config.cluster_manual_failover_timeout,
-        forget_ms: config.cluster_blacklist_ttl.saturating_mul(1000),
-        log_details: matches!(config.loglevel, config::LogLevel::Debug | config::LogLevel::Verbose),
-    }
-}
-
 impl Bus {
     fn run(mut self) {
         let (mut happened, mut requests) = (Vec::new(), Vec::new());
         while !self.server.stopping.load(Ordering::Acquire) {
             let server = Arc::clone(&self.server);
-            let cluster = &server.cluster;
+            let cluster = server.cluster();
             let next = cluster.core.lock().as_ref().map_or(Millis(0), Core::next_tick);
             let wait = u64::try_from(next.since(cluster.clock())).unwrap_or(0);
             let wait = if self.left.is_empty() && cluster.outbox.bytes() == 0 { wait } else { 0 };
@@ -272,7 +195,7 @@ impl Bus {
             if cluster.clock() >= next {
                 self.limit_queues();
                 self.close_silent();
-                self.tell(Event::Data(report(&server)));
+                self.tell(Event::Data(report(&*server)));
                 self.tell(Event::Tick);
             }
             self.send_messages();
@@ -283,7 +206,7 @@ impl Bus {
 
     /// Brings nodes.conf up to date: start scripts and other servers read that file alone.
     fn save_at_shutdown(&mut self) {
-        let text = self.server.cluster.core.lock().as_ref().map(Core::render_nodes_conf);
+        let text = self.server.cluster().core.lock().as_ref().map(Core::render_nodes_conf);
         match text.map(|text| self.conf.replace(&text, Lasting::PowerCut)) {
             Some(Err(error)) => {
                 warning(&format!("Could not save the cluster configuration: {error}"))
@@ -295,7 +218,7 @@ impl Bus {
     /// Sends a portion of the published messages, and does whatever else the core wants.
     fn send_messages(&mut self) {
         let portion =
-            self.server.cluster.outbox.take(1 + MESSAGE_SENDS_MAX / self.links.len().max(1));
+            self.server.cluster().outbox.take(1 + MESSAGE_SENDS_MAX / self.links.len().max(1));
         for Published { channel, message, sharded } in portion {
             self.events.push(Event::Publish { channel, message, sharded });
         }
@@ -327,15 +250,15 @@ impl Bus {
 
     /// Ends a pause that is over, and lets the core know of an offset that it waits for.
     fn keep_up(&mut self) {
-        let paused_until = self.server.cluster.paused_until.load(Ordering::Relaxed);
+        let paused_until = self.server.cluster().paused_until.load(Ordering::Relaxed);
         if paused_until != 0 && paused_until <= now().0 {
-            self.server.cluster.paused_until.store(0, Ordering::Relaxed);
+            self.server.cluster().paused_until.store(0, Ordering::Relaxed);
             self.server.refresh_pause();
         }
-        let awaited = &self.server.cluster.awaited_offset;
+        let awaited = &self.server.cluster().awaited_offset;
         if self.server.journal.end().0 >= awaited.load(Ordering::Relaxed) {
             awaited.store(u64::MAX, Ordering::Relaxed);
-            self.tell(Event::Data(report(&self.server)));
+            self.tell(Event::Data(report(&*self.server)));
         }
     }
 
@@ -345,13 +268,13 @@ impl Bus {
             Request::Command(command, waiter) => self.command(command, Waiting::Client(waiter)),
             Request::Ask(command, sender) => self.command(command, Waiting::Thread(sender)),
             Request::SetSlot(slot, change, patience, waiter) => {
-                let refused = self.server.cluster.check_slot_change(&self.server, slot, &change);
+                let refused = self.server.cluster().check_slot_change(&*self.server, slot, &change);
                 match refused {
                     Ok(()) => self.moves.add(slot, change, patience, waiter),
                     Err(error) => self.answer(&waiter, Err(format!("ERR {error}"))),
                 }
             }
-            Request::TellReplicas(slot, change) => moves::tell_done(&self.server, slot, &change),
+            Request::TellReplicas(slot, change) => moves::tell_done(&*self.server, slot, &change),
         }
     }
 
@@ -359,13 +282,13 @@ impl Bus {
         self.next_ticket += 1;
         let ticket = self.next_ticket;
         self.waiters.insert(ticket, waiter);
-        self.tell(Event::Data(report(&self.server)));
+        self.tell(Event::Data(report(&*self.server)));
         self.tell(Event::Command { ticket, command });
     }
 
     /// Does what all replicas know of by now.
     fn go_on_with_moves(&mut self) {
-        for told in self.moves.go_on(&Arc::clone(&self.server)) {
+        for told in self.moves.go_on(&*Arc::clone(&self.server)) {
             match told {
                 Events::Ready(command, waiter) => self.command(command, Waiting::Client(waiter)),
                 Events::Late(waiter) => self.answer(&waiter, Err(moves::NO_REPLICAS.to_owned())),
@@ -396,7 +319,7 @@ impl Bus {
     /// Executes what the core wants, until there is nothing more. The core is not locked meanwhile: workers ask it, too.
     fn obey(&mut self) {
         let server = Arc::clone(&self.server);
-        let cluster = &server.cluster;
+        let cluster = server.cluster();
         loop {
             let mut actions = Vec::new();
             let events = std::mem::take(&mut self.events);
@@ -430,30 +353,30 @@ impl Bus {
             }
             Action::Close(link) => self.close(link),
             Action::Send { link, frame } => self.send(link, frame),
-            Action::Follow { host, port, .. } => follow(&server, Primary { host, port }),
-            Action::BecomePrimary => server.exclusively(|_| roles::lead(&server)),
+            Action::Follow { host, port, .. } => follow(&*server, Primary { host, port }),
+            Action::BecomePrimary => server.exclusively(|_| roles::lead(&*server)),
             Action::DeleteSlots(gone) => {
                 let theirs = Arc::clone(&server);
-                slots::in_background(&server, move || slots::delete(&theirs, &gone));
+                slots::in_background(&*server, move || slots::delete(&*theirs, &gone));
             }
             Action::DropImport(about) => slot_import::discard(&server, about),
-            Action::DeleteAll => slots::delete_all(&server),
+            Action::DeleteAll => slots::delete_all(&*server),
             Action::PauseWrites { until } => {
-                let left = until.since(server.cluster.clock());
+                let left = until.since(server.cluster().clock());
                 let until = now().saturating_add(left.max(0));
                 // In the exclusive section: no write is between its judgement and its end.
                 server.exclusively(|_| {
-                    server.cluster.paused_until.store(until.0, Ordering::Relaxed);
+                    server.cluster().paused_until.store(until.0, Ordering::Relaxed);
                     server.refresh_pause();
                 });
-                self.events.push(Event::Data(report(&server)));
+                self.events.push(Event::Data(report(&*server)));
             }
             Action::ResumeWrites => {
-                server.cluster.paused_until.store(0, Ordering::Relaxed);
+                server.cluster().paused_until.store(0, Ordering::Relaxed);
                 server.refresh_pause();
             }
             Action::AwaitOffset(offset) => {
-                server.cluster.awaited_offset.store(offset, Ordering::Relaxed);
+                server.cluster().awaited_offset.store(offset, Ordering::Relaxed);
             }
             Action::Deliver { channel, message, sharded } => {
                 match sharded {
@@ -462,13 +385,15 @@ impl Bus {
                 };
             }
             Action::Log(level, line) => match level {
-                LogLevel::Debug => crate::log::line(crate::log::Level::Debug, &line),
-                LogLevel::Verbose => crate::log::verbose(&line),
+                LogLevel::Debug => {
+                    crate::system::log::line(crate::system::log::Level::Debug, &line)
+                }
+                LogLevel::Verbose => crate::system::log::verbose(&line),
                 LogLevel::Notice => notice(&line),
                 LogLevel::Warning => warning(&line),
             },
             Action::Route(table) => {
-                server.exclusively(|states| slots::reroute(&server, states, table));
+                server.exclusively(|states| slots::reroute(&*server, states, table));
             }
             Action::Reply { ticket, result } => {
                 match self.waiters.remove(&ticket) {
@@ -530,7 +455,9 @@ impl Bus {
             match stream.and_then(|stream| self.encrypt(stream, Stream::begin_tls)) {
                 Ok(stream) => return self.add(attempt.link, stream, Some(attempt)),
                 Err(error) => {
-                    crate::log::verbose(&format!("Unable to connect to {address}: {error}"));
+                    crate::system::log::verbose(&format!(
+                        "Unable to connect to {address}: {error}"
+                    ));
                     attempt.note_failure(&error);
                 }
             }
@@ -566,15 +493,15 @@ impl Bus {
         self.links
             .insert(token, Link { id, stream, queue, begun, shakes, since, watches, attempt });
         self.tokens.insert(id, token);
-        self.server.cluster.links.store(self.links.len(), Ordering::Relaxed);
+        self.server.cluster().links.store(self.links.len(), Ordering::Relaxed);
     }
 
     fn close(&mut self, id: LinkId) {
         self.resolver.cancel(id);
         if let Some(token) = self.tokens.remove(&id) {
             self.links.remove(&token);
-            self.server.cluster.links.store(self.links.len(), Ordering::Relaxed);
-            self.server.cluster.backlogs.lock().remove(&id);
+            self.server.cluster().links.store(self.links.len(), Ordering::Relaxed);
+            self.server.cluster().backlogs.lock().remove(&id);
         }
     }
 
@@ -726,7 +653,7 @@ impl Bus {
         {
             link.watches = wanted;
         }
-        let mut backlogs = self.server.cluster.backlogs.lock();
+        let mut backlogs = self.server.cluster().backlogs.lock();
         match waiting {
             0 => backlogs.remove(&id),
             _ => backlogs.insert(id, waiting),
@@ -735,8 +662,8 @@ impl Bus {
 }
 
 /// Follows another primary, unless it is followed already.
-fn follow(server: &Server, primary: Primary) {
-    if server.replication.state().primary.as_ref() == Some(&primary) {
+fn follow(server: &dyn ClusterHost, primary: Primary) {
+    if server.replication().state().primary.as_ref() == Some(&primary) {
         return;
     }
     server.exclusively(|states| roles::follow(server, states, primary, false));

@@ -10,23 +10,22 @@ use std::time::{Duration, Instant};
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_commands::{Args, dump_record};
+use larder_engine::reporting::Ready;
 use larder_protocol::encode::encode_command;
 use larder_protocol::reply::{Reply, Version};
 use larder_store::{DbIndex, ExpiryMode, Interest, View};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::MutexGuard;
 
+use super::connections::{Connections, KEPT};
+use super::host::ClusterHost;
 use super::in_flight::Claim;
 use super::peer::{Peer, PeerError};
 use super::slots;
 use crate::by_slot;
-use crate::dispatch::Ready;
 use crate::execution::{Caller, Execution, Origin};
 use crate::request::Request;
-use crate::server::{Server, now};
+use crate::system::clock::now;
 
-/// Idle connections that are kept for the next MIGRATE, and for how long.
-const KEPT_MAX: usize = 16;
-const KEPT: Duration = Duration::from_secs(10);
 /// Between two looks at whether writes are still paused.
 const PAUSE_LOOK: Duration = Duration::from_millis(1);
 
@@ -51,21 +50,8 @@ pub struct Wanted {
     pub keys: Vec<Vec<u8>>,
 }
 
-/// Connections to targets, kept for a while: a slot is moved by thousands of calls.
-#[derive(Default)]
-pub struct Connections {
-    idle: Mutex<Vec<(Peer, Instant)>>,
-}
-
 impl Connections {
-    /// How many are kept now.
-    pub fn count(&self) -> usize {
-        let mut idle = self.idle.lock();
-        idle.retain(|(_, since)| since.elapsed() < KEPT);
-        idle.len()
-    }
-
-    fn take(&self, server: &Server, wanted: &Wanted) -> Result<Peer, PeerError> {
+    fn take(&self, server: &dyn ClusterHost, wanted: &Wanted) -> Result<Peer, PeerError> {
         let kept = {
             let mut idle = self.idle.lock();
             idle.retain(|(_, since)| since.elapsed() < KEPT);
@@ -81,13 +67,6 @@ impl Connections {
         let tls = server.certificates.current().filter(|_| server.config().tls_cluster);
         let Wanted { host, port, auth, timeout, .. } = wanted;
         Peer::connect(host, *port, auth.clone(), tls.as_ref(), *timeout)
-    }
-
-    fn keep(&self, peer: Peer) {
-        let mut idle = self.idle.lock();
-        if idle.len() < KEPT_MAX {
-            idle.push((peer, Instant::now()));
-        }
     }
 }
 
@@ -121,7 +100,7 @@ pub enum MigrateError {
 
 /// One MIGRATE.
 struct Migration<'m> {
-    server: &'m Server,
+    server: &'m dyn ClusterHost,
     db: DbIndex,
     wanted: &'m Wanted,
     claim: Claim<'m>,
@@ -130,9 +109,9 @@ struct Migration<'m> {
 }
 
 /// Moves keys; the answer for the client.
-pub fn run(server: &Server, db: DbIndex, wanted: &Wanted) -> Vec<u8> {
-    let was_replica = server.replication.is_replica() && !server.cluster.is_on();
-    let claim = server.cluster.in_flight.claim(db, &wanted.keys);
+pub fn run(server: &dyn ClusterHost, db: DbIndex, wanted: &Wanted) -> Vec<u8> {
+    let was_replica = server.replication().is_replica() && !server.cluster().is_on();
+    let claim = server.cluster().in_flight.claim(db, &wanted.keys);
     let moving: Vec<Moving<'_>> = wanted.keys.iter().map(|key| watch(server, db, key)).collect();
     let result = Migration { server, db, wanted, claim, was_replica }.run(&moving);
     for one in &moving {
@@ -154,26 +133,26 @@ pub fn run(server: &Server, db: DbIndex, wanted: &Wanted) -> Vec<u8> {
 /// # Errors
 /// Why some or all of them stay.
 pub fn run_alone(
-    server: &Server,
+    server: &dyn ClusterHost,
     db: DbIndex,
     wanted: &Wanted,
     mut delete: impl FnMut(&[u8]),
 ) -> Result<bool, MigrateError> {
     let claim =
-        server.cluster.in_flight.try_claim(db, &wanted.keys).ok_or(MigrateError::Claimed)?;
+        server.cluster().in_flight.try_claim(db, &wanted.keys).ok_or(MigrateError::Claimed)?;
     let moving: Vec<Moving<'_>> =
         wanted.keys.iter().map(|key| Moving { key, changed: Arc::default() }).collect();
     let migration = Migration { server, db, wanted, claim, was_replica: false };
     migration.send(&moving, |_, arrived| {
         arrived.iter().for_each(|one| delete(one.key));
         if let Some(shared) = server.myself()
-            && server.cluster.is_on()
+            && server.cluster().is_on()
             && server.blocked.keys() > 0
         {
             // Clients that wait for the keys can be redirected only after this exclusive section.
             let moved: Vec<Ready> =
                 arrived.iter().map(|one| Ready { db, key: one.key.to_vec() }).collect();
-            slots::in_background(server, move || slots::redirect_waiting_for(&shared, &moved));
+            slots::in_background(server, move || slots::redirect_waiting_for(&*shared, &moved));
         }
         Ok(())
     })
@@ -200,14 +179,14 @@ impl<'m> Migration<'m> {
         if first.iter().all(Option::is_none) {
             return Ok(false);
         }
-        let mut peer = server.cluster.migrations.take(server, wanted)?;
+        let mut peer = server.cluster().migrations.take(server, wanted)?;
         let (sent, refusal) = peer.restore(&wanted.db.to_string(), first)?;
         if !wanted.copy {
             let arrived = arrived(moving.iter(), &sent);
             self.await_replicas(&mut peer, &arrived)?;
             finish(&mut peer, &arrived)?;
         }
-        server.cluster.migrations.keep(peer);
+        server.cluster().migrations.keep(peer);
         refusal.map_or(Ok(true), |text| Err(PeerError::Refused(text).into()))
     }
 
@@ -278,7 +257,7 @@ impl<'m> Migration<'m> {
         while server.is_paused(true, now()) {
             MutexGuard::unlocked(&mut applier_state, || std::thread::sleep(PAUSE_LOOK));
         }
-        if server.replication.is_replica() && !self.was_replica {
+        if server.replication().is_replica() && !self.was_replica {
             return Err(MigrateError::Demoted);
         }
         let (mut ready, mut rng, mut out) = (Vec::new(), Rng::new(1), Vec::new());
@@ -290,7 +269,7 @@ impl<'m> Migration<'m> {
         execution.commit(&mut applier_state.stats, &mut ready);
         drop(execution);
         if !ready.is_empty() {
-            if server.cluster.is_on() {
+            if server.cluster().is_on() {
                 MutexGuard::unlocked(&mut applier_state, || {
                     slots::redirect_waiting_for(server, &ready);
                 });
@@ -323,13 +302,18 @@ fn arrived<T>(moving: impl Iterator<Item = T>, accepted: &[bool]) -> Vec<T> {
     moving.zip(accepted).filter(|(_, accepted)| **accepted).map(|(one, _)| one).collect()
 }
 
-fn request(server: &Server, view: &mut View<'_>, key: &[u8], wanted: &Wanted) -> Option<Vec<u8>> {
+fn request(
+    server: &dyn ClusterHost,
+    view: &mut View<'_>,
+    key: &[u8],
+    wanted: &Wanted,
+) -> Option<Vec<u8>> {
     let moment = view.now();
     let record = view.record(key)?;
     // An absolute time would mean another moment by the target's clock.
     let ttl = record.deadline().map_or(0, |when: Millis| when.since(moment).max(1)).to_string();
     let payload = dump_record(record, &server.settings).ok()?;
-    let verb: &[u8] = if server.cluster.is_on() { b"RESTORE-ASKING" } else { b"RESTORE" };
+    let verb: &[u8] = if server.cluster().is_on() { b"RESTORE-ASKING" } else { b"RESTORE" };
     let mut words: Vec<&[u8]> = vec![verb, key, ttl.as_bytes(), &payload];
     if wanted.replace {
         words.push(b"REPLACE");
@@ -339,9 +323,9 @@ fn request(server: &Server, view: &mut View<'_>, key: &[u8], wanted: &Wanted) ->
     Some(bytes)
 }
 
-fn deletion(server: &Server, key: &[u8]) -> Vec<u8> {
+fn deletion(server: &dyn ClusterHost, key: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    if server.cluster.is_on() {
+    if server.cluster().is_on() {
         encode_command(&mut bytes, &[b"ASKING"]);
     }
     encode_command(&mut bytes, &[&b"DEL"[..], key]);
@@ -349,7 +333,7 @@ fn deletion(server: &Server, key: &[u8]) -> Vec<u8> {
 }
 
 /// From now on it is known whether the key changes here, as for a client's WATCH.
-fn watch<'w>(server: &Server, db: DbIndex, key: &'w [u8]) -> Moving<'w> {
+fn watch<'w>(server: &dyn ClusterHost, db: DbIndex, key: &'w [u8]) -> Moving<'w> {
     let changed = Arc::new(AtomicBool::new(false));
     let at = server.keyspace.locate(key);
     let mut view = server.keyspace.view(&server.settings, db, &[at], now());
@@ -359,7 +343,7 @@ fn watch<'w>(server: &Server, db: DbIndex, key: &'w [u8]) -> Moving<'w> {
     Moving { key, changed }
 }
 
-fn forget(server: &Server, db: DbIndex, one: &Moving<'_>) {
+fn forget(server: &dyn ClusterHost, db: DbIndex, one: &Moving<'_>) {
     let mut watch = server.watch.lock();
     let name = by_slot::name(db, one.key);
     if let Some(flags) = watch.get_mut(&name) {

@@ -1,11 +1,12 @@
 //! This server as a node of a cluster. What nodes tell each other and who owns which slot, `larder_cluster` knows; here is what
 //! connects that to the data, the clients and the disk:
 //!
+//! - [`host`]: what this runtime needs from the rest of the server;
 //! - [`bus`]: the thread that drives the core, with its connections to the other nodes, whose host names `resolver` looks up;
 //! - [`outbox`]: published messages that wait for it;
 //! - [`migrate`]: keys that go to another server, over a connection of [`peer`], and are [`in_flight`] meanwhile;
 //! - [`moves`]: replicas hear of slots on the move before that begins;
-//! - [`judge`]: whether this node serves a request, or where the client is to go;
+//! - [`judge`]: where a blocked client is to go when its slot has moved;
 //! - [`slot_export`], [`slot_import`]: slots that move whole, with [`slot_jobs`], the list of them, and [`slot_stream`] and
 //!   [`slot_words`], what is said;
 //! - [`slots`]: what happens to data and clients when slots leave;
@@ -14,14 +15,19 @@
 
 pub mod bus;
 pub mod conf_file;
+pub mod connections;
 pub mod handover;
+pub mod host;
 pub mod in_flight;
 pub mod judge;
+pub mod link;
 pub mod migrate;
 pub mod moves;
 pub mod outbox;
 pub mod peer;
+pub mod reporting;
 mod resolver;
+pub mod settings;
 pub mod slot_export;
 pub mod slot_import;
 pub mod slot_jobs;
@@ -38,10 +44,8 @@ use std::time::Duration;
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::membership::{
-    Command, CommandError, Core, DataReport, Event, LinkId, NotReady, Query, SlotChange,
-    SyncRefusal, Value,
+    Command, CommandError, Core, Event, LinkId, Query, SlotChange, SyncRefusal, Value,
 };
-use larder_cluster::replication::{PrimaryDescription, Source};
 use larder_cluster::routing::{ClusterState, Role, RoutingTable};
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::{SlotImport, fence};
@@ -50,13 +54,13 @@ use larder_net::Mailbox;
 use parking_lot::{Mutex, RwLock};
 use rustix::time::{ClockId, clock_gettime};
 
+use self::connections::Connections;
 use self::in_flight::InFlight;
-use self::migrate::Connections;
+use self::link::LINK_BYTES;
 use self::outbox::{Outbox, Published};
 use self::slot_jobs::SlotJobs;
 use crate::blocking::Waiter;
-use crate::replication::LinkState;
-use crate::server::{Server, now};
+use crate::system::clock::now;
 
 /// What workers ask of the bus thread.
 pub enum Request {
@@ -156,7 +160,7 @@ impl Cluster {
 
     /// A write is admitted: from now on a replica with older data must not replace this node.
     #[inline]
-    fn note_write(&self) {
+    pub(crate) fn note_write(&self) {
         // A store on every write would move the cache line between the workers.
         if !self.written.load(Ordering::Relaxed) {
             self.written.store(true, Ordering::Relaxed);
@@ -183,7 +187,7 @@ impl Cluster {
     }
 
     /// The table that decides about a slot.
-    fn table_for(&self, slot: Slot) -> Arc<RoutingTable> {
+    pub(crate) fn table_for(&self, slot: Slot) -> Arc<RoutingTable> {
         Arc::clone(fence::table_for(&self.table(), &self.newest.read(), slot))
     }
 
@@ -231,7 +235,7 @@ impl Cluster {
         if !self.on {
             return;
         }
-        let event = Event::Configure(Box::new(bus::settings(config)));
+        let event = Event::Configure(Box::new(settings::settings(config)));
         let newer = self.core.lock().as_mut().map(|core| {
             core.handle(self.clock(), event);
             core.routing()
@@ -249,19 +253,6 @@ impl Cluster {
             core.handle(self.clock(), event);
         }
         self.send(Request::Look);
-    }
-
-    /// Whether SETSLOT would do this now.
-    fn check_slot_change(
-        &self,
-        server: &Server,
-        slot: u16,
-        change: &SlotChange,
-    ) -> Result<(), CommandError> {
-        let report = report(server);
-        let Some(core) = &mut *self.core.lock() else { return Ok(()) };
-        core.handle(self.clock(), Event::Data(report));
-        core.check_slot_change(slot, change)
     }
 
     /// This replica has loaded a full copy, which notes the slots on the move: those that are open, and those that come whole.
@@ -329,31 +320,7 @@ impl Cluster {
     /// Bytes of the connections to other nodes, and of what waits to be sent on them.
     pub fn link_bytes(&self) -> usize {
         let waiting: usize = self.backlogs.lock().values().sum();
-        self.link_count() * bus::LINK_BYTES + waiting + self.outbox.bytes()
-    }
-
-    /// Runs a command within a transaction, which answers at once; the bus thread does what follows from it right behind.
-    ///
-    /// # Errors
-    /// The reason, without a code word.
-    pub fn command_at_once(
-        &self,
-        server: &Server,
-        command: Command,
-    ) -> Result<String, CommandError> {
-        let report = report(server);
-        let result = match &mut *self.core.lock() {
-            Some(core) => {
-                core.handle(self.clock(), Event::Data(report));
-                core.command(self.clock(), command.clone())
-            }
-            None => Err(CommandError("The node is still starting".to_owned())),
-        };
-        if result.is_ok() {
-            moves::tell_later(server, &command);
-        }
-        self.send(Request::Look);
-        result
+        self.link_count() * LINK_BYTES + waiting + self.outbox.bytes()
     }
 
     /// Hands a request to the bus thread.
@@ -372,31 +339,12 @@ impl Cluster {
         }
     }
 
-    /// Checks the server that this replica's link has reached, before PSYNC is sent.
-    ///
-    /// # Errors
-    /// Why that server must not be replicated.
-    pub fn check_source(&self, server: &Server, source: Source) -> Result<(), SyncRefusal> {
-        self.tell(Event::Data(report(server)));
-        self.tell(Event::Source(source));
-        self.core.lock().as_ref().map_or(Ok(()), Core::check_source)
-    }
-
     /// Checks whether a full sync from that server may replace the data here.
     ///
     /// # Errors
     /// Why not.
     pub fn check_full_sync(&self) -> Result<(), SyncRefusal> {
         self.core.lock().as_ref().map_or(Ok(()), Core::check_full_sync)
-    }
-
-    /// What this primary reports to a replica that connects.
-    ///
-    /// # Errors
-    /// The error reply.
-    pub fn describe_primary(&self, server: &Server) -> Result<PrimaryDescription, NotReady> {
-        self.tell(Event::Data(report(server)));
-        self.core.lock().as_ref().map_or(Err(NotReady::Recovering), Core::describe_primary)
     }
 
     /// Whether this node has just started and a replica may have more data, which a sync would delete.
@@ -443,51 +391,4 @@ fn bits_of(slots: &SlotSet) -> [u64; Slot::COUNT / 64] {
         *word = u64::from_le_bytes(*bytes);
     }
     words
-}
-
-/// What the core must know of the data.
-fn report(server: &Server) -> DataReport {
-    let cluster = &server.cluster;
-    let mut bitmap = [0u8; SlotSet::BYTES];
-    let (chunks, _) = bitmap.as_chunks_mut::<8>();
-    for (bytes, word) in chunks.iter_mut().zip(server.keyspace.occupied_anywhere()) {
-        *bytes = word.to_le_bytes();
-    }
-    let (source, synced, link_up, history, loaded) = {
-        let state = server.replication.state();
-        let source = state.primary.as_ref().map(|primary| (primary.host.clone(), primary.port));
-        let loaded = state.loaded.map(|point| point.position);
-        (source, state.synced, state.link == LinkState::Connected, state.history.id, loaded)
-    };
-    let is_replica = source.is_some();
-    let heard = server.replication.heard.load(Ordering::Relaxed);
-    let silent_ms = now().since(Millis(heard)).max(0);
-    let offset = match (is_replica, synced) {
-        (true, false) => 0,
-        // Other kinds of primaries send their first full sync at offset 0, which would mean that there is no data.
-        (true, true) => server.journal.end().0.max(bitmap.iter().any(|byte| *byte != 0).into()),
-        (false, _) => server.journal.end().0,
-    };
-    DataReport {
-        slots_with_keys: SlotSet::from_bitmap(&bitmap).unwrap_or_default(),
-        offset,
-        history: Some(history),
-        loaded,
-        written: cluster.written.load(Ordering::Relaxed),
-        source,
-        primary_link_up: is_replica && link_up,
-        primary_last_heard: (is_replica && heard != 0)
-            .then(|| Millis(cluster.clock().0.saturating_sub(silent_ms))),
-        writes_paused: cluster.pauses_writes(now()),
-    }
-}
-
-/// The link to the primary broke or stands again. The core hears of it at once: whatever the primary is from now on, it must show
-/// that it still has its data before this replica gives up its own.
-pub fn replication_changed(server: &Server) {
-    let cluster = &server.cluster;
-    if !cluster.on {
-        return;
-    }
-    cluster.tell(Event::Data(report(server)));
 }

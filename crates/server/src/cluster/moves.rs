@@ -10,9 +10,10 @@ use larder_cluster::replication::{Offset, Stage};
 use larder_commands::Args;
 use larder_protocol::encode::encode_command;
 
+use super::host::ClusterHost;
 use super::{Request, slot_words};
 use crate::blocking::Waiter;
-use crate::server::{Server, now};
+use crate::system::clock::now;
 
 /// Replicas that say a lower version than this one know no SETSLOT: Redis says none, Valkey 7.2 its own.
 const FIRST_VERSION: u32 = 0x0008_0000;
@@ -50,14 +51,14 @@ impl Moves {
     }
 
     /// Tells the replicas what they do not know yet, and returns those of which they all know, or did not confirm in time.
-    pub fn go_on(&mut self, server: &Server) -> Vec<Events> {
+    pub fn go_on(&mut self, server: &dyn ClusterHost) -> Vec<Events> {
         let mut ended = Vec::new();
         for mut one in std::mem::take(&mut self.0) {
             // The offset must not grow while a failover by hand waits for a replica to reach it.
-            if one.told.is_none() && !server.cluster.pauses_writes(now()) {
+            if one.told.is_none() && !server.cluster().pauses_writes(now()) {
                 one.told = Some(tell(server, one.slot, &one.change));
             }
-            let replicas = &server.replication.replicas;
+            let replicas = &server.replication().replicas;
             let is_known = |(offset, count)| count == 0 || replicas.have(offset) >= count;
             if one.told.is_some_and(is_known) {
                 ended.push(Events::Ready(Command::SetSlot(one.slot, one.change), one.waiter));
@@ -70,15 +71,15 @@ impl Moves {
                 self.0.push(one);
             }
         }
-        server.cluster.awaits_replicas.store(!self.0.is_empty(), Ordering::Release);
+        server.cluster().awaits_replicas.store(!self.0.is_empty(), Ordering::Release);
         ended
     }
 }
 
 /// How many replicas are to confirm: all that follow the stream already. `None` if there is no replica, or one that would not
 /// understand. One that still takes its copy reads the stream behind it.
-fn listeners(server: &Server, first_version: u32) -> Option<usize> {
-    let all = server.replication.replicas.all();
+fn listeners(server: &dyn ClusterHost, first_version: u32) -> Option<usize> {
+    let all = server.replication().replicas.all();
     let replica_states = all.iter().filter(|replica| !replica.is_gone());
     let replica_states: Vec<(Stage, u32)> = replica_states
         .map(|replica| {
@@ -92,7 +93,7 @@ fn listeners(server: &Server, first_version: u32) -> Option<usize> {
 }
 
 /// Puts it into the stream; where, and for how many.
-fn tell(server: &Server, slot: u16, change: &SlotChange) -> (Offset, usize) {
+fn tell(server: &dyn ClusterHost, slot: u16, change: &SlotChange) -> (Offset, usize) {
     let slot = slot.to_string();
     let mut words: Vec<&[u8]> = vec![b"CLUSTER", b"SETSLOT", slot.as_bytes()];
     match change {
@@ -108,7 +109,11 @@ fn tell(server: &Server, slot: u16, change: &SlotChange) -> (Offset, usize) {
 
 /// Tells the replicas something about the cluster, if all of them say this version at least; where the stream tells it, and how many
 /// are to confirm it.
-pub fn put_into_stream(server: &Server, bytes: &[u8], first_version: u32) -> (Offset, usize) {
+pub fn put_into_stream(
+    server: &dyn ClusterHost,
+    bytes: &[u8],
+    first_version: u32,
+) -> (Offset, usize) {
     let Some(count) = listeners(server, first_version) else { return (Offset(0), 0) };
     if !server.journal.records_effects() {
         return (Offset(0), 0);
@@ -116,15 +121,15 @@ pub fn put_into_stream(server: &Server, bytes: &[u8], first_version: u32) -> (Of
     // So that it does not fall into another's transaction.
     let applier_state = server.applier_state.lock();
     let end = server.journal.append_stream_only(bytes);
-    server.replication.waits.ask(server, end);
+    server.replication().waits.ask(server, end);
     drop(applier_state);
     server.journal.wake();
     (end, count)
 }
 
 /// What was not done here must not stay open at the replicas: they hear how the slot stands.
-fn take_back(server: &Server, slot: u16) {
-    let table = server.cluster.table();
+fn take_back(server: &dyn ClusterHost, slot: u16) {
+    let table = server.cluster().table();
     let Some(at) = larder_base::Slot::new(slot) else { return };
     let change = match (table.migrating_to(at), table.importing_from(at)) {
         (Some(node), _) => SlotChange::Migrating(node.id.to_string()),
@@ -135,15 +140,15 @@ fn take_back(server: &Server, slot: u16) {
 }
 
 /// Tells the replicas what was done within a transaction, whose answer waits for nobody.
-pub fn tell_later(server: &Server, command: &Command) {
+pub fn tell_later(server: &dyn ClusterHost, command: &Command) {
     if let Command::SetSlot(slot, change) = command {
-        server.cluster.send(Request::TellReplicas(*slot, change.clone()));
+        server.cluster().send(Request::TellReplicas(*slot, change.clone()));
     }
 }
 
 /// The same, from the bus thread.
-pub fn tell_done(server: &Server, slot: u16, change: &SlotChange) {
-    if !server.replication.is_replica() {
+pub fn tell_done(server: &dyn ClusterHost, slot: u16, change: &SlotChange) {
+    if !server.replication().is_replica() {
         tell(server, slot, change);
     }
 }
@@ -153,7 +158,7 @@ pub fn tell_done(server: &Server, slot: u16, change: &SlotChange) {
 ///
 /// # Errors
 /// It makes no sense.
-pub fn repeat(server: &Server, args: Args<'_>) -> Result<(), CommandError> {
+pub fn repeat(server: &dyn ClusterHost, args: Args<'_>) -> Result<(), CommandError> {
     let event = if args.is(1, "SETSLOT") {
         let (slot, change, _) = slot_words::set_slot_of(args).map_err(worded)?;
         Event::PrimarySetSlot(slot, change)
@@ -169,7 +174,7 @@ pub fn repeat(server: &Server, args: Args<'_>) -> Result<(), CommandError> {
     } else {
         return Ok(());
     };
-    server.cluster.tell(event);
+    server.cluster().tell(event);
     Ok(())
 }
 
@@ -177,7 +182,7 @@ fn worded(error: larder_commands::CommandError) -> CommandError {
     CommandError(String::from_utf8_lossy(error.as_bytes()).into_owned())
 }
 
-fn is_own_id(server: &Server, id: &[u8]) -> bool {
-    let table = server.cluster.table();
+fn is_own_id(server: &dyn ClusterHost, id: &[u8]) -> bool {
+    let table = server.cluster().table();
     table.myself().is_some_and(|node| node.id.as_str().as_bytes() == id)
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use larder_base::limits::{KIB, MIB};
 use parking_lot::Mutex;
 
-use crate::log::warning;
+use crate::system::log::warning;
 
 /// Bytes that may wait. Beyond that messages are dropped, as on a link that is too slow.
 const BYTES_MAX: usize = 64 * MIB;

@@ -8,7 +8,7 @@ use larder_net::{ReadOutcome, Stream, TlsConfig, Until, WriteOutcome};
 use larder_protocol::encode::encode_command;
 use larder_protocol::response::{self, Value};
 
-use crate::log::warning;
+use crate::system::log::warning;
 
 /// User and password.
 pub type Auth = Option<(Option<Vec<u8>>, Vec<u8>)>;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use larder_cluster::membership::{Event, LinkId};
 use larder_net::{Mailbox, Waker};
 
-use crate::log::warning;
+use crate::system::log::warning;
 
 /// Most lookups that run at once. Further ones wait for their turn.
 const LOOKUPS_MAX: usize = 16;

@@ -18,6 +18,7 @@ use larder_commands::CommandError;
 use larder_net::{ReadOutcome, Stream, Until, WriteOutcome};
 use larder_protocol::encode::encode_command;
 
+use super::host::ClusterHost;
 use super::peer::{Peer, PeerError};
 use super::slot_jobs::{SlotJob, Stage};
 use super::slot_stream::{Garbled, Requests, Selection, Unfit};
@@ -26,10 +27,10 @@ use super::slots;
 use crate::durability::cut::{Cut, cut};
 use crate::durability::journal::{OutOfReach, Reader};
 use crate::durability::{aof_base, rdb_file};
-use crate::log::notice;
-use crate::replication::keep_history;
+use crate::replication::history::keep_history;
 use crate::replication::lag::Lag;
-use crate::server::{Server, now};
+use crate::system::clock::now;
+use crate::system::log::notice;
 
 /// For so long the target may take to connect, and to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -84,8 +85,8 @@ pub type SlotMove = (SlotSet, NodeId);
 ///
 /// # Errors
 /// Why not, in Valkey's words.
-pub fn begin(server: &Arc<Server>, slot_moves: Vec<SlotMove>) -> Result<(), CommandError> {
-    let table = server.cluster.table();
+pub fn begin(server: &Arc<dyn ClusterHost>, slot_moves: Vec<SlotMove>) -> Result<(), CommandError> {
+    let table = server.cluster().table();
     let Some(me) = table.myself().map(|node| node.id) else { return Ok(()) };
     let fail = |text: String| Err(CommandError::new(format!("ERR {text}")));
     if table.role != Role::Primary {
@@ -110,12 +111,12 @@ pub fn begin(server: &Arc<Server>, slot_moves: Vec<SlotMove>) -> Result<(), Comm
             }
             Some(_) => {}
         }
-        if let Some(slot) = server.cluster.slot_jobs.leaving(slots) {
+        if let Some(slot) = server.cluster().slot_jobs.leaving(slots) {
             return fail(format!("I am already migrating slot {}.", slot.get()));
         }
     }
     server
-        .cluster
+        .cluster()
         .check_no_open_slots()
         .map_err(|error| CommandError::new(format!("ERR {error}")))?;
     let mut rng = Rng::new(getrandom::u64().unwrap_or_else(|_| now().0.cast_unsigned()));
@@ -123,7 +124,7 @@ pub fn begin(server: &Arc<Server>, slot_moves: Vec<SlotMove>) -> Result<(), Comm
         let about = SlotImport { name: NodeId::random(&mut rng), source: me, slots };
         let job = Arc::new(SlotJob::new(about, target, true));
         server
-            .cluster
+            .cluster()
             .slot_jobs
             .add(Arc::clone(&job), server.config().cluster_slot_migration_log_max_len);
         let (server, own) = (Arc::clone(server), Arc::clone(&job));
@@ -135,12 +136,12 @@ pub fn begin(server: &Arc<Server>, slot_moves: Vec<SlotMove>) -> Result<(), Comm
     Ok(())
 }
 
-fn run(server: &Arc<Server>, job: &SlotJob) {
+fn run(server: &Arc<dyn ClusterHost>, job: &SlotJob) {
     let (name, count) = (job.about.name, job.about.slots.len());
     notice(&format!("Slot migration {name}: {count} slots go to node {}", job.target));
     let result = Export::connect(server, job).and_then(|mut export| {
         let result = export.run().or_else(|end| export.call_off(end));
-        slots::pause_clients(server, job, Millis(0));
+        slots::pause_clients(&**server, job, Millis(0));
         result
     });
     match &result {
@@ -162,7 +163,7 @@ struct Wants {
 }
 
 struct Export<'s> {
-    server: &'s Arc<Server>,
+    server: &'s Arc<dyn ClusterHost>,
     job: &'s SlotJob,
     stream: Stream,
     heard: Requests,
@@ -179,8 +180,8 @@ struct Export<'s> {
 }
 
 impl<'s> Export<'s> {
-    fn connect(server: &'s Arc<Server>, job: &'s SlotJob) -> Result<Export<'s>, End> {
-        let (config, table) = (server.config(), server.cluster.table());
+    fn connect(server: &'s Arc<dyn ClusterHost>, job: &'s SlotJob) -> Result<Export<'s>, End> {
+        let (config, table) = (server.config(), server.cluster().table());
         let Some(node) = table.node(job.target) else {
             return End::failed("The target node is not known any more");
         };
@@ -234,7 +235,7 @@ impl<'s> Export<'s> {
         let server = self.server;
         let Cut { mut snapshot, reader, .. } = loop {
             let taken = server.exclusively(|_| {
-                keep_history(server);
+                keep_history(&**server);
                 cut(server)
             });
             match taken {
@@ -250,7 +251,7 @@ impl<'s> Export<'s> {
         let mut wire = Wire { export: self, from, end: None };
         let written = aof_base::write_slots(server, &mut snapshot, &slots, &mut wire);
         let end = wire.end.take();
-        rdb_file::finish(server, snapshot);
+        rdb_file::finish(&**server, snapshot);
         written.map_err(|error| end.unwrap_or_else(|| End::Failed(error.to_string())))?;
         reader.ok_or_else(|| End::Failed("Nothing is recorded here".to_owned()))
     }
@@ -332,7 +333,7 @@ impl<'s> Export<'s> {
         // In the exclusive section: no write is between its judgement and its end.
         server.exclusively(|_| {
             // This thread ends the pause, not the clock: a granted move must be called off before writes resume.
-            slots::pause_clients(server, job, Millis::MAX);
+            slots::pause_clients(&**server, job, Millis::MAX);
             server.journal.end()
         })
     }
@@ -362,7 +363,7 @@ impl<'s> Export<'s> {
         if !self.owns_all() {
             return End::failed("Slots are no longer owned by myself");
         }
-        let core = &self.server.cluster.core;
+        let core = &self.server.cluster().core;
         self.awaits_release =
             core.lock().as_ref().is_some_and(|core| core.awaits_release(self.job.target));
         self.job.enter(Stage::Granted);
@@ -379,7 +380,7 @@ impl<'s> Export<'s> {
             return Err(end);
         }
         let keep = Command::KeepSlots { target: job.target, slots: job.about.slots.clone() };
-        if server.cluster.command_at_once(server, keep).is_ok() {
+        if server.cluster().command_at_once(&**server, keep).is_ok() {
             return Err(end);
         }
         // The workers' routing table follows the core by a moment.
@@ -390,13 +391,13 @@ impl<'s> Export<'s> {
     }
 
     fn owns_all(&self) -> bool {
-        let table = self.server.cluster.table();
+        let table = self.server.cluster().table();
         self.job.about.slots.iter().all(|slot| table.is_own(slot))
     }
 
     /// Whether another node has claimed the slots.
     fn is_taken(&self) -> bool {
-        let table = self.server.cluster.table();
+        let table = self.server.cluster().table();
         let theirs = |slot| table.owner(slot).is_some_and(|node| node.id == self.job.target);
         self.job.about.slots.iter().all(theirs)
     }
@@ -411,7 +412,7 @@ impl<'s> Export<'s> {
             return End::failed("The server ends");
         }
         // With its last slot gone it may follow the target.
-        if server.replication.is_replica() && job.stage() != Stage::Granted {
+        if server.replication().is_replica() && job.stage() != Stage::Granted {
             return End::failed("Slots are no longer owned by myself");
         }
         let mut buffer = [0; 4096];

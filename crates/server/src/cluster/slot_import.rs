@@ -20,17 +20,17 @@ use larder_protocol::reply::{Reply, Version};
 use larder_store::keyspace::Located;
 use larder_store::{DbIndex, Settings};
 
+use super::host::ClusterHost;
 use super::slot_jobs::{SlotJob, Stage};
 use super::slot_stream::{Garbled, Requests};
 use super::slot_words::word;
 use super::{moves, slot_export, slots};
-use crate::client::Client;
-use crate::clock::Ticks;
+use crate::client::connection::Client;
 use crate::config::AppendFsync;
 use crate::execution::{Caller, Execution, Origin};
-use crate::log::notice;
 use crate::request::Request;
-use crate::server::{Server, now};
+use crate::system::clock::{Ticks, now};
+use crate::system::log::notice;
 
 /// How long the thread sleeps before it looks around.
 const LOOK: Duration = Duration::from_millis(50);
@@ -63,7 +63,7 @@ impl From<Garbled> for End {
 }
 
 /// Tells the replicas that all data of a move is here, or that the move has failed.
-fn tell_end(server: &Server, name: NodeId, complete: bool) {
+fn tell_end(server: &dyn ClusterHost, name: NodeId, complete: bool) {
     let state = if complete { "SUCCESS" } else { "FAILED" };
     let mut bytes = Vec::new();
     let words =
@@ -73,7 +73,7 @@ fn tell_end(server: &Server, name: NodeId, complete: bool) {
 }
 
 /// Takes a connection over that brings slots; it has left its worker.
-pub fn take_over(server: &Arc<Server>, client: Client, about: SlotImport) {
+pub fn take_over(server: &Arc<dyn ClusterHost>, client: Client, about: SlotImport) {
     let name = about.name;
     let theirs = Arc::clone(server);
     let thread = std::thread::Builder::new().name("slot-import".to_owned());
@@ -88,7 +88,7 @@ pub fn take_over(server: &Arc<Server>, client: Client, about: SlotImport) {
 }
 
 struct Import<'s> {
-    server: &'s Arc<Server>,
+    server: &'s Arc<dyn ClusterHost>,
     client: Client,
     job: Arc<SlotJob>,
     requests: Requests,
@@ -100,8 +100,8 @@ struct Import<'s> {
 }
 
 impl<'s> Import<'s> {
-    fn new(server: &'s Arc<Server>, client: Client, about: SlotImport) -> Import<'s> {
-        let me = server.cluster.table().myself().map_or(about.source, |node| node.id);
+    fn new(server: &'s Arc<dyn ClusterHost>, client: Client, about: SlotImport) -> Import<'s> {
+        let me = server.cluster().table().myself().map_or(about.source, |node| node.id);
         // How long a text may be was decided elsewhere, perhaps by another `proto-max-bulk-len`.
         let mut settings = Settings::clone(&server.settings);
         let longest = usize::try_from(TEXT_BYTES_MAX).unwrap_or(usize::MAX);
@@ -122,18 +122,18 @@ impl<'s> Import<'s> {
         let server = self.server;
         let about = self.job.about.clone();
         // Keys that an earlier move left behind would mix with those that come.
-        slots::delete(server, &about.slots);
+        slots::delete(&**server, &about.slots);
         let name = about.name;
-        if let Err(reason) = server.cluster.ask(Command::BeginImport(about.clone())) {
+        if let Err(reason) = server.cluster().ask(Command::BeginImport(about.clone())) {
             // The other side closes.
             let _ = self.send(format!("-ERR {reason}\r\n").as_bytes());
             return;
         }
         server
-            .cluster
+            .cluster()
             .slot_jobs
             .add(Arc::clone(&self.job), server.config().cluster_slot_migration_log_max_len);
-        moves::put_into_stream(server, &slot_export::establish(&about), FIRST_VERSION);
+        moves::put_into_stream(&**server, &slot_export::establish(&about), FIRST_VERSION);
         notice(&format!(
             "Slot migration {name}: {} slots come from node {}",
             about.slots.len(),
@@ -148,15 +148,16 @@ impl<'s> Import<'s> {
                 self.job.end(Stage::Failed, end.to_string());
                 notice(&format!("Slot migration {name} ends: {end}"));
                 // It may be on its way already.
-                let _ = server.cluster.ask(Command::DropImport(name));
+                let _ = server.cluster().ask(Command::DropImport(name));
             }
         }
     }
 
     fn receive(&mut self) -> Result<(), End> {
-        let rest = std::mem::take(&mut self.client.out).split_off(self.client.sent);
+        let rest = std::mem::take(&mut self.client.session.out)
+            .split_off(self.client.session.delivery.sent);
         self.send(&[&rest[..], b"+OK\r\n"].concat())?;
-        let mut input = std::mem::take(&mut self.client.input).into_bytes();
+        let mut input = std::mem::take(&mut self.client.connection.input).into_bytes();
         let mut buffer = vec![0; 256 * 1024];
         loop {
             self.obey_all(&input)?;
@@ -169,12 +170,14 @@ impl<'s> Import<'s> {
                 return self.request_slots();
             }
             self.check()?;
-            match self.client.stream.read(&mut buffer) {
+            match self.client.connection.stream.read(&mut buffer) {
                 ReadOutcome::Bytes(count) => {
                     self.job.heard();
                     input.extend_from_slice(buffer.get(..count).unwrap_or(&[]));
                 }
-                ReadOutcome::WouldBlock => self.client.stream.wait(Until::Readable, LOOK),
+                ReadOutcome::WouldBlock => {
+                    self.client.connection.stream.wait(Until::Readable, LOOK)
+                }
                 ReadOutcome::Closed | ReadOutcome::Failed(_) => {
                     return End::because(
                         "Connection lost to source. Check CLUSTER GETSLOTMIGRATIONS on the source node for more information.",
@@ -190,7 +193,7 @@ impl<'s> Import<'s> {
         if server.stopping.load(Ordering::Acquire) {
             return End::because("The server ends");
         }
-        if server.replication.is_replica() || server.cluster.table().role != Role::Primary {
+        if server.replication().is_replica() || server.cluster().table().role != Role::Primary {
             return End::because("A failover occurred during slot import");
         }
         if job.is_cancelled() {
@@ -342,13 +345,13 @@ impl<'s> Import<'s> {
         let (server, begun) = (self.server, Instant::now());
         let applier_state = server.applier_state.lock();
         let end = server.journal.end();
-        server.replication.waits.ask(server, end);
+        server.replication().waits.ask(&**server, end);
         drop(applier_state);
         server.journal.wake();
         loop {
-            let behind = if server.replication.replicas.some_lag(end) {
+            let behind = if server.replication().replicas.some_lag(end) {
                 "A replica of the target node does not confirm the data"
-            } else if synced && server.durable().is_some_and(|durable| durable < end) {
+            } else if synced && server.durability().durable().is_some_and(|durable| durable < end) {
                 "The target node cannot write the data to its append-only file"
             } else {
                 return Ok(());
@@ -369,7 +372,7 @@ impl<'s> Import<'s> {
         let config = server.config();
         let timeout = Duration::from_millis(config.cluster_manual_failover_timeout / 2);
         // Nodes that have only just met may need a moment for their bus link.
-        while let Err(reason) = server.cluster.ask(Command::PrepareImport(name)) {
+        while let Err(reason) = server.cluster().ask(Command::PrepareImport(name)) {
             if begun.elapsed() > timeout {
                 return End::because(reason);
             }
@@ -377,17 +380,17 @@ impl<'s> Import<'s> {
             std::thread::sleep(LOOK);
         }
         // A replica that takes over after this moment knows that it may have to claim the slots.
-        tell_end(server, name, true);
+        tell_end(&**server, name, true);
         self.secure_data(timeout, config.appendfsync == AppendFsync::Always)
     }
 
     /// The source has granted the move. It redirects its clients here a moment before this node learns of that, so they are held.
     fn request_slots(&mut self) -> Result<(), End> {
         let server = self.server;
-        slots::pause_clients(server, &self.job, now().saturating_add(DECISION_MS));
-        let requested = server.cluster.ask(Command::FinishImport(self.job.about.name));
+        slots::pause_clients(&**server, &self.job, now().saturating_add(DECISION_MS));
+        let requested = server.cluster().ask(Command::FinishImport(self.job.about.name));
         let result = requested.map_err(End).and_then(|_| self.await_decision());
-        slots::pause_clients(server, &self.job, Millis(0));
+        slots::pause_clients(&**server, &self.job, Millis(0));
         result
     }
 
@@ -395,7 +398,7 @@ impl<'s> Import<'s> {
         let (server, begun) = (self.server, Instant::now());
         let timeout = Duration::from_millis(server.config().cluster_manual_failover_timeout);
         loop {
-            let table = server.cluster.table();
+            let table = server.cluster().table();
             if self.job.about.slots.iter().all(|slot| table.is_own(slot)) {
                 return Ok(());
             }
@@ -414,11 +417,11 @@ impl<'s> Import<'s> {
     fn send(&mut self, bytes: &[u8]) -> Result<(), End> {
         let (mut rest, begun) = (bytes, Instant::now());
         while !rest.is_empty() {
-            match self.client.stream.write(rest) {
+            match self.client.connection.stream.write(rest) {
                 WriteOutcome::Bytes(0) if begun.elapsed() > Duration::from_secs(5) => {
                     return End::because("The source node does not listen");
                 }
-                WriteOutcome::Bytes(0) => self.client.stream.wait(Until::Writable, LOOK),
+                WriteOutcome::Bytes(0) => self.client.connection.stream.wait(Until::Writable, LOOK),
                 WriteOutcome::Bytes(count) => rest = rest.get(count..).unwrap_or(&[]),
                 WriteOutcome::Failed(_) => return End::because("Connection lost to source"),
             }
@@ -430,12 +433,12 @@ impl<'s> Import<'s> {
 
 /// Deletes what came with slots that are not to come any more, in a thread of its own: there may be many keys. The one that
 /// brings them stops first.
-pub fn discard(server: &Arc<Server>, about: SlotImport) {
+pub fn discard(server: &Arc<dyn ClusterHost>, about: SlotImport) {
     let theirs = Arc::clone(server);
-    slots::in_background(server, move || {
-        theirs.cluster.slot_jobs.stop_import(about.name);
-        slots::delete_hidden(&theirs, &about.slots);
-        tell_end(&theirs, about.name, false);
-        theirs.cluster.tell(Event::ImportDropped(about.name));
+    slots::in_background(&**server, move || {
+        theirs.cluster().slot_jobs.stop_import(about.name);
+        slots::delete_hidden(&*theirs, &about.slots);
+        tell_end(&*theirs, about.name, false);
+        theirs.cluster().tell(Event::ImportDropped(about.name));
     });
 }

@@ -14,7 +14,7 @@ use larder_commands::CommandError;
 use larder_protocol::reply::Reply;
 use parking_lot::Mutex;
 
-use crate::server::now;
+use crate::system::clock::now;
 
 /// How far a move is, in the words of Valkey. The source has more to do than the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

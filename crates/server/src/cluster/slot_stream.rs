@@ -8,8 +8,8 @@ use larder_protocol::encode::encode_command;
 use larder_protocol::request::{RequestLimits, RequestParser, Step};
 use larder_store::DbIndex;
 
+use crate::node::Node;
 use crate::request::Request;
-use crate::server::Server;
 
 /// Requests that come in pieces.
 #[derive(Default)]
@@ -71,7 +71,7 @@ impl From<Garbled> for Unfit {
 
 /// Picks the changes of some slots out of the journal.
 pub struct Selection<'s> {
-    server: &'s Server,
+    server: &'s Node,
     slots: &'s SlotSet,
     requests: Requests,
     /// The database that the journal is in, and the one that was sent.
@@ -81,7 +81,7 @@ pub struct Selection<'s> {
 
 impl<'s> Selection<'s> {
     /// Nothing was read yet.
-    pub fn new(server: &'s Server, slots: &'s SlotSet) -> Selection<'s> {
+    pub fn new(server: &'s Node, slots: &'s SlotSet) -> Selection<'s> {
         Selection { server, slots, requests: Requests::default(), db: None, sent: None }
     }
 

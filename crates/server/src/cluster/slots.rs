@@ -9,25 +9,29 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::routing::RoutingTable;
 use larder_cluster::slot_set::SlotSet;
-use larder_commands::{Args, CommandError};
+use larder_commands::Args;
+use larder_engine::reporting::Ready;
 use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
 
+use super::host::ClusterHost;
 use super::judge;
 use super::slot_jobs::SlotJob;
 use crate::blocking::Waiter;
-use crate::client::Client;
-use crate::dispatch::{Others, Ready};
-use crate::log::warning;
+use crate::client::codec;
+use crate::client::connection::Client;
+use crate::client::rejection::Rejection;
+use crate::node::client_slots::Others;
+use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::Address;
-use crate::server::{Server, now};
-use crate::worker_messages::WorkerMessage;
+use crate::system::clock::now;
+use crate::system::log::warning;
 
 /// Keys that are deleted at one go.
 const TOGETHER: usize = 64;
 
 /// Runs what may take long in a thread of its own: the bus must go on meanwhile.
-pub fn in_background(server: &Server, work: impl FnOnce() + Send + 'static) {
+pub fn in_background(server: &dyn ClusterHost, work: impl FnOnce() + Send + 'static) {
     let thread = std::thread::Builder::new().name("slot-delete".to_owned());
     if let Err(error) = thread.spawn(work)
         && !server.stopping.load(Ordering::Acquire)
@@ -38,7 +42,7 @@ pub fn in_background(server: &Server, work: impl FnOnce() + Send + 'static) {
 
 /// Deletes the keys of slots that belong to others now. Replicas and client-side caches learn of it as of any deletion. Keyspace
 /// events are not raised while the slots are hidden.
-pub fn delete(server: &Server, gone: &SlotSet) {
+pub fn delete(server: &dyn ClusterHost, gone: &SlotSet) {
     let is_foreign = |table: &RoutingTable, slot: Slot| {
         let comes = table.imports.iter().any(|import| import.slots.contains(slot));
         !table.is_own(slot) && !comes && table.importing_from(slot).is_none()
@@ -47,21 +51,25 @@ pub fn delete(server: &Server, gone: &SlotSet) {
 }
 
 /// The same of slots that came whole, and are not to come any more.
-pub fn delete_hidden(server: &Server, gone: &SlotSet) {
+pub fn delete_hidden(server: &dyn ClusterHost, gone: &SlotSet) {
     delete_while(server, gone, |table, slot| !table.is_own(slot));
 }
 
 /// Deletes the keys of slots because a user wants it.
-pub fn delete_all_in(server: &Server, slots: &SlotSet) {
+pub fn delete_all_in(server: &dyn ClusterHost, slots: &SlotSet) {
     // Before each portion: an import may begin meanwhile.
     delete_while(server, slots, |_, _| {
-        server.cluster.slot_jobs.note_flush(slots);
+        server.cluster().slot_jobs.note_flush(slots);
         true
     });
 }
 
 /// Deletes the keys of slots, a few at a time, as long as the slots may go.
-fn delete_while(server: &Server, gone: &SlotSet, may_go: impl Fn(&RoutingTable, Slot) -> bool) {
+fn delete_while(
+    server: &dyn ClusterHost,
+    gone: &SlotSet,
+    may_go: impl Fn(&RoutingTable, Slot) -> bool,
+) {
     for slot in gone.iter() {
         for db in (0..server.keyspace.databases()).filter_map(|db| u8::try_from(db).ok()) {
             delete_in(server, DbIndex(db), slot, &may_go);
@@ -70,7 +78,7 @@ fn delete_while(server: &Server, gone: &SlotSet, may_go: impl Fn(&RoutingTable, 
 }
 
 fn delete_in(
-    server: &Server,
+    server: &dyn ClusterHost,
     db: DbIndex,
     slot: Slot,
     may_go: &impl Fn(&RoutingTable, Slot) -> bool,
@@ -83,7 +91,7 @@ fn delete_in(
         // With the state of the applier, so that no snapshot is cut between the change and its record, nor does the slot come
         // back meanwhile.
         let mut applier_state = server.applier_state.lock();
-        if server.replication.is_replica() || !may_go(&server.cluster.table(), slot) {
+        if server.replication().is_replica() || !may_go(&server.cluster().table(), slot) {
             return;
         }
         let (mut ready, mut rng) = (Vec::new(), Rng::new(1));
@@ -108,9 +116,9 @@ fn delete_in(
 }
 
 /// Deletes all data of a node that leaves its cluster.
-pub fn delete_all(server: &Server) {
+pub fn delete_all(server: &dyn ClusterHost) {
     server.exclusively(|states| {
-        let removed = crate::databases::flush_all(server, now(), false);
+        let removed = crate::durability::databases::flush_all(server, now(), false);
         if let Some(applier_state) = states.last_mut() {
             applier_state.stats.dirty += removed;
         }
@@ -118,14 +126,14 @@ pub fn delete_all(server: &Server) {
 }
 
 /// Holds clients back for the last step of a move until a moment; 0 lets them go on at once.
-pub fn pause_clients(server: &Server, job: &SlotJob, until: Millis) {
-    server.cluster.slot_jobs.pause(job, until);
+pub fn pause_clients(server: &dyn ClusterHost, job: &SlotJob, until: Millis) {
+    server.cluster().slot_jobs.pause(job, until);
     server.refresh_pause();
     server.workers.iter().for_each(|worker| worker.mailbox.wake());
 }
 
 /// Takes a new routing table over, and tells clients which it concerns. In the exclusive section.
-pub fn reroute(server: &Server, states: &mut Others<'_>, table: Arc<RoutingTable>) {
+pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<RoutingTable>) {
     let mut hidden = [0u64; Slot::COUNT / 64];
     let arriving = table.imports.iter().flat_map(|import| import.slots.iter());
     for slot in arriving.chain(table.departed.iter()) {
@@ -135,61 +143,63 @@ pub fn reroute(server: &Server, states: &mut Others<'_>, table: Arc<RoutingTable
     }
     server.keyspace.hide(&hidden);
     if server.slot_stats.is_on() {
-        let before = server.cluster.table();
+        let before = server.cluster().table();
         let all = (0..).map_while(Slot::new);
         all.filter(|slot| before.is_own(*slot) != table.is_own(*slot))
             .for_each(|slot| server.slot_stats.forget(slot));
     }
-    server.cluster.install(table);
+    server.cluster().install(table);
     for state in states.iter_mut() {
         for client in
             state.clients.iter_mut().filter_map(|client_slot| client_slot.client.as_deref_mut())
         {
             redirect_waiting(server, client);
             // What it wrote may not have reached the new primary.
-            client.overflown |= client.wrote && server.replication.is_replica();
+            client.session.delivery.overflown |=
+                client.session.delivery.wrote && server.replication().is_replica();
         }
     }
     end_shard_subscriptions(server, states);
 }
 
 /// A client that waits for keys of a slot which this node does not serve any more would wait for ever.
-fn redirect_waiting(server: &Server, client: &Client) {
-    let Some(waiter) = &client.waiting else { return };
-    if let Err(fault) = judge::of_waiting(server, client, waiter) {
-        unblock(server, client, waiter, &fault);
+fn redirect_waiting(server: &dyn ClusterHost, client: &Client) {
+    let Some(waiter) = &client.session.waiting else { return };
+    if let Err(fault) = judge::of_waiting(server, &client.session, waiter) {
+        unblock(server, client, waiter, fault);
     }
 }
 
 /// Redirects the clients that wait for keys which MIGRATE has moved out of a migrating slot. The caller holds no lock.
-pub fn redirect_waiting_for(server: &Server, moved: &[Ready]) {
+pub fn redirect_waiting_for(server: &dyn ClusterHost, moved: &[Ready]) {
     server.exclusively(|states| {
-        let table = server.cluster.table();
+        let table = server.cluster().table();
         let client_slots = states.iter().flat_map(|state| state.clients.iter());
         for client in client_slots.filter_map(|client_slot| client_slot.client.as_deref()) {
-            if let Some(waiter) = &client.waiting
-                && let Some(fault) = judge::of_waiting_for_moved(&table, client, waiter, moved)
+            if let Some(waiter) = &client.session.waiting
+                && let Some(fault) = judge::of_waiting_for_moved(&table, waiter, moved)
             {
-                unblock(server, client, waiter, &fault);
+                unblock(server, client, waiter, fault);
             }
         }
     });
     server.wake_all();
 }
 
-fn unblock(server: &Server, client: &Client, waiter: &Arc<Waiter>, fault: &CommandError) {
+fn unblock(server: &dyn ClusterHost, client: &Client, waiter: &Arc<Waiter>, rejection: Rejection) {
+    let fault = codec::error_of(rejection, &client.session.remote);
     if waiter.end() {
         server.blocked.remove(waiter);
         let mut out = Vec::new();
-        Reply::new(&mut out, client.version).error_bytes(fault.as_bytes());
+        Reply::new(&mut out, client.session.version).error_bytes(fault.as_bytes());
         let address = waiter.address;
         server.post(address.worker, WorkerMessage::Served(address.token, out, None));
     }
 }
 
 /// Listeners to the channels of a slot that left are told that they listen no more, and may look for the new owner.
-fn end_shard_subscriptions(server: &Server, states: &mut Others<'_>) {
-    let table = server.cluster.table();
+fn end_shard_subscriptions(server: &dyn ClusterHost, states: &mut Others<'_>) {
+    let table = server.cluster().table();
     let is_gone = |channel: &[u8]| {
         let slot = Slot::of_key(channel);
         !table.is_own(slot) && !table.is_copied(slot)
@@ -199,11 +209,11 @@ fn end_shard_subscriptions(server: &Server, states: &mut Others<'_>) {
         for Address { worker, token } in listeners {
             let client = states.get_mut(worker).and_then(|state| state.client(token));
             let Some(client) = client else { continue };
-            let [_, _, shards] = &mut client.subscriptions;
+            let [_, _, shards] = &mut client.session.subscriptions;
             shards.remove(&channel);
             let left = shards.len();
             let mut out = Vec::new();
-            let mut reply = Reply::new(&mut out, client.version);
+            let mut reply = Reply::new(&mut out, client.session.version);
             reply.push(3);
             reply.bulk(b"sunsubscribe");
             reply.bulk(&channel);

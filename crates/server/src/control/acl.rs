@@ -1,14 +1,15 @@
 //! ACL: shows, changes, loads and saves users, and tells who was refused what.
 
-use larder_acl::{CATEGORIES, CommandId, SetError, Users, category};
+use larder_acl::{CATEGORIES, Catalog, CommandId, SetError, Users, category};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_protocol::reply::Reply;
 
 use super::valkey_fields::client_line;
-use super::{ControlCommand, ON_ALL_NODES, Session, bad_subcommand, named};
+use super::{ON_ALL_NODES, bad_subcommand, named, user_changes};
+use crate::dispatch::rights;
+use crate::dispatch::runner::{Call, ControlCommand};
 use crate::request::Request;
-use crate::server::Server;
-use crate::users::{self, catalog};
+use crate::server::{Server, acl_file, users};
 
 const SUB: Command = Command {
     flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
@@ -139,32 +140,33 @@ const SUBCOMMANDS: &[Command] = &[
     },
 ];
 
-fn acl(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn acl(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let catalog = call.runner.server.users.catalog;
+    let server = call.runner.server;
     match named(args, SUBCOMMANDS) {
-        "cat" => return categories(session, args),
-        "deluser" => return delete(session, args),
-        "dryrun" => return dry_run(session, args),
-        "genpass" => return password(session, args),
-        "getuser" => user(session, args),
+        "cat" => return categories(call, args),
+        "deluser" => return delete(call, args),
+        "dryrun" => return dry_run(call, args),
+        "genpass" => return password(call, args),
+        "getuser" => user(call, args),
         "list" => {
-            let lines = larder_acl::write_file(catalog(), &server.users.all());
+            let lines = larder_acl::write_file(catalog, &server.users.all());
             let lines: Vec<&[u8]> = lines.split(|byte| *byte == b'\n').collect();
             // Behind the last line comes nothing.
-            bulks(&mut session.reply(), lines.split_last().map_or(&[], |(_, lines)| lines));
+            bulks(&mut call.reply(), lines.split_last().map_or(&[], |(_, lines)| lines));
         }
-        "load" => return load(session),
-        "log" => return log(session, args),
-        "save" => return save(session),
-        "setuser" => return set(session, args),
+        "load" => return load(call),
+        "log" => return log(call, args),
+        "save" => return save(call),
+        "setuser" => return set(call, args),
         "users" => {
             let users = server.users.all();
             let names: Vec<&[u8]> = users.iter().map(|user| user.name()).collect();
-            bulks(&mut session.reply(), &names);
+            bulks(&mut call.reply(), &names);
         }
         _ => {
-            let name = session.client.username().to_vec();
-            session.reply().bulk(&name);
+            let name = call.session.username().to_vec();
+            call.reply().bulk(&name);
         }
     }
     Ok(())
@@ -175,7 +177,8 @@ fn bulks(reply: &mut Reply<'_>, texts: &[&[u8]]) {
     texts.iter().for_each(|text| reply.bulk(text));
 }
 
-fn categories(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn categories(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let catalog = call.runner.server.users.catalog;
     let names: Vec<&[u8]> = match args.get(2) {
         _ if args.len() > 3 => return Err(bad_subcommand(args)),
         None => CATEGORIES.iter().map(|name| name.as_bytes()).collect(),
@@ -184,23 +187,24 @@ fn categories(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
                 let name = String::from_utf8_lossy(name);
                 return Err(CommandError::new(format!("ERR Unknown category '{name}'")));
             };
-            let is_here = |id: &CommandId| id.0 < session.runner.server.registry.numbers();
-            let members = catalog().members(category).filter(is_here);
-            members.map(|id| catalog().name(id).as_bytes()).collect()
+            let is_here = |id: &CommandId| id.0 < call.runner.server.registry.numbers();
+            let members = catalog.members(category).filter(is_here);
+            members.map(|id| catalog.name(id).as_bytes()).collect()
         }
     };
-    bulks(&mut session.reply(), &names);
+    bulks(&mut call.reply(), &names);
     Ok(())
 }
 
-fn set(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let catalog = call.runner.server.users.catalog;
+    let server = call.runner.server;
     let mut all = Users::clone(&server.users.all());
     let defaults = users::defaults(&server.config());
     // Redis gives every new user this flag. A user from a file is shown as the file has it.
     let flag = all.find(args.at(2)).is_none().then_some(&b"sanitize-payload"[..]);
     let rules: Vec<&[u8]> = flag.into_iter().chain(args.from(3).iter().copied()).collect();
-    all.set(catalog(), defaults, args.at(2), &rules).map_err(|error| match error {
+    all.set(catalog, defaults, args.at(2), &rules).map_err(|error| match error {
         SetError::Name => {
             CommandError::text("ERR Usernames can't contain spaces or null characters")
         }
@@ -214,27 +218,28 @@ fn set(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
             CommandError::quoting(parts.concat())
         }
     })?;
-    users::enact(session, all);
-    session.reply().ok();
+    user_changes::enact(call, all);
+    call.reply().ok();
     Ok(())
 }
 
-fn delete(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn delete(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     if args.from(2).contains(&larder_acl::DEFAULT) {
         return Err(CommandError::text("ERR The 'default' user cannot be removed"));
     }
-    let mut all = Users::clone(&session.runner.server.users.all());
+    let mut all = Users::clone(&call.runner.server.users.all());
     let deleted = args.from(2).iter().filter(|name| all.remove(name)).count();
     if deleted > 0 {
-        users::enact(session, all);
+        user_changes::enact(call, all);
     }
-    session.reply().count(deleted);
+    call.reply().count(deleted);
     Ok(())
 }
 
-fn user(session: &mut Session<'_, '_, '_>, args: Args<'_>) {
-    let users = session.runner.server.users.all();
-    let mut reply = session.reply();
+fn user(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
+    let catalog = call.runner.server.users.catalog;
+    let users = call.runner.server.users.all();
+    let mut reply = call.reply();
     let Some(user) = users.find(args.at(2)) else { return reply.null() };
     let limited = user.root().describe_databases().is_some();
     reply.map(if limited { 7 } else { 6 });
@@ -245,19 +250,19 @@ fn user(session: &mut Session<'_, '_, '_>, args: Args<'_>) {
     reply.bulk(b"passwords");
     reply.array(user.passwords().len());
     user.passwords().iter().for_each(|digest| reply.bulk(digest.to_string().as_bytes()));
-    selector(&mut reply, user.root());
+    selector(catalog, &mut reply, user.root());
     reply.bulk(b"selectors");
     reply.array(user.selectors().len());
     for own in user.selectors() {
         reply.map(if own.describe_databases().is_some() { 4 } else { 3 });
-        selector(&mut reply, own);
+        selector(catalog, &mut reply, own);
     }
 }
 
 /// The fields of a set of rights. Redis knows none for databases, so it is there only if it says something.
-fn selector(reply: &mut Reply<'_>, selector: &larder_acl::Selector) {
+fn selector(catalog: &Catalog, reply: &mut Reply<'_>, selector: &larder_acl::Selector) {
     reply.bulk(b"commands");
-    reply.bulk(&selector.describe_commands(catalog()));
+    reply.bulk(&selector.describe_commands(catalog));
     reply.bulk(b"keys");
     reply.bulk(&selector.describe_keys());
     reply.bulk(b"channels");
@@ -268,8 +273,9 @@ fn selector(reply: &mut Reply<'_>, selector: &larder_acl::Selector) {
     }
 }
 
-fn dry_run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn dry_run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let catalog = call.runner.server.users.catalog;
+    let server = call.runner.server;
     let text = |at: usize| String::from_utf8_lossy(args.at(at)).into_owned();
     let users = server.users.all();
     let Some(user) = users.find(args.at(2)) else {
@@ -285,17 +291,17 @@ fn dry_run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
     };
     let sub = entry.command.subcommand(request).map(|(_, sub)| sub);
     if !entry.command.fits(request.len()) || sub.is_some_and(|sub| !sub.fits(request.len())) {
-        return Err(CommandError::arity(catalog().name(CommandId(entry.number(request)))));
+        return Err(CommandError::arity(catalog.name(CommandId(entry.number(request)))));
     }
     let request = Request::resolve(&server.keyspace, entry, request, None);
-    match users::judge(user, &request, session.client.db) {
-        Ok(()) => session.reply().ok(),
-        Err(refusal) => session.reply().bulk(&refusal.explain(user)),
+    match rights::judge(user, &request, call.session.db) {
+        Ok(()) => call.reply().ok(),
+        Err(refusal) => call.reply().bulk(&refusal.explain(user)),
     }
     Ok(())
 }
 
-fn password(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn password(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     const BITS_MAX: usize = 4096;
     let bits = match args.get(2) {
         _ if args.len() > 3 => return Err(bad_subcommand(args)),
@@ -313,17 +319,17 @@ fn password(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
     })?;
     let mut digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     digits.truncate(bits.div_ceil(4));
-    session.reply().bulk(digits.as_bytes());
+    call.reply().bulk(digits.as_bytes());
     Ok(())
 }
 
-fn log(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let (server, now) = (session.runner.server, session.runner.now);
+fn log(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let (server, now) = (call.runner.server, call.runner.now);
     let count = match args.get(2) {
         _ if args.len() > 3 => return Err(bad_subcommand(args)),
         Some(word) if word.eq_ignore_ascii_case(b"RESET") => {
             server.users.log.clear();
-            session.reply().ok();
+            call.reply().ok();
             return Ok(());
         }
         // As many as none: a count below zero.
@@ -331,7 +337,7 @@ fn log(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
         None => 10,
     };
     let entries = server.users.log.newest(count);
-    let mut reply = session.reply();
+    let mut reply = call.reply();
     reply.array(entries.len());
     for logged in entries {
         let entry = logged.last;
@@ -379,29 +385,30 @@ fn file(server: &Server) -> Result<String, CommandError> {
     ))
 }
 
-fn load(session: &mut Session<'_, '_, '_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn load(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
+    let catalog = call.runner.server.users.catalog;
+    let server = call.runner.server;
     let path = file(server)?;
     let default = server.users.default_user();
-    let loaded = users::read(&server.config(), &path, &default);
+    let loaded = acl_file::read(catalog, &server.config(), &path, &default);
     let all = loaded.map_err(|reason| {
-        crate::log::warning(&format!("ACL LOAD changed nothing. {reason}"));
+        crate::system::log::warning(&format!("ACL LOAD changed nothing. {reason}"));
         CommandError::new(format!("ERR {reason}"))
     })?;
-    users::enact(session, all);
-    session.reply().ok();
+    user_changes::enact(call, all);
+    call.reply().ok();
     Ok(())
 }
 
-fn save(session: &mut Session<'_, '_, '_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn save(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
     let path = file(server)?;
-    users::save(server, &path).map_err(|error| {
-        crate::log::warning(&format!("ACL SAVE could not write {path}: {error}"));
+    acl_file::save(server, &path).map_err(|error| {
+        crate::system::log::warning(&format!("ACL SAVE could not write {path}: {error}"));
         CommandError::text(
             "ERR There was an error trying to save the ACLs. Please check the server logs for more information",
         )
     })?;
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }

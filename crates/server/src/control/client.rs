@@ -14,13 +14,15 @@ use parking_lot::Mutex;
 use self::filter::Filter;
 use super::connection::{BAD_NAME, valid_name};
 use super::valkey_fields::client_line;
-use super::{ControlCommand, ON_ALL_NODES, Session, named};
-use crate::client::{Client, ReplyMode};
+use super::{ON_ALL_NODES, named};
+use crate::client::connection::Client;
+use crate::client::session::ReplyMode;
+use crate::client::view::ClientView;
+use crate::dispatch::runner::{Call, ControlCommand};
 use crate::pubsub::Address;
 use crate::replication::replicas::Replica;
-use crate::server::Server;
+use crate::server::{Server, leaving};
 use crate::tracking::{Mode, Prefixes, Reader, Tracker, Way};
-use crate::worker;
 
 /// The row.
 pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
@@ -217,72 +219,72 @@ const CLIENT: &[Command] = &[
     },
 ];
 
-fn client(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn client(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     match named(args, CLIENT) {
         "id" => {
-            let id = i64::try_from(session.client.id).unwrap_or(i64::MAX);
-            session.reply().integer(id);
+            let id = i64::try_from(call.session.id).unwrap_or(i64::MAX);
+            call.reply().integer(id);
         }
         "info" => {
-            let line = session.client.describe(session.runner.now);
-            let line = client_line(session.runner.server, line) + "\n";
-            session.reply().verbatim(line.as_bytes());
+            let line = call.client().describe(call.runner.now);
+            let line = client_line(call.runner.server, line) + "\n";
+            call.reply().verbatim(line.as_bytes());
         }
         "getname" => {
-            let name = session.client.name.clone();
-            if name.is_empty() { session.reply().null() } else { session.reply().bulk(&name) }
+            let name = call.session.name.clone();
+            if name.is_empty() { call.reply().null() } else { call.reply().bulk(&name) }
         }
         "setname" => {
             if !valid_name(args.at(2)) {
                 return Err(BAD_NAME);
             }
-            session.client.name = args.at(2).to_vec();
-            session.reply().ok();
+            call.session.name = args.at(2).to_vec();
+            call.reply().ok();
         }
-        "setinfo" => set_info(session, args)?,
-        "list" => list(session, args)?,
+        "setinfo" => set_info(call, args)?,
+        "list" => list(call, args)?,
         "no-evict" => {
-            session.client.no_evict = on_off(args)?;
-            session.reply().ok();
+            call.session.modes.no_evict = on_off(args)?;
+            call.reply().ok();
         }
-        "pause" => pause(session, args)?,
+        "pause" => pause(call, args)?,
         "unpause" => {
-            let server = session.runner.server;
+            let server = call.runner.server;
             server.set_pause(None);
             // The clients that it held back go on at once.
             server.workers.iter().for_each(|worker| worker.mailbox.wake());
-            session.reply().ok();
+            call.reply().ok();
         }
-        "tracking" => tracking(session, args)?,
-        "trackinginfo" => tracking_info(session),
-        "caching" => caching(session, args)?,
+        "tracking" => tracking(call, args)?,
+        "trackinginfo" => tracking_info(call),
+        "caching" => caching(call, args)?,
         "getredir" => {
-            let redirect = match &session.client.tracker {
+            let redirect = match &call.session.tracker {
                 None => -1,
                 Some(tracker) => tracker.redirect.map_or(0, to_i64),
             };
-            session.reply().integer(redirect);
+            call.reply().integer(redirect);
         }
-        "kill" => kill(session, args)?,
+        "kill" => kill(call, args)?,
         "capa" => {
             // Capabilities that are not known yet are passed over, so that newer clients may name them.
             if (2..args.len()).any(|at| args.is(at, "REDIRECT")) {
-                session.client.redirects = true;
+                call.session.modes.redirects = true;
             }
-            session.reply().ok();
+            call.reply().ok();
         }
         "import-source" => {
             if on_off(args)? {
                 return Err(CommandError::text("ERR Server is not in import mode"));
             }
-            session.reply().ok();
+            call.reply().ok();
         }
-        "reply" => reply_mode(session, args)?,
+        "reply" => reply_mode(call, args)?,
         "no-touch" => {
-            session.client.no_touch = on_off(args)?;
-            session.reply().ok();
+            call.session.modes.no_touch = on_off(args)?;
+            call.reply().ok();
         }
-        _ => unblock(session, args)?,
+        _ => unblock(call, args)?,
     }
     Ok(())
 }
@@ -295,12 +297,12 @@ fn on_off(args: Args<'_>) -> Result<bool, CommandError> {
     }
 }
 
-fn set_info(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn set_info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let (name, value) = (args.at(2), args.at(3));
     let field = if args.is(2, "LIB-NAME") {
-        &mut session.client.lib.0
+        &mut call.session.lib.0
     } else if args.is(2, "LIB-VER") {
-        &mut session.client.lib.1
+        &mut call.session.lib.1
     } else {
         let name = String::from_utf8_lossy(name).into_owned();
         return Err(CommandError::new(format!("ERR Unrecognized option '{name}'")));
@@ -312,40 +314,39 @@ fn set_info(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
         )));
     }
     *field = value.to_vec();
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn list(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn list(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let filter = Filter::for_list(args)?;
-    check_users(session, &filter)?;
-    let now = session.runner.now;
-    let own = Some(&*session.client).filter(|_| !filter.skip_me);
-    let others = session.others.iter().flat_map(|others| others.iter());
+    check_users(call, &filter)?;
+    let now = call.runner.now;
+    let own = Some(call.client()).filter(|_| !filter.skip_me);
+    let others = call.others.iter().flat_map(|others| others.iter());
     let others = others
         .flat_map(|state| &state.clients)
         .filter_map(|client_slot| client_slot.client.as_deref());
-    let others = others.filter(|client| !client.gone);
-    let (replicas, primary) = links(session.runner.server);
+    let others = others.filter(|client| !client.session.is_gone());
+    let (replicas, primary) = links(call.runner.server);
     let links = replicas.iter().map(|replica| &replica.client).chain(primary.as_deref());
-    let mut chosen: Vec<&Client> = own
+    let mut chosen: Vec<ClientView<'_>> = own
         .into_iter()
-        .chain(others)
-        .chain(links)
-        .filter(|client| filter.has(client, now))
+        .chain(others.chain(links).map(Client::view))
+        .filter(|client| filter.has(*client, now))
         .collect();
-    chosen.sort_by_key(|client| client.id);
+    chosen.sort_by_key(|client| client.session.id);
     let mut text = String::new();
     for client in chosen {
-        text.push_str(&client_line(session.runner.server, client.describe(now)));
+        text.push_str(&client_line(call.runner.server, client.describe(now)));
         text.push('\n');
     }
-    session.reply().verbatim(text.as_bytes());
+    call.reply().verbatim(text.as_bytes());
     Ok(())
 }
 
-fn check_users(session: &Session<'_, '_, '_>, filter: &Filter<'_>) -> Result<(), CommandError> {
-    let users = session.runner.server.users.all();
+fn check_users(call: &Call<'_, '_, '_>, filter: &Filter<'_>) -> Result<(), CommandError> {
+    let users = call.runner.server.users.all();
     filter.check_users(|name| users.find(name).is_some())
 }
 
@@ -354,43 +355,45 @@ fn links(server: &Server) -> (Vec<Arc<Replica>>, Option<Arc<Client>>) {
     (server.replication.replicas.all(), server.replication.state().peer.clone())
 }
 
-fn kill(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn kill(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let old_form = args.len() == 3;
     let filter = if old_form { Filter::address(args.at(2)) } else { Filter::for_kill(args)? };
-    check_users(session, &filter)?;
-    let now = session.runner.now;
+    check_users(call, &filter)?;
+    let now = call.runner.now;
     let mut killed = 0;
-    if let Some(others) = &mut session.others {
+    if let Some(others) = &mut call.others {
         for (worker, state) in others.iter_mut().enumerate() {
             for (at, client_slot) in state.clients.iter_mut().enumerate() {
                 let generation = client_slot.generation();
-                if let Some(client) =
-                    client_slot.client.as_mut().filter(|c| !c.gone && filter.has(c, now))
+                if let Some(client) = client_slot
+                    .client
+                    .as_mut()
+                    .filter(|c| !c.session.is_gone() && filter.has(c.view(), now))
                 {
                     let token = u64::from(generation) << 32 | at as u64;
-                    worker::dismiss(session.runner.server, Address { worker, token }, client);
+                    leaving::dismiss(call.runner.server, Address { worker, token }, client);
                     killed += 1;
                 }
             }
         }
     }
-    let (replicas, primary) = links(session.runner.server);
-    for replica in replicas.iter().filter(|replica| filter.has(&replica.client, now)) {
+    let (replicas, primary) = links(call.runner.server);
+    for replica in replicas.iter().filter(|replica| filter.has(replica.client.view(), now)) {
         replica.close();
         killed += 1;
     }
-    if let Some(primary) = primary.filter(|primary| filter.has(primary, now)) {
-        primary.stream.shutdown();
+    if let Some(primary) = primary.filter(|primary| filter.has(primary.view(), now)) {
+        primary.connection.stream.shutdown();
         killed += 1;
     }
-    if !filter.skip_me && filter.has(session.client, now) {
-        session.client.closing = true;
+    if !filter.skip_me && filter.has(call.client(), now) {
+        call.session.close();
         killed += 1;
     }
     match (old_form, killed) {
         (true, 0) => return Err(CommandError::text("ERR No such client")),
-        (true, _) => session.reply().ok(),
-        (false, count) => session.reply().integer(count),
+        (true, _) => call.reply().ok(),
+        (false, count) => call.reply().integer(count),
     }
     Ok(())
 }
@@ -399,7 +402,7 @@ fn to_i64(id: u64) -> i64 {
     i64::try_from(id).unwrap_or(i64::MAX)
 }
 
-fn pause(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn pause(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     if args.len() > 4 {
         return Err(super::bad_subcommand(args));
     }
@@ -414,30 +417,30 @@ fn pause(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
     if wanted < 0 {
         return Err(CommandError::text("ERR timeout is negative"));
     }
-    let server = session.runner.server;
-    let mut until = session.runner.now.saturating_add(wanted);
+    let server = call.runner.server;
+    let mut until = call.runner.now.saturating_add(wanted);
     let mut mode = only_writes;
     let before = *server.pause.lock();
     // A pause that lasts longer, or holds more back, is not weakened by another.
     if let Some((running, weaker)) = before
-        && running > session.runner.now
+        && running > call.runner.now
     {
         until = until.max(running);
         mode = mode && weaker;
     }
     server.set_pause(Some((until, mode)));
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
 /// Where the connection of a number is.
-fn address_of(session: &Session<'_, '_, '_>, id: i64) -> Option<Address> {
-    if to_i64(session.client.id) == id {
-        return Some(Address { worker: session.runner.worker, token: session.token });
+fn address_of(call: &Call<'_, '_, '_>, id: i64) -> Option<Address> {
+    if to_i64(call.session.id) == id {
+        return Some(Address { worker: call.runner.worker, token: call.token });
     }
-    for (worker, state) in session.others.iter().flat_map(|others| others.iter()).enumerate() {
+    for (worker, state) in call.others.iter().flat_map(|others| others.iter()).enumerate() {
         for (at, client_slot) in state.clients.iter().enumerate() {
-            if client_slot.client.as_ref().is_some_and(|client| to_i64(client.id) == id) {
+            if client_slot.client.as_ref().is_some_and(|client| to_i64(client.session.id) == id) {
                 return Some(Address {
                     worker,
                     token: u64::from(client_slot.generation()) << 32 | at as u64,
@@ -459,7 +462,7 @@ struct Wishes {
     noloop: bool,
 }
 
-fn wishes(session: &Session<'_, '_, '_>, args: Args<'_>) -> Result<Wishes, CommandError> {
+fn wishes(call: &Call<'_, '_, '_>, args: Args<'_>) -> Result<Wishes, CommandError> {
     let mut wishes = Wishes::default();
     let mut at = 3;
     while at < args.len() {
@@ -471,7 +474,7 @@ fn wishes(session: &Session<'_, '_, '_>, args: Args<'_>) -> Result<Wishes, Comma
                 ));
             }
             let id = args.i64(at + 1)?;
-            let target = address_of(session, id).ok_or(CommandError::text(
+            let target = address_of(call, id).ok_or(CommandError::text(
                 "ERR The client ID you want redirect to does not exist",
             ))?;
             wishes.redirect = Some((u64::try_from(id).unwrap_or(0), target));
@@ -495,16 +498,16 @@ fn wishes(session: &Session<'_, '_, '_>, args: Args<'_>) -> Result<Wishes, Comma
     Ok(wishes)
 }
 
-fn tracking(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let wishes = wishes(session, args)?;
-    let server = session.runner.server;
+fn tracking(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let wishes = wishes(call, args)?;
+    let server = call.runner.server;
     if args.is(2, "OFF") {
-        if let Some(tracker) = session.client.tracker.take() {
+        if let Some(tracker) = call.session.tracker.take() {
             server.tracking.end(&tracker);
             server.observe();
         }
-        session.client.caching = None;
-        session.reply().ok();
+        call.session.modes.caching = None;
+        call.reply().ok();
         return Ok(());
     }
     if !args.is(2, "ON") {
@@ -525,7 +528,7 @@ fn tracking(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
         (_, _, true) => Mode::OptOut,
         _ => Mode::Read,
     };
-    if let Some(old) = &session.client.tracker {
+    if let Some(old) = &call.session.tracker {
         if (old.mode == Mode::Broadcast) != wishes.broadcast {
             return Err(CommandError::text(
                 "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and \
@@ -541,14 +544,14 @@ fn tracking(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
             ));
         }
     }
-    let old = session.client.tracker.as_ref().map_or(&[][..], |old| old.prefixes.all());
+    let old = call.session.tracker.as_ref().map_or(&[][..], |old| old.prefixes.all());
     let prefixes = merged(wishes.broadcast, wishes.prefixes, old)?;
-    let owner = Address { worker: session.runner.worker, token: session.token };
-    let id = session.client.id;
+    let owner = Address { worker: call.runner.worker, token: call.token };
+    let id = call.session.id;
     let to = wishes.redirect.map_or(owner, |(_, at)| at);
     let way = Way { to, but_by: wishes.noloop.then_some(id) };
     let tracker = Arc::new(Tracker {
-        reader: Reader::of(session.client.tracker.as_deref(), way),
+        reader: Reader::of(call.session.tracker.as_deref(), way),
         owner: Mutex::new(owner),
         id,
         redirect: wishes.redirect.map(|(id, _)| id),
@@ -558,11 +561,11 @@ fn tracking(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
         broken: AtomicBool::new(false),
     });
     server.tracking.begin(Arc::clone(&tracker));
-    if let Some(old) = session.client.tracker.replace(tracker) {
+    if let Some(old) = call.session.tracker.replace(tracker) {
         server.tracking.replaced(&old);
     }
     server.observe();
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
@@ -621,9 +624,9 @@ fn first_overlapping<'p>(fresh: &'p [Vec<u8>], old: &[Vec<u8>]) -> Option<(usize
     Some((first, fresh.get(first)?))
 }
 
-fn tracking_info(session: &mut Session<'_, '_, '_>) {
-    let tracker = session.client.tracker.clone();
-    let caching = session.client.caching;
+fn tracking_info(call: &mut Call<'_, '_, '_>) {
+    let tracker = call.session.tracker.clone();
+    let caching = call.session.modes.caching;
     let mut flags = Vec::new();
     match &tracker {
         None => flags.push("off"),
@@ -648,7 +651,7 @@ fn tracking_info(session: &mut Session<'_, '_, '_>) {
             }
         }
     }
-    let mut reply = session.reply();
+    let mut reply = call.reply();
     reply.map(3);
     reply.bulk(b"flags");
     reply.set(flags.len());
@@ -664,14 +667,14 @@ fn tracking_info(session: &mut Session<'_, '_, '_>) {
     prefixes.iter().for_each(|prefix| reply.bulk(prefix));
 }
 
-fn caching(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let Some(mode) = session.client.tracker.as_ref().map(|tracker| tracker.mode) else {
+fn caching(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let Some(mode) = call.session.tracker.as_ref().map(|tracker| tracker.mode) else {
         return Err(CommandError::text(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or \
              OPTOUT mode enabled",
         ));
     };
-    session.client.caching = match (args.is(2, "YES"), args.is(2, "NO"), mode) {
+    call.session.modes.caching = match (args.is(2, "YES"), args.is(2, "NO"), mode) {
         (true, _, Mode::OptIn) => Some(true),
         (_, true, Mode::OptOut) => Some(false),
         (true, ..) => {
@@ -686,19 +689,19 @@ fn caching(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
         }
         _ => return Err(CommandError::SYNTAX),
     };
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn reply_mode(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn reply_mode(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     if args.is(2, "ON") {
-        session.client.reply_mode = ReplyMode::On;
-        session.reply().ok();
+        call.session.modes.reply_mode = ReplyMode::On;
+        call.reply().ok();
     } else if args.is(2, "OFF") {
-        session.client.reply_mode = ReplyMode::Off;
+        call.session.modes.reply_mode = ReplyMode::Off;
     } else if args.is(2, "SKIP") {
-        if session.client.reply_mode == ReplyMode::On {
-            session.client.reply_mode = ReplyMode::SkipNext;
+        if call.session.modes.reply_mode == ReplyMode::On {
+            call.session.modes.reply_mode = ReplyMode::SkipNext;
         }
     } else {
         return Err(CommandError::SYNTAX);
@@ -706,7 +709,7 @@ fn reply_mode(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
     Ok(())
 }
 
-fn unblock(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn unblock(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     if args.len() > 4 {
         return Err(super::bad_subcommand(args));
     }
@@ -718,32 +721,34 @@ fn unblock(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
         }
     };
     let wanted = args.i64(2)?;
-    let server = session.runner.server;
+    let server = call.runner.server;
     let mut count = 0;
-    if let Some(others) = &session.others {
+    if let Some(others) = &call.others {
         for client in others
             .iter()
             .flat_map(|state| &state.clients)
             .filter_map(|client_slot| client_slot.client.as_ref())
         {
-            let Some(waiter) = &client.waiting else { continue };
-            if i64::try_from(client.id).is_ok_and(|id| id == wanted) && waiter.end() {
+            let Some(waiter) = &client.session.waiting else { continue };
+            if i64::try_from(client.session.id).is_ok_and(|id| id == wanted) && waiter.end() {
                 server.blocked.remove(waiter);
                 let mut out = Vec::new();
-                let mut reply = Reply::new(&mut out, client.version);
+                let mut reply = Reply::new(&mut out, client.session.version);
                 if error {
                     reply.error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
                 } else if !server.replication.waits.give_up(server, waiter, &mut reply) {
                     reply.null_array();
                 }
                 let Address { worker, token } = waiter.address;
-                server
-                    .post(worker, crate::worker_messages::WorkerMessage::Served(token, out, None));
+                server.post(
+                    worker,
+                    crate::node::worker_messages::WorkerMessage::Served(token, out, None),
+                );
                 count += 1;
             }
         }
     }
-    session.reply().integer(count);
+    call.reply().integer(count);
     Ok(())
 }
 

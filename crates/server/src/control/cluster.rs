@@ -11,14 +11,12 @@ use larder_cluster::membership::{
     Asker, Command as Change, FailoverKind, Query, SlotChange, Value,
 };
 use larder_commands::{Args, Command, CommandError, Flags, Group};
-use larder_engine::registry::Entry;
 use larder_protocol::reply::Reply;
 
-use super::{ControlCommand, Session};
-use crate::client::Client;
+use crate::client::session::Session;
 use crate::cluster::Request;
 use crate::cluster::slot_words::{PATIENCE, set_slot_of, slot, text};
-use crate::server::Server;
+use crate::dispatch::runner::{Call, ControlCommand};
 
 const DISABLED: CommandError = CommandError::text("ERR This instance has cluster support disabled");
 
@@ -47,12 +45,12 @@ pub const COMMANDS: &[ControlCommand] = &[
             summary: "Lets the next command use a slot that this node is taking over.",
             ..OWN
         },
-        |session, _| {
-            if !session.runner.server.cluster.is_on() {
+        |call, _| {
+            if !call.runner.server.cluster.is_on() {
                 return Err(DISABLED);
             }
-            session.client.asking = true;
-            session.reply().ok();
+            call.session.modes.asking = true;
+            call.reply().ok();
             Ok(())
         },
     ),
@@ -62,76 +60,76 @@ pub const COMMANDS: &[ControlCommand] = &[
             summary: "Lets a client that follows redirections read from a replica.",
             ..ALWAYS
         },
-        |session, _| reads_here(session, true),
+        |call, _| reads_here(call, true),
     ),
     ControlCommand::new(
         Command { name: "readwrite", summary: "Takes READONLY back.", ..ALWAYS },
-        |session, _| reads_here(session, false),
+        |call, _| reads_here(call, false),
     ),
 ];
 
-fn reads_here(session: &mut Session<'_, '_, '_>, on: bool) -> Result<(), CommandError> {
-    if !session.client.redirects && !session.runner.server.cluster.is_on() {
+fn reads_here(call: &mut Call<'_, '_, '_>, on: bool) -> Result<(), CommandError> {
+    if !call.session.modes.redirects && !call.runner.server.cluster.is_on() {
         return Err(DISABLED);
     }
-    session.client.reads_here = on;
-    session.reply().ok();
+    call.session.modes.reads_here = on;
+    call.reply().ok();
     Ok(())
 }
 
-fn cluster(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
     if !server.cluster.is_on() {
         return Err(DISABLED);
     }
     let name = super::named(args, rows::SUBCOMMANDS);
     match name {
         "keyslot" => {
-            session.reply().integer(i64::from(Slot::of_key(args.at(2)).get()));
+            call.reply().integer(i64::from(Slot::of_key(args.at(2)).get()));
             return Ok(());
         }
         "countkeysinslot" => {
             let slot = u16::try_from(args.i64(2)?).ok().and_then(Slot::new);
             let slot = slot.ok_or(CommandError::text("ERR Invalid slot"))?;
-            let count = server.keyspace.count_in_slot(session.client.db, slot);
-            session.reply().count(count);
+            let count = server.keyspace.count_in_slot(call.session.db, slot);
+            call.reply().count(count);
             return Ok(());
         }
-        "getkeysinslot" => return keys_in_slot(session, args),
+        "getkeysinslot" => return keys_in_slot(call, args),
         _ => {}
     }
     if !server.cluster.is_started() {
-        return Err(crate::dispatch::LOADING);
+        return Err(crate::dispatch::gates::LOADING);
     }
     if name == "slot-stats" {
-        return slot_stats::run(session, args);
+        return slot_stats::run(call, args);
     }
-    if whole_slots::run(session, name, args)? {
+    if whole_slots::run(call, name, args)? {
         return Ok(());
     }
-    if let Some(query) = query_of(session.client, name, args) {
+    if let Some(query) = query_of(call.session, name, args) {
         let value = server
             .cluster
             .query(&query)
             .map_err(|error| CommandError::new(format!("ERR {error}")))?;
-        let hidden = super::valkey_fields::hidden_node_field(session.runner.server);
-        write(&mut session.reply(), &value, hidden);
+        let hidden = super::valkey_fields::hidden_node_field(call.runner.server);
+        write(&mut call.reply(), &value, hidden);
         return Ok(());
     }
     let change = change_of(name, args)?;
     if let Change::SetSlot(_, SlotChange::Migrating(_) | SlotChange::Importing(_)) = change {
         server.cluster.slot_jobs.check_idle()?;
     }
-    if session.in_exec {
+    if call.in_exec {
         let text = server.cluster.command_at_once(server, change);
         let text = text.map_err(|error| CommandError::new(format!("ERR {error}")))?;
-        session.reply().simple(&text);
+        call.reply().simple(&text);
         return Ok(());
     }
     let patience = if name == "setslot" { set_slot_of(args)?.2 } else { PATIENCE };
     let Some(entry) = server.registry.find(args.at(0)) else { return Ok(()) };
     // The thread of the bus answers, once all that it changed is on disk.
-    let waiter = super::waiter(session, entry, args, None);
+    let waiter = super::waiter(call, entry, args, None);
     server.cluster.send(match change {
         Change::SetSlot(slot, change) => Request::SetSlot(slot, change, patience, waiter),
         change => Request::Command(change, waiter),
@@ -139,20 +137,20 @@ fn cluster(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
     Ok(())
 }
 
-fn keys_in_slot(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn keys_in_slot(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let bad = || CommandError::text("ERR Invalid slot or number of keys");
     let (slot, count) = (args.i64(2)?, args.i64(3)?);
     let slot = u16::try_from(slot).ok().and_then(Slot::new).ok_or_else(bad)?;
     let count = usize::try_from(count).map_err(|_| bad())?;
-    let keys = session.runner.server.keyspace.keys_in_slot(session.client.db, slot, count);
-    let mut reply = session.reply();
+    let keys = call.runner.server.keyspace.keys_in_slot(call.session.db, slot, count);
+    let mut reply = call.reply();
     reply.array(keys.len());
     keys.iter().for_each(|key| reply.bulk(key));
     Ok(())
 }
 
-fn query_of(client: &Client, name: &str, args: Args<'_>) -> Option<Query> {
-    let asker = Asker { tls: client.stream.is_tls(), ipv6: client.stream.peer().is_ipv6() };
+fn query_of(session: &Session, name: &str, args: Args<'_>) -> Option<Query> {
+    let asker = Asker { tls: session.remote.is_tls, ipv6: session.remote.address.is_ipv6() };
     Some(match name {
         "count-failure-reports" => Query::CountFailureReports(text(args, 2)),
         "info" => Query::Info,
@@ -219,7 +217,7 @@ fn change_of(name: &str, args: Args<'_>) -> Result<Change, CommandError> {
             3 => return Err(CommandError::SYNTAX),
             _ => return Err(super::bad_subcommand(args)),
         },
-        _ => return Err(super::unknown_subcommand(args)),
+        _ => return Err(crate::dispatch::subcommands::unknown_subcommand(args)),
     })
 }
 
@@ -253,32 +251,5 @@ fn write(reply: &mut Reply<'_>, value: &Value, hidden: Option<&str>) {
                 write(reply, value, hidden);
             }
         }
-    }
-}
-
-/// Sends a client that follows redirections from a replica to its primary, for all writes, and for reads unless it said
-/// READONLY.
-///
-/// # Errors
-/// `REDIRECT host:port`.
-pub fn redirect(
-    server: &Server,
-    client: &Client,
-    entry: Entry,
-    writes: bool,
-) -> Result<(), CommandError> {
-    let reads = entry.command.flags.has(Flags::READONLY) && !client.reads_here;
-    if !client.redirects || !(reads || writes) {
-        return Ok(());
-    }
-    // Until the other one leads, it would send them back.
-    if server.replication.failover.is_running() {
-        return Ok(());
-    }
-    match &server.replication.state().primary {
-        Some(primary) => {
-            Err(CommandError::new(format!("REDIRECT {}:{}", primary.host, primary.port)))
-        }
-        None => Ok(()),
     }
 }

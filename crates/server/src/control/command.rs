@@ -5,7 +5,8 @@ use larder_commands::string::compares;
 use larder_commands::{Args, Begin, Command, CommandError, Find, Flags, Group, KeySpec};
 use larder_protocol::reply::Reply;
 
-use super::{ControlCommand, Session, docs, named};
+use super::{docs, named};
+use crate::dispatch::runner::{Call, ControlCommand};
 
 const BASE: Command = Command { ..Command::control(Group::Server) };
 const OPEN: Flags = Flags::LOADING.or(Flags::STALE);
@@ -82,12 +83,12 @@ const COMMAND: &[Command] = &[
     },
 ];
 
-fn command(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let registry = &session.runner.server.registry;
+fn command(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let registry = &call.runner.server.registry;
     let mut all: Vec<&'static Command> = registry.iter().map(|entry| entry.command).collect();
     all.sort_by_key(|command| command.name);
     if args.len() == 1 {
-        let mut reply = session.reply();
+        let mut reply = call.reply();
         reply.array(all.len());
         for command in all {
             describe(&mut reply, "", command);
@@ -96,15 +97,15 @@ fn command(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
     }
     let find = |name: &[u8]| registry.find_row(name);
     match named(args, COMMAND) {
-        "count" => session.reply().count(all.len()),
+        "count" => call.reply().count(all.len()),
         "list" => {
             let chosen = filtered(all, args)?;
-            let mut reply = session.reply();
+            let mut reply = call.reply();
             reply.array(chosen.len());
             chosen.iter().for_each(|name| reply.bulk(name.as_bytes()));
         }
         "info" => {
-            let mut reply = session.reply();
+            let mut reply = call.reply();
             if args.len() == 2 {
                 reply.array(all.len());
                 for command in all {
@@ -126,13 +127,13 @@ fn command(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
             } else {
                 args.from(2).iter().filter_map(|name| find(name)).collect()
             };
-            let mut reply = session.reply();
+            let mut reply = call.reply();
             reply.map(chosen.len());
             for (parent, command) in chosen {
                 document(&mut reply, parent, command);
             }
         }
-        name => return getkeys(session, args, name == "getkeysandflags"),
+        name => return getkeys(call, args, name == "getkeysandflags"),
     }
     Ok(())
 }
@@ -175,12 +176,12 @@ fn filtered(all: Vec<&'static Command>, args: Args<'_>) -> Result<Vec<String>, C
 }
 
 fn getkeys(
-    session: &mut Session<'_, '_, '_>,
+    call: &mut Call<'_, '_, '_>,
     args: Args<'_>,
     with_flags: bool,
 ) -> Result<(), CommandError> {
     const INVALID: CommandError = CommandError::text("ERR Invalid arguments specified for command");
-    let Some(entry) = session.runner.server.registry.find(args.at(2)) else {
+    let Some(entry) = call.runner.server.registry.find(args.at(2)) else {
         return Err(CommandError::text("ERR Invalid command specified"));
     };
     let inner = Args::new(args.from(2));
@@ -205,7 +206,7 @@ fn getkeys(
     if positions.is_empty() && !command.flags.has(Flags::NO_MANDATORY_KEYS) {
         return Err(INVALID);
     }
-    let mut reply = session.reply();
+    let mut reply = call.reply();
     reply.array(positions.len());
     for (at, flags) in positions {
         if with_flags {

@@ -7,14 +7,17 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_engine::restrictions::Restriction;
 
-use super::{ON_ALL_NODES, Session};
+use super::{ON_ALL_NODES, user_changes};
 use crate::config::{Config, OptionId, SetError, options};
-use crate::dispatch;
-use crate::durability::aof::{self, reason_of};
+use crate::dispatch::gates::LOADING;
+use crate::dispatch::runner::Call;
+use crate::durability::aof_files::{self, reason_of};
+use crate::durability::leftovers;
+use crate::node::certificates;
+use crate::node::worker_messages::WorkerMessage;
 use crate::observe;
-use crate::server::Server;
-use crate::worker_messages::WorkerMessage;
-use crate::{certificates, startup, users};
+use crate::server::{Server, acl_file};
+use crate::system::descriptors;
 
 const SUB: Command = Command {
     flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
@@ -62,22 +65,22 @@ pub const SUBCOMMANDS: &[Command] = &[
 ];
 
 /// CONFIG.
-pub fn config(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+pub fn config(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     match super::named(args, SUBCOMMANDS) {
-        "get" => get(session, args),
-        "set" => return set(session, args),
-        "rewrite" => return rewrite(session, false),
+        "get" => get(call, args),
+        "set" => return set(call, args),
+        "rewrite" => return rewrite(call, false),
         _ => {
-            observe::reset(session);
-            session.reply().ok();
+            observe::reset(call);
+            call.reply().ok();
         }
     }
     Ok(())
 }
 
-fn get(session: &mut Session<'_, '_, '_>, args: Args<'_>) {
-    let found = session.runner.server.config().get(args.from(2));
-    let mut reply = session.reply();
+fn get(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
+    let found = call.runner.server.config().get(args.from(2));
+    let mut reply = call.reply();
     reply.map(found.len());
     for (name, value) in found {
         reply.bulk(name.as_bytes());
@@ -85,7 +88,7 @@ fn get(session: &mut Session<'_, '_, '_>, args: Args<'_>) {
     }
 }
 
-fn set(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::SYNTAX);
     }
@@ -102,7 +105,7 @@ fn set(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
             _ => None,
         })
         .collect();
-    let server = session.runner.server;
+    let server = call.runner.server;
     let loads = server.restrictions.has(Restriction::Loading);
     // A log begins with the data that there is, in the folder where the server lives.
     let settled = |name: &[u8]| {
@@ -111,9 +114,9 @@ fn set(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
     if (loads || server.restrictions.has(Restriction::LoadingBeside))
         && pairs.iter().any(|(name, _)| settled(name))
     {
-        return Err(dispatch::LOADING);
+        return Err(LOADING);
     }
-    let local = session.client.stream.peer().is_local();
+    let local = call.session.remote.address.is_local();
     let (fresh, mut changed) = server
         .config()
         .set_from(&pairs, local)
@@ -131,18 +134,18 @@ fn set(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
     }
     enact(server, fresh, &changed).map_err(|error| CommandError::new(error.to_string()))?;
     for line in notices {
-        crate::log::notice(&line);
+        crate::system::log::notice(&line);
     }
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"maxmemory-clients"))
-        && let Some(others) = &mut session.others
+        && let Some(others) = &mut call.others
     {
-        crate::worker::limits::enact(server, others);
+        crate::server::client_limits::enact(server, others);
     }
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass")) {
         let config = server.config();
-        users::set_default_password(session, &config);
+        user_changes::set_default_password(call, &config);
     }
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
@@ -163,24 +166,24 @@ fn enact(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<(), Set
     let failed = |error| refuse(reason_of(&error));
     let before = std::env::current_dir().map_err(failed)?;
     let there = std::fs::canonicalize(&fresh.dir).map_err(failed)?;
-    let writes = server.gate.taken().is_some()
-        || server.aof.status().on
-        || server.aof.is_rewriting(server)
-        || server.saves.is_running()
+    let writes = server.durability.gate.taken().is_some()
+        || server.durability.aof.status().on
+        || server.durability.aof.is_rewriting(server)
+        || server.durability.saves.is_running()
         || server.replication.gathering.is_copying();
     if writes && there != before {
         return Err(refuse("Files are being written in the present directory".to_owned()));
     }
     std::env::set_current_dir(there).map_err(failed)?;
     enact_here(server, fresh, changed).inspect_err(|_| drop(std::env::set_current_dir(before)))?;
-    startup::warn_unless_writable(&server.config().dir);
+    leftovers::warn_unless_writable(&server.config().dir);
     Ok(())
 }
 
 /// Whether this machine gives what the options ask for.
 fn check_here(server: &Server, fresh: &Config, names: &[&str]) -> Result<(), SetError> {
     if names.contains(&"maxclients") {
-        let possible = startup::clients_possible(fresh.maxclients, server.workers.len());
+        let possible = descriptors::clients_possible(fresh.maxclients, server.workers.len());
         if possible < fresh.maxclients {
             return Err(refuse(
                 "maxclients",
@@ -192,8 +195,8 @@ fn check_here(server: &Server, fresh: &Config, names: &[&str]) -> Result<(), Set
     }
     if names.contains(&"appendonly") && fresh.appendonly && !server.config().appendonly {
         // What can be told now is told now; the log itself begins in its thread.
-        aof::check(fresh).map_err(|reason| {
-            crate::log::warning(&format!("appendonly cannot be turned on: {reason}"));
+        aof_files::check(fresh).map_err(|reason| {
+            crate::system::log::warning(&format!("appendonly cannot be turned on: {reason}"));
             let reason = "Unable to turn on AOF. Check server logs.";
             refuse("appendonly", reason.to_owned())
         })?;
@@ -225,7 +228,7 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
     if let Some(name) = scored
         && let Err(error) = server.oom_score.apply(&fresh)
     {
-        crate::log::warning(&format!("Unable to write oom_score_adj: {error}"));
+        crate::system::log::warning(&format!("Unable to write oom_score_adj: {error}"));
         let reason = "Failed to apply new oom_score_adj configuration, check server logs.";
         return Err(refuse(name, reason.to_owned()));
     }
@@ -253,31 +256,31 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
     drop(seen);
     // What can be refused no more comes last.
     if names.iter().any(|name| name.contains("appendfsync")) {
-        server.aof.heed(server);
+        server.durability.aof.heed(server);
     }
     let on = server.config().appendonly;
     if on != old.appendonly {
-        server.aof.turn(server, on);
+        server.durability.aof.turn(server, on);
     }
     Ok(())
 }
 
 /// CONFIG REWRITE; `everything`: options that have their default are written, too.
-pub fn rewrite(session: &mut Session<'_, '_, '_>, everything: bool) -> Result<(), CommandError> {
-    let server = session.runner.server;
+pub fn rewrite(call: &mut Call<'_, '_, '_>, everything: bool) -> Result<(), CommandError> {
+    let server = call.runner.server;
     let Some(path) = &server.config_path else {
         return Err(CommandError::text("ERR The server is running without a config file"));
     };
     let current = || {
         let config = server.config();
-        let users = users::lines_for_config(server, &config)?;
+        let users = acl_file::lines_for_config(server, &config)?;
         Ok((config, users))
     };
     crate::config::rewrite::rewrite_file(path, current, everything).map_err(|error| {
-        crate::log::warning(&format!("CONFIG REWRITE failed: {error}"));
+        crate::system::log::warning(&format!("CONFIG REWRITE failed: {error}"));
         CommandError::new(format!("ERR Rewriting config file: {error}"))
     })?;
-    crate::log::notice("CONFIG REWRITE executed with success.");
-    session.reply().ok();
+    crate::system::log::notice("CONFIG REWRITE executed with success.");
+    call.reply().ok();
     Ok(())
 }

@@ -5,10 +5,11 @@ use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
 
-use super::{ControlCommand, Session};
-use crate::client::ReplyMode;
+use crate::client::session::ReplyMode;
+use crate::dispatch::rights;
+use crate::dispatch::runner::{Call, ControlCommand};
 use crate::pubsub::{Address, Space};
-use crate::{transactions, users};
+use crate::server::{leaving, users};
 
 const BASE: Command = Command {
     flags: Flags::NOSCRIPT
@@ -93,13 +94,13 @@ pub const COMMANDS: &[ControlCommand] = &[
     ),
 ];
 
-fn ping(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn ping(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     if args.len() > 2 {
         return Err(CommandError::arity("ping"));
     }
     let subscribed =
-        session.client.version == Version::Resp2 && session.client.subscription_count() > 0;
-    let mut reply = session.reply();
+        call.session.version == Version::Resp2 && call.session.subscription_count() > 0;
+    let mut reply = call.reply();
     match (subscribed, args.get(1)) {
         (true, text) => {
             reply.array(2);
@@ -112,46 +113,46 @@ fn ping(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
     Ok(())
 }
 
-fn echo(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    session.reply().bulk(args.at(1));
+fn echo(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    call.reply().bulk(args.at(1));
     Ok(())
 }
 
 /// Logs in as a user; `command` is the one that asks for it, as it was written.
 fn authenticate(
-    session: &mut Session<'_, '_, '_>,
+    call: &mut Call<'_, '_, '_>,
     command: &[u8],
     user: &[u8],
     password: &[u8],
 ) -> Result<(), CommandError> {
-    let (server, now) = (session.runner.server, session.runner.now);
+    let (server, now) = (call.runner.server, call.runner.now);
     if let Some(user) = server.users.log_in(user, password) {
-        session.client.authenticated = true;
-        session.client.log_in(user);
+        call.session.login.authenticated = true;
+        call.session.log_in(user);
         return Ok(());
     }
-    users::note_wrong_password(server, session.client, command, user, now);
-    session.runner.stats.refused_passwords += 1;
-    session.client.wrong_passwords = session.client.wrong_passwords.saturating_add(1);
-    if session.client.wrong_passwords >= larder_base::limits::WRONG_PASSWORDS_MAX {
-        session.client.closing = true;
+    rights::note_wrong_password(server, call.client(), command, user, now);
+    call.runner.stats.refused_passwords += 1;
+    call.session.login.wrong_passwords = call.session.login.wrong_passwords.saturating_add(1);
+    if call.session.login.wrong_passwords >= larder_base::limits::WRONG_PASSWORDS_MAX {
+        call.session.close();
     }
     Err(CommandError::text("WRONGPASS invalid username-password pair or user is disabled."))
 }
 
-fn auth(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn auth(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     match args.len() {
-        2 if session.runner.server.users.default_user().needs_no_password() => {
+        2 if call.runner.server.users.default_user().needs_no_password() => {
             return Err(CommandError::text(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
             ));
         }
-        2 => authenticate(session, args.at(0), larder_acl::DEFAULT, args.at(1))?,
-        3 => authenticate(session, args.at(0), args.at(1), args.at(2))?,
+        2 => authenticate(call, args.at(0), larder_acl::DEFAULT, args.at(1))?,
+        3 => authenticate(call, args.at(0), args.at(1), args.at(2))?,
         _ => return Err(CommandError::SYNTAX),
     }
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
@@ -194,8 +195,8 @@ fn hello_options(args: Args<'_>) -> HelloOptions<'_> {
     options
 }
 
-fn hello(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let mut version = session.client.version;
+fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let mut version = call.session.version;
     if args.len() > 1 {
         let wanted = number::parse_i64(args.at(1))
             .ok_or(CommandError::text("ERR Protocol version is not an integer or out of range"))?;
@@ -210,9 +211,9 @@ fn hello(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
         return Err(fault);
     }
     if let Some((user, password)) = login {
-        authenticate(session, args.at(0), user, password)?;
+        authenticate(call, args.at(0), user, password)?;
     }
-    if !session.client.authenticated {
+    if !call.session.login.authenticated {
         return Err(CommandError::text(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
              <proto> AUTH <user> <pass> option can be used to authenticate the client and select the \
@@ -220,15 +221,15 @@ fn hello(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
         ));
     }
     if let Some(name) = name {
-        session.client.name = name;
+        call.session.name = name;
     }
-    session.client.version = version;
-    let id = session.client.id;
-    let mode = if session.runner.server.cluster.is_on() { "cluster" } else { "standalone" };
-    let follows = session.runner.server.replication.is_replica();
-    let config = session.runner.server.config();
+    call.session.version = version;
+    let id = call.session.id;
+    let mode = if call.runner.server.cluster.is_on() { "cluster" } else { "standalone" };
+    let follows = call.runner.server.replication.is_replica();
+    let config = call.runner.server.config();
     let zone = &config.availability_zone;
-    let mut reply = session.reply();
+    let mut reply = call.reply();
     reply.map(if zone.is_empty() { 7 } else { 8 });
     let text = |reply: &mut Reply<'_>, name: &str, value: &str| {
         reply.bulk(name.as_bytes());
@@ -250,62 +251,61 @@ fn hello(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
     Ok(())
 }
 
-fn select(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn select(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let index = args.i32(1)?;
-    let server = session.runner.server;
+    let server = call.runner.server;
     let count = server.keyspace.databases();
     if server.cluster.is_on() && count == 1 && index != 0 {
         return Err(CommandError::text("ERR SELECT is not allowed in cluster mode"));
     }
     match u8::try_from(index) {
-        Ok(db) if usize::from(db) < count => session.client.db = DbIndex(db),
+        Ok(db) if usize::from(db) < count => call.session.db = DbIndex(db),
         _ => return Err(CommandError::text("ERR DB index is out of range")),
     }
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn quit(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    session.reply().ok();
-    session.client.closing = true;
+fn quit(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+    call.reply().ok();
+    call.session.close();
     Ok(())
 }
 
-fn reset(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
-    let who = Address { worker: session.runner.worker, token: session.token };
-    session.client.multi = None;
-    transactions::forget_watches(server, session.client);
+fn reset(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    let who = Address { worker: call.runner.worker, token: call.token };
+    call.session.multi = None;
+    leaving::forget_watches(server, call.session);
     let mut pubsub = server.pubsub.write();
-    for (space, names) in [Space::Channel, Space::Pattern, Space::Shard]
-        .into_iter()
-        .zip(&session.client.subscriptions)
+    for (space, names) in
+        [Space::Channel, Space::Pattern, Space::Shard].into_iter().zip(&call.session.subscriptions)
     {
         names.iter().for_each(|name| pubsub.unsubscribe(space, name, who));
     }
     drop(pubsub);
-    session.hear_first();
-    let client = &mut *session.client;
-    client.subscriptions = Default::default();
-    client.db = DbIndex(0);
-    client.version = Version::Resp2;
-    client.name.clear();
-    client.reply_mode = ReplyMode::On;
-    client.no_touch = false;
-    client.no_evict = false;
-    client.reads_here = false;
-    client.caching = None;
-    if let Some(tracker) = client.tracker.take() {
+    call.hear_first();
+    let session = &mut *call.session;
+    session.subscriptions = Default::default();
+    session.db = DbIndex(0);
+    session.version = Version::Resp2;
+    session.name.clear();
+    session.modes.reply_mode = ReplyMode::On;
+    session.modes.no_touch = false;
+    session.modes.no_evict = false;
+    session.modes.reads_here = false;
+    session.modes.caching = None;
+    if let Some(tracker) = session.tracker.take() {
         server.tracking.end(&tracker);
         server.observe();
     }
-    if std::mem::take(&mut client.monitor) {
+    if std::mem::take(&mut session.modes.monitor) {
         server.monitors.remove(who);
     }
     let user = server.users.default_user();
-    client.authenticated = users::is_open(&user);
-    client.log_in(user);
-    client.unknown_since = session.runner.now;
-    session.reply().simple("RESET");
+    session.login.authenticated = users::is_open(&user);
+    session.log_in(user);
+    session.login.unknown_since = call.runner.now;
+    call.reply().simple("RESET");
     Ok(())
 }

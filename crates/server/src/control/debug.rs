@@ -7,12 +7,13 @@ use larder_base::glob;
 use larder_cluster::membership::{Event, Fault};
 use larder_commands::digest::Digest;
 use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_engine::reporting;
 use larder_store::value::{Hash, List, Set, SortedSet};
 use larder_store::{DbIndex, Deadline, EventClass, ExpiryMode, RecordRef, Settings, View};
 
-use super::{ControlCommand, Session, help_of};
 use crate::config::Permission;
-use crate::dispatch;
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::dispatch::subcommands::help_of;
 use crate::durability::save;
 
 /// The rows.
@@ -36,7 +37,7 @@ const DEBUG: Command = Command {
 };
 
 /// What one subcommand does.
-type Probe = fn(&mut Session<'_, '_, '_>, Args<'_>) -> Result<(), CommandError>;
+type Probe = fn(&mut Call<'_, '_, '_>, Args<'_>) -> Result<(), CommandError>;
 
 /// One subcommand: name, arguments, what it does, least and most arguments. COMMAND lists none of
 /// them, as in Redis.
@@ -49,7 +50,7 @@ const PROBES: &[Row] = &[
         "Whether a lost message breaks its connection.",
         1,
         1,
-        |session, args| fault(session, Fault::CloseOnLoss(args.i64(2)? != 0)),
+        |call, args| fault(call, Fault::CloseOnLoss(args.i64(2)? != 0)),
     ),
     (
         "clusterlink",
@@ -65,7 +66,7 @@ const PROBES: &[Row] = &[
         "Whether other nodes are pinged only when their time has come.",
         1,
         1,
-        |session, args| fault(session, Fault::NoRandomPings(args.i64(2)? != 0)),
+        |call, args| fault(call, Fault::NoRandomPings(args.i64(2)? != 0)),
     ),
     (
         "disable-cluster-reconnection",
@@ -73,7 +74,7 @@ const PROBES: &[Row] = &[
         "Whether broken connections to other nodes stay broken.",
         1,
         1,
-        |session, args| fault(session, Fault::NoReconnection(args.i64(2)? != 0)),
+        |call, args| fault(call, Fault::NoReconnection(args.i64(2)? != 0)),
     ),
     (
         "drop-cluster-packet-filter",
@@ -81,7 +82,7 @@ const PROBES: &[Row] = &[
         "Loses messages of other nodes: those of the kind with this number, none with -1, all with -2.",
         1,
         1,
-        |session, args| fault(session, Fault::Lose(args.i64(2)?)),
+        |call, args| fault(call, Fault::Lose(args.i64(2)?)),
     ),
     ("digest", "", "A digest of all the data, equal for equal data.", 0, 0, digest),
     ("digest-value", "key [key ...]", "Digests of values.", 0, usize::MAX, digest_values),
@@ -128,10 +129,10 @@ const PROBES: &[Row] = &[
         "Whether scripts may call DEBUG and CLIENT.",
         1,
         1,
-        |session, args| {
+        |call, args| {
             let may_call = args.i64(2)? != 0;
-            session.runner.server.switches.scripts_probe.store(may_call, Ordering::Relaxed);
-            session.reply().ok();
+            call.runner.server.switches.scripts_probe.store(may_call, Ordering::Relaxed);
+            call.reply().ok();
             Ok(())
         },
     ),
@@ -157,7 +158,7 @@ const PROBES: &[Row] = &[
         "As CONFIG REWRITE, and writes options that have their default, too.",
         0,
         0,
-        |session, _| super::config::rewrite(session, true),
+        |call, _| super::config::rewrite(call, true),
     ),
     ("log", "message", "Writes a line to the log.", 1, 1, log),
     (
@@ -180,10 +181,10 @@ const PROBES: &[Row] = &[
 ];
 
 /// `enable-debug-command`: DEBUG can stop a server, so it must be asked for.
-fn allowed(session: &Session<'_, '_, '_>) -> Result<(), CommandError> {
-    let fine = match session.runner.server.config().enable_debug_command {
+fn allowed(call: &Call<'_, '_, '_>) -> Result<(), CommandError> {
+    let fine = match call.runner.server.config().enable_debug_command {
         Permission::Yes => true,
-        Permission::Local => session.client.stream.peer().is_local(),
+        Permission::Local => call.session.remote.address.is_local(),
         Permission::No => false,
     };
     if fine {
@@ -196,11 +197,11 @@ fn allowed(session: &Session<'_, '_, '_>) -> Result<(), CommandError> {
     ))
 }
 
-fn debug(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    allowed(session)?;
+fn debug(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    allowed(call)?;
     if args.is(1, "HELP") && args.len() == 2 {
         let subs = PROBES.iter().map(|(name, usage, summary, ..)| (*name, *usage, *summary));
-        help_of(session, DEBUG.name, subs);
+        help_of(call, DEBUG.name, subs);
         return Ok(());
     }
     let given = args.len() - 2;
@@ -211,20 +212,20 @@ fn debug(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
             "ERR unknown subcommand or wrong number of arguments for '{name}'. Try DEBUG HELP."
         ))
     })?;
-    run(session, args)
+    run(call, args)
 }
 
 /// The selected database, in the exclusive section.
-fn view<'s>(session: &Session<'s, '_, '_>) -> View<'s> {
-    let server = session.runner.server;
-    server.keyspace.view_all(&server.settings, session.client.db, session.runner.now)
+fn view<'s>(call: &Call<'s, '_, '_>) -> View<'s> {
+    let server = call.runner.server;
+    server.keyspace.view_all(&server.settings, call.session.db, call.runner.now)
 }
 
-fn digest(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let keyspace = &session.runner.server.keyspace;
+fn digest(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+    let keyspace = &call.runner.server.keyspace;
     let mut digest = Digest::default();
-    let now = session.runner.now;
-    let mut view = view(session);
+    let now = call.runner.now;
+    let mut view = view(call);
     for db in (0..keyspace.databases()).filter_map(|db| u8::try_from(db).ok()) {
         if keyspace.len(DbIndex(db)) > 0 {
             digest.then(&u32::from(db).to_be_bytes());
@@ -233,13 +234,13 @@ fn digest(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandE
         }
     }
     drop(view);
-    session.reply().simple(&digest.to_hex());
+    call.reply().simple(&digest.to_hex());
     Ok(())
 }
 
-fn digest_values(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let now = session.runner.now;
-    let mut view = view(session);
+fn digest_values(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let now = call.runner.now;
+    let mut view = view(call);
     let digests: Vec<Digest> = args
         .from(2)
         .iter()
@@ -252,23 +253,23 @@ fn digest_values(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<()
         })
         .collect();
     drop(view);
-    let mut reply = session.reply();
+    let mut reply = call.reply();
     reply.array(digests.len());
     digests.iter().for_each(|digest| reply.simple(&digest.to_hex()));
     Ok(())
 }
 
-fn error(_: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn error(_: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     Err(CommandError::new(String::from_utf8_lossy(args.at(2)).into_owned()))
 }
 
-fn object(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn object(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     if args.len() == 4 && !args.is(3, "FAST") {
         return Err(CommandError::SYNTAX);
     }
-    let server = session.runner.server;
-    let now = session.runner.now;
-    let mut view = view(session);
+    let server = call.runner.server;
+    let now = call.runner.now;
+    let mut view = view(call);
     // What is due shows as well, as long as it is there.
     view.set_expiry_mode(ExpiryMode::Keep);
     let describe = |record: RecordRef<'_>| {
@@ -284,12 +285,12 @@ fn object(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
     };
     let text = view.record(args.at(2)).map(describe);
     drop(view);
-    session.reply().simple(&text.ok_or(CommandError::NO_SUCH_KEY)?);
+    call.reply().simple(&text.ok_or(CommandError::NO_SUCH_KEY)?);
     Ok(())
 }
 
-fn listpack(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let mut view = view(session);
+fn listpack(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let mut view = view(call);
     let record = view.record(args.at(2)).ok_or(CommandError::NO_SUCH_KEY)?;
     if record.encoding_name() != "listpack" {
         return Err(CommandError::text("ERR Not a listpack encoded object."));
@@ -300,11 +301,11 @@ fn listpack(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
         + record.get::<SortedSet>().map_or(0, SortedSet::len) * 2;
     let text = format!("elements:{elements} bytes:{}", record.memory_usage());
     drop(view);
-    session.reply().simple(&text);
+    call.reply().simple(&text);
     Ok(())
 }
 
-fn reload(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn reload(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let (mut saves, mut empties) = (true, true);
     for at in 2..args.len() {
         match (args.is(at, "NOSAVE"), args.is(at, "NOFLUSH")) {
@@ -318,67 +319,67 @@ fn reload(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
             }
         }
     }
-    let dirty = super::persistence::modifications(session);
-    save::reload(session.runner.server, dirty, saves, empties).map_err(|error| {
-        crate::log::warning(&format!("DEBUG RELOAD failed: {error}"));
+    let dirty = super::persistence::modifications(call);
+    save::reload(call.runner.server, dirty, saves, empties).map_err(|error| {
+        crate::system::log::warning(&format!("DEBUG RELOAD failed: {error}"));
         CommandError::text("ERR Error trying to load the RDB dump, check server logs.")
     })?;
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn load_aof(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
-    let entry = server.registry.find(args.at(0)).filter(|_| session.others.is_none());
+fn load_aof(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    let entry = server.registry.find(args.at(0)).filter(|_| call.others.is_none());
     let Some(entry) = entry else {
         return Err(CommandError::text("ERR Command not allowed inside a transaction"));
     };
-    let waiter = super::waiter(session, entry, args, None);
-    server.aof.ask_reload(server, waiter);
+    let waiter = super::waiter(call, entry, args, None);
+    server.durability.aof.ask_reload(server, waiter);
     Ok(())
 }
 
-fn fault(session: &mut Session<'_, '_, '_>, fault: Fault) -> Result<(), CommandError> {
-    let cluster = &session.runner.server.cluster;
+fn fault(call: &mut Call<'_, '_, '_>, fault: Fault) -> Result<(), CommandError> {
+    let cluster = &call.runner.server.cluster;
     if !cluster.is_on() {
         return Err(CommandError::text(
             "ERR Debug option only available for cluster mode enabled setup!",
         ));
     }
     cluster.tell(Event::Fault(fault));
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn cut_links(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn cut_links(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let (to, from) = (!args.is(3, "FROM"), !args.is(3, "TO"));
     if !args.is(2, "KILL") || (to && from && !args.is(3, "ALL")) {
         return Err(CommandError::SYNTAX);
     }
     let node = String::from_utf8_lossy(args.at(4)).into_owned();
-    fault(session, Fault::Cut { node, to, from })
+    fault(call, Fault::Cut { node, to, from })
 }
 
-fn hold_slot_moves(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let switches = &session.runner.server.switches;
+fn hold_slot_moves(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let switches = &call.runner.server.switches;
     let switch = match (args.is(2, "PREVENT-PAUSE"), args.is(2, "PREVENT-FAILOVER")) {
         (true, _) => &switches.holds_exports,
         (_, true) => &switches.holds_imports,
         _ => return Err(CommandError::SYNTAX),
     };
     switch.store(args.i64(3)? != 0, Ordering::Relaxed);
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn pause_cron(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn pause_cron(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let paused = args.i64(2)? != 0;
-    session.runner.server.switches.ticks_paused.store(paused, Ordering::Relaxed);
-    session.reply().ok();
+    call.runner.server.switches.ticks_paused.store(paused, Ordering::Relaxed);
+    call.reply().ok();
     Ok(())
 }
 
-fn populate(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn populate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let natural =
         |at| args.i64(at).ok().filter(|value| *value >= 0).ok_or(CommandError::NOT_POSITIVE);
     let count = natural(2)?;
@@ -387,7 +388,7 @@ fn populate(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
         Some(_) => usize::try_from(natural(4)?).unwrap_or(usize::MAX),
         None => 0,
     };
-    let server = session.runner.server;
+    let server = call.runner.server;
     if size > server.settings.text_max {
         return Err(CommandError::OUT_OF_RANGE);
     }
@@ -395,7 +396,7 @@ fn populate(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
     const PART: i64 = 10_000;
     let mut from = 0;
     while from < count {
-        let mut view = view(session);
+        let mut view = view(call);
         for number in from..count.min(from.saturating_add(PART)) {
             let key = [prefix, b":", number.to_string().as_bytes()].concat();
             if !view.contains(&key) {
@@ -407,15 +408,15 @@ fn populate(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
                 view.signal(&key, EventClass::String, "set");
             }
         }
-        dispatch::publish_changes(server, &mut view, session.client.id, session.runner.ready);
+        reporting::publish_changes(server, &mut view, call.session.id, call.runner.ready);
         from = from.saturating_add(PART);
     }
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn protocol(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let mut reply = session.reply();
+fn protocol(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let mut reply = call.reply();
     match args.at(2).to_ascii_lowercase().as_slice() {
         b"string" => reply.bulk(b"Hello World"),
         b"integer" => reply.integer(12_345),
@@ -470,40 +471,37 @@ fn protocol(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
     Ok(())
 }
 
-fn packed_threshold(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn packed_threshold(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let size = larder_base::number::parse_memory(args.at(2));
     if size.is_none_or(|bytes| bytes > 1 << 32) {
         return Err(CommandError::text(
             "ERR argument must be a memory value bigger than 1 and smaller than 4gb",
         ));
     }
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn set_active_expire(
-    session: &mut Session<'_, '_, '_>,
-    args: Args<'_>,
-) -> Result<(), CommandError> {
-    session.runner.server.switches.sweeps.store(args.i64(2)? != 0, Ordering::Relaxed);
-    session.reply().ok();
+fn set_active_expire(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    call.runner.server.switches.sweeps.store(args.i64(2)? != 0, Ordering::Relaxed);
+    call.reply().ok();
     Ok(())
 }
 
-fn skip_checksums(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let (settings, skip_checksums) = (&session.runner.server.settings, args.i64(2)? != 0);
+fn skip_checksums(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let (settings, skip_checksums) = (&call.runner.server.settings, args.i64(2)? != 0);
     settings.set(&Settings { skip_checksums, ..(**settings).clone() });
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn log(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    crate::log::warning(&format!("DEBUG LOG: {}", args.at(2).escape_ascii()));
-    session.reply().ok();
+fn log(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    crate::system::log::warning(&format!("DEBUG LOG: {}", args.at(2).escape_ascii()));
+    call.reply().ok();
     Ok(())
 }
 
-fn sleep(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn sleep(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     const DIGITS_MAX: usize = 32;
     // As much of the text as is a number counts; none is 0, as in Redis.
     let text = std::str::from_utf8(args.at(2)).unwrap_or_default();
@@ -511,17 +509,17 @@ fn sleep(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
     let seconds = begins.filter_map(|text| text.parse::<f64>().ok()).next().unwrap_or(0.0);
     let seconds = if seconds.is_finite() { seconds.clamp(0.0, 3600.0) } else { 0.0 };
     std::thread::sleep(Duration::from_secs_f64(seconds));
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn match_letters(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn match_letters(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
     let len = usize::try_from(args.i64(2)?).map_err(|_| CommandError::NOT_POSITIVE)?;
     if len > server.settings.text_max {
         return Err(CommandError::OUT_OF_RANGE);
     }
     let fits = glob::matches(args.at(3), &vec![b'a'; len]);
-    session.reply().integer(i64::from(fits));
+    call.reply().integer(i64::from(fits));
     Ok(())
 }

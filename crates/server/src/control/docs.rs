@@ -263,7 +263,7 @@ impl Argument {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control;
+    use crate::control::table;
 
     fn shown(argument: &Argument) -> String {
         let own = |text: String| match &argument.token {
@@ -300,7 +300,7 @@ mod tests {
     /// Every usage line can be read, and says the same when it is written again from what was read.
     #[test]
     fn every_usage_line_is_read_completely() {
-        let registry = control::registry(&[]);
+        let registry = table::registry(&[]);
         let mut wrong = Vec::new();
         for entry in registry.iter() {
             for row in std::iter::once(entry.command).chain(entry.command.subcommands) {

@@ -1,12 +1,13 @@
-//! FUNCTION and FCALL. The libraries are `crate::functions`; a function runs as a script does.
+//! FUNCTION and FCALL. The libraries are `crate::node::functions`; a function runs as a script does.
 
 use larder_base::number::parse_i64;
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
 use super::scripting::{Code, EVAL, EVAL_RO, forget_old_libraries, kill, run_found};
-use super::{ControlCommand, Session, bad_subcommand, named};
+use super::{bad_subcommand, named};
+use crate::dispatch::runner::{Call, ControlCommand};
 use crate::durability::record;
-use crate::functions::FunctionRegistry;
+use crate::node::functions::FunctionRegistry;
 
 const CALL: &str = "function numkeys [key [key ...]] [arg [arg ...]]";
 const CALL_COST: &str = "Depends on the function that is executed.";
@@ -125,14 +126,14 @@ const FUNCTION: &[Command] = &[
     },
 ];
 
-fn call(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let found = find(session, args);
-    run_found(session, args, found)
+fn call(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let found = find(call, args);
+    run_found(call, args, found)
 }
 
 /// The function that a request names, and its number of keys.
-fn find(session: &Session<'_, '_, '_>, args: Args<'_>) -> Result<(Code, usize), CommandError> {
-    let found = session.runner.server.functions.find(args.at(1));
+fn find(call: &Call<'_, '_, '_>, args: Args<'_>) -> Result<(Code, usize), CommandError> {
+    let found = call.runner.server.functions.find(args.at(1));
     let (library, function) = found.ok_or(CommandError::text("ERR Function not found"))?;
     let count =
         parse_i64(args.at(2)).ok_or(CommandError::text("ERR Bad number of keys provided"))?;
@@ -140,25 +141,25 @@ fn find(session: &Session<'_, '_, '_>, args: Args<'_>) -> Result<(Code, usize), 
     Ok((Code::Function(library, function), keys))
 }
 
-fn function(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn function(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
     match named(args, FUNCTION) {
         "flush" if args.len() > 3 => return Err(bad_subcommand(args)),
         "restore" if args.len() > 4 => return Err(bad_subcommand(args)),
-        "load" | "delete" | "flush" | "restore" => return change(session, args),
+        "load" | "delete" | "flush" | "restore" => return change(call, args),
         "dump" => {
             let payload = server.functions.read(larder_script::Functions::dump);
-            session.reply().bulk(&payload);
+            call.reply().bulk(&payload);
         }
         "list" => {
             let (pattern, with_code) = list_options(args)?;
-            let mut reply = session.reply();
+            let mut reply = call.reply();
             server.functions.read(|all| all.write_list(pattern, with_code, &mut reply));
         }
         "stats" => {
             let write_running = server.scripts.slow.write_running()?;
             let (libraries, functions) = server.functions.read(larder_script::Functions::counts);
-            let mut reply = session.reply();
+            let mut reply = call.reply();
             reply.map(2);
             reply.bulk(b"running_script");
             write_running(&mut reply);
@@ -171,25 +172,25 @@ fn function(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
             reply.bulk(b"functions_count");
             reply.count(functions);
         }
-        _ => kill(session, true)?,
+        _ => kill(call, true)?,
     }
     Ok(())
 }
 
-fn change(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn change(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
     server.replication.admit(false, true)?;
     let name = server.functions.change(args)?;
     forget_old_libraries(server);
-    session.runner.stats.dirty += 1;
-    let db = session.client.db;
-    if let Some(transaction) = &mut session.transaction {
+    call.runner.stats.dirty += 1;
+    let db = call.session.db;
+    if let Some(transaction) = &mut call.transaction {
         transaction.make_way(Flags::WRITE, db, true);
     }
     record::record_request(server.effect_log(), db, args);
     match name {
-        Some(name) => session.reply().bulk(&name),
-        None => session.reply().ok(),
+        Some(name) => call.reply().bulk(&name),
+        None => call.reply().ok(),
     }
     Ok(())
 }

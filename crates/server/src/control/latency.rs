@@ -2,9 +2,10 @@
 
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
-use super::{ControlCommand, Session, named};
-use crate::latency::Event;
+use super::named;
+use crate::dispatch::runner::{Call, ControlCommand};
 use crate::observe;
+use crate::telemetry::latency::Event;
 
 const BASE: Command = Command { since: "2.8.13", ..Command::control(Group::Server) };
 const DELAYS: Command = Command {
@@ -77,29 +78,29 @@ const LATENCY: &[Command] = &[
     },
 ];
 
-fn latency(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn latency(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
     match named(args, LATENCY) {
-        "reset" => session.reply().count(server.latency.reset(args.from(2))),
-        "histogram" => histogram(session, args),
+        "reset" => call.reply().count(server.latency.reset(args.from(2))),
+        "histogram" => histogram(call, args),
         "doctor" => {
-            let text = diagnosis(session);
-            session.reply().verbatim(text.as_bytes());
+            let text = diagnosis(call);
+            call.reply().verbatim(text.as_bytes());
         }
         "graph" => {
-            let Some((name, event)) = find(session, args.at(2)) else {
+            let Some((name, event)) = find(call, args.at(2)) else {
                 let name = String::from_utf8_lossy(args.at(2)).into_owned();
                 return Err(CommandError::new(format!(
                     "ERR No samples available for event '{name}'"
                 )));
             };
-            let text = graph(name, &event, session.runner.now.0 / 1000);
-            session.reply().verbatim(text.as_bytes());
+            let text = graph(name, &event, call.runner.now.0 / 1000);
+            call.reply().verbatim(text.as_bytes());
         }
         "history" => {
-            let samples = find(session, args.at(2)).map(|(_, event)| event.samples);
+            let samples = find(call, args.at(2)).map(|(_, event)| event.samples);
             let samples = samples.unwrap_or_default();
-            let mut reply = session.reply();
+            let mut reply = call.reply();
             reply.array(samples.len());
             for (second, took_ms) in samples {
                 reply.array(2);
@@ -107,19 +108,19 @@ fn latency(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
                 reply.integer(took_ms);
             }
         }
-        _ => latest(session),
+        _ => latest(call),
     }
     Ok(())
 }
 
-fn find(session: &Session<'_, '_, '_>, wanted: &[u8]) -> Option<(&'static str, Event)> {
-    let events = session.runner.server.latency.events();
+fn find(call: &Call<'_, '_, '_>, wanted: &[u8]) -> Option<(&'static str, Event)> {
+    let events = call.runner.server.latency.events();
     events.into_iter().find(|(name, _)| wanted.eq_ignore_ascii_case(name.as_bytes()))
 }
 
-fn latest(session: &mut Session<'_, '_, '_>) {
-    let events = session.runner.server.latency.events();
-    let mut reply = session.reply();
+fn latest(call: &mut Call<'_, '_, '_>) {
+    let events = call.runner.server.latency.events();
+    let mut reply = call.reply();
     reply.array(events.len());
     for (name, event) in events {
         let (second, took_ms) = event.samples.back().copied().unwrap_or_default();
@@ -132,10 +133,10 @@ fn latest(session: &mut Session<'_, '_, '_>) {
 }
 
 /// Calls and microseconds of the named commands, or of all that ran; a command stands for its subcommands.
-fn histogram(session: &mut Session<'_, '_, '_>, args: Args<'_>) {
-    let snapshot = observe::snapshot(session);
+fn histogram(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
+    let snapshot = observe::snapshot(call);
     if !snapshot.options.latency_tracking {
-        session.reply().map(0);
+        call.reply().map(0);
         return;
     }
     let rows = snapshot.server.registry.rows();
@@ -156,7 +157,7 @@ fn histogram(session: &mut Session<'_, '_, '_>, args: Args<'_>) {
         .filter_map(|(name, number)| Some((name, snapshot.commands().get(*number)?)))
         .filter(|(_, one)| one.calls > 0)
         .collect();
-    let mut reply = session.reply();
+    let mut reply = call.reply();
     reply.map(found.len());
     for (name, one) in found {
         reply.bulk(name.as_bytes());
@@ -222,8 +223,8 @@ fn age(seconds: i64) -> String {
     }
 }
 
-fn diagnosis(session: &Session<'_, '_, '_>) -> String {
-    let server = session.runner.server;
+fn diagnosis(call: &Call<'_, '_, '_>) -> String {
+    let server = call.runner.server;
     let events = server.latency.events();
     if !server.latency.is_on() && events.is_empty() {
         return "Delays are not watched. CONFIG SET latency-monitor-threshold <milliseconds> lets the \

@@ -2,7 +2,8 @@
 
 use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 
-use super::{ControlCommand, Session, named};
+use super::named;
+use crate::dispatch::runner::{Call, ControlCommand};
 use crate::observe;
 use crate::observe::memory::{beyond_backlog, kept_for_replicas};
 use crate::observe::persistence::unwritten;
@@ -70,22 +71,22 @@ const MEMORY: &[Command] = &[
     },
 ];
 
-fn memory(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn memory(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     match named(args, MEMORY) {
-        "usage" => return usage(session, args),
+        "usage" => return usage(call, args),
         "doctor" => {
-            let text = diagnosis(&observe::snapshot(session));
-            session.reply().verbatim(text.as_bytes());
+            let text = diagnosis(&observe::snapshot(call));
+            call.reply().verbatim(text.as_bytes());
         }
         "malloc-stats" => {
-            let text = (session.runner.server.memory.report)();
-            session.reply().verbatim(text.as_bytes());
+            let text = (call.runner.server.memory.report)();
+            call.reply().verbatim(text.as_bytes());
         }
         "purge" => {
-            (session.runner.server.memory.purge)();
-            session.reply().ok();
+            (call.runner.server.memory.purge)();
+            call.reply().ok();
         }
-        _ => stats(session),
+        _ => stats(call),
     }
     Ok(())
 }
@@ -98,8 +99,8 @@ enum Figure {
     Tables(usize, usize),
 }
 
-fn stats(session: &mut Session<'_, '_, '_>) {
-    let snapshot = observe::snapshot(session);
+fn stats(call: &mut Call<'_, '_, '_>) {
+    let snapshot = observe::snapshot(call);
     let memory = &snapshot.memory;
     let Memory { used, peak, startup, overhead, .. } = *memory;
     let resident = *memory.resident;
@@ -150,7 +151,7 @@ fn stats(session: &mut Session<'_, '_, '_>) {
     }
     add("fragmentation", Figure::Ratio(ratio(resident, used)));
     add("fragmentation.bytes", Figure::Bytes(resident.saturating_sub(used)));
-    let mut reply = session.reply();
+    let mut reply = call.reply();
     reply.map(figures.len());
     for (name, figure) in figures {
         reply.bulk(name.as_bytes());
@@ -239,7 +240,7 @@ fn diagnosis(snapshot: &Snapshot<'_>) -> String {
     text
 }
 
-fn usage(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn usage(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     match args.len() {
         3 => {}
         5 if args.is(3, "SAMPLES") => {
@@ -249,15 +250,20 @@ fn usage(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
         }
         _ => return Err(CommandError::SYNTAX),
     }
-    let server = session.runner.server;
-    let db = session.client.db;
+    let server = call.runner.server;
+    let db = call.session.db;
     let at = server.keyspace.locate(args.at(2));
-    let Some(mut view) = session.lock([(db, at)]) else { return Ok(()) };
+    let Some(mut view) = call.lock([(db, at)]) else { return Ok(()) };
     let usage = view.record(args.at(2)).map(|record| record.memory_usage());
-    crate::dispatch::publish_changes(server, &mut view, session.client.id, session.runner.ready);
+    larder_engine::reporting::publish_changes(
+        server,
+        &mut view,
+        call.session.id,
+        call.runner.ready,
+    );
     match usage {
-        Some(bytes) => session.reply().count(bytes + TABLE_BYTES_PER_KEY),
-        None => session.reply().null(),
+        Some(bytes) => call.reply().count(bytes + TABLE_BYTES_PER_KEY),
+        None => call.reply().null(),
     }
     Ok(())
 }

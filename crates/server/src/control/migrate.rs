@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 
-use super::{ControlCommand, Session};
+use super::transactions::{self, Part};
 use crate::cluster::migrate::{self, Wanted};
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::node::worker_messages::WorkerMessage;
 use crate::request::Request;
-use crate::transactions::{self, Part};
-use crate::worker_messages::WorkerMessage;
 
 /// Milliseconds where none are given.
 const TIMEOUT_MS: i64 = 1000;
@@ -35,20 +35,20 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
     run,
 )];
 
-fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let wanted = read(args)?;
-    if session.in_exec {
-        return run_in_transaction(session, &wanted);
+    if call.in_exec {
+        return run_in_transaction(call, &wanted);
     }
-    let server = session.runner.server;
+    let server = call.runner.server;
     let Some(entry) = server.registry.find(args.at(0)) else { return Ok(()) };
-    let db = session.client.db;
+    let db = call.session.db;
     let Some(shared) = server.myself() else { return Ok(()) };
-    let waiter = super::waiter(session, entry, args, None);
+    let waiter = super::waiter(call, entry, args, None);
     let thread = std::thread::Builder::new().name("migrate".to_owned());
     let theirs = Arc::clone(&waiter);
     let started = thread.spawn(move || {
-        let reply = migrate::run(&shared, db, &wanted);
+        let reply = migrate::run(&*shared, db, &wanted);
         if theirs.end() {
             let address = theirs.address;
             shared.post(address.worker, WorkerMessage::Served(address.token, reply, None));
@@ -57,27 +57,24 @@ fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
         shared.journal.wake();
     });
     if let Err(error) = started {
-        session.client.waiting = None;
+        call.session.waiting = None;
         return Err(CommandError::new(format!("ERR No thread to move keys: {error}")));
     }
     Ok(())
 }
 
 /// A transaction or script has the server to itself, and cannot wait aside.
-fn run_in_transaction(
-    session: &mut Session<'_, '_, '_>,
-    wanted: &Wanted,
-) -> Result<(), CommandError> {
-    let (server, start) = (session.runner.server, session.client.out.len());
-    let moved = migrate::run_alone(server, session.client.db, wanted, |key| {
+fn run_in_transaction(call: &mut Call<'_, '_, '_>, wanted: &Wanted) -> Result<(), CommandError> {
+    let (server, start) = (call.runner.server, call.session.out.len());
+    let moved = migrate::run_alone(server, call.session.db, wanted, |key| {
         let Some(entry) = server.registry.find_recorded(b"del") else { return };
         let words = [b"DEL", key];
         let request = Request::resolve(&server.keyspace, entry, Args::new(&words), None);
-        transactions::run_alone(session, &request, Part::OfTransaction);
-        session.client.out.truncate(start);
+        transactions::run_alone(call, &request, Part::OfTransaction);
+        call.session.out.truncate(start);
     });
     let moved = moved.map_err(|error| CommandError::new(error.to_string()))?;
-    session.reply().simple(if moved { "OK" } else { "NOKEY" });
+    call.reply().simple(if moved { "OK" } else { "NOKEY" });
     Ok(())
 }
 

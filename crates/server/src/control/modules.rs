@@ -2,7 +2,7 @@
 
 use larder_commands::{Command, Flags, Group};
 
-use super::ControlCommand;
+use crate::dispatch::runner::ControlCommand;
 
 const MODULES: Command = Command { since: "4.0.0", ..Command::control(Group::Server) };
 

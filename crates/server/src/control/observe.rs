@@ -2,9 +2,10 @@
 
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
-use super::{ControlCommand, Session, named};
-use crate::commandlog::CommandLog;
+use super::named;
+use crate::dispatch::runner::{Call, ControlCommand};
 use crate::pubsub::Address;
+use crate::telemetry::commandlog::CommandLog;
 
 const ADMIN: Flags = Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE);
 const BASE: Command = Command { arity: -2, complexity: "Depends on subcommand.", ..SUB };
@@ -105,22 +106,22 @@ const COMMANDLOG: &[Command] = &[
     },
 ];
 
-fn slowlog(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn slowlog(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let what = named(args, SLOWLOG);
     let count = match (what, args.len()) {
         ("get", 3) => count(args)?,
         ("get", 4..) => return Err(super::bad_subcommand(args)),
         _ => 10,
     };
-    let [slow, ..] = &session.runner.server.logs;
-    answer(session, slow, what, count);
+    let [slow, ..] = &call.runner.server.logs;
+    answer(call, slow, what, count);
     Ok(())
 }
 
-fn commandlog(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn commandlog(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let what = named(args, COMMANDLOG);
     let (count, kind) = if what == "get" { (count(args)?, 3) } else { (0, 2) };
-    let [slow, requests, replies] = &session.runner.server.logs;
+    let [slow, requests, replies] = &call.runner.server.logs;
     let log = if args.is(kind, "SLOW") {
         slow
     } else if args.is(kind, "LARGE-REQUEST") {
@@ -132,7 +133,7 @@ fn commandlog(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
             "ERR type should be one of the following: slow, large-request, large-reply",
         ));
     };
-    answer(session, log, what, count);
+    answer(call, log, what, count);
     Ok(())
 }
 
@@ -144,8 +145,8 @@ fn count(args: Args<'_>) -> Result<usize, CommandError> {
     }
 }
 
-fn answer(session: &mut Session<'_, '_, '_>, log: &CommandLog, what: &str, count: usize) {
-    let mut reply = session.reply();
+fn answer(call: &mut Call<'_, '_, '_>, log: &CommandLog, what: &str, count: usize) {
+    let mut reply = call.reply();
     match what {
         "len" => reply.count(log.len()),
         "reset" => {
@@ -169,18 +170,18 @@ fn answer(session: &mut Session<'_, '_, '_>, log: &CommandLog, what: &str, count
     }
 }
 
-fn monitor(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    if session.in_exec {
+fn monitor(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+    if call.in_exec {
         // What it shows would stand among the replies.
         return Err(CommandError::text("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
-    if session.client.monitor {
+    if call.session.modes.monitor {
         // Redis ignores it, and does not answer.
         return Ok(());
     }
-    let who = Address { worker: session.runner.worker, token: session.token };
-    session.client.monitor = true;
-    session.runner.server.monitors.add(who);
-    session.reply().ok();
+    let who = Address { worker: call.runner.worker, token: call.token };
+    call.session.modes.monitor = true;
+    call.runner.server.monitors.add(who);
+    call.reply().ok();
     Ok(())
 }

@@ -3,8 +3,9 @@
 
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
-use super::{ControlCommand, Session};
+use crate::dispatch::runner::{Call, ControlCommand};
 use crate::durability::save;
+use crate::durability::save_state::SaveError;
 
 const BASE: Command = Command { ..Command::control(Group::Server) };
 const RARE: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
@@ -55,37 +56,37 @@ pub const COMMANDS: &[ControlCommand] = &[
 ];
 
 /// Modifications so far. Complete only in the exclusive section.
-pub fn modifications(session: &Session<'_, '_, '_>) -> u64 {
-    let others = session.others.iter().flat_map(|others| others.iter());
-    session.runner.stats.dirty + others.map(|state| state.stats.dirty).sum::<u64>()
+pub fn modifications(call: &Call<'_, '_, '_>) -> u64 {
+    let others = call.others.iter().flat_map(|others| others.iter());
+    call.runner.stats.dirty + others.map(|state| state.stats.dirty).sum::<u64>()
 }
 
-fn bgsave(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn bgsave(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     if args.len() == 2 && args.is(1, "CANCEL") {
-        return cancel(session);
+        return cancel(call);
     }
     if args.len() > 2 || (args.len() == 2 && !args.is(1, "SCHEDULE")) {
         return Err(CommandError::SYNTAX);
     }
-    let saves = &session.runner.server.saves;
-    if session.in_exec && !saves.is_running() {
+    let saves = &call.runner.server.durability.saves;
+    if call.in_exec && !saves.is_running() {
         // A save of this moment would have half of the transaction.
         saves.schedule();
-        session.reply().simple("Background saving scheduled");
+        call.reply().simple("Background saving scheduled");
         return Ok(());
     }
-    let dirty = modifications(session);
-    save::begin(session.runner.server, dirty).map_err(|error| match error {
-        save::SaveError::Busy => CommandError::text("ERR Background save already in progress"),
+    let dirty = modifications(call);
+    save::begin(call.runner.server, dirty).map_err(|error| match error {
+        SaveError::Busy => CommandError::text("ERR Background save already in progress"),
         other => CommandError::new(format!("ERR {other}")),
     })?;
-    session.reply().simple("Background saving started");
+    call.reply().simple("Background saving started");
     Ok(())
 }
 
 /// BGSAVE CANCEL. The old file stays, and a cancelled save does not count as a failed one.
-fn cancel(session: &mut Session<'_, '_, '_>) -> Result<(), CommandError> {
-    let saves = &session.runner.server.saves;
+fn cancel(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
+    let saves = &call.runner.server.durability.saves;
     let answer = if saves.is_running() {
         saves.give_up();
         "Background saving cancelled"
@@ -96,42 +97,42 @@ fn cancel(session: &mut Session<'_, '_, '_>) -> Result<(), CommandError> {
             "ERR Background saving is currently not in progress or scheduled",
         ));
     };
-    session.reply().simple(answer);
+    call.reply().simple(answer);
     Ok(())
 }
 
-fn bgrewriteaof(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
-    if !server.aof.ask_rewrite(server) {
+fn bgrewriteaof(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    if !server.durability.aof.ask_rewrite(server) {
         return Err(CommandError::text(
             "ERR Background append only file rewriting already in progress",
         ));
     }
-    let waits = session.in_exec || server.saves.is_running();
-    session.reply().simple(match waits {
+    let waits = call.in_exec || server.durability.saves.is_running();
+    call.reply().simple(match waits {
         true => "Background append only file rewriting scheduled",
         false => "Background append only file rewriting started",
     });
     Ok(())
 }
 
-fn save_command(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let dirty = modifications(session);
-    let server = session.runner.server;
+fn save_command(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+    let dirty = modifications(call);
+    let server = call.runner.server;
     save::save_now(server, dirty).map_err(|error| match error {
-        save::SaveError::Busy => CommandError::text("ERR Background save already in progress"),
+        SaveError::Busy => CommandError::text("ERR Background save already in progress"),
         other => {
             let config = server.config();
             let (dir, file) = (&config.dir, &config.dbfilename);
             CommandError::new(format!("ERR The data can't be saved to {dir}/{file}: {other}"))
         }
     })?;
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn lastsave(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let at = session.runner.server.saves.last().at_s;
-    session.reply().integer(at);
+fn lastsave(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+    let at = call.runner.server.durability.saves.last().at_s;
+    call.reply().integer(at);
     Ok(())
 }

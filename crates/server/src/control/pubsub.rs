@@ -7,11 +7,13 @@ use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 use larder_engine::Engine;
 use larder_protocol::encode::encode_command;
 
-use super::{ControlCommand, Session, bad_subcommand, unknown_subcommand};
+use super::bad_subcommand;
+use crate::client::names::Names;
 use crate::cluster::outbox::Published;
-use crate::dispatch;
+use crate::dispatch::gates;
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::dispatch::subcommands::unknown_subcommand;
 use crate::durability::record;
-use crate::names::Names;
 use crate::pubsub::{Address, Space};
 
 const BASE: Command = Command {
@@ -43,7 +45,7 @@ const SHARD_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1, "not_key")];
 pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
         listen("subscribe", -2, "2.0.0", "Listens to channels.", "channel [channel ...]"),
-        |session, args| subscribe(session, args, Space::Channel, "subscribe"),
+        |call, args| subscribe(call, args, Space::Channel, "subscribe"),
     ),
     ControlCommand::new(
         listen(
@@ -53,7 +55,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             "Listens to patterns of channels.",
             "pattern [pattern ...]",
         ),
-        |session, args| subscribe(session, args, Space::Pattern, "psubscribe"),
+        |call, args| subscribe(call, args, Space::Pattern, "psubscribe"),
     ),
     ControlCommand::new(
         Command {
@@ -66,7 +68,7 @@ pub const COMMANDS: &[ControlCommand] = &[
                 "shardchannel [shardchannel ...]",
             )
         },
-        |session, args| subscribe(session, args, Space::Shard, "ssubscribe"),
+        |call, args| subscribe(call, args, Space::Shard, "ssubscribe"),
     ),
     ControlCommand::new(
         listen(
@@ -76,7 +78,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             "Stops listening to channels.",
             "[channel [channel ...]]",
         ),
-        |session, args| unsubscribe(session, args, Space::Channel, "unsubscribe"),
+        |call, args| unsubscribe(call, args, Space::Channel, "unsubscribe"),
     ),
     ControlCommand::new(
         listen(
@@ -86,7 +88,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             "Stops listening to patterns.",
             "[pattern [pattern ...]]",
         ),
-        |session, args| unsubscribe(session, args, Space::Pattern, "punsubscribe"),
+        |call, args| unsubscribe(call, args, Space::Pattern, "punsubscribe"),
     ),
     ControlCommand::new(
         Command {
@@ -99,7 +101,7 @@ pub const COMMANDS: &[ControlCommand] = &[
                 "[shardchannel [shardchannel ...]]",
             )
         },
-        |session, args| unsubscribe(session, args, Space::Shard, "sunsubscribe"),
+        |call, args| unsubscribe(call, args, Space::Shard, "sunsubscribe"),
     ),
     ControlCommand::new(
         Command {
@@ -116,7 +118,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             usage: "channel message",
             ..BASE
         },
-        |session, args| publish(session, args, false),
+        |call, args| publish(call, args, false),
     ),
     ControlCommand::new(
         Command {
@@ -134,7 +136,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             usage: "shardchannel message",
             ..BASE
         },
-        |session, args| publish(session, args, true),
+        |call, args| publish(call, args, true),
     ),
     ControlCommand::new(
         Command {
@@ -203,8 +205,8 @@ const PUBSUB: &[Command] = &[
 ];
 
 /// The number that a (un)subscribe reply tells: channels and patterns together, shard channels apart.
-fn told_count(session: &Session<'_, '_, '_>, space: Space) -> usize {
-    let [channels, patterns, shards] = &session.client.subscriptions;
+fn told_count(call: &Call<'_, '_, '_>, space: Space) -> usize {
+    let [channels, patterns, shards] = &call.session.subscriptions;
     match space {
         Space::Shard => shards.len(),
         Space::Channel | Space::Pattern => channels.len() + patterns.len(),
@@ -212,23 +214,23 @@ fn told_count(session: &Session<'_, '_, '_>, space: Space) -> usize {
 }
 
 fn subscribe(
-    session: &mut Session<'_, '_, '_>,
+    call: &mut Call<'_, '_, '_>,
     args: Args<'_>,
     space: Space,
     word: &str,
 ) -> Result<(), CommandError> {
-    let who = Address { worker: session.runner.worker, token: session.token };
+    let who = Address { worker: call.runner.worker, token: call.token };
     for name in args.from(1) {
-        let fresh = session
-            .client
+        let fresh = call
+            .session
             .subscriptions
             .get_mut(space as usize)
             .is_some_and(|names| names.insert(name));
         if fresh {
-            session.runner.server.pubsub.write().subscribe(space, name, who);
+            call.runner.server.pubsub.write().subscribe(space, name, who);
         }
-        let count = told_count(session, space);
-        let mut reply = session.reply();
+        let count = told_count(call, space);
+        let mut reply = call.reply();
         reply.push(3);
         reply.bulk(word.as_bytes());
         reply.bulk(name);
@@ -238,17 +240,16 @@ fn subscribe(
 }
 
 fn unsubscribe(
-    session: &mut Session<'_, '_, '_>,
+    call: &mut Call<'_, '_, '_>,
     args: Args<'_>,
     space: Space,
     word: &str,
 ) -> Result<(), CommandError> {
-    let who = Address { worker: session.runner.worker, token: session.token };
+    let who = Address { worker: call.runner.worker, token: call.token };
     let names: Vec<Vec<u8>> = if args.len() > 1 {
         args.from(1).iter().map(|name| name.to_vec()).collect()
     } else {
-        session
-            .client
+        call.session
             .subscriptions
             .iter()
             .skip(space as usize)
@@ -258,28 +259,28 @@ fn unsubscribe(
             .collect()
     };
     if names.is_empty() {
-        let count = told_count(session, space);
-        let mut reply = session.reply();
+        let count = told_count(call, space);
+        let mut reply = call.reply();
         reply.push(3);
         reply.bulk(word.as_bytes());
         reply.null();
         reply.count(count);
         return Ok(());
     }
-    let listened = session.client.subscriptions.get(space as usize);
+    let listened = call.session.subscriptions.get(space as usize);
     for name in names.iter().filter(|name| listened.is_some_and(|all| all.contains(name))) {
-        session.runner.server.pubsub.write().unsubscribe(space, name, who);
+        call.runner.server.pubsub.write().unsubscribe(space, name, who);
     }
     // Nothing more comes. EXEC did so before it began its reply.
-    if !session.in_exec {
-        session.hear_first();
+    if !call.in_exec {
+        call.hear_first();
     }
     for name in names {
-        if let Some(listened) = session.client.subscriptions.get_mut(space as usize) {
+        if let Some(listened) = call.session.subscriptions.get_mut(space as usize) {
             listened.remove(&name);
         }
-        let count = told_count(session, space);
-        let mut reply = session.reply();
+        let count = told_count(call, space);
+        let mut reply = call.reply();
         reply.push(3);
         reply.bulk(word.as_bytes());
         reply.bulk(&name);
@@ -289,12 +290,8 @@ fn unsubscribe(
 }
 
 /// Tells those who listen here, and answers how many they are; other servers tell theirs.
-fn publish(
-    session: &mut Session<'_, '_, '_>,
-    args: Args<'_>,
-    sharded: bool,
-) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn publish(call: &mut Call<'_, '_, '_>, args: Args<'_>, sharded: bool) -> Result<(), CommandError> {
+    let server = call.runner.server;
     let tell = if sharded { Engine::publish_shard } else { Engine::publish };
     // The log has no messages: where nobody follows, nobody would take them from the journal. And a replica's journal has only
     // what its primary sends.
@@ -302,16 +299,19 @@ fn publish(
     let is_followed = !server.cluster.is_on()
         && server.journal.records_effects()
         && server.replication.kept.load(Ordering::Acquire);
-    if is_followed && server.gate.is_failing() && server.log_lags() {
+    if is_followed
+        && server.durability.gate.is_failing()
+        && server.durability.log_lags(&server.journal)
+    {
         // They lie behind what the disk does not take, and memory would fill up with them.
-        return Err(dispatch::log_fails(server));
+        return Err(gates::log_fails(server));
     }
     let count = tell(server, args.at(1), args.at(2));
     if server.cluster.is_on() {
         let (channel, message) = (args.at(1).to_vec(), args.at(2).to_vec());
         server.cluster.publish(Published { channel, message, sharded });
     }
-    match &mut session.postponed {
+    match &mut call.postponed {
         _ if !is_followed => {}
         Some(postponed) => {
             let mut bytes = Vec::new();
@@ -320,11 +320,11 @@ fn publish(
         }
         None => record::record_message(&server.journal, args),
     }
-    session.reply().count(count);
+    call.reply().count(count);
     Ok(())
 }
 
-fn pubsub(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn pubsub(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let name = String::from_utf8_lossy(args.at(1)).to_ascii_lowercase();
     let Some(row) = PUBSUB.iter().find(|row| row.name == name) else {
         return Err(unknown_subcommand(args));
@@ -335,7 +335,7 @@ fn pubsub(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
     if row.name.ends_with("channels") && args.len() > 3 {
         return Err(bad_subcommand(args));
     }
-    let server = session.runner.server;
+    let server = call.runner.server;
     let registry = server.pubsub.read();
     match row.name {
         "channels" | "shardchannels" => {
@@ -344,7 +344,7 @@ fn pubsub(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
                 |name: &[u8]| args.get(2).is_none_or(|p| p == b"*" || glob::matches(p, name));
             let names: Vec<&[u8]> =
                 registry.names(space).map(|(name, _)| name).filter(|name| fits(name)).collect();
-            let mut reply = session.reply();
+            let mut reply = call.reply();
             reply.array(names.len());
             for name in names {
                 reply.bulk(name);
@@ -352,11 +352,11 @@ fn pubsub(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
         }
         "numpat" => {
             let count = registry.names(Space::Pattern).count();
-            session.reply().count(count);
+            call.reply().count(count);
         }
         _ => {
             let space = if row.name == "numsub" { Space::Channel } else { Space::Shard };
-            let mut reply = session.reply();
+            let mut reply = call.reply();
             reply.array(2 * args.from(2).len());
             for name in args.from(2) {
                 reply.bulk(name);

@@ -5,13 +5,14 @@ use larder_cluster::membership::NotReady;
 use larder_cluster::replication::{Answer, ReplicaState, SyncRequest};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
-use super::{ControlCommand, Session};
-use crate::log::notice;
-use crate::replication::failover::{self, Wanted};
-use crate::replication::feeding;
-use crate::replication::waiting::{self, AckCondition};
-use crate::replication::{LinkState, Primary, roles, show};
-use crate::server::now;
+use crate::client::session::Role;
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::replication::failover_state::Wanted;
+use crate::replication::primary::{LinkState, Primary};
+use crate::replication::waits::AckCondition;
+use crate::replication::{failover, feeding, roles, show, waiting};
+use crate::system::clock::now;
+use crate::system::log::notice;
 
 const BASE: Command = Command { ..Command::control(Group::Server) };
 const ADMIN: Flags = Flags::ADMIN.or(Flags::NOSCRIPT);
@@ -38,9 +39,9 @@ pub const COMMANDS: &[ControlCommand] = &[
             summary: "The part that this server plays in replication.",
             ..BASE
         },
-        |session, _| {
-            let server = session.runner.server;
-            show::role(server, &mut session.reply());
+        |call, _| {
+            let server = call.runner.server;
+            show::role(server, &mut call.reply());
             Ok(())
         },
     ),
@@ -116,8 +117,8 @@ pub const COMMANDS: &[ControlCommand] = &[
     ),
 ];
 
-fn replica_of(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn replica_of(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
     let replication = &server.replication;
     if server.cluster.is_on() {
         return Err(CommandError::text("ERR REPLICAOF not allowed in cluster mode."));
@@ -125,16 +126,16 @@ fn replica_of(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
     if replication.failover.is_running() {
         return Err(CommandError::text("ERR REPLICAOF not allowed while failing over."));
     }
-    let peer = session.client.stream.peer().to_string();
+    let peer = call.session.remote.address.to_string();
     if args.is(1, "NO") && args.is(2, "ONE") {
         if replication.is_replica() {
             roles::lead(server);
             notice(&format!("MASTER MODE enabled (user request from {peer})"));
         }
-        session.reply().ok();
+        call.reply().ok();
         return Ok(());
     }
-    if session.client.replica {
+    if call.session.replication.role == Role::Replica {
         return Err(CommandError::text("ERR Command is not valid when client is a replica."));
     }
     let port = args.i64(2).map_err(|_| CommandError::text("ERR Invalid master port"))?;
@@ -147,23 +148,23 @@ fn replica_of(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
     let wanted = Primary { host, port };
     if replication.state().primary.as_ref() == Some(&wanted) {
         notice("REPLICAOF would result into synchronization with the primary we already follow");
-        session.reply().simple("OK Already connected to specified master");
+        call.reply().simple("OK Already connected to specified master");
         return Ok(());
     }
     notice(&format!(
         "REPLICAOF {}:{} enabled (user request from {peer})",
         wanted.host, wanted.port
     ));
-    match &mut session.others {
+    match &mut call.others {
         Some(others) => roles::follow(server, others, wanted, false),
         None => roles::follow(server, &mut [], wanted, false),
     }
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn failover_command(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    if session.runner.server.cluster.is_on() {
+fn failover_command(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    if call.runner.server.cluster.is_on() {
         return Err(CommandError::text(
             "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
         ));
@@ -195,27 +196,27 @@ fn failover_command(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result
             return Err(CommandError::SYNTAX);
         }
     }
-    let server = session.runner.server;
+    let server = call.runner.server;
     if abort {
         if args.len() > 2 {
             return Err(CommandError::SYNTAX);
         }
         failover::abort(server)?;
     } else {
-        failover::begin(server, Wanted { target, force, timeout_ms }, session.runner.now)?;
+        failover::begin(server, Wanted { target, force, timeout_ms }, call.runner.now)?;
     }
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn psync(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn psync(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
     let replication = &server.replication;
     let request = if args.is(0, "SYNC") || args.len() == 1 {
         SyncRequest::OLD
     } else {
         SyncRequest::parse(args.from(1)).map_err(|reason| {
-            let peer = session.client.stream.peer();
+            let peer = &call.session.remote.address;
             if reason != "ERR syntax error" {
                 // Tools look for these words.
                 notice(&format!("Replica {peer} asks for synchronization but with a wrong offset"));
@@ -232,7 +233,7 @@ fn psync(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
             return Err(CommandError::text("ERR PSYNC FAILOVER replid must match my replid."));
         }
         roles::lead(server);
-        let peer = session.client.stream.peer().to_string();
+        let peer = call.session.remote.address.to_string();
         notice(&format!("MASTER MODE enabled (failover request from {peer})"));
     }
     {
@@ -243,39 +244,46 @@ fn psync(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
             ));
         }
     }
-    let client = &mut *session.client;
-    let is_backup = client.replica_state.as_ref().is_some_and(|state| state.snapshot_only);
+
+    let is_backup =
+        call.session.replication.replica_state.as_ref().is_some_and(|state| state.snapshot_only);
     if !is_backup && server.cluster.is_recovering() {
         return Err(CommandError::new(NotReady::Recovering.to_string()));
     }
     // Acknowledgements come on this connection, and nothing is answered any more.
-    client.replica_state.get_or_insert_with(|| Box::new(ReplicaState::new(session.runner.now)));
+    call.session
+        .replication
+        .replica_state
+        .get_or_insert_with(|| Box::new(ReplicaState::new(call.runner.now)));
     if let Some(shared) = server.myself() {
-        client.departs = Some(Box::new(move |client| feeding::take_over(&shared, client, request)));
+        call.depart(Box::new(move |client| feeding::take_over(&(shared as _), client, request)))?;
     }
     Ok(())
 }
 
-fn replconf(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let (server, now) = (session.runner.server, session.runner.now);
+fn replconf(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let (server, now) = (call.runner.server, call.runner.now);
     if args.len() == 3 && args.is(1, "larder-node") && server.cluster.is_on() {
         let description = server.cluster.describe_primary(server);
         let description = description.map_err(|reason| CommandError::new(reason.to_string()))?;
-        session.reply().simple(&description.to_string());
+        call.reply().simple(&description.to_string());
         return Ok(());
     }
-    let replica_state =
-        session.client.replica_state.get_or_insert_with(|| Box::new(ReplicaState::new(now)));
+    let replica_state = call
+        .session
+        .replication
+        .replica_state
+        .get_or_insert_with(|| Box::new(ReplicaState::new(now)));
     match replica_state.replconf(now, args.from(1)) {
-        Ok(Answer::Ok) => session.reply().ok(),
+        Ok(Answer::Ok) => call.reply().ok(),
         Ok(Answer::Silence) => {}
         Err(text) => return Err(CommandError::new(text)),
     }
     Ok(())
 }
 
-fn wait(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    if session.runner.server.replication.is_replica() {
+fn wait(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    if call.runner.server.replication.is_replica() {
         return Err(CommandError::text(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a \
              replica is configured to be writable (which is not the default) writes to replicas are just \
@@ -284,11 +292,11 @@ fn wait(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
     }
     let wanted = usize::try_from(args.i64(1)?).unwrap_or(0);
     let timeout = timeout_of(args, 2)?;
-    begin_wait(session, args, AckCondition::Applied(wanted), timeout);
+    begin_wait(call, args, AckCondition::Applied(wanted), timeout);
     Ok(())
 }
 
-fn wait_aof(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn wait_aof(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     const RANGE: CommandError =
         CommandError::text("ERR value is out of range, value must between 0 and 1");
     let local = args.i64(1)?;
@@ -298,17 +306,17 @@ fn wait_aof(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
     let replicas = usize::try_from(args.i64(2)?)
         .map_err(|_| CommandError::text("ERR value is out of range, must be positive"))?;
     let timeout = timeout_of(args, 3)?;
-    let server = session.runner.server;
+    let server = call.runner.server;
     if server.replication.is_replica() {
         return Err(CommandError::text(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are \
              just local and are not propagated.",
         ));
     }
-    if local > 0 && !server.aof.status().on {
+    if local > 0 && !server.durability.aof.status().on {
         return Err(waiting::NO_LOG);
     }
-    begin_wait(session, args, AckCondition::OnDisk { here: local > 0, replicas }, timeout);
+    begin_wait(call, args, AckCondition::OnDisk { here: local > 0, replicas }, timeout);
     Ok(())
 }
 
@@ -326,18 +334,18 @@ fn timeout_of(args: Args<'_>, at: usize) -> Result<i64, CommandError> {
     Ok(timeout)
 }
 
-fn begin_wait(session: &mut Session<'_, '_, '_>, args: Args<'_>, wish: AckCondition, timeout: i64) {
-    let server = session.runner.server;
-    let offset = session.client.last_write_end;
+fn begin_wait(call: &mut Call<'_, '_, '_>, args: Args<'_>, wish: AckCondition, timeout: i64) {
+    let server = call.runner.server;
+    let offset = call.session.replication.last_write_end;
     let got = waiting::measure(server, offset, wish);
     // In the exclusive section it is part of a transaction, which waits for nothing.
-    let entry = server.registry.find(args.at(0)).filter(|_| session.others.is_none());
+    let entry = server.registry.find(args.at(0)).filter(|_| call.others.is_none());
     let (false, Some(entry)) = (waiting::is_enough(wish, got), entry) else {
-        waiting::answer(&mut session.reply(), wish, got);
+        waiting::answer(&mut call.reply(), wish, got);
         return;
     };
-    let deadline = (timeout > 0).then(|| session.runner.now.saturating_add(timeout));
-    let waiter = super::waiter(session, entry, args, deadline);
+    let deadline = (timeout > 0).then(|| call.runner.now.saturating_add(timeout));
+    let waiter = super::waiter(call, entry, args, deadline);
     let waits = &server.replication.waits;
     waits.add(waiter, offset, wish);
     waits.ask(server, offset);

@@ -1,6 +1,6 @@
 //! EVAL and its like, and SCRIPT; FCALL runs its code here, too. What scripts ask of the server goes through [`ScriptHost`].
 
-mod attendant;
+pub mod attendant;
 mod host;
 mod interpreter;
 mod memory;
@@ -19,11 +19,14 @@ use larder_script::{
     Arguments, Cause, Extent, FunctionInfo, Library, Reach, Script, ScriptDigest, ScriptFlags,
 };
 
-use super::{ControlCommand, Session, named};
-use crate::cluster::judge;
-use crate::dispatch::{self, OUT_OF_MEMORY, Verdict};
-use crate::functions::fault;
-pub use attendant::answer_beside_script;
+use super::named;
+use crate::client::codec;
+use crate::dispatch::gates::OUT_OF_MEMORY;
+use crate::dispatch::outcome::Retry;
+use crate::dispatch::routing;
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::node::functions::fault;
+use crate::node::slot_wait;
 use host::{Locked, ScriptHost};
 pub use interpreter::forget_old_libraries;
 use interpreter::interpret;
@@ -169,41 +172,41 @@ thread_local! {
     static SAID: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-fn eval(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let known = &session.runner.server.scripts.known;
+fn eval(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let known = &call.runner.server.scripts.known;
     let found = count_keys(args).and_then(|keys| {
         Ok((Code::Script(known.eval(args.at(1)).map_err(|error| fault(&error))?), keys))
     });
-    run_found(session, args, found)
+    run_found(call, args, found)
 }
 
-fn eval_known(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let known = &session.runner.server.scripts.known;
+fn eval_known(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let known = &call.runner.server.scripts.known;
     let found = ScriptDigest::parse(args.at(1)).ok_or(NO_SCRIPT).and_then(|digest| {
         let keys = count_keys(args)?;
         Ok((Code::Script(known.find(&digest).ok_or(NO_SCRIPT)?), keys))
     });
-    run_found(session, args, found)
+    run_found(call, args, found)
 }
 
 /// Runs the code that a request names, with its number of keys, or fails because it was not found.
 pub fn run_found(
-    session: &mut Session<'_, '_, '_>,
+    call: &mut Call<'_, '_, '_>,
     args: Args<'_>,
     found: Result<(Code, usize), CommandError>,
 ) -> Result<(), CommandError> {
-    let (code, keys) = found.inspect_err(|_| show_to_monitors(session, args))?;
-    run(session, args, &code, keys)
+    let (code, keys) = found.inspect_err(|_| show_to_monitors(call, args))?;
+    run(call, args, &code, keys)
 }
 
 /// MONITOR shows a script before the commands that it runs, and also when it is refused. A request that has to be tried
 /// again is shown only once.
-fn show_to_monitors(session: &Session<'_, '_, '_>, args: Args<'_>) {
-    let server = session.runner.server;
+fn show_to_monitors(call: &Call<'_, '_, '_>, args: Args<'_>) {
+    let server = call.runner.server;
     if !server.monitors.is_idle()
         && let Some(entry) = server.registry.find(args.at(0))
     {
-        server.monitors.show(server, session.client, entry.command, args);
+        server.monitors.show(server, call.session, entry.command, args);
     }
 }
 
@@ -250,77 +253,78 @@ impl Code {
 /// Runs code whose first `keys` arguments are keys: under the locks of their slots if it touches nothing but keys, or else in the
 /// exclusive section.
 fn run(
-    session: &mut Session<'_, '_, '_>,
+    call: &mut Call<'_, '_, '_>,
     args: Args<'_>,
     code: &Code,
     keys: usize,
 ) -> Result<(), CommandError> {
-    let server = session.runner.server;
-    let is_alone = session.others.is_some();
+    let server = call.runner.server;
+    let is_alone = call.others.is_some();
     let extent = code.reach().extent(|call| extent_of(&server.registry, call));
     if !is_alone && extent == Extent::Everything {
-        session.verdict = Verdict::NeedsExclusive;
+        call.retry = Some(Retry::Exclusive);
         return Ok(());
     }
     let entry = server.registry.find(args.at(0));
     let is_read_only = entry.is_some_and(|entry| entry.command.flags.has(Flags::READONLY));
     let flags = code.flags();
     let (keys, values) = args.from(3).split_at(keys);
-    check(session, flags, is_read_only, keys).inspect_err(|_| show_to_monitors(session, args))?;
+    check(call, flags, is_read_only, keys).inspect_err(|_| show_to_monitors(call, args))?;
     let explores = !is_alone && extent == Extent::Named;
-    let only = explores.then(|| server.keyspace.explore(Some(dispatch::patience())));
+    let only = explores.then(|| server.keyspace.explore(Some(slot_wait::patience())));
     if matches!(only, Some(None)) {
-        dispatch::note_barred();
-        session.verdict = Verdict::Barred;
+        slot_wait::note_barred();
+        call.retry = Some(Retry::Barred);
         return Ok(());
     }
-    let (mut said, mut rng) = (SAID.take(), Rng::new(session.runner.rng.next_u64()));
+    let (mut said, mut rng) = (SAID.take(), Rng::new(call.runner.rng.next_u64()));
     let locked = match is_alone {
         true => None,
-        false => match Locked::slots_of(session, keys, &mut said, &mut rng) {
+        false => match Locked::slots_of(call, keys, &mut said, &mut rng) {
             Some(locked) => Some(locked),
             None => return Ok(()),
         },
     };
-    show_to_monitors(session, args);
-    let (db, version) = (session.client.db, session.client.version);
-    let was_in_exec = std::mem::replace(&mut session.in_exec, true);
+    show_to_monitors(call, args);
+    let (db, version) = (call.session.db, call.session.version);
+    let was_in_exec = std::mem::replace(&mut call.in_exec, true);
     // The reply is written behind what the client is owed already.
-    let mut out = std::mem::take(&mut session.client.out);
-    let mut host = ScriptHost::new(session, locked, (code, args), is_read_only);
+    let mut out = std::mem::take(&mut call.session.out);
+    let mut host = ScriptHost::new(call, locked, (code, args), is_read_only);
     let mut reply = Reply::new(&mut out, version);
     let done = interpret(server, code, Arguments { keys, values }, &mut host, &mut reply);
     host.end();
-    session.in_exec = was_in_exec;
+    call.in_exec = was_in_exec;
     // A script chooses databases for itself alone.
-    session.client.db = db;
-    session.client.out = out;
+    call.session.db = db;
+    call.session.out = out;
     if said.capacity() <= SAID_BYTES_KEPT {
         SAID.set(said);
     }
     done.map_err(|error| {
         let is_counted = error.cause() == Cause::Command;
-        session.client.error_is_counted.store(is_counted, Ordering::Relaxed);
+        call.session.running.error_is_counted.store(is_counted, Ordering::Relaxed);
         fault(&error)
     })
 }
 
 /// Whether a script may run now: one with a shebang is judged by what that says, others by their commands.
 fn check(
-    session: &Session<'_, '_, '_>,
+    call: &Call<'_, '_, '_>,
     flags: ScriptFlags,
     is_read_only: bool,
     keys: &[&[u8]],
 ) -> Result<(), CommandError> {
-    let server = session.runner.server;
+    let server = call.runner.server;
     if flags.has(ScriptFlags::COMPATIBLE) {
         return server.replication.admit(true, false);
     }
     let writes = !flags.has(ScriptFlags::NO_WRITES);
     if writes && let Some(key) = keys.first() {
-        judge::of_writing_script(server, session.client, key)?;
+        routing::of_writing_script(server, key)
+            .map_err(|rejection| codec::error_of(rejection, &call.session.remote))?;
     }
-    if writes && !flags.has(ScriptFlags::ALLOW_OOM) && session.client.lacks_memory {
+    if writes && !flags.has(ScriptFlags::ALLOW_OOM) && call.session.running.lacks_memory {
         return Err(OUT_OF_MEMORY);
     }
     server.replication.admit(!flags.has(ScriptFlags::ALLOW_STALE), writes)?;
@@ -338,28 +342,28 @@ fn check(
 }
 
 /// SCRIPT KILL or FUNCTION KILL. As in Redis, it waits for a script that has not reached `busy-reply-threshold` yet.
-pub fn kill(session: &mut Session<'_, '_, '_>, functions: bool) -> Result<(), CommandError> {
-    let scripts = &session.runner.server.scripts;
-    if scripts.some_run_long() && scripts.slow.busy().is_none() && !session.in_exec {
-        session.verdict = Verdict::Barred;
+pub fn kill(call: &mut Call<'_, '_, '_>, functions: bool) -> Result<(), CommandError> {
+    let scripts = &call.runner.server.scripts;
+    if scripts.some_run_long() && scripts.slow.busy().is_none() && !call.in_exec {
+        call.retry = Some(Retry::Barred);
         return Ok(());
     }
     scripts.slow.kill(functions)?;
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
-fn script(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn script(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
     match named(args, SCRIPT) {
         "load" => {
             let script = server.scripts.known.load(args.at(2)).map_err(|error| fault(&error))?;
-            session.reply().bulk(script.digest().as_bytes());
+            call.reply().bulk(script.digest().as_bytes());
         }
         "show" => {
             let digest = ScriptDigest::parse(args.at(2)).ok_or(NO_SCRIPT)?;
             let script = server.scripts.known.find(&digest).ok_or(NO_SCRIPT)?;
-            session.reply().bulk(script.source());
+            call.reply().bulk(script.source());
         }
         "exists" => {
             let known: Vec<bool> = args
@@ -368,7 +372,7 @@ fn script(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
                 .map(|text| ScriptDigest::parse(text))
                 .map(|digest| digest.is_some_and(|digest| server.scripts.known.contains(&digest)))
                 .collect();
-            let mut reply = session.reply();
+            let mut reply = call.reply();
             reply.array(known.len());
             known.into_iter().for_each(|known| reply.integer(i64::from(known)));
         }
@@ -378,10 +382,10 @@ fn script(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
                 return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
             }
             server.scripts.known.flush();
-            session.reply().ok();
+            call.reply().ok();
         }
-        "kill" => kill(session, false)?,
-        "debug" if args.is(2, "NO") => session.reply().ok(),
+        "kill" => kill(call, false)?,
+        "debug" if args.is(2, "NO") => call.reply().ok(),
         "debug" if args.is(2, "YES") || args.is(2, "SYNC") => {
             return Err(CommandError::text("ERR Larder has no debugger for scripts"));
         }

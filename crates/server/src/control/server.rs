@@ -7,15 +7,13 @@ use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_store::DbIndex;
 
 use super::config::config;
-use super::{ControlCommand, Session};
-use crate::databases;
-use crate::dispatch;
-use crate::durability::record;
-use crate::durability::save::{self, SaveError};
-use crate::observe::{self, info};
-use crate::shutdown::{self, ShutdownOptions};
-
 use crate::config::REDIS_VERSION;
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::durability::save_state::SaveError;
+use crate::durability::{databases, record, save};
+use crate::observe::{self, info};
+use crate::server::shutdown;
+use crate::server::shutdown_state::ShutdownOptions;
 
 const BASE: Command = Command { ..Command::control(Group::Server) };
 const OPEN: Flags = Flags::LOADING.or(Flags::STALE);
@@ -48,7 +46,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             summary: "Removes all keys of the selected database.",
             ..FLUSH
         },
-        |session, args| flush(session, args, false),
+        |call, args| flush(call, args, false),
     ),
     ControlCommand::exclusive(
         Command {
@@ -57,7 +55,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             summary: "Removes all keys of all databases.",
             ..FLUSH
         },
-        |session, args| flush(session, args, true),
+        |call, args| flush(call, args, true),
     ),
     ControlCommand::exclusive(
         Command {
@@ -94,13 +92,13 @@ pub const COMMANDS: &[ControlCommand] = &[
             usage: "[VERSION version]",
             ..BASE
         },
-        |session, _| {
+        |call, _| {
             let version = env!("CARGO_PKG_VERSION");
             // Clients tell the server by the last line.
             let text = format!(
                 "  ____\n |    |  Larder {version}\n |____|\n\nRedis ver. {REDIS_VERSION}\n"
             );
-            session.reply().verbatim(text.as_bytes());
+            call.reply().verbatim(text.as_bytes());
             Ok(())
         },
     ),
@@ -153,55 +151,55 @@ pub const COMMANDS: &[ControlCommand] = &[
     ),
 ];
 
-fn dbsize(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let count = session.runner.server.keyspace.visible_len(session.client.db).0;
-    session.reply().count(count);
+fn dbsize(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+    let count = call.runner.server.keyspace.visible_len(call.session.db).0;
+    call.reply().count(count);
     Ok(())
 }
 
-fn flush(session: &mut Session<'_, '_, '_>, args: Args<'_>, all: bool) -> Result<(), CommandError> {
+fn flush(call: &mut Call<'_, '_, '_>, args: Args<'_>, all: bool) -> Result<(), CommandError> {
     if args.len() > 2 || (args.len() == 2 && !args.is(1, "ASYNC") && !args.is(1, "SYNC")) {
         return Err(CommandError::SYNTAX);
     }
-    let server = session.runner.server;
+    let server = call.runner.server;
     // As Redis with lazyfree-lazy-user-flush yes, the default of Valkey 8.
     let at_once = args.is(1, "SYNC");
     let count = if all { server.keyspace.databases() } else { 1 };
     for number in 0..count {
-        let db = if all { DbIndex(u8::try_from(number).unwrap_or(0)) } else { session.client.db };
-        session.runner.stats.dirty += databases::flush(server, db, session.runner.now, at_once);
+        let db = if all { DbIndex(u8::try_from(number).unwrap_or(0)) } else { call.session.db };
+        call.runner.stats.dirty += databases::flush(server, db, call.runner.now, at_once);
         // Consumers of a stream that went hear of it.
-        session.runner.ready.extend(server.blocked.waited_for(db));
+        call.runner.ready.extend(server.blocked.waited_for(db));
     }
     databases::tell_flushed(server);
     // First of all: the file names the place in the history that its data is.
-    record::record_request(server.effect_log(), session.client.db, args);
+    record::record_request(server.effect_log(), call.session.db, args);
     if all {
         // The old file must not bring back what was thrown away, nor one that is being written.
-        if session.in_exec {
-            server.saves.give_up();
+        if call.in_exec {
+            server.durability.saves.give_up();
         } else {
             // All clients wait: should it take longer, the save comes later.
-            server.saves.give_up_running(Duration::from_millis(50));
+            server.durability.saves.give_up_running(Duration::from_millis(50));
         }
         if !server.config().save.is_empty() {
-            save_flushed(session);
+            save_flushed(call);
         }
     }
-    session.reply().ok();
+    call.reply().ok();
     Ok(())
 }
 
 /// Saves at once if that can be: a transaction must be over before, and others that take snapshots leave room.
-fn save_flushed(session: &mut Session<'_, '_, '_>) {
-    let (server, dirty) = (session.runner.server, super::persistence::modifications(session));
-    if session.in_exec || matches!(save::save_now(server, dirty), Err(SaveError::Busy)) {
-        server.saves.schedule();
+fn save_flushed(call: &mut Call<'_, '_, '_>) {
+    let (server, dirty) = (call.runner.server, super::persistence::modifications(call));
+    if call.in_exec || matches!(save::save_now(server, dirty), Err(SaveError::Busy)) {
+        server.durability.saves.schedule();
     }
 }
 
-fn swapdb(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn swapdb(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
     if server.cluster.is_on() {
         return Err(CommandError::text("ERR SWAPDB is not allowed in cluster mode"));
     }
@@ -215,25 +213,25 @@ fn swapdb(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
         index.map(DbIndex).ok_or(CommandError::text("ERR DB index is out of range"))
     };
     let (a, b) = (index(a)?, index(b)?);
-    databases::swap(server, a, b, session.runner.now, session.runner.ready);
-    session.runner.stats.dirty += 1;
-    record::record_request(server.effect_log(), session.client.db, args);
-    session.reply().ok();
+    databases::swap(server, a, b, call.runner.now, call.runner.ready);
+    call.runner.stats.dirty += 1;
+    record::record_request(server.effect_log(), call.session.db, args);
+    call.reply().ok();
     Ok(())
 }
 
-fn time(session: &mut Session<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+fn time(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     let since = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap_or(Duration::ZERO);
-    let mut reply = session.reply();
+    let mut reply = call.reply();
     reply.array(2);
     reply.bulk(since.as_secs().to_string().as_bytes());
     reply.bulk(since.subsec_micros().to_string().as_bytes());
     Ok(())
 }
 
-fn shutdown(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn shutdown(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     const WORDS: [&str; 7] = ["NOSAVE", "SAVE", "NOW", "FORCE", "SAFE", "FAILOVER", "ABORT"];
     let asked = |word: &str| (1..args.len()).any(|at| args.is(at, word));
     let known = (1..args.len()).all(|at| WORDS.iter().any(|word| args.is(at, word)));
@@ -242,29 +240,29 @@ fn shutdown(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
     if !known || (abort && others) || (asked("SAVE") && asked("NOSAVE")) {
         return Err(CommandError::SYNTAX);
     }
-    let (server, dirty) = (session.runner.server, super::persistence::modifications(session));
+    let (server, dirty) = (call.runner.server, super::persistence::modifications(call));
     if abort {
         if !shutdown::abort(server) {
             return Err(CommandError::text("ERR No shutdown in progress."));
         }
-        session.reply().ok();
+        call.reply().ok();
         return Ok(());
     }
-    crate::log::notice("User requested shutdown...");
+    crate::system::log::notice("User requested shutdown...");
     shutdown::ask(server, ShutdownOptions::of(asked), dirty)
         .map_err(|_| CommandError::text(shutdown::REFUSAL))?;
     match server.registry.find(args.at(0)) {
-        Some(entry) if server.shutdown.is_wanted() && !dispatch::is_stopping(server) => {
-            let waiter = super::waiter(session, entry, args, None);
+        Some(entry) if server.shutdown.is_wanted() && !server.is_stopping() => {
+            let waiter = super::waiter(call, entry, args, None);
             server.shutdown.join(waiter);
         }
-        _ => session.client.closing = true,
+        _ => call.session.close(),
     }
     Ok(())
 }
 
-fn info(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let text = info::text(&observe::snapshot(session), args);
-    session.reply().verbatim(text.as_bytes());
+fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let text = info::text(&observe::snapshot(call), args);
+    call.reply().verbatim(text.as_bytes());
     Ok(())
 }

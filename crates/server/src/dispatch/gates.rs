@@ -4,18 +4,20 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use larder_base::limits;
 use larder_base::time::Millis;
-use larder_commands::{Args, Command, CommandError, Flags};
+use larder_commands::{Args, CommandError, Flags};
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::Restriction;
-use larder_protocol::reply::{Reply, Version};
+use larder_protocol::reply::Version;
 
-use super::{CommandRunner, takes_reply};
-use crate::client::{Client, Multi};
-use crate::cluster::judge;
+use super::outcome::Outcome;
+use super::runner::CommandRunner;
+use super::{queue, rights, routing};
+use crate::client::codec;
+use crate::client::rejection::{Redirect, Rejection};
+use crate::client::session::{Multi, Session};
+use crate::node::worker_messages::WorkerMessage;
 use crate::request::Request;
 use crate::server::Server;
-use crate::users;
-use crate::worker_messages::WorkerMessage;
 
 const NO_AUTH: CommandError = CommandError::text("NOAUTH Authentication required.");
 /// Data is being loaded.
@@ -46,38 +48,41 @@ impl CommandRunner<'_> {
     /// Passes a request through the gates in their order; the fault of the first that is closed.
     pub(super) fn admit(
         &mut self,
-        client: &mut Client,
+        session: &mut Session,
         token: u64,
         request: &Request<'_>,
-    ) -> Result<judge::Verdict, CommandError> {
-        users::check_request(self.server, client, request, self.now)?;
-        let verdict = judge::of_request(self.server, client, request, self.now, false)?;
+    ) -> Result<routing::Verdict, Rejection> {
+        rights::check_request(self.server, self.view(session), request, self.now)?;
+        let verdict = routing::of_request(self.server, session, request, self.now, false)?;
         let (entry, args) = (request.entry, request.args);
         let flags = entry.command.flags;
         let sub = entry.command.subcommand(args).map(|(_, sub)| sub);
-        if client.version == Version::Resp2
-            && client.subscription_count() > 0
-            && !crate::control::allowed_when_subscribed(entry.command.name)
+        if session.version == Version::Resp2
+            && session.subscription_count() > 0
+            && !crate::dispatch::gates::allowed_when_subscribed(entry.command.name)
         {
             return Err(CommandError::new(format!(
                 "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-                name_of(entry, sub)
-            )));
+                rights::full_name(entry, args)
+            )).into());
         }
-        let queued = ended(client, entry).is_some_and(|multi| multi.needs_memory && !multi.broken);
+        let queued = ended(session, entry).is_some_and(|multi| multi.needs_memory && !multi.broken);
         let takes_memory = flags.or(sub.map_or(flags, |sub| sub.flags)).has(Flags::DENYOOM);
         let needs_memory = takes_memory || queued;
-        client.lacks_memory = self.server.is_out_of_memory() && !self.make_room(client, token);
-        if client.lacks_memory && needs_memory {
-            return Err(OUT_OF_MEMORY);
+        session.running.lacks_memory =
+            self.server.is_out_of_memory() && !self.make_room(session, token);
+        if session.running.lacks_memory && needs_memory {
+            return Err(OUT_OF_MEMORY.into());
         }
-        self.check_times(client, entry, sub.map_or(flags, |sub| sub.flags))?;
+        self.check_times(session, entry, sub.map_or(flags, |sub| sub.flags))?;
         let data = [Flags::READONLY, Flags::WRITE, Flags::MAY_REPLICATE];
-        if client.monitor && data.iter().any(|flag| sub.map_or(flags, |sub| sub.flags).has(*flag)) {
-            return Err(CommandError::text("ERR Replica can't interact with the keyspace"));
+        if session.modes.monitor
+            && data.iter().any(|flag| sub.map_or(flags, |sub| sub.flags).has(*flag))
+        {
+            return Err(CommandError::text("ERR Replica can't interact with the keyspace").into());
         }
-        if client.multi.is_some() && flags.has(Flags::NO_MULTI) {
-            return Err(CommandError::text("ERR Command not allowed inside a transaction"));
+        if session.multi.is_some() && flags.has(Flags::NO_MULTI) {
+            return Err(CommandError::text("ERR Command not allowed inside a transaction").into());
         }
         Ok(verdict)
     }
@@ -87,34 +92,34 @@ impl CommandRunner<'_> {
     #[inline]
     pub(crate) fn check_times(
         &self,
-        client: &Client,
+        session: &Session,
         entry: Entry,
         at_hard_times: Flags,
-    ) -> Result<(), CommandError> {
-        if !client.redirects && !self.server.restrictions.has_any(REFUSING) {
+    ) -> Result<(), Rejection> {
+        if !session.modes.redirects && !self.server.restrictions.has_any(REFUSING) {
             return Ok(());
         }
-        self.check_loaded(client, entry, at_hard_times)?;
-        self.check_disk(client, entry)?;
-        let ended = ended(client, entry);
+        self.check_loaded(session, entry, at_hard_times)?;
+        self.check_disk(session, entry)?;
+        let ended = ended(session, entry);
         let writes =
             entry.command.flags.has(Flags::WRITE) || ended.is_some_and(|multi| multi.writes);
         let fresh =
             !at_hard_times.has(Flags::STALE) || ended.is_some_and(|multi| multi.needs_fresh);
-        crate::control::cluster::redirect(self.server, client, entry, writes)?;
-        self.server.replication.admit(fresh, writes)
+        super::routing::redirect(self.server, session, entry, writes)?;
+        Ok(self.server.replication.admit(fresh, writes)?)
     }
 
     /// Whether the data is there that a command wants.
     #[inline]
     fn check_loaded(
         &self,
-        client: &Client,
+        session: &Session,
         entry: Entry,
         flags: Flags,
     ) -> Result<(), CommandError> {
         let server = self.server;
-        let ended = || ended(client, entry);
+        let ended = || ended(session, entry);
         if server.restrictions.has(Restriction::Loading)
             && (!flags.has(Flags::LOADING) || ended().is_some_and(|multi| multi.needs_loaded))
         {
@@ -131,15 +136,15 @@ impl CommandRunner<'_> {
 
     /// Nothing is changed that could not be kept.
     #[inline]
-    fn check_disk(&self, client: &Client, entry: Entry) -> Result<(), CommandError> {
+    fn check_disk(&self, session: &Session, entry: Entry) -> Result<(), CommandError> {
         let server = self.server;
         let writes = entry.command.flags.has(Flags::WRITE)
             || entry.command.name == "ping"
-            || ended(client, entry).is_some_and(|multi| multi.writes);
-        if writes && server.saves.have_failed() && server.stops_writes() {
+            || ended(session, entry).is_some_and(|multi| multi.writes);
+        if writes && server.durability.saves.have_failed() && server.stops_writes() {
             return Err(NOT_SAVED);
         }
-        if writes && server.gate.is_failing() && !follows_without_log(server) {
+        if writes && server.durability.gate.is_failing() && !follows_without_log(server) {
             return Err(log_fails(server));
         }
         Ok(())
@@ -147,12 +152,12 @@ impl CommandRunner<'_> {
 
     /// Evicts; false if that was in vain.
     #[cold]
-    fn make_room(&mut self, client: &mut Client, token: u64) -> bool {
+    fn make_room(&mut self, session: &mut Session, token: u64) -> bool {
         let CommandRunner { server, now, rng, stats, ready, .. } = self;
         let gone = stats.evicted + stats.expired;
         let made = server.make_room(*now, rng, stats, ready);
         // It hears of what it cached before the reply of the command that made others go.
-        if client.tracker.is_some()
+        if session.tracker.is_some()
             && stats.evicted + stats.expired > gone
             && let Some(own) = server.workers.get(self.worker)
         {
@@ -164,7 +169,7 @@ impl CommandRunner<'_> {
             for mail in inbox {
                 if let WorkerMessage::Deliver(_, message, first) = mail {
                     own.hand_over(&message, first);
-                    client.push_message(&message);
+                    session.push_message(&message);
                 }
             }
         }
@@ -173,61 +178,68 @@ impl CommandRunner<'_> {
 
     /// A browser was made to speak to us, by a page that somebody else wrote: it gets no answer, not even an error, and
     /// may send no second line.
-    pub(super) fn dismiss_web_page(&mut self, client: &mut Client) {
+    pub(super) fn dismiss_web_page(&mut self, session: &mut Session) {
         const LOG_EVERY_MS: i64 = 60_000;
         static LOGGED: AtomicI64 = AtomicI64::new(0);
-        client.closing = true;
+        session.close();
         self.stats.errors += 1;
         let last = LOGGED.load(Ordering::Relaxed);
         if self.now.since(Millis(last)) >= LOG_EVERY_MS {
             LOGGED.store(self.now.0, Ordering::Relaxed);
-            crate::log::warning(&format!(
+            crate::system::log::warning(&format!(
                 "Possible SECURITY ATTACK: a client at {} speaks HTTP, so a web page may be made to send commands \
                  here. The connection was closed; further ones are not logged for a minute.",
-                client.stream.peer()
+                session.remote.address
             ));
         }
     }
 
-    /// Answers a request that did not pass, and counts it.
-    pub(super) fn refuse(&mut self, client: &mut Client, args: Args<'_>, fault: &CommandError) {
+    /// Counts a request that did not pass, and fails its transaction.
+    pub(super) fn refuse(
+        &mut self,
+        session: &mut Session,
+        args: Args<'_>,
+        mut rejection: Rejection,
+    ) -> Outcome {
         let entry = self.server.registry.find(args.at(0));
         if let Some(entry) = entry
             && let Some(stats) = self.commands.get_mut(entry.number(args))
         {
             stats.rejected += 1;
         }
-        let ends = entry.is_some_and(|entry| entry.is_exec);
-        let aborted;
-        let fault = if ends {
-            // What cannot begin now will not begin later: the transaction is over.
-            aborted = crate::transactions::abort(self.server, client, fault);
-            if judge::is_redirection(fault) { fault } else { &aborted }
-        } else {
-            fault
-        };
+        if entry.is_some_and(|entry| entry.is_exec) {
+            // What cannot begin now will not begin later: the transaction is over. Cluster clients must see the cluster's own answer.
+            let reason = codec::error_of(rejection.clone(), &session.remote);
+            let aborted = queue::abort(self.server, session, &reason);
+            if let Rejection::Error(_) | Rejection::Elsewhere(Redirect::Primary(..)) = rejection {
+                rejection = aborted.into();
+            }
+        }
         self.stats.errors += 1;
-        self.server.count_error(&String::from_utf8_lossy(fault.as_bytes()));
-        if let Some(multi) = &mut client.multi {
+        if let Some(multi) = &mut session.multi {
             multi.broken = true;
         }
-        let wanted = takes_reply(client);
-        let start = client.out.len();
-        Reply::new(&mut client.out, client.version).error_bytes(fault.as_bytes());
-        if !wanted {
-            client.out.truncate(start);
-        }
+        let error = match rejection {
+            Rejection::Error(error) => error,
+            Rejection::Unserved(reason) => reason.into(),
+            Rejection::Elsewhere(redirect) => {
+                self.server.count_error(redirect.code());
+                return Outcome::Elsewhere(redirect);
+            }
+        };
+        self.server.count_error(&String::from_utf8_lossy(error.as_bytes()));
+        Outcome::Refused(error)
     }
 }
 
 /// Whether the request names a command, in its form, that this client may send at all.
 pub fn recognize(
-    client: &Client,
+    session: &Session,
     entry: Option<Entry>,
     args: Args<'_>,
 ) -> Result<Entry, CommandError> {
     let Some(entry) = entry else {
-        if !client.authenticated {
+        if !session.login.authenticated {
             return Err(NO_AUTH);
         }
         return Err(unknown_command(args));
@@ -237,25 +249,17 @@ pub fn recognize(
         return Err(unknown_subcommand(args));
     }
     if !entry.command.fits(args.len()) || sub.is_some_and(|sub| !sub.fits(args.len())) {
-        return Err(CommandError::arity(&name_of(entry, sub)));
+        return Err(CommandError::arity(&rights::full_name(entry, args)));
     }
-    if !client.authenticated && !entry.command.flags.has(Flags::NO_AUTH) {
+    if !session.login.authenticated && !entry.command.flags.has(Flags::NO_AUTH) {
         return Err(NO_AUTH);
     }
     Ok(entry)
 }
 
-/// `config|get`, `get`.
-fn name_of(entry: Entry, sub: Option<&Command>) -> String {
-    match sub {
-        Some(sub) => format!("{}|{}", entry.command.name, sub.name),
-        None => entry.command.name.to_owned(),
-    }
-}
-
 /// The transaction that a command ends, if it is EXEC: it is judged by what it would run.
-fn ended(client: &Client, entry: Entry) -> Option<&Multi> {
-    client.multi.as_ref().filter(|_| entry.is_exec)
+fn ended(session: &Session, entry: Entry) -> Option<&Multi> {
+    session.multi.as_ref().filter(|_| entry.is_exec)
 }
 
 /// Whether the line is one that only HTTP has: no command is called so, and every request has a `Host`.
@@ -293,10 +297,29 @@ fn cut(bytes: &[u8], room: usize) -> &[u8] {
 /// only a log that there is makes a server count as down.
 #[cold]
 fn follows_without_log(server: &Server) -> bool {
-    server.replication.is_replica() && server.aof.status().begins
+    server.replication.is_replica() && server.durability.aof.status().begins
 }
 
 /// What is answered to whoever would add to a log that cannot be written.
 pub fn log_fails(server: &Server) -> CommandError {
-    CommandError::new(format!("MISCONF Errors writing to the AOF file: {}", server.gate.reason()))
+    CommandError::new(format!(
+        "MISCONF Errors writing to the AOF file: {}",
+        server.durability.gate.reason()
+    ))
+}
+
+/// What a RESP2 connection may do while it is subscribed.
+fn allowed_when_subscribed(name: &str) -> bool {
+    matches!(
+        name,
+        "subscribe"
+            | "unsubscribe"
+            | "psubscribe"
+            | "punsubscribe"
+            | "ssubscribe"
+            | "sunsubscribe"
+            | "ping"
+            | "quit"
+            | "reset"
+    )
 }

@@ -14,9 +14,9 @@ use larder_store::value::Kind;
 use larder_store::{DbIndex, Payload, RecordRef, Text, ValueRef};
 
 use super::pace::Pace;
-use super::save::SaveError;
+use super::save_state::SaveError;
 use super::staged::Staged;
-use crate::server::Server;
+use crate::node::Node;
 
 /// Records or members shown in one go, under the lock of a slot.
 const STEP: usize = 128;
@@ -30,7 +30,7 @@ const MEMBERS: usize = 64;
 /// # Errors
 /// If the sink fails.
 pub fn write(
-    server: &Server,
+    server: &Node,
     snapshot: &mut Snapshot,
     sink: &mut dyn Write,
     mut progress: impl FnMut(usize, usize) -> io::Result<()>,
@@ -65,7 +65,7 @@ pub fn write(
 /// # Errors
 /// If the sink fails.
 pub fn write_slots(
-    server: &Server,
+    server: &Node,
     snapshot: &mut Snapshot,
     slots: &SlotSet,
     sink: &mut dyn Write,

@@ -17,19 +17,20 @@ use larder_persist::rdb::{Options, WriteError};
 use larder_store::DbIndex;
 use parking_lot::MutexGuard;
 
-use super::aof::{Started, notes, open, reason_of, select};
+use super::aof_files::{Started, notes, open, reason_of, select};
 use super::apply::{Applier, ApplierGuard, ApplyError};
 use super::cut::Cut;
 use super::files::FolderDisk;
+use super::host::DurabilityHost;
 use super::journal::{Mode, OutOfReach, Reader};
+use super::point::Point;
 use super::rdb_file::{self, Due};
-use super::save::{self, SaveError};
+use super::save_state::SaveError;
+use super::{databases, save};
 use crate::config::Config;
 use crate::config::folder::sync_folder;
-use crate::databases;
-use crate::log::{notice, warning};
-use crate::replication::{Point, roles};
-use crate::server::{Server, now};
+use crate::system::clock::now;
+use crate::system::log::{notice, warning};
 
 /// Commands repeated before others get to look at the data.
 const TURN: u64 = 256;
@@ -38,7 +39,7 @@ const TURN: u64 = 256;
 ///
 /// # Errors
 /// Why the server must not start: which file breaks, where and why.
-pub fn start(server: &Server) -> Result<Started, String> {
+pub fn start(server: &dyn DurabilityHost) -> Result<Started, String> {
     let config = server.config();
     adopt(&config)?;
     let (disk, set) = open(&config)?;
@@ -56,13 +57,13 @@ pub fn start(server: &Server) -> Result<Started, String> {
     super::rewrite::collect(server, &mut set);
     let [_, all] = loaded.bytes;
     let before = all.saturating_sub(loaded.last.map_or(0, |last| last.end));
-    server.aof.note(|status| status.base_size = all);
+    server.durability().aof.note(|status| status.base_size = all);
     Ok(Started { set, reader, before })
 }
 
 /// Repeats the files of a log while workers answer that data is loading; returns the database that it ends in, too.
 fn load(
-    server: &Server,
+    server: &dyn DurabilityHost,
     config: &Config,
     set: &LogSet<FolderDisk>,
 ) -> Result<(Loaded, DbIndex), String> {
@@ -76,7 +77,7 @@ fn load(
 /// # Errors
 /// Which file breaks, where and why; there is no data then.
 pub(super) fn reload(
-    server: &Server,
+    server: &dyn DurabilityHost,
     set: &LogSet<FolderDisk>,
     applier_state: &mut ApplierGuard<'_>,
 ) -> Result<Loaded, String> {
@@ -95,7 +96,7 @@ pub(super) fn reload(
 
 /// `shares`: others get to look at the data in between.
 fn repeat_files(
-    server: &Server,
+    server: &dyn DurabilityHost,
     config: &Config,
     set: &LogSet<FolderDisk>,
     applier: Applier<'_>,
@@ -109,7 +110,7 @@ fn repeat_files(
         places.push((name, total));
         total += len;
     }
-    server.load_progress.begin(total);
+    server.durability().load_progress.begin(total);
     let mut repeater =
         Repeater { server, applier, applier_state, shares, since_turn: 0, told: begun, places };
     let loaded = repeat_all(set, config.aof_load_truncated, &mut repeater);
@@ -128,7 +129,7 @@ fn repeat_files(
 
 /// From here on what happens is recorded, in the history of this name. It goes on where the AOF is, if that is known.
 fn join(
-    server: &Server,
+    server: &dyn DurabilityHost,
     place: Option<&Place>,
     database: DbIndex,
 ) -> Result<(Reader, ReplicationId), String> {
@@ -138,7 +139,7 @@ fn join(
     });
     server.exclusively(|_| {
         match position {
-            Some(position) => roles::resume(server, Point { position, database }),
+            Some(position) => server.resume_history(Point { position, database }),
             None if !server.journal.is_active() => server.set_journal(Mode::Own, None),
             None => {}
         }
@@ -146,7 +147,7 @@ fn join(
             server.journal.forget_database();
         }
         let reader = server.journal.join(server.journal.end());
-        let id = server.replication.state().history.id;
+        let id = server.history_id();
         reader.map(|reader| (reader, id)).map_err(|OutOfReach| "the journal ended".to_owned())
     })
 }
@@ -180,7 +181,11 @@ fn is_there(path: &Path) -> Result<bool, String> {
 }
 
 /// The first start: nothing may be promised before a base and an increment are there.
-fn first(server: &Server, config: &Config, disk: FolderDisk) -> Result<Started, String> {
+fn first(
+    server: &dyn DurabilityHost,
+    config: &Config,
+    disk: FolderDisk,
+) -> Result<Started, String> {
     if is_there(Path::new(&config.dbfilename))? {
         notice("There is no append-only file yet: it begins with the data of the RDB file");
         save::load_at_start(server)?;
@@ -201,7 +206,7 @@ fn first(server: &Server, config: &Config, disk: FolderDisk) -> Result<Started, 
     let temporary = format!("{TEMPORARY}first-{}.aof", std::process::id());
     let attempt = |snapshot: &mut _| -> Result<u64, SaveError> {
         let options = Options {
-            version: server.saves.version(config),
+            version: server.durability().saves.version(config),
             compress: config.rdbcompression,
             checksum: config.rdbchecksum,
         };
@@ -214,7 +219,7 @@ fn first(server: &Server, config: &Config, disk: FolderDisk) -> Result<Started, 
     let mut written = attempt(&mut snapshot);
     rdb_file::finish(server, snapshot);
     if let Err(error @ SaveError::Write(WriteError::FieldDeadlines(_))) = &written {
-        server.saves.note_failure(error);
+        server.durability().saves.note_failure(error);
         // No client changes anything yet: a second snapshot is the same.
         let again = server.exclusively(|_| server.keyspace.begin_snapshot());
         let Ok(mut snapshot) = again else { return Err("too many snapshots at once".to_owned()) };
@@ -226,13 +231,13 @@ fn first(server: &Server, config: &Config, disk: FolderDisk) -> Result<Started, 
     set.begin_anew(offset.0, &select(database)).map_err(fail)?;
     set.install_base(&temporary, true, set.increment()).map_err(fail)?;
     let reader = reader.ok_or("the journal ended")?;
-    server.aof.note(|status| status.base_size = before);
+    server.durability().aof.note(|status| status.base_size = before);
     Ok(Started { set, reader, before })
 }
 
 /// Repeats commands.
 struct Repeater<'s, 'a, 'g> {
-    server: &'s Server,
+    server: &'s dyn DurabilityHost,
     applier: Applier<'s>,
     applier_state: &'a mut ApplierGuard<'g>,
     shares: bool,
@@ -281,7 +286,7 @@ impl Repeat for Repeater<'_, '_, '_> {
 
     fn progress(&mut self, name: &str, read: u64) {
         let before = self.places.iter().find(|(of, _)| of == name).map_or(0, |(_, before)| *before);
-        self.server.load_progress.reach(before + read);
+        self.server.durability().load_progress.reach(before + read);
         if self.told.elapsed() > Duration::from_secs(5) {
             self.told = Instant::now();
             notice(&format!("Loading {name}: {read} bytes read"));

@@ -4,16 +4,19 @@ use std::path::PathBuf;
 use std::sync::mpsc::RecvTimeoutError::Timeout;
 
 use larder_engine::restrictions::Restriction;
+use larder_store::DbIndex;
 
 use super::*;
-use crate::dispatch::tests::client;
+use crate::client::connection::Client;
+use crate::durability::aof_state::LAG_BYTES_MAX;
 use crate::durability::apply::tests::{server, server_with};
-use crate::server::now;
-use crate::worker::ClientSlot;
+use crate::node::client_slots::ClientSlot;
+use crate::server::Server;
+use crate::system::clock::now;
 
 fn writer(server: &Arc<Server>) -> Writer {
     Writer {
-        server: Arc::clone(server),
+        server: Arc::clone(server) as _,
         log: None,
         rewrite: None,
         failed: None,
@@ -29,18 +32,22 @@ fn nobody_waits_for_a_place_in_a_journal_that_is_no_more() {
     let mut config = Config::default();
     config.appenddirname = format!("test-{}", std::process::id());
     let server = Arc::new(server_with(config.clone()));
-    let mut client = client(crate::server::now());
-    (client.depends.seen, client.depends.wrote) = (Offset(1 << 40), Offset(1 << 40));
+    let mut client = Client::unconnected(crate::system::clock::now());
+    (client.session.delivery.depends.seen, client.session.delivery.depends.wrote) =
+        (Offset(1 << 40), Offset(1 << 40));
     let mut client_slot = ClientSlot::default();
     client_slot.client = Some(Box::new(client));
     server.applier_state.lock().clients.push(client_slot);
     let mut writer = writer(&server);
     writer.begin();
     writer.complete();
-    server.gate.promise(Watermark::Disk, Promise::All);
+    server.durability.gate.promise(Watermark::Disk, Promise::All);
     let applier_state = server.applier_state.lock();
     let client = applier_state.clients[0].client.as_ref().expect("the same");
-    assert_eq!(server.gate.passage(client.depends, now()), crate::durability::gate::Passage::Open);
+    assert_eq!(
+        server.durability.gate.passage(client.session.delivery.depends, now()),
+        crate::durability::gate::Passage::Open
+    );
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
 }
 
@@ -58,11 +65,11 @@ fn a_replicas_log_goes_on_where_the_disk_failed() {
         server.journal.append_raw(DbIndex(0), &vec![0; 1 << 20]);
     }
     writer.fail(&io::Error::from(io::ErrorKind::StorageFull));
-    assert!(server.gate.is_failing() && server.log_lags());
+    assert!(server.durability.gate.is_failing() && server.durability.log_lags(&server.journal));
     // The disk works again.
     assert!(writer.turn(&server.config()).is_ok());
-    assert!(!server.gate.is_failing() && !server.log_lags());
-    assert_eq!(server.gate.durable(), server.journal.end());
+    assert!(!server.durability.gate.is_failing() && !server.durability.log_lags(&server.journal));
+    assert_eq!(server.durability.gate.durable(), server.journal.end());
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
 }
 
@@ -79,8 +86,8 @@ fn keep_alives_that_a_replicas_log_lacks_count_as_on_disk() {
     writer.complete();
     server.journal.append_stream_only(b"*1\r\n$4\r\nPING\r\n");
     assert!(writer.turn(&server.config()).is_ok());
-    assert_eq!(server.gate.durable(), server.journal.end());
-    assert_eq!(server.gate.taken(), Some(server.journal.end()));
+    assert_eq!(server.durability.gate.durable(), server.journal.end());
+    assert_eq!(server.durability.gate.taken(), Some(server.journal.end()));
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
 }
 
@@ -95,13 +102,13 @@ fn writes_are_refused_where_a_log_was_and_the_next_finds_no_room() {
     // A full copy came, and the disk is full.
     std::os::unix::fs::symlink("/dev/full", trial).expect("a link");
     writer.begin_again();
-    assert!(writer.log.is_none() && server.gate.is_failing());
+    assert!(writer.log.is_none() && server.durability.gate.is_failing());
     writer.begin();
     assert!(writer.turn(&server.config()).is_ok());
-    assert!(server.gate.is_failing(), "a start would find the log before");
+    assert!(server.durability.gate.is_failing(), "a start would find the log before");
     writer.complete();
     assert!(writer.turn(&server.config()).is_ok());
-    assert!(!server.gate.is_failing());
+    assert!(!server.durability.gate.is_failing());
     std::fs::remove_dir_all(folder).expect("the log");
 }
 
@@ -120,7 +127,7 @@ fn writes_are_refused_where_a_log_was_until_the_next_has_its_base() {
     std::os::unix::fs::symlink("/dev/full", base).expect("a link");
     writer.begin_again();
     assert!(writer.turn(&server.config()).is_ok());
-    assert!(!server.gate.is_failing(), "it may do");
+    assert!(!server.durability.gate.is_failing(), "it may do");
     let wait = |writer: &Writer| {
         let is_written = || writer.rewrite.as_ref().is_none_or(Rewrite::is_done);
         while !is_written() {
@@ -129,17 +136,17 @@ fn writes_are_refused_where_a_log_was_until_the_next_has_its_base() {
     };
     wait(&writer);
     writer.rewrites();
-    assert_eq!(server.gate.reason(), "No space left on device");
+    assert_eq!(server.durability.gate.reason(), "No space left on device");
     assert!(writer.turn(&server.config()).is_ok());
-    assert!(server.gate.is_failing(), "the increment has room, which is not enough");
+    assert!(server.durability.gate.is_failing(), "the increment has room, which is not enough");
     // The next attempt finds room.
     while writer.owes_base() {
         wait(&writer);
         writer.rewrites();
     }
     assert!(writer.turn(&server.config()).is_ok());
-    assert!(!server.gate.is_failing());
-    assert!(server.gate.is_closing(), "what is written now is to be on disk first");
+    assert!(!server.durability.gate.is_failing());
+    assert!(server.durability.gate.is_closing(), "what is written now is to be on disk first");
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
 }
 
@@ -153,7 +160,7 @@ fn a_log_that_owes_its_base_is_not_synced_for_each_batch_of_the_stream() {
     writer.begin();
     writer.cancel();
     writer.owed = true;
-    server.gate.set_failure(Some("No space left on device".to_owned()));
+    server.durability.gate.set_failure(Some("No space left on device".to_owned()));
     let (done, over) = std::sync::mpsc::channel::<()>();
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -168,7 +175,7 @@ fn a_log_that_owes_its_base_is_not_synced_for_each_batch_of_the_stream() {
         assert!(begun.elapsed() >= LOOK);
         drop(done);
     });
-    assert!(server.gate.is_failing());
+    assert!(server.durability.gate.is_failing());
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
 }
 
@@ -184,7 +191,7 @@ fn a_replica_reads_on_behind_a_full_copy_though_the_disk_fails() {
     writer.fail(&io::Error::from(io::ErrorKind::StorageFull));
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
     server.set_journal(Mode::Follows, Some(Offset(LAG_BYTES_MAX + 1)));
-    assert!(!server.log_lags(), "nothing of what came since waits");
+    assert!(!server.durability.log_lags(&server.journal), "nothing of what came since waits");
     // A log that cannot be mended is not waited for.
     assert!(matches!(writer.turn(&server.config()), Err(Trouble::Lost)));
 }
@@ -219,22 +226,22 @@ fn nothing_of_a_journal_that_began_anew_counts_as_on_disk_before_its_base() {
     config.appenddirname = format!("test-anew-{}", std::process::id());
     let server = Arc::new(server_with(config.clone()));
     server.set_journal(Mode::Follows, Some(Offset(1000)));
-    server.aof.wish.lock().on = true;
+    server.durability.aof.wish.lock().on = true;
     let mut writer = writer(&server);
     writer.begin();
     writer.complete();
     writer.note_state();
-    assert_eq!(server.durable(), Some(Offset(1000)));
+    assert_eq!(server.durability.durable(), Some(Offset(1000)));
     // A full copy, of which the thread of the AOF has yet to hear.
     server.set_journal(Mode::Follows, Some(Offset(10)));
-    assert_eq!(server.durable(), None);
+    assert_eq!(server.durability.durable(), None);
     writer.note_state();
-    assert_eq!(server.durable(), None);
+    assert_eq!(server.durability.durable(), None);
     writer.begin_again();
-    assert_eq!(server.durable(), None);
+    assert_eq!(server.durability.durable(), None);
     writer.complete();
     writer.note_state();
-    assert_eq!(server.durable(), Some(Offset(10)));
+    assert_eq!(server.durability.durable(), Some(Offset(10)));
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
 }
 
@@ -247,15 +254,15 @@ fn what_is_refused_for_want_of_room_is_refused_while_the_log_waits_for_snapshots
     writer.owed = true;
     let fails = [(); 2].map(|()| {
         writer.begin();
-        server.gate.is_failing()
+        server.durability.gate.is_failing()
     });
     assert_eq!(fails, [true, true], "room for a trial is no log");
     assert!(writer.log.is_none());
-    snapshots.into_iter().for_each(|it| crate::durability::rdb_file::finish(&server, it));
+    snapshots.into_iter().for_each(|it| crate::durability::rdb_file::finish(&*server, it));
     writer.begin();
     writer.complete();
     assert!(writer.turn(&server.config()).is_ok());
-    assert!(!server.gate.is_failing());
+    assert!(!server.durability.gate.is_failing());
     std::fs::remove_dir_all(folder).expect("the log");
 }
 
@@ -264,9 +271,9 @@ fn nothing_is_refused_for_a_log_that_is_turned_off() {
     let server = Arc::new(server());
     let mut writer = writer(&server);
     // The disk failed, and then the AOF could not begin anew.
-    server.gate.set_failure(Some("No space left on device".to_owned()));
+    server.durability.gate.set_failure(Some("No space left on device".to_owned()));
     writer.close(false, false);
-    assert!(!server.gate.is_failing());
+    assert!(!server.durability.gate.is_failing());
 }
 
 #[test]
@@ -278,7 +285,7 @@ fn data_that_cannot_be_read_back_is_not_served_in_part() {
     writer.begin();
     writer.complete();
     let read_back = |writer: &mut Writer| {
-        let result = server.exclusively(|states| writer.read_back(&server, states));
+        let result = server.exclusively(|states| writer.read_back(&*server, states));
         (
             result.is_ok(),
             server.keyspace.len(DbIndex(0)),
@@ -293,7 +300,7 @@ fn data_that_cannot_be_read_back_is_not_served_in_part() {
     let whole = std::fs::read(&last).expect("a file");
     server.journal.append_raw(DbIndex(0), b"*1\r\n$7\r\nUNKNOWN\r\n");
     assert_eq!(read_back(&mut writer), (false, 0, true));
-    assert!(!rewrite::is_due(&server), "what is on disk is all that there is");
+    assert!(!rewrite::is_due(&*server), "what is on disk is all that there is");
     assert!(writer.turn(&server.config()).is_ok(), "the log goes on");
     // The operator mends the file.
     std::fs::write(&last, whole).expect("a disk");

@@ -8,6 +8,8 @@
 use larder_base::rng::Rng;
 use larder_commands::{Args, Flags, Run};
 use larder_engine::registry::Entry;
+use larder_engine::reporting::Ready;
+use larder_engine::request::{self, OwnedArgs};
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::reply::{Reply, Version};
 use larder_store::keyspace::Located;
@@ -15,17 +17,14 @@ use larder_store::{DbIndex, Settings};
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
-use crate::client::OwnedArgs;
-use crate::clock::Ticks;
-use crate::cluster::moves;
-use crate::databases;
-use crate::dispatch::{self, Ready};
+use super::databases;
+use super::host::DurabilityHost;
 use crate::durability::save;
 use crate::execution::{Caller, Execution, Origin};
-use crate::functions::FunctionRegistry;
+use crate::node::client_slots::WorkerState;
+use crate::node::functions::FunctionRegistry;
 use crate::request::Request;
-use crate::server::{Server, now};
-use crate::worker::WorkerState;
+use crate::system::clock::{Ticks, now};
 
 /// Why a request cannot be repeated.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +76,7 @@ struct Queue {
 
 /// See the head of this file.
 pub struct Applier<'s> {
-    server: &'s Server,
+    server: &'s dyn DurabilityHost,
     db: DbIndex,
     alone: bool,
     /// Which generation of links the requests come over, if they do.
@@ -102,7 +101,7 @@ pub type ApplierGuard<'g> = MutexGuard<'g, WorkerState>;
 
 impl<'s> Applier<'s> {
     /// One that begins in this database, outside of any transaction.
-    pub fn new(server: &'s Server, db: DbIndex) -> Applier<'s> {
+    pub fn new(server: &'s dyn DurabilityHost, db: DbIndex) -> Applier<'s> {
         let rng = Rng::new(now().0.cast_unsigned());
         let (out, ready) = (Vec::new(), Vec::new());
         Applier { server, db, alone: false, generation: None, queue: None, rng, out, ready }
@@ -115,7 +114,7 @@ impl<'s> Applier<'s> {
 
     /// The same within the exclusive section, of what the journal knows already: it is not recorded, and nobody who
     /// waits for a key is served.
-    pub fn alone(server: &'s Server) -> Applier<'s> {
+    pub fn alone(server: &'s dyn DurabilityHost) -> Applier<'s> {
         Applier { alone: true, ..Applier::new(server, DbIndex(0)) }
     }
 
@@ -174,7 +173,7 @@ impl<'s> Applier<'s> {
             ("ping", Some(queue)) => queue.raw.extend_from_slice(raw),
             (_, Some(queue)) => {
                 queue.raw.extend_from_slice(raw);
-                queue.requests.push((self.db, dispatch::owned(args)));
+                queue.requests.push((self.db, request::owned(args)));
             }
             ("ping", None) => {
                 self.record_stream_only(raw);
@@ -386,7 +385,7 @@ impl<'s> Applier<'s> {
             "swapdb" if !has(1) || !has(2) => Err(ApplyError::Arguments("swapdb")),
             "flushdb" | "flushall" | "swapdb" | "publish" | "spublish" => Ok(()),
             "function" if FunctionRegistry::is_change(args) => Ok(()),
-            "cluster" if self.server.cluster.is_on() => Ok(()),
+            "cluster" if self.server.settings.in_cluster => Ok(()),
             name => Err(ApplyError::Misplaced(name)),
         }
     }
@@ -422,7 +421,9 @@ impl<'s> Applier<'s> {
                 server.functions.repeat(args);
                 stats.dirty += 1;
             }
-            "cluster" => moves::repeat(server, args).map_err(|_| ApplyError::Arguments(name))?,
+            "cluster" => {
+                server.replay_cluster_command(args).map_err(|_| ApplyError::Arguments(name))?
+            }
             "publish" => {
                 server.publish(args.at(1), args.at(2));
             }
@@ -462,7 +463,7 @@ impl<'s> Applier<'s> {
         let mut own = WorkerState::default();
         let result = MutexGuard::unlocked(applier_state, || {
             server.exclusively(|_| {
-                let wanted = server.replication.state().generation;
+                let wanted = server.primary_generation();
                 if self.generation.is_some_and(|generation| generation != wanted) {
                     return Err(ApplyError::Outdated);
                 }

@@ -6,9 +6,11 @@ use larder_protocol::encode::encode_command;
 
 use super::*;
 use crate::config::Config;
+use crate::control::table;
 use crate::durability::journal::Mode;
-use crate::listening::BoundListeners;
-use crate::server::{AllocatorFigures, MemoryProbe};
+use crate::node::listening::BoundListeners;
+use crate::node::memory::{AllocatorFigures, MemoryProbe};
+use crate::server::Server;
 
 pub(crate) fn server() -> Server {
     server_with(Config::default())
@@ -23,7 +25,8 @@ pub(crate) fn server_with(config: Config) -> Server {
         purge: || (),
         make_huge: || (),
     };
-    Server::new(config, None, BoundListeners::default(), Vec::new(), memory, [1, 2])
+    let commands = table::command_set(&config.renamed_commands);
+    Server::new(config, None, commands, BoundListeners::default(), Vec::new(), memory, [1, 2])
 }
 
 /// Repeats these lines; returns what each was, and the bytes that it was in the stream.
@@ -264,7 +267,7 @@ fn an_exchange_of_databases_lets_no_watched_key_go_unheard() {
     drop(view);
     // In the other database it is watched: that it is due is found out only after the exchange.
     server.watch.lock().insert(crate::by_slot::name(DbIndex(1), b"k"), Vec::new());
-    crate::databases::swap(&server, DbIndex(0), DbIndex(1), now(), &mut Vec::new());
+    crate::durability::databases::swap(&server, DbIndex(0), DbIndex(1), now(), &mut Vec::new());
     assert_eq!(server.keyspace.len(DbIndex(1)), 0);
     let told = String::from_utf8(recorded(&server)).expect("text");
     assert!(
@@ -319,7 +322,7 @@ fn a_collection_that_is_renamed_is_found_by_who_saves_it() {
 
 #[test]
 fn a_flush_disturbs_nobody_who_writes_the_data_down() {
-    use crate::durability::{rdb_file, rdb_file::Due};
+    use crate::durability::rdb_file::{self, Due};
     use larder_persist::rdb::{Options, Version};
 
     let (server, copy) = (server(), self::server());

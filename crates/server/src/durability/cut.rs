@@ -7,7 +7,7 @@ use larder_store::DbIndex;
 use larder_store::snapshot::{Busy, Snapshot};
 
 use super::journal::Reader;
-use crate::server::Server;
+use crate::node::Node;
 
 /// See the head of this file.
 pub struct Cut {
@@ -23,7 +23,7 @@ pub struct Cut {
 
 impl Cut {
     /// Where the journal is when this snapshot begins. Only in the exclusive section.
-    pub fn of(server: &Server, snapshot: Snapshot) -> Cut {
+    pub fn of(server: &Node, snapshot: Snapshot) -> Cut {
         let journal = &server.journal;
         if journal.records_effects() {
             // A reader that begins here knows no database.
@@ -39,7 +39,7 @@ impl Cut {
 ///
 /// # Errors
 /// As [`whole`].
-pub fn cut(server: &Server) -> Result<Cut, Busy> {
+pub fn cut(server: &Node) -> Result<Cut, Busy> {
     whole(server).map(|snapshot| Cut::of(server, snapshot))
 }
 
@@ -48,7 +48,7 @@ pub fn cut(server: &Server) -> Result<Cut, Busy> {
 /// # Errors
 /// `Busy` if there are as many snapshots already as there can be, or while data is loading: a part of it is worth less
 /// than what is there.
-pub fn whole(server: &Server) -> Result<Snapshot, Busy> {
+pub fn whole(server: &Node) -> Result<Snapshot, Busy> {
     match server.restrictions.has(Restriction::Loading) {
         true => Err(Busy),
         false => server.keyspace.begin_snapshot(),

@@ -10,6 +10,8 @@ use larder_cluster::replication::Offset;
 use larder_engine::restrictions::{Restriction, Restrictions};
 use parking_lot::Mutex;
 
+use crate::client::depends::Depends;
+
 /// A place that holds the journal up to some offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Watermark {
@@ -39,17 +41,6 @@ pub enum Passage {
     Wait,
     /// It must never be sent, because the outcome of its commands is unknown. The connection is to be closed.
     Failed,
-}
-
-/// What the unsent output of a connection depends on.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Depends {
-    /// The last change of the data that it saw.
-    pub seen: Offset,
-    /// The last change that it made.
-    pub wrote: Offset,
-    /// How often the gate had failed its waits when the first of these was noted.
-    failures: Option<u32>,
 }
 
 /// The state of one [`Watermark`].

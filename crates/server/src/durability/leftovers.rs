@@ -10,7 +10,8 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::{Pid, getpid, test_kill_process};
 
-use crate::log::notice;
+use super::leftovers;
+use crate::system::log::{notice, warning};
 
 /// Makes such a file. As long as it is open no other server removes it, not even one in another container, which cannot see
 /// this process.
@@ -57,6 +58,17 @@ fn writer(name: &str) -> Option<Pid> {
 /// Another server may use the same folder. Our own number was that of a server before us, as ever in a container.
 fn has_ended(pid: Pid) -> bool {
     pid == getpid() || test_kill_process(pid) == Err(Errno::SRCH)
+}
+
+/// Says whether files can be written in the present folder, which is `dir`: else it would come to light when the data are
+/// to be saved, perhaps at the end.
+pub fn warn_unless_writable(dir: &str) {
+    let name = format!("temp-{}.rdb", std::process::id());
+    let path = Path::new(&name);
+    let tried = leftovers::create(path).and_then(|_| std::fs::remove_file(path));
+    if let Err(error) = tried {
+        warning(&format!("WARNING: data can't be saved: no file can be written in {dir}: {error}"));
+    }
 }
 
 #[cfg(test)]

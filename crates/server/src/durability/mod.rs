@@ -3,17 +3,24 @@
 
 pub mod aof;
 pub mod aof_base;
+pub mod aof_files;
 pub mod aof_load;
+mod aof_log;
+pub mod aof_state;
 pub mod apply;
 pub mod cut;
+pub mod databases;
 pub mod files;
 pub mod gate;
+pub mod host;
 pub mod leftovers;
 mod pace;
+pub mod point;
 pub mod progress;
 pub mod rdb_file;
 mod rewrite;
 pub mod save;
+pub mod save_state;
 mod staged;
 
 pub use larder_engine::{changed, journal, record};

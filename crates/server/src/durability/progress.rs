@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use larder_base::number;
 
-use crate::clock::now;
+use crate::system::clock::now;
 
 /// See the head of this file.
 #[derive(Debug, Default)]

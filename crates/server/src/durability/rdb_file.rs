@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{TrySendError, sync_channel};
 use std::time::{Duration, Instant};
 
+use larder_base::number;
 use larder_base::slot::Slot;
+use larder_cluster::replication::{Offset, Position, ReplicationId};
 use larder_commands::deletion;
 use larder_persist::rdb::{self, Entry, Item, Options, Reader, WriteError, Writer};
 use larder_protocol::encode::encode_command;
@@ -19,13 +21,14 @@ use larder_store::{DbIndex, ExpiryMode, Keyspace, Text};
 use parking_lot::Mutex;
 
 use super::changed::KeyFingerprint;
+use super::host::DurabilityHost;
 use super::pace::Pace;
-use super::save::SaveError;
+use super::point::Point;
+use super::save_state::SaveError;
 use super::staged::{Held, Staged};
-use crate::functions;
-use crate::log::{notice, warning};
-use crate::replication::{Point, roles};
-use crate::server::{Server, now};
+use crate::node::functions;
+use crate::system::clock::now;
+use crate::system::log::{notice, warning};
 
 /// Records or members shown in one go, under the lock of a slot.
 const STEP: usize = 256;
@@ -62,7 +65,7 @@ impl Write for Staging<'_> {
 /// # Errors
 /// If the sink fails, or the version cannot hold the data. The snapshot must be dropped then: see [`finish`].
 pub fn write(
-    server: &Server,
+    server: &dyn DurabilityHost,
     snapshot: &mut Snapshot,
     options: Options,
     notes: &[(&str, &str)],
@@ -78,7 +81,7 @@ pub fn write(
 /// # Errors
 /// As [`write`].
 pub fn write_changes(
-    server: &Server,
+    server: &dyn DurabilityHost,
     snapshot: &mut Snapshot,
     only: &HashSet<KeyFingerprint>,
     options: Options,
@@ -89,7 +92,7 @@ pub fn write_changes(
 }
 
 fn write_keys(
-    server: &Server,
+    server: &dyn DurabilityHost,
     snapshot: &mut Snapshot,
     only: Option<&HashSet<KeyFingerprint>>,
     options: Options,
@@ -98,7 +101,7 @@ fn write_keys(
     mut progress: impl FnMut(usize, usize) -> io::Result<()>,
 ) -> Result<(), SaveError> {
     let staging = Staging(Arc::new(Mutex::new(Staged::new(&server.staged))));
-    let refusals = server.saves.refusals();
+    let refusals = server.durability().saves.refusals();
     let mut writer = Writer::new(staging.clone(), options)?;
     write_notes(server, &mut writer, only, notes)?;
     let (mut selected, mut failed) = (None, None);
@@ -140,7 +143,7 @@ fn write_keys(
         pace.wait(&server.stopping, || progress(seen, all))?;
     }
     if only.is_none() && !writer.has_field_deadlines() {
-        server.saves.forget_refusals(refusals);
+        server.durability().saves.forget_refusals(refusals);
     }
     writer.finish()?;
     staging.0.lock().pour(sink, 0)?;
@@ -150,7 +153,7 @@ fn write_keys(
 
 /// What stands before the data: notes, and the keys that are named.
 fn write_notes(
-    server: &Server,
+    server: &dyn DurabilityHost,
     writer: &mut Writer<Staging<'_>>,
     only: Option<&HashSet<KeyFingerprint>>,
     notes: &[(&str, &str)],
@@ -182,7 +185,7 @@ fn write_notes(
 }
 
 /// Ends a snapshot that nobody will read to its end: only then its lane is free again.
-pub fn finish(server: &Server, snapshot: impl Into<Option<Snapshot>>) {
+pub fn finish(server: &dyn DurabilityHost, snapshot: impl Into<Option<Snapshot>>) {
     if let Some(mut snapshot) = snapshot.into() {
         while snapshot.skip(&server.keyspace) {}
     }
@@ -269,7 +272,7 @@ impl Loaded {
 ///
 /// # Errors
 /// Why the data is refused, and at which byte. What came before is in the keyspace then.
-pub fn load(server: &Server, source: impl BufRead, due: Due) -> Result<Loaded, String> {
+pub fn load(server: &dyn DurabilityHost, source: impl BufRead, due: Due) -> Result<Loaded, String> {
     load_keys(server, &server.keyspace, source, due, false)
 }
 
@@ -278,7 +281,7 @@ pub fn load(server: &Server, source: impl BufRead, due: Due) -> Result<Loaded, S
 /// # Errors
 /// As [`load`].
 pub fn load_beside(
-    server: &Server,
+    server: &dyn DurabilityHost,
     keyspace: &Keyspace,
     source: impl BufRead,
 ) -> Result<Loaded, String> {
@@ -290,12 +293,12 @@ pub fn load_beside(
 ///
 /// # Errors
 /// As [`load`]: the data is neither the old nor the new then.
-pub fn load_changes(server: &Server, source: impl BufRead) -> Result<Loaded, String> {
+pub fn load_changes(server: &dyn DurabilityHost, source: impl BufRead) -> Result<Loaded, String> {
     load_keys(server, &server.keyspace, source, Due::Keep, true)
 }
 
 fn load_keys(
-    server: &Server,
+    server: &dyn DurabilityHost,
     keyspace: &Keyspace,
     source: impl BufRead,
     due: Due,
@@ -341,7 +344,7 @@ fn load_keys(
 
 /// Reads a source to its end, and hands its entries on in batches.
 fn read(
-    server: &Server,
+    server: &dyn DurabilityHost,
     source: impl BufRead,
     due: Due,
     changes: bool,
@@ -386,7 +389,7 @@ fn read(
         if batch.len() == BATCH {
             hand_on(&mut batch);
             batch.clear();
-            server.load_progress.reach(reader.offset());
+            server.durability().load_progress.reach(reader.offset());
             if told.elapsed() > Duration::from_secs(5) {
                 told = Instant::now();
                 notice(&format!("Loading: {} keys, {} bytes read", loaded.keys, reader.offset()));
@@ -403,7 +406,7 @@ fn read(
 
 /// The key that an item is, if it is one that is wanted; what else it says is noted.
 fn entry_of(
-    server: &Server,
+    server: &dyn DurabilityHost,
     item: Item,
     due: Due,
     changes: bool,
@@ -414,7 +417,7 @@ fn entry_of(
         Item::Entry(entry) => return (!is_in(&loaded.imported, &entry.key)).then_some(entry),
         Item::Aux(name, value) if changes && name == CHANGED => remove_keys(server, &value),
         Item::Aux(name, value) => {
-            server.load_progress.hear(&name, &value);
+            server.durability().load_progress.hear(&name, &value);
             loaded.keep_note(name, value);
         }
         Item::Sizes { keys, .. } => putting.expect(keys),
@@ -436,10 +439,10 @@ fn is_in(ranges: &[(u64, u64)], key: &[u8]) -> bool {
 }
 
 /// A key of the file is no more: those who have it hear of it, if the data is a point of a history.
-fn tell_gone(server: &Server, loaded: &Loaded, entry: &Entry) {
+fn tell_gone(server: &dyn DurabilityHost, loaded: &Loaded, entry: &Entry) {
     if !server.journal.is_active() {
         let Some(point) = Point::noted(loaded, server.keyspace.databases()) else { return };
-        server.exclusively(|_| roles::resume(server, point));
+        server.exclusively(|_| server.resume_history(point));
     }
     let mut effect = Vec::new();
     encode_command(&mut effect, &[deletion(server.settings.lazily.expired), &entry.key]);
@@ -447,7 +450,7 @@ fn tell_gone(server: &Server, loaded: &Loaded, entry: &Entry) {
 }
 
 /// Removes the keys that a note names, in all databases.
-fn remove_keys(server: &Server, note: &[u8]) {
+fn remove_keys(server: &dyn DurabilityHost, note: &[u8]) {
     let (words, _) = note.as_chunks::<8>();
     let tags: Vec<KeyFingerprint> =
         words.iter().map(|word| KeyFingerprint(u64::from_le_bytes(*word))).collect();
@@ -467,7 +470,7 @@ fn remove_keys(server: &Server, note: &[u8]) {
 
 /// What those have in common who put entries into a keyspace.
 struct Putting<'a> {
-    server: &'a Server,
+    server: &'a dyn DurabilityHost,
     keyspace: &'a Keyspace,
     /// Why the data cannot be what it says.
     failed: Mutex<Option<String>>,
@@ -512,5 +515,16 @@ impl Putting<'_> {
                 self.failed.lock().get_or_insert(format!("a key twice, at byte {}", entry.offset));
             }
         }
+    }
+}
+
+impl Point {
+    /// What was written beside the data.
+    pub fn noted(loaded: &Loaded, databases: usize) -> Option<Point> {
+        let id = ReplicationId::parse(loaded.note("repl-id")?)?;
+        let offset = Offset::parse(loaded.note("repl-offset")?)?;
+        let database = number::parse_u64(loaded.note("repl-stream-db")?)?;
+        let database = u8::try_from(database).ok().filter(|db| usize::from(*db) < databases)?;
+        Some(Point { position: Position { id, offset }, database: DbIndex(database) })
     }
 }

@@ -14,14 +14,15 @@ use larder_persist::rdb::{Options, WriteError};
 use larder_store::snapshot::Snapshot;
 use parking_lot::Mutex;
 
-use super::aof::{Log, notes, open, reason_of};
+use super::aof_files::{notes, open, reason_of};
+use super::aof_log::Log;
 use super::files::FolderDisk;
-use super::save::SaveError;
+use super::host::DurabilityHost;
+use super::save_state::SaveError;
 use super::{aof_base, cut, rdb_file};
 use crate::config::Config;
-use crate::log::{notice, warning};
-use crate::server::Server;
-use crate::thread_priority::{self, Share};
+use crate::system::log::{notice, warning};
+use crate::system::thread_priority::{self, Share};
 
 /// After so many failures in a row the automatic rewrites become rarer.
 const FAILURES_FREE: u64 = 3;
@@ -49,16 +50,16 @@ struct State {
 }
 
 /// Whether a rewrite is to begin: one was asked for, or the AOF has grown.
-pub(super) fn is_due(server: &Server) -> bool {
+pub(super) fn is_due(server: &dyn DurabilityHost) -> bool {
     // One after the other on the disk, as with Redis. And while copies for replicas take all lanes, an attempt would
     // only stop everybody for a moment.
-    if server.saves.is_running() || !server.keyspace.has_free_lane() {
+    if server.durability().saves.is_running() || !server.keyspace.has_free_lane() {
         return false;
     }
     if server.restrictions.has(Restriction::Loading) {
         return false;
     }
-    let (config, status) = (server.config(), server.aof.status());
+    let (config, status) = (server.config(), server.durability().aof.status());
     if status.scheduled {
         return true;
     }
@@ -93,7 +94,7 @@ pub(super) fn is_due(server: &Server) -> bool {
 
 /// Begins to write a snapshot as the base.
 pub(super) fn spawn(
-    server: &Arc<Server>,
+    server: &Arc<dyn DurabilityHost>,
     snapshot: Snapshot,
     from: u64,
     alone: Option<LogSet<FolderDisk>>,
@@ -108,30 +109,30 @@ pub(super) fn spawn(
     let thread = std::thread::Builder::new().name("rewrite".to_owned()).spawn(move || {
         thread_priority::give_way(Share::Quarter);
         let Some(mut snapshot) = taken.lock().take() else { return };
-        let result = base(&theirs, &config, &mut snapshot, &name, rdb, &shared.cancelled);
+        let result = base(&*theirs, &config, &mut snapshot, &name, rdb, &shared.cancelled);
         *shared.result.lock() = Some(result);
         theirs.journal.wake();
         // A long walk where it was given up, for which nobody has to wait.
-        rdb_file::finish(&theirs, snapshot);
+        rdb_file::finish(&*theirs, snapshot);
     });
     if let Err(error) = thread {
         warning(&format!("No thread to rewrite the append-only file: {error}"));
         if let Some(snapshot) = handed.lock().take() {
-            rdb_file::finish(server, snapshot);
+            rdb_file::finish(&**server, snapshot);
         }
-        note_failure(server);
+        note_failure(&**server);
         return None;
     }
     notice("Background append only file rewriting started");
     let begun = Instant::now();
-    server.aof.note(|status| {
+    server.durability().aof.note(|status| {
         (status.rewriting, status.scheduled, status.again) = (Some(begun), false, false);
     });
     Some(Rewrite { begun, temporary, rdb, from, alone, state })
 }
 
 /// A rewrite where no log is written: the result is a base and nothing more.
-pub(super) fn alone(server: &Arc<Server>) -> Option<Rewrite> {
+pub(super) fn alone(server: &Arc<dyn DurabilityHost>) -> Option<Rewrite> {
     let config = server.config();
     let set = open(&config).and_then(|(disk, set)| match set {
         Some(set) => Ok(set),
@@ -142,7 +143,7 @@ pub(super) fn alone(server: &Arc<Server>) -> Option<Rewrite> {
         Ok(set) => set,
         Err(reason) => {
             warning(&format!("Can't rewrite the append only file: {reason}"));
-            note_failure(server);
+            note_failure(&**server);
             return None;
         }
     };
@@ -152,7 +153,7 @@ pub(super) fn alone(server: &Arc<Server>) -> Option<Rewrite> {
 
 /// Writes the base beside the AOF, and forces it to disk.
 fn base(
-    server: &Server,
+    server: &dyn DurabilityHost,
     config: &Config,
     snapshot: &mut Snapshot,
     name: &str,
@@ -168,7 +169,7 @@ fn base(
         };
         if rdb {
             let options = Options {
-                version: server.saves.version(config),
+                version: server.durability().saves.version(config),
                 compress: config.rdbcompression,
                 checksum: config.rdbchecksum,
             };
@@ -181,7 +182,7 @@ fn base(
     };
     let result = attempt();
     if let Err(error) = &result {
-        server.saves.note_failure(error);
+        server.durability().saves.note_failure(error);
     }
     result
 }
@@ -215,18 +216,22 @@ impl Rewrite {
     }
 
     /// The rewrite is not wanted any more.
-    pub(super) fn cancel(self, server: &Server) {
+    pub(super) fn cancel(self, server: &dyn DurabilityHost) {
         self.state.cancelled.store(true, Ordering::Relaxed);
         // It is soon over; the next one writes to a file of the same name.
         while !self.is_done() {
             std::thread::sleep(Duration::from_millis(1));
         }
         remove(server, &self.temporary);
-        server.aof.note(|status| status.rewriting = None);
+        server.durability().aof.note(|status| status.rewriting = None);
     }
 
     /// Makes what was written the base of the AOF. Returns why it cannot, unless the next attempt is known to do better.
-    pub(super) fn finish(mut self, server: &Server, log: Option<&mut Log>) -> Option<String> {
+    pub(super) fn finish(
+        mut self,
+        server: &dyn DurabilityHost,
+        log: Option<&mut Log>,
+    ) -> Option<String> {
         let result = self.state.result.lock().take()?;
         let again = matches!(result, Err(SaveError::Write(WriteError::FieldDeadlines(_))));
         let installed = result.map_err(|error| reason_of(&error)).and_then(|bytes| {
@@ -238,7 +243,10 @@ impl Rewrite {
                     log.begins = false;
                     collect(server, set);
                     let size = bytes + log.set.len();
-                    server.aof.note(|status| (status.size, status.base_size) = (size, size));
+                    server
+                        .durability()
+                        .aof
+                        .note(|status| (status.size, status.base_size) = (size, size));
                     return Ok(());
                 }
                 (None, None) => return Err("the log was closed".to_owned()),
@@ -252,7 +260,7 @@ impl Rewrite {
         match installed {
             Ok(()) => {
                 notice("Background AOF rewrite finished successfully");
-                server.aof.note(|status| {
+                server.durability().aof.note(|status| {
                     (status.rewriting, status.last_rewrite_s) = (None, Some(took));
                     (status.last_rewrite_ok, status.failures) = (true, 0);
                     status.rewrites += 1;
@@ -266,7 +274,7 @@ impl Rewrite {
                     "Background AOF rewrite failed, the log stays as it was: {reason}"
                 ));
                 note_failure(server);
-                server.aof.note(|status| {
+                server.durability().aof.note(|status| {
                     (status.last_rewrite_s, status.again) = (Some(took), again);
                 });
                 (!again).then_some(reason)
@@ -285,7 +293,7 @@ fn install<'s>(
 }
 
 /// Deletes what was replaced, where that is wanted.
-pub(super) fn collect(server: &Server, set: &mut LogSet<FolderDisk>) {
+pub(super) fn collect(server: &dyn DurabilityHost, set: &mut LogSet<FolderDisk>) {
     if !server.config().aof_disable_auto_gc
         && let Err(error) = set.collect()
     {
@@ -293,15 +301,15 @@ pub(super) fn collect(server: &Server, set: &mut LogSet<FolderDisk>) {
     }
 }
 
-fn remove(server: &Server, name: &str) {
+fn remove(server: &dyn DurabilityHost, name: &str) {
     // It may never have been there.
     let folder = server.config().appenddirname.clone();
     let _ = FolderDisk::new(Path::new(&folder)).and_then(|disk| disk.remove(name));
 }
 
 /// A rewrite failed.
-pub(super) fn note_failure(server: &Server) {
-    server.aof.note(|status| {
+pub(super) fn note_failure(server: &dyn DurabilityHost) {
+    server.durability().aof.note(|status| {
         (status.rewriting, status.scheduled, status.last_rewrite_ok) = (None, false, false);
         status.failures += 1;
         status.rewrite_ended = Some(Instant::now());
@@ -317,7 +325,7 @@ mod tests {
     fn a_rewrite_that_keeps_failing_is_tried_again_after_a_pause_only() {
         let server = server();
         let is_due = |failures: u64, scheduled: bool| {
-            server.aof.note(|status| {
+            server.durability.aof.note(|status| {
                 (status.failures, status.rewrite_ended) = (failures, Some(Instant::now()));
                 (status.scheduled, status.again) = (scheduled, true);
             });
@@ -332,7 +340,7 @@ mod tests {
     fn a_log_without_a_base_does_not_wait_long_for_one() {
         let server = server();
         let is_due_after = |pause: Duration, begins: bool| {
-            server.aof.note(|status| {
+            server.durability.aof.note(|status| {
                 (status.on, status.begins, status.again) = (true, begins, true);
                 (status.failures, status.rewrite_ended) = (1000, Instant::now().checked_sub(pause));
             });
@@ -346,7 +354,7 @@ mod tests {
     #[test]
     fn a_log_that_is_whole_is_not_replaced_by_what_is_loaded_so_far() {
         let server = server();
-        server.aof.note(|status| status.scheduled = true);
+        server.durability.aof.note(|status| status.scheduled = true);
         let is_due_while = |loads: bool| {
             server.restrictions.set(Restriction::Loading, loads);
             is_due(&server)

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::MutexGuard;
 
-use crate::observe::reports::{Board, Clients, Lent, Update};
-use crate::server::{Server, now};
-use crate::worker::WorkerState;
+use crate::node::client_slots::WorkerState;
+use crate::server::Server;
+use crate::system::clock::now;
+use crate::telemetry::reports::{Board, Clients, Lent, Update};
 
 /// A read waits this long for a loop turn to end. It does not wait at all for a turn that is older.
 const PATIENCE_MS: u32 = 100;
@@ -37,7 +38,7 @@ type Parts<'a> = (Option<Clients>, &'a [&'a Lent]);
 fn clients_of(state: &WorkerState) -> Clients {
     let mut clients = Clients::default();
     let present = state.clients.iter().filter_map(|slot| slot.client.as_deref());
-    present.for_each(|client| clients.count(client));
+    present.for_each(|client| clients.count(client.view()));
     clients
 }
 

@@ -4,14 +4,14 @@ use std::time::{Duration, SystemTime};
 
 use larder_store::DbIndex;
 
-use crate::eviction::Evicted;
+use crate::node::evictions::Evicted;
 use crate::observe::metric::Unit::{Microseconds, Milliseconds, Number, Seconds};
 use crate::observe::metric::Value::{
     self, Count, Decimal, Distribution, Signed, Text, Texts, Word,
 };
 use crate::observe::metric::{Column, Layout, Table};
 use crate::observe::snapshot::Snapshot;
-use crate::stats::CommandStats;
+use crate::telemetry::stats::CommandStats;
 
 /// A port on which clients are accepted.
 pub struct Listener {

@@ -1,8 +1,8 @@
 //! What a metric is: its description, its labels and its value, and the two kinds of rows that define metrics. No output
 //! format is known here, except for the names that INFO gives to labelled metrics.
 
-use crate::observe::histogram::Histogram;
 use crate::observe::snapshot::Snapshot;
+use crate::telemetry::histogram::Histogram;
 
 /// How a metric behaves over time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

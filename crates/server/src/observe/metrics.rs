@@ -53,7 +53,7 @@ pub const SERVER: &[Metric] = &[
         of(std::process::id() as usize)
     }),
     Metric::text("process_supervised", "Who supervises the process.", |s| {
-        Word(crate::supervisor::Supervisor::find(s.options.supervised).name())
+        Word(crate::system::supervisor::Supervisor::find(s.options.supervised).name())
     }),
     Metric::text("run_id", "A random name of this run.", |s| Text(s.server.run_id.clone())),
     Metric::gauge("tcp_port", Number, "The TCP port for clients.", |s| of(s.options.port.into())),

@@ -4,7 +4,6 @@
 //! The rows that `sections` lists turn a snapshot into samples (`metric`), and `info` is one way to print them.
 
 pub mod collect;
-pub mod histogram;
 pub mod info;
 pub mod lists;
 pub mod memory;
@@ -12,13 +11,10 @@ pub mod metric;
 pub mod metrics;
 mod paused;
 pub mod persistence;
-pub mod recent_rates;
 pub mod replication;
 pub mod replication_status;
-pub mod reports;
 pub mod sections;
 pub mod snapshot;
-pub mod snapshot_memory;
 #[cfg(test)]
 mod tests;
 pub mod turns;
@@ -26,13 +22,13 @@ pub mod turns;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::control::Session;
+use crate::dispatch::runner::Call;
 use crate::observe::collect::Scope;
-use crate::observe::recent_rates::Activity;
-use crate::observe::reports::Lent;
 use crate::observe::snapshot::Snapshot;
 use crate::server::Server;
-use crate::stats::CommandStats;
+use crate::telemetry::recent_rates::Activity;
+use crate::telemetry::reports::Lent;
+use crate::telemetry::stats::CommandStats;
 
 impl Server {
     /// Notes how much memory is used: the most, and what it was when the server had just started. Returns
@@ -50,8 +46,8 @@ impl Server {
     pub fn note_snapshot_memory(&self) {
         let bytes = self.keyspace.snapshot_bytes();
         let mut memory = self.snapshot_memory.lock();
-        memory.of_save.watch(self.saves.is_running(), bytes);
-        memory.of_rewrite.watch(self.aof.is_rewriting(self), bytes);
+        memory.of_save.watch(self.durability.saves.is_running(), bytes);
+        memory.of_rewrite.watch(self.durability.aof.is_rewriting(self), bytes);
     }
 
     /// Notes the recent past of replication, in the applier's state; to be called ten times a second, with no lock held.
@@ -71,22 +67,22 @@ impl Server {
 
 /// The snapshot for a command that reads metrics. Its worker has collected the reports, unless the command is part of a
 /// transaction or script in the exclusive section.
-pub fn snapshot<'w>(session: &Session<'_, 'w, '_>) -> Snapshot<'w> {
-    report_if_exclusive(session);
-    Snapshot::of_reports(session.runner.server, session.runner.now)
+pub fn snapshot<'w>(call: &Call<'_, 'w, '_>) -> Snapshot<'w> {
+    report_if_exclusive(call);
+    Snapshot::of_reports(call.runner.server, call.runner.now)
 }
 
-fn report_if_exclusive(session: &Session<'_, '_, '_>) {
-    let (Some(states), runner) = (&session.others, &session.runner) else { return };
-    let lent = Lent::new(session.client, runner.stats, runner.commands);
+fn report_if_exclusive(call: &Call<'_, '_, '_>) {
+    let (Some(states), runner) = (&call.others, &call.runner) else { return };
+    let lent = Lent::new(call.client(), runner.stats, runner.commands);
     runner.server.report_all(states, Some((runner.worker, &lent)));
 }
 
 /// CONFIG RESETSTAT: counts begin anew; what is there now stays.
-pub fn reset(session: &mut Session<'_, '_, '_>) {
-    session.runner.stats.reset();
-    session.runner.commands.fill(CommandStats::default());
-    let server = session.runner.server;
+pub fn reset(call: &mut Call<'_, '_, '_>) {
+    call.runner.stats.reset();
+    call.runner.commands.fill(CommandStats::default());
+    let server = call.runner.server;
     server.errors.lock().clear();
     server.connected.rejected.store(0, Ordering::Relaxed);
     server.replication.reset_counts();
@@ -95,10 +91,10 @@ pub fn reset(session: &mut Session<'_, '_, '_>) {
     server.evictions.reset();
     server.background.reset();
     server.users.log.reset_counts();
-    for state in session.others.iter_mut().flat_map(|others| others.iter_mut()) {
+    for state in call.others.iter_mut().flat_map(|others| others.iter_mut()) {
         state.stats.reset();
         state.commands.fill(CommandStats::default());
         state.recent_rates.reset();
     }
-    report_if_exclusive(session);
+    report_if_exclusive(call);
 }

@@ -2,16 +2,20 @@
 
 use larder_engine::restrictions::Restriction;
 
-use crate::durability::aof::Status;
+use crate::durability::aof_state::Status;
 use crate::durability::progress::Figures;
 use crate::observe::metric::Metric;
 use crate::observe::metric::Unit::{Bytes, Flag, Number, Percentage, Seconds};
 use crate::observe::metric::Value::{self, Absent, Count, Decimal, Signed, Word};
 use crate::observe::snapshot::Snapshot;
-use crate::observe::snapshot_memory::SnapshotMemory;
+use crate::telemetry::snapshot_memory::SnapshotMemory;
 
 fn running_save(snapshot: &Snapshot<'_>) -> [usize; 2] {
-    if snapshot.server.saves.is_running() { snapshot.server.saves.progress() } else { [0, 0] }
+    if snapshot.server.durability.saves.is_running() {
+        snapshot.server.durability.saves.progress()
+    } else {
+        [0, 0]
+    }
 }
 
 fn seconds(seconds: Option<u64>) -> Value {
@@ -20,7 +24,7 @@ fn seconds(seconds: Option<u64>) -> Value {
 
 /// A figure that there is only while a log is written.
 fn of_log(snapshot: &Snapshot<'_>, value: impl FnOnce(&Status) -> Value) -> Value {
-    let status = snapshot.server.aof.status();
+    let status = snapshot.server.durability.aof.status();
     if status.on { value(&status) } else { Absent }
 }
 
@@ -28,7 +32,7 @@ fn of_log(snapshot: &Snapshot<'_>, value: impl FnOnce(&Status) -> Value) -> Valu
 fn of_loading(snapshot: &Snapshot<'_>, value: impl FnOnce(&Figures) -> Value) -> Value {
     let server = snapshot.server;
     match server.restrictions.has_any([Restriction::Loading, Restriction::LoadingBeside]) {
-        true => value(&server.load_progress.figures()),
+        true => value(&server.durability.load_progress.figures()),
         false => Absent,
     }
 }
@@ -36,7 +40,7 @@ fn of_loading(snapshot: &Snapshot<'_>, value: impl FnOnce(&Figures) -> Value) ->
 /// Bytes of the journal that the log has not taken.
 pub fn unwritten(snapshot: &Snapshot<'_>) -> u64 {
     let server = snapshot.server;
-    server.gate.taken().map_or(0, |taken| server.journal.end().since(taken))
+    server.durability.gate.taken().map_or(0, |taken| server.journal.end().since(taken))
 }
 
 /// What is kept on disk.
@@ -84,36 +88,52 @@ pub const PERSISTENCE: &[Metric] = &[
         "rdb_changes_since_last_save",
         Number,
         "Modifications since the last save, or the start.",
-        |s| Count(s.stats.dirty.saturating_sub(s.server.saves.last().dirty)),
+        |s| Count(s.stats.dirty.saturating_sub(s.server.durability.saves.last().dirty)),
     ),
     Metric::gauge(
         "rdb_bgsave_in_progress",
         Flag,
         "Whether a save or a copy to a replica runs.",
-        |s| Value::flag(s.server.saves.is_running() || s.server.replication.gathering.is_copying()),
+        |s| {
+            Value::flag(
+                s.server.durability.saves.is_running()
+                    || s.server.replication.gathering.is_copying(),
+            )
+        },
     ),
     Metric::gauge(
         "rdb_last_save_time",
         Seconds,
         "When the data was saved last; the start, if never.",
-        |s| Signed(s.server.saves.last().at_s),
+        |s| Signed(s.server.durability.saves.last().at_s),
     ),
     Metric::text("rdb_last_bgsave_status", "The result of the last save: ok or err.", |s| {
-        Word(if s.server.saves.last().ok { "ok" } else { "err" })
+        Word(if s.server.durability.saves.last().ok { "ok" } else { "err" })
     }),
     Metric::gauge(
         "rdb_last_bgsave_time_sec",
         Seconds,
         "The duration of the last save; -1 if there was none.",
-        |s| seconds(s.server.saves.last().took_s),
+        |s| seconds(s.server.durability.saves.last().took_s),
     ),
     Metric::gauge(
         "rdb_current_bgsave_time_sec",
         Seconds,
         "The duration of the running save; -1 if there is none.",
-        |s| seconds(s.server.saves.last().running_since.map(|since| since.elapsed().as_secs())),
+        |s| {
+            seconds(
+                s.server
+                    .durability
+                    .saves
+                    .last()
+                    .running_since
+                    .map(|since| since.elapsed().as_secs()),
+            )
+        },
     ),
-    Metric::counter("rdb_saves", Number, "Saves.", |s| Count(s.server.saves.last().count)),
+    Metric::counter("rdb_saves", Number, "Saves.", |s| {
+        Count(s.server.durability.saves.last().count)
+    }),
     Metric::gauge(
         "rdb_last_cow_size",
         Bytes,
@@ -125,56 +145,65 @@ pub const PERSISTENCE: &[Metric] = &[
         Number,
         "Keys that were due when the data was loaded.",
         |s| {
-            let [_, expired] = s.server.saves.loaded();
+            let [_, expired] = s.server.durability.saves.loaded();
             Value::of(expired)
         },
     ),
     Metric::gauge("rdb_last_load_keys_loaded", Number, "Keys loaded at the start.", |s| {
-        let [keys, _] = s.server.saves.loaded();
+        let [keys, _] = s.server.durability.saves.loaded();
         Value::of(keys)
     }),
     Metric::gauge("aof_enabled", Flag, "Whether the AOF is on.", |s| {
-        Value::flag(s.server.aof.status().on)
+        Value::flag(s.server.durability.aof.status().on)
     }),
     Metric::gauge("aof_rewrite_in_progress", Flag, "Whether an AOF rewrite is running.", |s| {
-        Value::flag(s.server.aof.is_rewriting(s.server))
+        Value::flag(s.server.durability.aof.is_rewriting(s.server))
     }),
     Metric::gauge(
         "aof_rewrite_scheduled",
         Flag,
         "Whether an AOF rewrite waits for a running save.",
-        |s| Value::flag(s.server.aof.status().scheduled && s.server.saves.is_running()),
+        |s| {
+            Value::flag(
+                s.server.durability.aof.status().scheduled
+                    && s.server.durability.saves.is_running(),
+            )
+        },
     ),
     Metric::gauge(
         "aof_last_rewrite_time_sec",
         Seconds,
         "The duration of the last AOF rewrite; -1 if there was none.",
-        |s| seconds(s.server.aof.status().last_rewrite_s),
+        |s| seconds(s.server.durability.aof.status().last_rewrite_s),
     ),
     Metric::gauge(
         "aof_current_rewrite_time_sec",
         Seconds,
         "The duration of the running AOF rewrite; -1 if there is none.",
-        |s| seconds(s.server.aof.status().rewriting.map(|since| since.elapsed().as_secs())),
+        |s| {
+            seconds(
+                s.server.durability.aof.status().rewriting.map(|since| since.elapsed().as_secs()),
+            )
+        },
     ),
     Metric::text(
         "aof_last_bgrewrite_status",
         "The result of the last AOF rewrite: ok or err.",
-        |s| Word(if s.server.aof.status().last_rewrite_ok { "ok" } else { "err" }),
+        |s| Word(if s.server.durability.aof.status().last_rewrite_ok { "ok" } else { "err" }),
     ),
     Metric::counter("aof_rewrites", Number, "AOF rewrites.", |s| {
-        Count(s.server.aof.status().rewrites)
+        Count(s.server.durability.aof.status().rewrites)
     }),
     Metric::gauge(
         "aof_rewrites_consecutive_failures",
         Number,
         "Failed AOF rewrites since the last success.",
-        |s| Count(s.server.aof.status().failures),
+        |s| Count(s.server.durability.aof.status().failures),
     ),
     Metric::text(
         "aof_last_write_status",
         "The result of the last write to the AOF: ok or err.",
-        |s| Word(if s.server.gate.is_failing() { "err" } else { "ok" }),
+        |s| Word(if s.server.durability.gate.is_failing() { "err" } else { "ok" }),
     ),
     Metric::gauge(
         "aof_last_cow_size",
@@ -210,7 +239,7 @@ pub const PERSISTENCE: &[Metric] = &[
         "aof_waiting_clients",
         Number,
         "Connections whose replies wait for the disk.",
-        |s| of_log(s, |_| Count(s.server.gate.waiting().into())),
+        |s| of_log(s, |_| Count(s.server.durability.gate.waiting().into())),
     ),
     Metric::gauge(
         "module_fork_in_progress",

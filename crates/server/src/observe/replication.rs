@@ -10,7 +10,7 @@ use crate::observe::metric::Value::{self, Absent, Count, Decimal, Signed, Text, 
 use crate::observe::metric::{Column, Layout, Metric, Table};
 use crate::observe::replication_status::{Link, ReplicaStatus};
 use crate::observe::snapshot::Snapshot;
-use crate::replication::LinkState;
+use crate::replication::primary::LinkState;
 
 /// A figure that only a replica has.
 fn of_link(snapshot: &Snapshot<'_>, value: impl FnOnce(&Link) -> Value) -> Value {

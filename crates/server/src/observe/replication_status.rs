@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use larder_base::time::Millis;
 use larder_cluster::replication::{Offset, ReplicationHistory, Stage};
 
-use crate::replication::{LinkState, Primary};
+use crate::replication::primary::{LinkState, Primary};
 use crate::server::Server;
 
 /// The state of replication at one moment.

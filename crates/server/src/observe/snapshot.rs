@@ -10,11 +10,13 @@ use larder_base::time::Millis;
 use larder_store::DbIndex;
 
 use crate::config::{Config, machine};
-use crate::observe::recent_rates::Activity;
+use crate::node::memory::AllocatorFigures;
 use crate::observe::replication_status::ReplicationStatus;
-use crate::observe::reports::{Clients, Totals, UsedCommands};
-use crate::server::{AllocatorFigures, Server, now};
-use crate::stats::Stats;
+use crate::server::Server;
+use crate::system::clock::now;
+use crate::telemetry::recent_rates::Activity;
+use crate::telemetry::reports::{Clients, Totals, UsedCommands};
+use crate::telemetry::stats::Stats;
 
 /// The figures of one read. Expensive figures are fetched when a metric first asks for them.
 pub struct Snapshot<'s> {

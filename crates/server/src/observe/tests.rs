@@ -5,20 +5,21 @@ use std::collections::HashSet;
 use larder_commands::Args;
 use larder_net::{Mailbox, Reactor};
 
-use crate::dispatch::tests::{client, run_as_sent};
+use crate::dispatch::tests::{new_session, run_as_sent};
 use crate::durability::apply::tests::server;
+use crate::node::worker_messages::WorkerHandle;
 use crate::observe::collect::Scope;
 use crate::observe::info;
 use crate::observe::metric::{Kind, Unit, Value};
 use crate::observe::sections::SECTIONS;
 use crate::observe::snapshot::Snapshot;
-use crate::server::{Server, now};
-use crate::worker_messages::WorkerHandle;
+use crate::server::Server;
+use crate::system::clock::now;
 
 fn with_workers(count: usize) -> (Server, Reactor) {
     let (mut server, reactor) = (server(), Reactor::new().unwrap());
     let worker = |_| WorkerHandle::new(Mailbox::new(reactor.waker()));
-    server.set_workers((0..count).map(worker).collect());
+    server.node.set_workers((0..count).map(worker).collect());
     (server, reactor)
 }
 
@@ -48,9 +49,9 @@ fn labelled_metrics_are_read_without_a_session() {
     server.workers[1].state.lock().count(get, 5000, true, true);
     server.applier_state.lock().count(get, 7000, false, true);
     server.count_error("WRONGTYPE Operation against a key");
-    let mut client = client(now());
+    let mut session = new_session(now());
     for line in ["SELECT 3", "SET a 1", "SET b 1 EX 1000"] {
-        assert!(run_as_sent(&mut client, &server, line));
+        assert!(run_as_sent(&mut session, &server, line));
     }
     for (name, labels, count) in [
         ("total_commands_processed", &[][..], 3),
@@ -78,7 +79,7 @@ fn labelled_metrics_are_read_without_a_session() {
 #[test]
 fn a_read_returns_while_a_worker_keeps_its_state_and_a_slot() {
     let (server, _reactor) = with_workers(2);
-    assert!(run_as_sent(&mut client(now()), &server, "SET a 1 EX 1000"));
+    assert!(run_as_sent(&mut new_session(now()), &server, "SET a 1 EX 1000"));
     let commands = || read(&server, "total_commands_processed", &[]);
     let mut busy = server.workers[0].state.lock();
     let db = larder_store::DbIndex(0);

@@ -20,16 +20,18 @@ use larder_persist::rdb::Version;
 use larder_protocol::request::{RequestLimits, RequestParser, Step};
 use memchr::memmem;
 
-use super::LinkState;
+use super::gathering::{Piece, Recipe, Ticket};
+use super::host::ReplicationHost;
 use super::lag::Lag;
+use super::primary::LinkState;
 use super::replicas::Replica;
-use crate::client::Client;
+use crate::client::connection::Client;
+use crate::client::session::Role;
 use crate::durability::journal::{OutOfReach, Reader};
-use crate::durability::save::SaveError;
-use crate::log::{notice, warning};
-use crate::server::{Server, now};
-pub use sharing::Gathering;
-use sharing::{Piece, Recipe, Ticket, Waiting};
+use crate::durability::save_state::SaveError;
+use crate::system::clock::now;
+use crate::system::log::{notice, warning};
+use sharing::Waiting;
 
 /// How long a thread sleeps before it looks around.
 const LOOK: Duration = Duration::from_millis(100);
@@ -68,57 +70,61 @@ impl From<OutOfReach> for End {
 }
 
 /// Takes a connection over that asked to follow; it has left its worker.
-pub fn take_over(server: &Arc<Server>, mut client: Client, request: SyncRequest) {
-    let mut replica_state =
-        client.replica_state.take().map_or_else(|| ReplicaState::new(now()), |told| *told);
+pub fn take_over(server: &Arc<dyn ReplicationHost>, mut client: Client, request: SyncRequest) {
+    let mut replica_state = client
+        .session
+        .replication
+        .replica_state
+        .take()
+        .map_or_else(|| ReplicaState::new(now()), |told| *told);
     replica_state.stage = Stage::Waiting;
-    client.replica = true;
-    let input = std::mem::take(&mut client.input).into_bytes();
-    let before = std::mem::take(&mut client.out).split_off(client.sent);
+    client.session.replication.role = Role::Replica;
+    let input = std::mem::take(&mut client.connection.input).into_bytes();
+    let before = std::mem::take(&mut client.session.out).split_off(client.session.delivery.sent);
     if server.config().repl_disable_tcp_nodelay {
-        client.stream.set_nodelay(false);
+        client.connection.stream.set_nodelay(false);
     }
     let replica = Arc::new(Replica::new(client, replica_state));
-    server.replication.replicas.add(Arc::clone(&replica));
+    server.replication().replicas.add(Arc::clone(&replica));
     let hearing = {
         let (server, replica) = (Arc::clone(server), Arc::clone(&replica));
         let thread = std::thread::Builder::new().name("replica-in".to_owned());
-        thread.spawn(move || listen(&server, &replica, input))
+        thread.spawn(move || listen(&*server, &replica, input))
     };
     let feeding = {
         let (server, replica) = (Arc::clone(server), Arc::clone(&replica));
         let thread = std::thread::Builder::new().name("replica-out".to_owned());
         thread.spawn(move || {
             let end = ReplicaSender::new(&server, &replica).run(&request, &before);
-            let peer = replica.client.stream.peer().to_string();
+            let peer = replica.client.connection.stream.peer().to_string();
             notice(&format!("Connection with replica {peer} ends: {end}"));
-            leave(&server, &replica);
+            leave(&*server, &replica);
         })
     };
     if let (Err(error), _) | (_, Err(error)) = (hearing, feeding) {
         warning(&format!("No thread for a replica: {error}"));
-        leave(server, &replica);
+        leave(&**server, &replica);
     }
 }
 
 /// Where one thread could not start, the other one comes here, too.
-fn leave(server: &Server, replica: &Arc<Replica>) {
+fn leave(server: &dyn ReplicationHost, replica: &Arc<Replica>) {
     replica.close();
-    if server.replication.replicas.remove(replica) {
+    if server.replication().replicas.remove(replica) {
         server.connected.open.fetch_sub(1, Ordering::AcqRel);
     }
-    server.replication.refresh(&server.config());
+    server.replication().refresh(&server.config());
 }
 
 /// Whether this server has what others may follow. Only in the exclusive section.
-fn may_follow(server: &Server) -> bool {
-    let state = server.replication.state();
+fn may_follow(server: &dyn ReplicationHost) -> bool {
+    let state = server.replication().state();
     state.synced && (state.primary.is_none() || state.link == LinkState::Connected)
 }
 
 /// The thread that sends.
 struct ReplicaSender<'s> {
-    server: &'s Arc<Server>,
+    server: &'s Arc<dyn ReplicationHost>,
     replica: &'s Replica,
     lag: Lag,
     /// When something could be sent last.
@@ -128,7 +134,7 @@ struct ReplicaSender<'s> {
 }
 
 impl<'s> ReplicaSender<'s> {
-    fn new(server: &'s Arc<Server>, replica: &'s Replica) -> ReplicaSender<'s> {
+    fn new(server: &'s Arc<dyn ReplicationHost>, replica: &'s Replica) -> ReplicaSender<'s> {
         let finder = || memmem::Finder::new(b"\r\n$10\r\nHPEXPIREAT\r\n");
         let field_ttl = may_lack_field_ttl(&replica.replica_state.lock()).then(finder);
         ReplicaSender { server, replica, lag: Lag::default(), moved: Instant::now(), field_ttl }
@@ -161,7 +167,7 @@ impl<'s> ReplicaSender<'s> {
         drop(replica_state);
         // While it received a copy it had nothing to say.
         self.replica.note_heard(now());
-        self.server.replication.refresh(&self.server.config());
+        self.server.replication().refresh(&self.server.config());
         self.stream(&reader)
     }
 
@@ -170,9 +176,9 @@ impl<'s> ReplicaSender<'s> {
         let server = self.server;
         let replica_state = self.replica.replica_state.lock().clone();
         let joined = server.exclusively(|_| {
-            let history = server.replication.state().history;
+            let history = server.replication().state().history;
             let journal = &server.journal;
-            if !may_follow(server) {
+            if !may_follow(&**server) {
                 // A moment later it might, and would send everything for nothing: the replica shall ask again.
                 return Err(End::NoPrimary);
             }
@@ -181,18 +187,18 @@ impl<'s> ReplicaSender<'s> {
             }
             Ok(match replica_state.decide(request, &history, journal.first(), journal.end()) {
                 Decision::Continue { from, line } => {
-                    changes::note_from_now(server, replica_state.is_larder);
+                    changes::note_from_now(&**server, replica_state.is_larder);
                     journal.join(from).ok().map(|reader| (reader, from, line))
                 }
                 Decision::Full => None,
             })
         })?;
-        let counts = &server.replication.counts;
+        let counts = &server.replication().counts;
         let Some((reader, from, line)) = joined else {
             return Ok(None);
         };
         counts.partial.fetch_add(1, Ordering::Relaxed);
-        let peer = self.replica.client.stream.peer();
+        let peer = self.replica.client.connection.stream.peer();
         notice(&format!("Partial resynchronization of {peer} from offset {from}"));
         self.replica.note_sent(from);
         self.send(line.as_bytes(), None)?;
@@ -204,18 +210,18 @@ impl<'s> ReplicaSender<'s> {
         let server = self.server;
         let replica_state = self.replica.replica_state.lock().clone();
         let recipe = Recipe {
-            version: version_for(server, &replica_state),
+            version: version_for(&**server, &replica_state),
             diskless: replica_state.capabilities.eof && server.config().repl_diskless_sync,
             without_data: replica_state.without_data,
         };
         self.look_for_field_ttl(|_| recipe.version == Version::REDIS_FIELD_TTL);
-        let waiting = sharing::wait(server, recipe, replica_state.is_larder);
+        let waiting = sharing::wait(&**server, recipe, replica_state.is_larder);
         let Ticket { position, reader, pieces } = self.wait_for_copy(&waiting)?;
-        server.replication.counts.full.fetch_add(1, Ordering::Relaxed);
+        server.replication().counts.full.fetch_add(1, Ordering::Relaxed);
         if request.position.is_some() {
-            server.replication.counts.refused.fetch_add(1, Ordering::Relaxed);
+            server.replication().counts.refused.fetch_add(1, Ordering::Relaxed);
         }
-        let peer = self.replica.client.stream.peer();
+        let peer = self.replica.client.connection.stream.peer();
         notice(&format!("Full resynchronization of {peer} from offset {}", position.offset));
         self.replica.note_sent(position.offset);
         self.send(ReplicaState::full_sync_line(request, position).as_bytes(), Some(&reader))?;
@@ -250,7 +256,7 @@ impl<'s> ReplicaSender<'s> {
             if told.elapsed() > SIGN_OF_LIFE {
                 told = Instant::now();
                 // A server that hangs must not seem alive.
-                if !self.server.exclusively(|_| may_follow(self.server)) {
+                if !self.server.exclusively(|_| may_follow(&**self.server)) {
                     return Err(End::NoPrimary);
                 }
                 self.send(b"\n", None)?;
@@ -341,7 +347,7 @@ impl<'s> ReplicaSender<'s> {
         loop {
             let parts = reader.read(journal, PORTION)?;
             if parts.is_empty() {
-                if self.server.replication.over.load(Ordering::Acquire)
+                if self.server.replication().over.load(Ordering::Acquire)
                     && !self.replica.lags(journal.end())
                 {
                     return Err(End::Stopping);
@@ -370,7 +376,7 @@ impl<'s> ReplicaSender<'s> {
     /// Warns once where data with TTLs of hash fields goes to a replica that may ignore them without an error.
     fn look_for_field_ttl(&mut self, has: impl FnOnce(&memmem::Finder<'_>) -> bool) {
         if self.field_ttl.take_if(|finder| has(finder)).is_some() {
-            let peer = self.replica.client.stream.peer();
+            let peer = self.replica.client.connection.stream.peer();
             warning(&format!(
                 "Hash fields have TTLs, which Redis before 7.4 and Valkey before 9.0 do not know. If replica {peer} is one of \
                  these, it refuses a full copy, and fields never expire once it leads"
@@ -379,7 +385,7 @@ impl<'s> ReplicaSender<'s> {
     }
 
     fn send(&mut self, bytes: &[u8], reader: Option<&Reader>) -> Result<(), End> {
-        let stream = &self.replica.client.stream;
+        let stream = &self.replica.client.connection.stream;
         let mut rest = bytes;
         while !rest.is_empty() {
             if self.replica.is_gone() {
@@ -393,7 +399,11 @@ impl<'s> ReplicaSender<'s> {
                 WriteOutcome::Bytes(count) => {
                     rest = rest.get(count..).unwrap_or(&[]);
                     self.moved = Instant::now();
-                    self.server.replication.counts.sent.fetch_add(count as u64, Ordering::Relaxed);
+                    self.server
+                        .replication()
+                        .counts
+                        .sent
+                        .fetch_add(count as u64, Ordering::Relaxed);
                 }
                 WriteOutcome::Failed(_) => return Err(End::Gone),
             }
@@ -430,7 +440,7 @@ impl<'s> ReplicaSender<'s> {
         if silent || lost {
             // Tools look for these words.
             let what = if silent { "streaming sync" } else { "full sync" };
-            let peer = self.replica.client.stream.peer();
+            let peer = self.replica.client.connection.stream.peer();
             warning(&format!("Disconnecting timedout replica ({what}): {peer}"));
             return Err(End::Silent);
         }
@@ -458,13 +468,13 @@ impl Write for Wire<'_, '_> {
     }
 }
 
-fn failed(server: &Server, error: &SaveError) -> End {
-    server.saves.note_failure(error);
+fn failed(server: &dyn ReplicationHost, error: &SaveError) -> End {
+    server.durability().saves.note_failure(error);
     End::Snapshot(error.to_string())
 }
 
 /// The version that a replica can read.
-fn version_for(server: &Server, replica_state: &ReplicaState) -> Version {
+fn version_for(server: &dyn ReplicationHost, replica_state: &ReplicaState) -> Version {
     match replica_state.version {
         _ if replica_state.is_larder => Version::REDIS_FIELD_TTL,
         // A build of a branch, of whatever age: what every Valkey reads.
@@ -472,7 +482,7 @@ fn version_for(server: &Server, replica_state: &ReplicaState) -> Version {
         0x0009_0000.. => Version::VALKEY_FIELD_TTL,
         0x0008_0000.. => Version::Redis(11),
         // A Redis does not say which it is: what 7.0 reads, if that can hold the data.
-        _ if server.saves.needs_newer_version() => Version::REDIS_FIELD_TTL,
+        _ if server.durability().saves.needs_newer_version() => Version::REDIS_FIELD_TTL,
         _ => Version::DEFAULT,
     }
 }
@@ -493,7 +503,7 @@ fn mark() -> [u8; 40] {
 }
 
 /// The thread that hears: acknowledgements, and nothing else.
-fn listen(server: &Server, replica: &Replica, input: Vec<u8>) {
+fn listen(server: &dyn ReplicationHost, replica: &Replica, input: Vec<u8>) {
     /// More than any acknowledgement.
     const INPUT_MAX: usize = 64 * 1024;
     let mut input = input;
@@ -503,12 +513,12 @@ fn listen(server: &Server, replica: &Replica, input: Vec<u8>) {
         if hear(server, replica, &mut parser, &mut input).is_err() || input.len() > INPUT_MAX {
             break;
         }
-        match replica.client.stream.read(&mut buffer) {
+        match replica.client.connection.stream.read(&mut buffer) {
             ReadOutcome::Bytes(count) => {
                 replica.note_heard(now());
                 input.extend_from_slice(buffer.get(..count).unwrap_or(&[]));
             }
-            ReadOutcome::WouldBlock => replica.client.stream.wait(Until::Readable, LOOK),
+            ReadOutcome::WouldBlock => replica.client.connection.stream.wait(Until::Readable, LOOK),
             ReadOutcome::Closed | ReadOutcome::Failed(_) => break,
         }
     }
@@ -520,7 +530,7 @@ fn listen(server: &Server, replica: &Replica, input: Vec<u8>) {
 struct Disobeys;
 
 fn hear(
-    server: &Server,
+    server: &dyn ReplicationHost,
     replica: &Replica,
     parser: &mut RequestParser,
     input: &mut Vec<u8>,
@@ -546,16 +556,16 @@ fn hear(
     }
     input.drain(..used);
     if news {
-        server.replication.waits.check(server);
-        server.cluster.note_acknowledged();
+        server.replication().waits.check(server);
+        server.note_acknowledged();
     }
     Ok(())
 }
 
 /// Whether it sends a command that would be answered: it has nothing to ask, and where the answer would be, it reads the
 /// stream.
-fn asks(server: &Server, replica: &Replica, args: Args<'_>) -> bool {
-    let peer = replica.client.stream.peer();
+fn asks(server: &dyn ReplicationHost, replica: &Replica, args: Args<'_>) -> bool {
+    let peer = replica.client.connection.stream.peer();
     // An unknown command would be answered, too: with an error.
     let command = server.registry.find(args.at(0)).map(|entry| entry.command);
     let name = command.map_or("<unset>", |command| command.name);
@@ -578,7 +588,7 @@ fn asks(server: &Server, replica: &Replica, args: Args<'_>) -> bool {
 }
 
 /// Takes what a replica tells; true if it is an acknowledgement.
-fn take(server: &Server, replica: &Replica, words: &[&[u8]], now: Millis) -> bool {
+fn take(server: &dyn ReplicationHost, replica: &Replica, words: &[&[u8]], now: Millis) -> bool {
     let Some((name, rest)) = words.split_first() else { return false };
     if !name.eq_ignore_ascii_case(b"REPLCONF") {
         return false;
@@ -602,13 +612,12 @@ fn take(server: &Server, replica: &Replica, words: &[&[u8]], now: Millis) -> boo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dispatch::tests::client;
     use crate::durability::apply::tests::server;
 
     #[test]
     fn a_replica_is_counted_off_once() {
         let server = server();
-        let replica = Arc::new(Replica::new(client(now()), ReplicaState::new(now())));
+        let replica = Arc::new(Replica::new(Client::unconnected(now()), ReplicaState::new(now())));
         server.replication.replicas.add(Arc::clone(&replica));
         server.connected.open.store(5, Ordering::Release);
         (0..2).for_each(|_| leave(&server, &replica));

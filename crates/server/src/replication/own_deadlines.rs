@@ -4,19 +4,20 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
+use larder_engine::counts::Counts;
+use larder_engine::reporting;
 use larder_engine::restrictions::Restriction;
 use larder_store::ExpiryMode;
 
-use crate::dispatch;
-use crate::server::Server;
+use super::host::ReplicationHost;
 
 /// Deletes what is due; to be called some times a second, with no lock held.
-pub fn tick(server: &Server, now: Millis) {
+pub fn tick(server: &dyn ReplicationHost, now: Millis) {
     let own = &server.own_deadlines;
     if !own.some.load(Ordering::Acquire) {
         return;
     }
-    if !server.replication.is_replica() {
+    if !server.replication().is_replica() {
         // What is due goes of itself again.
         return own.clear();
     }
@@ -38,8 +39,8 @@ pub fn tick(server: &Server, now: Millis) {
             view.set_expiry_mode(ExpiryMode::Delete);
             view.contains(&key);
         }
-        dispatch::tally(&mut state.stats, &view);
-        dispatch::publish_changes(server, &mut view, 0, &mut ready);
+        state.stats.count(&view.tally);
+        reporting::publish_changes(server, &mut view, 0, &mut ready);
     }
     drop(state);
     server.wake_all();
@@ -47,17 +48,18 @@ pub fn tick(server: &Server, now: Millis) {
 
 #[cfg(test)]
 mod tests {
-    use crate::dispatch::tests::{client, run_as_sent};
+    use crate::client::connection::Client;
+    use crate::dispatch::tests::run_as_sent;
     use crate::durability::apply::tests::server;
-    use crate::server::now;
+    use crate::system::clock::now;
 
     #[test]
     fn a_key_is_remembered_once_and_as_long_as_it_has_a_deadline() {
         let server = server();
         server.keyspace.suspend_expiry(true);
-        let mut client = client(now());
+        let mut client = Client::unconnected(now());
         let mut count_after = |line: &str| {
-            assert!(run_as_sent(&mut client, &server, line));
+            assert!(run_as_sent(&mut client.session, &server, line));
             server.own_deadlines.count()
         };
         let lines = [

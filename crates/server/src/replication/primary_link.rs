@@ -19,13 +19,15 @@ use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::request::{RequestLimits, RequestParser, Step};
 use larder_store::DbIndex;
 
-use super::{LinkState, Primary, failover, roles};
-use crate::client::Client;
-use crate::cluster;
-use crate::dispatch;
+use super::host::ReplicationHost;
+use super::primary::{LinkState, Primary};
+use super::{failover, roles};
+use crate::client::connection::Client;
+use crate::client::session::Role;
 use crate::durability::apply::{Applied, Applier, ApplyError};
-use crate::log::{notice, warning};
-use crate::server::{Server, now};
+use crate::system::clock::now;
+use crate::system::log::{notice, warning};
+use crate::telemetry::monitor;
 use copying::Copying;
 
 /// How long the thread sleeps before it looks around.
@@ -63,14 +65,14 @@ enum End {
 ///
 /// # Errors
 /// If there is no thread to be had.
-pub fn start(server: &Arc<Server>) -> io::Result<()> {
+pub fn start(server: &Arc<dyn ReplicationHost>) -> io::Result<()> {
     let server = Arc::clone(server);
-    std::thread::Builder::new().name("follow".to_owned()).spawn(move || follow(&server))?;
+    std::thread::Builder::new().name("follow".to_owned()).spawn(move || follow(&*server))?;
     Ok(())
 }
 
-fn follow(server: &Server) {
-    let replication = &server.replication;
+fn follow(server: &dyn ReplicationHost) {
+    let replication = server.replication();
     let mut applier = Applier::new(server, server.journal.database().unwrap_or(DbIndex(0)));
     let mut rest = AGAIN;
     while !server.stopping.load(Ordering::Acquire) {
@@ -87,7 +89,7 @@ fn follow(server: &Server) {
             applier = Applier::new(server, database);
         }
         let begun = Instant::now();
-        let end = Session::new(server, &primary, generation, &mut applier).run();
+        let end = Call::new(server, &primary, generation, &mut applier).run();
         applier.give_up_transaction();
         if !matches!(end, End::Changed | End::Stopping) {
             let Primary { host, port } = &primary;
@@ -117,7 +119,7 @@ fn follow(server: &Server) {
         state.peer = None;
         let hands_over = state.asks_failover;
         drop(state);
-        cluster::replication_changed(server);
+        server.link_changed();
         replication.refresh(&server.config());
         if hands_over && refuses {
             failover::refused(server);
@@ -135,8 +137,8 @@ fn rest_after(end: &End, last: Duration) -> Duration {
 }
 
 /// One link, from its connection to its end.
-struct Session<'s, 'a> {
-    server: &'s Server,
+struct Call<'s, 'a> {
+    server: &'s dyn ReplicationHost,
     primary: &'a Primary,
     generation: u64,
     applier: &'a mut Applier<'s>,
@@ -159,11 +161,11 @@ impl Wire {
     fn send(&self, bytes: &[u8], timeout: Duration) -> Result<(), End> {
         let (mut rest, begun) = (bytes, Instant::now());
         while !rest.is_empty() {
-            match self.peer.stream.write(rest) {
+            match self.peer.connection.stream.write(rest) {
                 WriteOutcome::Bytes(0) if begun.elapsed() > timeout => {
                     return Err(io::Error::from(io::ErrorKind::TimedOut).into());
                 }
-                WriteOutcome::Bytes(0) => self.peer.stream.wait(Until::Writable, LOOK),
+                WriteOutcome::Bytes(0) => self.peer.connection.stream.wait(Until::Writable, LOOK),
                 WriteOutcome::Bytes(count) => rest = rest.get(count..).unwrap_or(&[]),
                 WriteOutcome::Failed(error) => return Err(error.into()),
             }
@@ -172,18 +174,18 @@ impl Wire {
     }
 }
 
-impl<'s, 'a> Session<'s, 'a> {
+impl<'s, 'a> Call<'s, 'a> {
     fn new(
-        server: &'s Server,
+        server: &'s dyn ReplicationHost,
         primary: &'a Primary,
         generation: u64,
         applier: &'a mut Applier<'s>,
-    ) -> Session<'s, 'a> {
+    ) -> Call<'s, 'a> {
         let (input, parser) = (Vec::new(), RequestParser::default());
         let (held_back, copying) = (false, None);
-        server.replication.held_back.store(0, Ordering::Relaxed);
+        server.replication().held_back.store(0, Ordering::Relaxed);
         applier.serve_link(generation);
-        Session { server, primary, generation, applier, input, parser, held_back, copying }
+        Call { server, primary, generation, applier, input, parser, held_back, copying }
     }
 
     fn run(mut self) -> End {
@@ -210,7 +212,11 @@ impl<'s, 'a> Session<'s, 'a> {
             }
             if wire.link.phase() == Phase::Streaming {
                 // What has come to the disk meanwhile is news, too.
-                wire.link.applied(now(), self.server.journal.end(), self.server.durable());
+                wire.link.applied(
+                    now(),
+                    self.server.journal.end(),
+                    self.server.durability().durable(),
+                );
             }
             wire.link.set_timeout(i64::from(self.server.config().repl_timeout) * 1000);
             wire.link.tick(now())?;
@@ -256,10 +262,10 @@ impl<'s, 'a> Session<'s, 'a> {
         stream.set_keepalive(config.tcp_keepalive);
         let id = server.next_client.fetch_add(1, Ordering::Relaxed);
         let mut client = Client::new(stream, id, true, now());
-        client.primary = true;
+        client.session.replication.role = Role::Primary;
         let peer = Arc::new(client);
         let (position, failover) = {
-            let mut state = server.replication.state();
+            let mut state = server.replication().state();
             if state.generation != self.generation {
                 return Err(End::Changed);
             }
@@ -286,7 +292,7 @@ impl<'s, 'a> Session<'s, 'a> {
                 timeout_ms: i64::from(config.repl_timeout) * 1000,
                 position,
                 failover,
-                in_cluster: server.cluster.is_on(),
+                in_cluster: server.settings.in_cluster,
             },
             now(),
         );
@@ -300,7 +306,7 @@ impl<'s, 'a> Session<'s, 'a> {
         if self.server.stopping.load(Ordering::Acquire) {
             return Err(End::Stopping);
         }
-        match self.server.replication.state().generation == self.generation {
+        match self.server.replication().state().generation == self.generation {
             true => Ok(()),
             false => Err(End::Changed),
         }
@@ -316,19 +322,19 @@ impl<'s, 'a> Session<'s, 'a> {
             self.held_back && self.input.len() > server.config().client_query_buffer_limit;
         // Only the stream adds to what the log has yet to take. (And who hands over must hear that it may follow.)
         let adds = wire.link.phase() == Phase::Streaming;
-        if is_full || (adds && server.log_lags()) {
+        if is_full || (adds && server.durability().log_lags(&server.journal)) {
             // The rest stays on its way: memory would have to keep it. That is no silence of the primary.
             std::thread::sleep(LOOK);
             return Ok(wire.link.received(now(), &[])?);
         }
-        match wire.peer.stream.read(&mut wire.buffer) {
+        match wire.peer.connection.stream.read(&mut wire.buffer) {
             ReadOutcome::Bytes(count) => {
-                let replication = &self.server.replication;
+                let replication = self.server.replication();
                 replication.heard.store(now().0, Ordering::Relaxed);
                 replication.counts.received.fetch_add(count as u64, Ordering::Relaxed);
                 wire.link.received(now(), wire.buffer.get(..count).unwrap_or(&[]))?;
             }
-            ReadOutcome::WouldBlock => wire.peer.stream.wait(Until::Readable, LOOK),
+            ReadOutcome::WouldBlock => wire.peer.connection.stream.wait(Until::Readable, LOOK),
             ReadOutcome::Closed => return Err(End::Closed),
             ReadOutcome::Failed(error) => return Err(error.into()),
         }
@@ -338,9 +344,9 @@ impl<'s, 'a> Session<'s, 'a> {
     fn obey(&mut self, wire: &mut Wire, output: Output) -> Result<(), End> {
         match output {
             Output::Send(bytes) => wire.send(&bytes, self.timeout()),
-            Output::Source(source) => Ok(self.server.cluster.check_source(self.server, source)?),
+            Output::Source(source) => Ok(self.server.check_source(source)?),
             Output::FullSync(position) => {
-                self.server.cluster.check_full_sync()?;
+                self.server.check_full_sync()?;
                 self.accepted()?;
                 self.begin_copy(position)
             }
@@ -381,12 +387,12 @@ impl<'s, 'a> Session<'s, 'a> {
     /// The stream flows.
     fn connected(&self) {
         {
-            let mut state = self.server.replication.state();
+            let mut state = self.server.replication().state();
             state.link = LinkState::Connected;
             state.down_since = None;
         }
-        cluster::replication_changed(self.server);
-        self.server.replication.refresh(&self.server.config());
+        self.server.link_changed();
+        self.server.replication().refresh(&self.server.config());
     }
 
     /// Whether the data is to stand still (CLIENT PAUSE), for the primary's writes as for anybody's.
@@ -394,7 +400,7 @@ impl<'s, 'a> Session<'s, 'a> {
         let server = self.server;
         server.restrictions.has(Restriction::Paused)
             && server.is_paused(true, now())
-            && !server.shutdown.is_underway()
+            && !server.is_shutting_down()
     }
 
     /// Whether a pause holds this request back. The primary goes on asking how far this server is, and hears it.
@@ -412,10 +418,10 @@ impl<'s, 'a> Session<'s, 'a> {
         let mut asked = false;
         let result = self.repeat_input(&mut asked);
         let waits = if self.held_back { self.input.len() } else { 0 };
-        server.replication.held_back.store(waits, Ordering::Relaxed);
+        server.replication().held_back.store(waits, Ordering::Relaxed);
         server.wake_all();
         server.journal.wake();
-        wire.link.applied(now(), server.journal.end(), server.durable());
+        wire.link.applied(now(), server.journal.end(), server.durability().durable());
         if asked {
             wire.link.acknowledge(now());
         }
@@ -426,7 +432,7 @@ impl<'s, 'a> Session<'s, 'a> {
     #[cold]
     fn show(&self, args: Args<'_>) {
         let Some(entry) = self.server.registry.find_recorded(args.at(0)) else { return };
-        if dispatch::is_shown(entry.command, args) {
+        if monitor::is_shown(entry.command, args) {
             let from = format!("{}:{}", self.primary.host, self.primary.port);
             let db = self.applier.database();
             self.server.monitors.show_from(self.server, db, &from, entry.command, args);
@@ -456,7 +462,7 @@ impl<'s, 'a> Session<'s, 'a> {
                     break;
                 }
             };
-            if server.replication.state().generation != self.generation {
+            if server.replication().state().generation != self.generation {
                 result = Err(End::Changed);
                 break;
             }
@@ -480,7 +486,7 @@ impl<'s, 'a> Session<'s, 'a> {
                 Ok(applied) => *asked |= applied == Applied::GetAck,
                 Err(error @ ApplyError::Failed { .. }) => {
                     // As Redis does: the primary is right, whatever it says.
-                    server.replication.counts.failed.fetch_add(1, Ordering::Relaxed);
+                    server.replication().counts.failed.fetch_add(1, Ordering::Relaxed);
                     warning(&format!("The primary's stream could not be repeated: {error}"));
                 }
                 Err(ApplyError::Outdated) => {
@@ -510,7 +516,7 @@ mod tests {
     use larder_cluster::replication::Offset;
 
     use super::*;
-    use crate::durability::aof::LAG_BYTES_MAX;
+    use crate::durability::aof_state::LAG_BYTES_MAX;
     use crate::durability::apply::tests::server;
     use crate::durability::journal::Mode;
 
@@ -521,23 +527,23 @@ mod tests {
         let primary = Primary { host: "127.0.0.1".to_owned(), port };
         let server = server();
         server.set_journal(Mode::Follows, Some(Offset(LAG_BYTES_MAX + 1)));
-        server.gate.set_taken(Some(Offset(0)));
+        server.durability.gate.set_taken(Some(Offset(0)));
         let mut applier = Applier::new(&server, DbIndex(0));
         let generation = server.replication.state().generation;
-        let session = Session::new(&server, &primary, generation, &mut applier);
-        let mut wire = session.connect().expect("a link");
+        let call = Call::new(&server, &primary, generation, &mut applier);
+        let mut wire = call.connect().expect("a link");
         let (mut stream, _) = listener.accept().expect("the same");
         let mut received_of = |bytes: &[u8]| {
             stream.write_all(bytes).expect("a connection");
             let before = server.replication.counts.received.load(Ordering::Relaxed);
             // The first may only wait for it.
-            (0..2).for_each(|_| session.receive(&mut wire).expect("it lives"));
+            (0..2).for_each(|_| call.receive(&mut wire).expect("it lives"));
             server.replication.counts.received.load(Ordering::Relaxed) - before
         };
         let answers = b"+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+OK\r\n+CONTINUE\r\n";
         assert_eq!(received_of(answers), answers.len() as u64, "nothing of it is for the log");
         assert_eq!(received_of(b"*1\r\n$4\r\nPING\r\n"), 0);
-        server.gate.set_taken(Some(server.journal.end()));
+        server.durability.gate.set_taken(Some(server.journal.end()));
         assert_eq!(received_of(b""), 14);
     }
 

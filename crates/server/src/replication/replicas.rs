@@ -8,8 +8,8 @@ use larder_base::time::Millis;
 use larder_cluster::replication::{Offset, ReplicaState, Stage};
 use parking_lot::Mutex;
 
-use crate::client::Client;
-use crate::server::now;
+use crate::client::connection::Client;
+use crate::system::clock::now;
 
 /// One replica.
 pub struct Replica {
@@ -41,7 +41,7 @@ impl Replica {
     /// Ends the link: both of its threads notice.
     pub fn close(&self) {
         self.gone.store(true, Ordering::Release);
-        self.client.stream.shutdown();
+        self.client.connection.stream.shutdown();
     }
 
     /// Whether the link has ended.
@@ -80,9 +80,11 @@ impl Replica {
 
     /// The address under which others reach it, as far as it told.
     pub fn host(&self, replica_state: &ReplicaState) -> String {
-        replica_state.address.clone().unwrap_or_else(|| match self.client.stream.peer() {
-            larder_net::PeerAddr::Tcp(address) => address.ip().to_canonical().to_string(),
-            larder_net::PeerAddr::Unix(path) => path.clone(),
+        replica_state.address.clone().unwrap_or_else(|| {
+            match self.client.connection.stream.peer() {
+                larder_net::PeerAddr::Tcp(address) => address.ip().to_canonical().to_string(),
+                larder_net::PeerAddr::Unix(path) => path.clone(),
+            }
         })
     }
 }

@@ -5,19 +5,28 @@ use std::sync::Arc;
 use larder_cluster::replication::{Position, ReplicationId};
 use larder_commands::Flags;
 
-use super::{LinkState, Point, Primary, fresh_id, keep_history};
+use super::fresh_id;
+use super::history::keep_history;
+use super::host::ReplicationHost;
+use super::primary::{LinkState, Primary};
 use crate::blocking::Waiter;
-use crate::client::Client;
-use crate::dispatch::Others;
+use crate::client::connection::Client;
 use crate::durability::journal::Mode;
-use crate::log::warning;
-use crate::server::{Server, now};
-use crate::worker_messages::WorkerMessage;
+use crate::durability::point::Point;
+use crate::node::client_slots::Others;
+use crate::node::worker_messages::WorkerMessage;
+use crate::system::clock::now;
+use crate::system::log::warning;
 
 /// Follows a primary from now on. What this server holds stays until the primary sends all of its data; if it
 /// holds a part of the primary's history, it goes on from there.
-pub fn follow(server: &Server, others: &mut Others<'_>, primary: Primary, asks_failover: bool) {
-    let replication = &server.replication;
+pub fn follow(
+    server: &dyn ReplicationHost,
+    others: &mut Others<'_>,
+    primary: Primary,
+    asks_failover: bool,
+) {
+    let replication = server.replication();
     let recorded = server.journal.is_active();
     let was_primary = {
         let mut state = replication.state();
@@ -28,7 +37,7 @@ pub fn follow(server: &Server, others: &mut Others<'_>, primary: Primary, asks_f
         state.asks_failover = asks_failover;
         state.synced = state.synced && recorded;
         if let Some(peer) = state.peer.take() {
-            peer.stream.shutdown();
+            peer.connection.stream.shutdown();
         }
         was_primary
     };
@@ -43,12 +52,13 @@ pub fn follow(server: &Server, others: &mut Others<'_>, primary: Primary, asks_f
 
 /// A cluster node learns its role only after loading, so [`resume`] has begun a new history. If that one is still empty, the node
 /// returns to the loaded one, which its primary can continue with a partial resync.
-fn return_to_loaded_history(server: &Server) {
+fn return_to_loaded_history(server: &dyn ReplicationHost) {
     let end = server.journal.end();
-    let mut state = server.replication.state();
+    let mut state = server.replication().state();
     let is_unchanged =
         |point: &Point| point.position == Position { id: state.history.previous, offset: end };
-    let Some(point) = state.loaded.filter(is_unchanged).filter(|_| server.cluster.is_on()) else {
+    let Some(point) = state.loaded.filter(is_unchanged).filter(|_| server.settings.in_cluster)
+    else {
         return;
     };
     state.history.replace(point.position.id);
@@ -59,8 +69,8 @@ fn return_to_loaded_history(server: &Server) {
 }
 
 /// Is a primary from now on: what it followed stays known, so that those who followed the same can go on here.
-pub fn lead(server: &Server) {
-    let replication = &server.replication;
+pub fn lead(server: &dyn ReplicationHost) {
+    let replication = server.replication();
     let was_synced;
     {
         let mut state = replication.state();
@@ -72,7 +82,7 @@ pub fn lead(server: &Server) {
         state.down_since = None;
         state.asks_failover = false;
         if let Some(peer) = state.peer.take() {
-            peer.stream.shutdown();
+            peer.connection.stream.shutdown();
         }
         was_synced = state.synced;
         if was_synced {
@@ -94,12 +104,12 @@ pub fn lead(server: &Server) {
 /// The data that a start finds is this point of a history, and nothing was recorded since. One that is to follow goes
 /// on from there, if its primary still can. One that leads begins a history of its own there, which those who hold no
 /// more than this may go over to.
-pub fn resume(server: &Server, point: Point) {
+pub fn resume(server: &dyn ReplicationHost, point: Point) {
     let Position { id, offset } = point.position;
     let follows = server.config().replicaof.is_some();
     server.set_journal(if follows { Mode::Follows } else { Mode::Own }, Some(offset));
     {
-        let mut state = server.replication.state();
+        let mut state = server.replication().state();
         state.loaded = Some(point);
         state.history.replace(id);
         if !follows {
@@ -117,8 +127,8 @@ pub fn resume(server: &Server, point: Point) {
 
 /// The data is no longer what the history says: who follows this server takes all of it anew, and so does this
 /// server, if it follows another.
-pub fn disown(server: &Server, others: &mut Others<'_>) {
-    let replication = &server.replication;
+pub fn disown(server: &dyn ReplicationHost, others: &mut Others<'_>) {
+    let replication = server.replication();
     let primary = {
         let mut state = replication.state();
         state.synced = false;
@@ -135,26 +145,26 @@ pub fn disown(server: &Server, others: &mut Others<'_>) {
 }
 
 /// The data is no point of the history any more: a log that begins with it must not say so, or a start would go on from there.
-pub fn leave_history(server: &Server) {
-    server.replication.state().history.replace(fresh_id());
+pub fn leave_history(server: &dyn ReplicationHost) {
+    server.replication().state().history.replace(fresh_id());
     server.name_history();
 }
 
 /// The primary gave the history another name, or goes on under the known one.
-pub fn rename(server: &Server, id: ReplicationId) {
-    let mut state = server.replication.state();
+pub fn rename(server: &dyn ReplicationHost, id: ReplicationId) {
+    let mut state = server.replication().state();
     if state.history.id != id {
         let end = server.journal.end();
         state.history.continue_as(id, end);
         drop(state);
         server.name_history();
-        server.replication.replicas.close_all();
+        server.replication().replicas.close_all();
     }
 }
 
 /// Lets configuration and gates follow the part that is played.
-fn enact(server: &Server) {
-    let replication = &server.replication;
+fn enact(server: &dyn ReplicationHost) {
+    let replication = server.replication();
     let primary = replication.state().primary.clone();
     let config = server.config().with_primary(primary.map(|Primary { host, port }| (host, port)));
     if let Err(error) = server.oom_score.apply(&config) {
@@ -165,12 +175,12 @@ fn enact(server: &Server) {
 }
 
 /// Clients that wait for a key wait in vain on a replica: they are told, and may look for the new primary.
-fn dismiss_waiting(server: &Server, others: &mut Others<'_>) {
+fn dismiss_waiting(server: &dyn ReplicationHost, others: &mut Others<'_>) {
     const REASON: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance state \
         changed (master -> replica?)\r\n";
     // In a cluster the new routing table has sent on all but the READONLY readers, whom a replica can serve.
     let stays = |client: &Client, flags: Flags| {
-        server.cluster.is_on() && client.reads_here && !flags.has(Flags::WRITE)
+        server.settings.in_cluster && client.session.modes.reads_here && !flags.has(Flags::WRITE)
     };
     for client in others
         .iter_mut()
@@ -181,10 +191,12 @@ fn dismiss_waiting(server: &Server, others: &mut Others<'_>) {
             let flags = waiter.entry.command.flags;
             flags.has(Flags::BLOCKING) && !stays(client, flags)
         };
-        if let Some(waiter) = client.waiting.as_ref().filter(waits).filter(|waiter| waiter.end()) {
+        if let Some(waiter) =
+            client.session.waiting.as_ref().filter(waits).filter(|waiter| waiter.end())
+        {
             server.blocked.remove(waiter);
-            client.closing = true;
             let address = waiter.address;
+            client.session.close();
             server
                 .post(address.worker, WorkerMessage::Served(address.token, REASON.to_vec(), None));
         }

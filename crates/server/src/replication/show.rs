@@ -3,12 +3,12 @@
 use larder_cluster::replication::Stage;
 use larder_protocol::reply::Reply;
 
-use super::LinkState;
-use crate::server::Server;
+use super::host::ReplicationHost;
+use super::primary::LinkState;
 
 /// The answer to ROLE.
-pub fn role(server: &Server, reply: &mut Reply<'_>) {
-    let replication = &server.replication;
+pub fn role(server: &dyn ReplicationHost, reply: &mut Reply<'_>) {
+    let replication = server.replication();
     let (primary, link) = {
         let state = replication.state();
         (state.primary.clone(), state.link)

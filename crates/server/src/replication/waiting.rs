@@ -2,45 +2,16 @@
 //! through those who wait. It knows no connection but by its address.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use larder_cluster::replication::Offset;
 use larder_commands::CommandError;
 use larder_protocol::reply::Reply;
-use parking_lot::Mutex;
 
+use super::host::ReplicationHost;
+use super::waits::{AckCondition, Waits};
 use crate::blocking::Waiter;
-use crate::server::Server;
-use crate::worker_messages::WorkerMessage;
-
-/// What a client waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AckCondition {
-    /// So many replicas have applied it.
-    Applied(usize),
-    /// It is on the own disk (or that is not asked for), and on the disks of so many replicas.
-    OnDisk {
-        /// The own disk counts.
-        here: bool,
-        /// Replicas.
-        replicas: usize,
-    },
-}
-
-struct Pending {
-    waiter: Arc<Waiter>,
-    offset: Offset,
-    condition: AckCondition,
-}
-
-/// Those who wait.
-#[derive(Default)]
-pub struct Waits {
-    list: Mutex<Vec<Pending>>,
-    count: AtomicUsize,
-    /// Where acknowledgements were asked for last.
-    asked: AtomicU64,
-}
+use crate::node::worker_messages::WorkerMessage;
 
 /// There is no own disk to wait for.
 pub const NO_LOG: CommandError = CommandError::text(
@@ -51,18 +22,11 @@ pub const NO_LOG: CommandError = CommandError::text(
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 
 impl Waits {
-    /// A client begins to wait.
-    pub fn add(&self, waiter: Arc<Waiter>, offset: Offset, condition: AckCondition) {
-        let mut list = self.list.lock();
-        list.push(Pending { waiter, offset, condition });
-        self.count.store(list.len(), Ordering::Release);
-    }
-
     /// Asks the replicas how far they are, unless they were asked since this offset. The caller holds a worker's
     /// state, so that nothing of it falls into another's transaction.
-    pub fn ask(&self, server: &Server, offset: Offset) {
+    pub fn ask(&self, server: &dyn ReplicationHost, offset: Offset) {
         if server.journal.records_effects()
-            && !server.replication.replicas.is_empty()
+            && !server.replication().replicas.is_empty()
             && self.asked.load(Ordering::Acquire) <= offset.0
         {
             let end = server.journal.append_stream_only(GETACK);
@@ -71,17 +35,12 @@ impl Waits {
         }
     }
 
-    /// Offsets stand for other bytes from now on: nobody was asked about those.
-    pub fn begin_anew(&self) {
-        self.asked.store(0, Ordering::Release);
-    }
-
     /// Answers those whose condition is fulfilled, and forgets those who went away.
-    pub fn check(&self, server: &Server) {
+    pub fn check(&self, server: &dyn ReplicationHost) {
         if self.count.load(Ordering::Acquire) == 0 {
             return;
         }
-        let logs = server.aof.status().on;
+        let logs = server.durability().aof.status().on;
         let mut list = self.list.lock();
         list.retain(|pending| {
             if pending.waiter.ended.load(Ordering::Acquire) {
@@ -111,7 +70,12 @@ impl Waits {
     }
 
     /// What a client is answered that has waited long enough; false if it waits for something else.
-    pub fn give_up(&self, server: &Server, waiter: &Arc<Waiter>, reply: &mut Reply<'_>) -> bool {
+    pub fn give_up(
+        &self,
+        server: &dyn ReplicationHost,
+        waiter: &Arc<Waiter>,
+        reply: &mut Reply<'_>,
+    ) -> bool {
         let mut list = self.list.lock();
         let Some(at) = list.iter().position(|pending| Arc::ptr_eq(&pending.waiter, waiter)) else {
             return false;
@@ -125,12 +89,16 @@ impl Waits {
 }
 
 /// How many have it now: own disk, replicas.
-pub fn measure(server: &Server, offset: Offset, condition: AckCondition) -> (bool, usize) {
-    let replicas = &server.replication.replicas;
+pub fn measure(
+    server: &dyn ReplicationHost,
+    offset: Offset,
+    condition: AckCondition,
+) -> (bool, usize) {
+    let replicas = &server.replication().replicas;
     match condition {
         AckCondition::Applied(_) => (false, replicas.have(offset)),
         AckCondition::OnDisk { .. } => {
-            let here = server.durable().is_some_and(|durable| durable >= offset);
+            let here = server.durability().durable().is_some_and(|durable| durable >= offset);
             (here, replicas.have_on_disk(offset))
         }
     }
@@ -161,16 +129,16 @@ mod tests {
     use larder_cluster::replication::ReplicaState;
 
     use super::*;
-    use crate::dispatch::tests::client;
+    use crate::client::connection::Client;
     use crate::durability::apply::tests::server;
     use crate::durability::journal::Mode;
     use crate::replication::replicas::Replica;
-    use crate::server::now;
+    use crate::system::clock::now;
 
     #[test]
     fn replicas_are_asked_again_where_a_history_begins_at_lower_offsets() {
         let server = server();
-        let replica = Replica::new(client(now()), ReplicaState::new(now()));
+        let replica = Replica::new(Client::unconnected(now()), ReplicaState::new(now()));
         server.replication.replicas.add(Arc::new(replica));
         for start in [1000, 0].map(Offset) {
             server.set_journal(Mode::Own, Some(start));

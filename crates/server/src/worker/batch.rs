@@ -17,10 +17,12 @@ use larder_store::DbIndex;
 use larder_store::keyspace::Located;
 use smallvec::SmallVec;
 
-use crate::client::{Client, SplitRequest};
-use crate::input::Input;
+use super::certificate;
+use crate::client::codec::SplitRequest;
+use crate::client::connection::Client;
+use crate::client::input::Input;
+use crate::dispatch::runner::ReadAhead;
 use crate::server::Server;
-use crate::users;
 
 /// Requests taken from one connection in one turn: the others wait no longer than these take.
 pub const REQUESTS_MAX: usize = 256;
@@ -241,34 +243,35 @@ impl Batch {
         let from = self.filled;
         let until = from + self.room();
         let Some(room) = self.arena.get_mut(from..until) else { return ReadOutcome::WouldBlock };
-        let outcome = client.stream.read(room);
+        let outcome = client.connection.stream.read(room);
         if let ReadOutcome::Bytes(count) = outcome {
-            client.totals.received += count as u64;
-            if client.shows_certificate {
-                users::log_in_by_certificate(server, client);
+            client.session.totals.received += count as u64;
+            if client.connection.shows_certificate {
+                certificate::log_in_by_certificate(server, client);
             }
             // A TLS greeting on a plain port gets no answer that could be mistaken for one. Only the first bytes can be
             // one: any later piece of a long value may look like it.
-            if client.totals.received == count as u64
+            if client.session.totals.received == count as u64
                 && self.arena.get(from..from + count).is_some_and(is_tls)
             {
                 return ReadOutcome::Closed;
             }
             let bytes = from..from + count;
-            if client.input.is_empty() && !client.batched {
+            if client.connection.input.is_empty() && !client.connection.batched {
                 self.filled += count;
                 self.parse(server, client, token, Source::Arena(bytes));
             } else {
                 // Room for a long argument is made as its bytes arrive, eight times as much at a time and never
                 // more than is still to come: it is seldom moved, and untouched pages cost nothing.
-                if client.input.room() < count {
+                if client.connection.input.room() < count {
                     // Behind what waits any number of requests may follow.
-                    let waits = client.behind || client.waiting.is_some();
-                    let len = client.input.len();
-                    let ahead = if waits { len / 2 } else { client.wanted.min(len * 7) };
-                    client.input.reserve(ahead.max(count));
+                    let waits = client.connection.behind || client.session.waiting.is_some();
+                    let len = client.connection.input.len();
+                    let ahead =
+                        if waits { len / 2 } else { client.connection.codec.wanted.min(len * 7) };
+                    client.connection.input.reserve(ahead.max(count));
                 }
-                client.input.add(self.arena.get(bytes).unwrap_or(&[]));
+                client.connection.input.add(self.arena.get(bytes).unwrap_or(&[]));
                 self.resume(server, client, token);
             }
         }
@@ -277,23 +280,27 @@ impl Batch {
 
     /// Parses what a connection has left.
     pub fn resume(&mut self, server: &Server, client: &mut Client, token: u64) {
-        if !client.batched && !client.input.is_empty() {
+        if !client.connection.batched && !client.connection.input.is_empty() {
             self.parse(server, client, token, Source::Own);
         }
     }
 
     fn parse(&mut self, server: &Server, client: &mut Client, token: u64, source: Source) {
-        if client.closing || client.waiting.is_some() || !client.takes_replies(&server.unread) {
+        if client.session.is_closing()
+            || client.session.waiting.is_some()
+            || !client.takes_replies(&server.unread)
+        {
             // Behind QUIT or an error nothing runs any more, whatever room there is.
-            client.behind |= client.waiting.is_none() && !client.closing;
+            client.connection.behind |=
+                client.session.waiting.is_none() && !client.session.is_closing();
             if let Source::Arena(range) = source {
-                client.input.add(self.arena.get(range).unwrap_or(&[]));
+                client.connection.input.add(self.arena.get(range).unwrap_or(&[]));
             }
             return;
         }
-        client.batched = true;
+        client.connection.batched = true;
         let own = match &source {
-            Source::Own => std::mem::take(&mut client.input),
+            Source::Own => std::mem::take(&mut client.connection.input),
             Source::Arena(_) => Input::default(),
         };
         let from = self.requests.len();
@@ -306,14 +313,14 @@ impl Batch {
             wanted: 0,
             source,
             own,
-            split: client.split.take(),
+            split: client.connection.codec.split.take(),
             long: None,
             inline: None,
         };
-        let mut parser = std::mem::take(&mut client.parser);
+        let mut parser = std::mem::take(&mut client.connection.codec.parser);
         self.parse_piece(server, client, &mut parser, &mut piece);
         piece.requests.end = self.requests.len();
-        client.parser = parser;
+        client.connection.codec.parser = parser;
         self.pieces.push(piece);
     }
 
@@ -326,15 +333,16 @@ impl Batch {
     ) {
         let limits = RequestLimits {
             max_bulk: server.settings.text_max,
-            auth_required: !client.authenticated,
+            auth_required: !client.session.login.authenticated,
             ..RequestLimits::default()
         };
         // The next request of an unauthenticated client is judged by what this one makes of it.
-        let (limit, bytes) = if client.authenticated { (REQUESTS_MAX, BYTES_MIN) } else { (1, 0) };
+        let (limit, bytes) =
+            if client.session.login.authenticated { (REQUESTS_MAX, BYTES_MIN) } else { (1, 0) };
         let until = self.requests.len() + limit;
         while self.requests.len() < until || piece.used < bytes {
             if !parser.is_mid_request() && piece.inline.is_none() {
-                self.take_ordinary(server, client.db, &limits, piece, (until, bytes));
+                self.take_ordinary(server, client.session.db, &limits, piece, (until, bytes));
                 if self.requests.len() >= until && piece.used >= bytes {
                     break;
                 }
@@ -420,11 +428,11 @@ impl Batch {
         let place = (first, args.len(), piece.used);
         if let Some(split) = &piece.split {
             let (words, long) = first_words(split, args, input);
-            self.requests.push(recognise(server, client.db, words, place));
+            self.requests.push(recognise(server, client.session.db, words, place));
             piece.split_long(long);
         } else if !args.is_empty() {
             let words = [0, 1].map(|at| args.get(at).map(|arg| arg.of(input)));
-            let parsed = recognise(server, client.db, words, place);
+            let parsed = recognise(server, client.session.db, words, place);
             self.requests.push(with_first_key(server, parsed, args, input));
         }
     }
@@ -433,7 +441,7 @@ impl Batch {
     fn push_inline(&mut self, server: &Server, client: &Client, text: &[u8], piece: &mut Piece) {
         let words = [0, 1].map(|at| self.scratch.get(at).map(|arg| arg.of(text)));
         let place = (self.ranges.len(), self.scratch.len(), piece.used);
-        self.requests.push(recognise(server, client.db, words, place));
+        self.requests.push(recognise(server, client.session.db, words, place));
         let inline = piece.inline.get_or_insert_default();
         let base = inline.len();
         inline.extend_from_slice(text);
@@ -456,16 +464,6 @@ impl Batch {
         let end = |request: usize| self.requests.get(request).map_or(0, |parsed| parsed.end);
         let begin = if request > piece.requests.start { end(request - 1) } else { 0 };
         Some(end(request).saturating_sub(begin)).filter(|len| *len > READ_MAX).unwrap_or(0)
-    }
-
-    /// The number of the piece that is of this connection, its requests, and whether nothing follows them.
-    pub fn piece_of(&self, token: u64) -> Option<(usize, Range<usize>, bool)> {
-        let number = self.pieces.iter().position(|piece| piece.token == token)?;
-        let piece = self.pieces.get(number)?;
-        let is_whole = piece.failure.is_none()
-            && piece.split.is_none()
-            && piece.source.bytes(&piece.own, &self.arena).len() == piece.used;
-        Some((number, piece.requests.clone(), is_whole))
     }
 
     /// Where these requests end in their connection's bytes.
@@ -563,18 +561,18 @@ impl Batch {
 
     /// Gives a connection back what was not used of its input, of which the first `used` bytes ran.
     pub fn give_back(&mut self, piece: usize, client: &mut Client, used: usize) {
-        client.batched = false;
+        client.connection.batched = false;
         let Some(piece) = self.pieces.get_mut(piece) else { return };
-        client.wanted = piece.wanted;
+        client.connection.codec.wanted = piece.wanted;
         if piece.split.is_some() && !piece.requests.is_empty() {
             return Self::give_long_back(piece, &self.requests, &self.ranges, client, used);
         }
-        client.split = piece.split.take();
+        client.connection.codec.split = piece.split.take();
         let mut own = std::mem::take(&mut piece.own);
         match &piece.source {
             Source::Own if used < own.len() => {
                 own.pass(used);
-                client.input = own;
+                client.connection.input = own;
             }
             // An idle connection holds no buffer.
             Source::Own => {
@@ -587,18 +585,18 @@ impl Batch {
             Source::Arena(range) => {
                 let rest = self.arena.get(range.start + used..range.end).unwrap_or(&[]);
                 if !rest.is_empty() {
-                    client.input = self.spare.pop().unwrap_or_default().into();
-                    client.input.add(rest);
+                    client.connection.input = self.spare.pop().unwrap_or_default().into();
+                    client.connection.input.add(rest);
                 }
             }
         }
-        if client.wanted >= LONG_MIN
-            && client.split.is_none()
-            && let Some((len, args)) = client.parser.detach()
+        if client.connection.codec.wanted >= LONG_MIN
+            && client.connection.codec.split.is_none()
+            && let Some((len, args)) = client.connection.codec.parser.detach()
         {
-            let mut bytes = std::mem::take(&mut client.input).into_bytes();
-            client.input = bytes.split_off(len).into();
-            client.split = Some(Box::new(SplitRequest { bytes, args }));
+            let mut bytes = std::mem::take(&mut client.connection.input).into_bytes();
+            client.connection.input = bytes.split_off(len).into();
+            client.connection.codec.split = Some(Box::new(SplitRequest { bytes, args }));
         }
     }
 
@@ -613,10 +611,10 @@ impl Batch {
         let (long, mut own) = (piece.long.take(), std::mem::take(&mut piece.own));
         if used > 0 {
             own.pass(used - long.map_or(0, |long| long.len()));
-            client.input = own;
+            client.connection.input = own;
             return;
         }
-        client.input = match long {
+        client.connection.input = match long {
             Some(long) => {
                 let mut whole = Arc::unwrap_or_clone(long);
                 whole.extend_from_slice(&own);
@@ -627,8 +625,8 @@ impl Batch {
         let parsed = requests.get(piece.requests.start);
         let args = parsed.and_then(|parsed| ranges.get(parsed.first..parsed.first + parsed.count));
         let at = piece.split.as_ref().map_or(0, |split| split.args);
-        client.parser.reattach(args.unwrap_or(&[]), at);
-        client.split = piece.split.take();
+        client.connection.codec.parser.reattach(args.unwrap_or(&[]), at);
+        client.connection.codec.split = piece.split.take();
     }
 
     /// Forgets everything: it has run.
@@ -691,4 +689,19 @@ fn recognise(
         _ => None,
     };
     Parsed { entry, at, db, first, count, end }
+}
+
+impl ReadAhead for Batch {
+    fn piece_of(&self, token: u64) -> Option<(usize, Range<usize>, bool)> {
+        let number = self.pieces.iter().position(|piece| piece.token == token)?;
+        let piece = self.pieces.get(number)?;
+        let is_whole = piece.failure.is_none()
+            && piece.split.is_none()
+            && piece.source.bytes(&piece.own, &self.arena).len() == piece.used;
+        Some((number, piece.requests.clone(), is_whole))
+    }
+
+    fn visit_args(&self, piece: usize, request: usize, visit: &mut dyn FnMut(Args<'_>)) {
+        self.with_args(piece, request, |_, args| visit(args));
+    }
 }

@@ -6,17 +6,20 @@ use std::time::Duration;
 
 use larder_base::limits::UNREAD_OWN_BYTES_MAX;
 use larder_commands::Args;
-use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 use larder_protocol::request::RequestParser;
 use parking_lot::MutexGuard;
 
 use super::batch::{Batch, Parsed};
-use super::{HEAVY_MAX, Worker, WorkerState, fast_get};
-use crate::client::Client;
-use crate::clock::Ticks;
-use crate::control::answer_beside_script;
-use crate::dispatch::{CommandRunner, Verdict};
+use super::{HEAVY_MAX, Worker, fast_get};
+use crate::client::codec;
+use crate::client::connection::{Client, Hold};
+use crate::client::session::Session;
+use crate::control::scripting::attendant::answer_beside_script;
+use crate::dispatch::outcome::{Outcome, Retry};
+use crate::dispatch::runner::CommandRunner;
+use crate::node::client_slots::WorkerState;
+use crate::system::clock::Ticks;
 
 impl Worker {
     /// Runs everything that was parsed.
@@ -52,8 +55,8 @@ impl Worker {
         let (mut used, failure, mut more) = (piece.used, piece.failure, piece.more);
         // It may have been closed by a command of another connection.
         let Some(mut client) = state.take(token) else { return };
-        if client.out.capacity() == 0 {
-            client.out = self.spare_out.pop().unwrap_or_default();
+        if client.session.out.capacity() == 0 {
+            client.session.out = self.spare_out.pop().unwrap_or_default();
         }
         // It is lent to each of its commands.
         let Some((back, done, held)) = self.run_requests(state, batch, number, client) else {
@@ -61,22 +64,24 @@ impl Worker {
         };
         client = back;
         // Bytes that are no request are answered when their turn comes, like one.
-        let early = failure.is_some() && (client.closing || client.waiting.is_some());
+        let early =
+            failure.is_some() && (client.session.is_closing() || client.session.waiting.is_some());
         if done < requests.end || early {
             // What follows is parsed again later.
             more = true;
             used = batch.end_of(requests.start..done);
-            client.parser = RequestParser::default();
+            client.connection.codec.parser = RequestParser::default();
         } else if let Some(error) = failure {
-            Reply::new(&mut client.out, client.version).error_bytes(&error.reply_text());
-            client.closing = true;
+            Reply::new(&mut client.session.out, client.session.version)
+                .error_bytes(&error.reply_text());
+            client.session.close();
         }
         batch.give_back(number, &mut client, used);
         self.look_again(&mut client, token, held, more, done > requests.start);
-        client.count_commands(done - requests.start);
+        client.session.count_commands(done - requests.start);
         self.greet(&mut client);
-        let full = self.limits.input_exceeded(&client, client.input.len());
-        let follows = client.departs.is_some();
+        let full = self.limits.input_exceeded(&client, client.connection.input.len());
+        let follows = client.connection.departs.is_some();
         state.put_back(token, client);
         if follows {
             self.hand_over(state, token);
@@ -84,7 +89,7 @@ impl Worker {
             state.stats.overfed += 1;
             self.close(state, token);
         } else {
-            self.dirty.push(token);
+            self.queues.dirty.push(token);
         }
     }
 
@@ -102,11 +107,11 @@ impl Worker {
         let mut held = false;
         // Unknown while another command may have changed it.
         let mut at_ease = None;
-        let mut done = requests.start + std::mem::take(&mut client.answered);
+        let mut done = requests.start + std::mem::take(&mut client.connection.answered);
         // However many replies may wait, no more of them are made in one go: others wait, too.
-        let in_one_go = client.unsent().saturating_add(UNREAD_OWN_BYTES_MAX);
+        let in_one_go = client.session.unsent().saturating_add(UNREAD_OWN_BYTES_MAX);
         // Another connection's command may have killed it since it was read.
-        while done < requests.end && !client.closing && self.heavy < HEAVY_MAX {
+        while done < requests.end && !client.session.is_closing() && self.heavy < HEAVY_MAX {
             self.keep_time();
             batch.look_ahead(&self.server, done);
             if batch.is_get(done)
@@ -115,29 +120,30 @@ impl Worker {
                 && self.try_fast_get(state, &mut client, batch, (number, done))
             {
                 done += 1;
-                if client.unsent() > in_one_go || !client.takes_replies(&self.server.unread) {
+                if client.session.unsent() > in_one_go || !client.takes_replies(&self.server.unread)
+                {
                     break;
                 }
                 continue;
             }
             at_ease = None;
-            client.offered = batch.long(number).cloned();
+            client.session.running.offered = batch.long(number).cloned();
             let rest: &Batch = batch;
             let ran = rest.with_args(number, done, |parsed, args| {
                 self.run_one(state, client, token, (parsed, rest), args)
             });
             let (back, ran) = ran.flatten()?;
             client = back;
-            client.offered = None;
+            client.session.running.offered = None;
             self.note_weight(batch.weight(number, done));
             if !ran {
                 held = true;
                 break;
             }
             done += 1;
-            if client.waiting.is_some()
-                || client.departs.is_some()
-                || client.unsent() > in_one_go
+            if client.session.waiting.is_some()
+                || client.connection.departs.is_some()
+                || client.session.unsent() > in_one_go
                 || !client.takes_replies(&self.server.unread)
             {
                 break;
@@ -148,28 +154,38 @@ impl Worker {
 
     /// Says when a connection is looked at again that has not run all that it sent; whether it ran anything.
     fn look_again(&mut self, client: &mut Client, token: u64, held: bool, more: bool, ran: bool) {
-        if std::mem::replace(&mut client.held, held) && !held {
-            client.active = self.now;
+        let waits = held && std::mem::take(&mut self.queues.barred.is_last);
+        let hold = match (held, waits) {
+            (false, _) => Hold::None,
+            (true, false) => Hold::Paused,
+            (true, true) => Hold::Barred,
+        };
+        let before = std::mem::replace(&mut client.connection.hold, hold);
+        if before != Hold::None && !held {
+            client.session.active = self.now;
         }
-        let waits = held && std::mem::take(&mut self.barred.is_last);
-        if std::mem::replace(&mut client.is_barred, waits) && !waits {
+        if before == Hold::Barred && !waits {
             // What has arrived meanwhile was left in its socket.
-            self.unfinished.push((token, true));
+            self.queues.unfinished.push((token, true));
         }
-        if let Some(waiter) = &client.waiting {
+        if let Some(waiter) = &client.session.waiting {
             self.timers.start(waiter, token);
         } else if held {
-            client.pending = true;
+            client.connection.pending = true;
             if waits && self.long_scripts.is_empty() {
                 self.server.scripts.is_awaited.store(true, Ordering::Relaxed);
             }
-            let held = if waits { &mut self.barred.tokens } else { &mut self.paused };
+            let held = if waits { &mut self.queues.barred.tokens } else { &mut self.queues.paused };
             held.push(token);
-        } else if more && !client.input.is_empty() && !client.closing && client.departs.is_none() {
-            client.behind = !client.takes_replies(&self.server.unread);
-            if !client.behind {
-                client.pending = true;
-                let queue = if ran { &mut self.again } else { &mut self.first };
+        } else if more
+            && !client.connection.input.is_empty()
+            && !client.session.is_closing()
+            && client.connection.departs.is_none()
+        {
+            client.connection.behind = !client.takes_replies(&self.server.unread);
+            if !client.connection.behind {
+                client.connection.pending = true;
+                let queue = if ran { &mut self.queues.again } else { &mut self.queues.first };
                 queue.push(token);
             }
         }
@@ -180,7 +196,7 @@ impl Worker {
     fn note_weight(&mut self, weight: usize) {
         self.heavy += weight;
         let own = self.server.workers.get(self.number);
-        if own.is_some_and(crate::worker_messages::WorkerHandle::has_much_to_tell) {
+        if own.is_some_and(crate::node::worker_messages::WorkerHandle::has_much_to_tell) {
             self.heavy = HEAVY_MAX;
         }
     }
@@ -195,13 +211,8 @@ impl Worker {
         (parsed, batch): (&Parsed, &Batch),
         args: Args<'_>,
     ) -> Option<(Box<Client>, bool)> {
-        if self.server.restrictions.has(Restriction::Paused)
-            && self.server.holds(&client, parsed.entry, args, self.now)
-        {
-            return Some((client, false));
-        }
         let (before, begun) = (self.server.journal.end(), self.clock);
-        let verdict = if parsed.entry.is_some_and(|entry| entry.runs_scripts) {
+        let outcome = if parsed.entry.is_some_and(|entry| entry.runs_scripts) {
             self.run_script(state, (&mut client, token), (parsed, batch), args)
         } else {
             let WorkerState { stats, commands, .. } = &mut **state;
@@ -215,46 +226,65 @@ impl Worker {
                 ready: &mut self.ready,
                 clock: &mut self.clock,
                 neighbours: None,
-                batch,
+                read_ahead: None,
+                connection: Some(&mut client.connection),
+                controls: self.controls,
             };
-            let verdict = runner.run(&mut client, token, parsed.entry, args, parsed.at);
+            let outcome = runner.run(&mut client.session, token, parsed.entry, args, parsed.at);
             // It may have waited for its keys: the next one comes no earlier.
             self.now = self.now.max(runner.now);
-            verdict
+            outcome
         };
-        match verdict {
-            Verdict::Done => {}
-            // At the first try any command of another worker may have had the slot.
-            Verdict::Barred
-                if client.is_barred
-                    && answer_beside_script(
-                        &self.server,
-                        self.number,
-                        &mut client,
-                        token,
-                        args,
-                    ) => {}
-            Verdict::NeedsExclusive
-                if answer_beside_script(&self.server, self.number, &mut client, token, args) => {}
-            Verdict::NeedsExclusive | Verdict::NeedsReports => {
-                let ran;
-                (client, ran) = match verdict == Verdict::NeedsExclusive {
-                    true => self.run_exclusive(state, client, token, (args, batch))?,
-                    false => self.run_with_reports(state, client, token, (args, batch))?,
-                };
-                if !ran {
-                    return Some((client, false));
-                }
-            }
-            Verdict::Barred => {
-                self.barred.is_last = true;
-                self.clock = Ticks::now();
-                self.barred.took += Duration::from_nanos(self.clock.nanos_since(begun));
+        if let Some(retry) = answer(&mut client.session, outcome) {
+            let ran;
+            (client, ran) = self.retry(state, (client, token), (args, batch), retry, begun)?;
+            if !ran {
                 return Some((client, false));
             }
         }
         super::gating::note(&self.server, &mut client, parsed, args, before);
         Some((client, true))
+    }
+
+    /// Handles a request that has not begun. The connection comes back; false if the request must wait for a later turn.
+    #[cold]
+    fn retry(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        (mut client, token): (Box<Client>, u64),
+        (args, batch): (Args<'_>, &Batch),
+        retry: Retry,
+        begun: Ticks,
+    ) -> Option<(Box<Client>, bool)> {
+        let may_be_busy = match retry {
+            Retry::Paused | Retry::Reports => false,
+            // At the first try any command of another worker may have had the slot.
+            Retry::Barred => client.connection.is_barred(),
+            Retry::Exclusive => true,
+        };
+        if may_be_busy
+            && answer_beside_script(
+                &self.server,
+                self.controls,
+                self.number,
+                &mut client,
+                token,
+                args,
+            )
+        {
+            return Some((client, true));
+        }
+        match retry {
+            Retry::Exclusive => self.run_exclusive(state, client, token, (args, batch)),
+            Retry::Reports => self.run_with_reports(state, client, token, args),
+            Retry::Paused => Some((client, false)),
+            Retry::Barred => {
+                self.queues.barred.is_last = true;
+                self.clock = Ticks::now();
+                self.queues.barred.took += Duration::from_nanos(self.clock.nanos_since(begun));
+                Some((client, false))
+            }
+        }
     }
 
     /// Lets everybody leave their batch, runs one command, and goes on. Until its turn comes others run theirs, and see this
@@ -272,7 +302,9 @@ impl Worker {
         state.put_back(token, client);
         let begun = MutexGuard::unlocked(state, || {
             server.exclusively_if_soon(|others| {
-                let Some(own) = others.get_mut(self.number) else { return };
+                let Some(own) = others.get_mut(self.number) else {
+                    unreachable!("the exclusive section has every worker's state")
+                };
                 let Some(mut client) = own.take(token) else { return };
                 let mut stats = std::mem::take(&mut own.stats);
                 let mut commands = std::mem::take(&mut own.commands);
@@ -290,22 +322,44 @@ impl Worker {
                     ready: &mut self.ready,
                     clock: &mut self.clock,
                     neighbours: None,
-                    batch,
+                    read_ahead: Some(batch),
+                    connection: Some(&mut client.connection),
+                    controls: self.controls,
                 };
                 // The client that was told of its end must not see it do anything more.
-                if !client.closing {
-                    ran = runner.run_exclusive(&mut client, token, args, others);
+                if !client.session.is_closing() {
+                    let outcome = runner.run_exclusive(&mut client.session, token, args, others);
+                    let retry = answer(&mut client.session, outcome);
+                    debug_assert!(
+                        matches!(retry, None | Some(Retry::Paused)),
+                        "no other thread holds a slot in the exclusive section"
+                    );
+                    ran = retry.is_none();
                 }
-                let Some(own) = others.get_mut(self.number) else { return };
+                let Some(own) = others.get_mut(self.number) else {
+                    unreachable!("the exclusive section has every worker's state")
+                };
                 own.stats.add(&stats);
                 own.commands = commands;
                 own.put_back(token, client);
             })
         });
         if begun.is_none() {
-            self.barred.is_last = true;
+            self.queues.barred.is_last = true;
             ran = false;
         }
         state.take(token).map(|client| (client, ran))
     }
+}
+
+/// Writes the answer to a request that dispatch did not run. Returns when to try again, if the request has not begun.
+#[inline]
+pub(super) fn answer(session: &mut Session, outcome: Outcome) -> Option<Retry> {
+    match outcome {
+        Outcome::Done | Outcome::Waits => {}
+        Outcome::Refused(error) => codec::write_error(session, &error),
+        Outcome::Elsewhere(redirect) => codec::write_redirect(session, &redirect),
+        Outcome::Retry(retry) => return Some(retry),
+    }
+    None
 }

@@ -7,27 +7,30 @@ use larder_protocol::reply::{Reply, Version};
 use larder_store::Text;
 use parking_lot::MutexGuard;
 
+use super::Worker;
 use super::batch::Batch;
-use super::{Worker, WorkerState};
-use crate::client::{Client, ReplyMode};
-use crate::clock::Ticks;
-use crate::recorder::{CommandRecorder, CompletedCommand};
+use crate::client::connection::Client;
+use crate::client::session::ReplyMode;
+use crate::dispatch::recorder::{CommandRecorder, CompletedCommand};
+use crate::node::client_slots::WorkerState;
 use crate::server::Server;
+use crate::system::clock::Ticks;
 
 /// Whether a GET of this client is no more than that. It holds for all GETs up to its next other command: what other clients
 /// change meanwhile (MONITOR, CLIENT PAUSE) counts as if it came after them.
 pub(super) fn fast_path_allowed(server: &Server, client: &Client) -> bool {
-    let listens = client.version == Version::Resp2 && client.subscription_count() > 0;
-    let own = client.authenticated
-        && !client.is_limited
-        && client.multi.is_none()
-        && client.tracker.is_none()
-        && client.reply_mode == ReplyMode::On
-        && !client.no_touch
-        && !(client.redirects && server.keyspace.is_passive())
+    let listens =
+        client.session.version == Version::Resp2 && client.session.subscription_count() > 0;
+    let own = client.session.login.authenticated
+        && !client.session.login.is_limited
+        && client.session.multi.is_none()
+        && client.session.tracker.is_none()
+        && client.session.modes.reply_mode == ReplyMode::On
+        && !client.session.modes.no_touch
+        && !(client.session.modes.redirects && server.keyspace.is_passive())
         && !listens;
     own && !server.restrictions.has_any([Paused, Loading, Stale, Monitored])
-        && server.reply_max(client) == usize::MAX
+        && server.reply_max(&client.session) == usize::MAX
         && !server.is_out_of_memory()
 }
 
@@ -47,23 +50,28 @@ impl Worker {
             if !server.cluster.is_open(at.slot) || !server.cluster.is_before_deadline(self.now) {
                 return None;
             }
-            let start = client.out.len();
-            let mut reply = Reply::new(&mut client.out, client.version);
+            let start = client.session.out.len();
+            let mut reply = Reply::new(&mut client.session.out, client.session.version);
             let see = |text: Text<'_>| string::answer(&mut reply, text);
-            let place = (client.db, at);
+            let place = (client.session.db, at);
             server.keyspace.try_fast_get(&server.settings, place, args.at(1), self.now, see)?;
-            if server.gate.is_closing() {
-                server.gate.depend(&mut client.depends, server.journal.end_of_slot(at.slot));
+            if server.durability.gate.is_closing() {
+                server.durability.gate.depend(
+                    &mut client.session.delivery.depends,
+                    server.journal.end_of_slot(at.slot),
+                );
             }
-            client.last_command = (entry.command.name, "");
+            client.session.last_command = (entry.command.name, "");
             let ended = Ticks::now();
             let nanos = ended.nanos_since(self.clock);
             self.clock = ended;
             let WorkerState { stats, commands, .. } = &mut **state;
             stats.hits += 1;
-            let reply = client.out.get(start..).unwrap_or(&[]);
-            CommandRecorder { server, stats, commands, now: self.now }
-                .enter(client, &CompletedCommand { entry, args, nanos, failed: false, reply });
+            let reply = client.session.out.get(start..).unwrap_or(&[]);
+            CommandRecorder { server, stats, commands, now: self.now }.enter(
+                &client.session,
+                &CompletedCommand { entry, args, nanos, failed: false, reply },
+            );
             Some(())
         });
         answer.flatten().is_some()

@@ -8,10 +8,12 @@ use larder_engine::request::Request;
 use larder_net::{Interest, Token};
 use parking_lot::MutexGuard;
 
+use super::Worker;
 use super::batch::Parsed;
-use super::{Worker, WorkerState, client_slots};
-use crate::client::Client;
-use crate::durability::gate::{Depends, Passage};
+use crate::client::connection::Client;
+use crate::client::depends::Depends;
+use crate::durability::gate::Passage;
+use crate::node::client_slots::{self, WorkerState};
 use crate::server::Server;
 
 /// The waiting ones of a worker.
@@ -32,7 +34,7 @@ pub(super) fn note(
     args: Args<'_>,
     before: Offset,
 ) {
-    if !server.gate.is_closing() {
+    if !server.durability.gate.is_closing() {
         return;
     }
     let Some(entry) = parsed.entry else { return };
@@ -56,10 +58,10 @@ pub(super) fn note(
         ))),
         false => end,
     };
-    server.gate.depend(&mut client.depends, seen);
+    server.durability.gate.depend(&mut client.session.delivery.depends, seen);
     // Where nothing was recorded, nothing was changed: a refusal above all is not held back.
     if writes && end != before {
-        client.depends.wrote = end;
+        client.session.delivery.depends.wrote = end;
     }
 }
 
@@ -72,31 +74,31 @@ impl Worker {
         token: u64,
     ) -> bool {
         let server = &self.server;
-        if !server.gate.is_closing() {
+        if !server.durability.gate.is_closing() {
             return false;
         }
         let WorkerState { clients, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return true };
-        if client.awaiting_commit {
+        if client.connection.awaiting_commit {
             return true;
         }
-        if client.out.is_empty() {
+        if client.session.out.is_empty() {
             return false;
         }
-        let mut passage = server.gate.passage(client.depends, self.now);
+        let mut passage = server.durability.gate.passage(client.session.delivery.depends, self.now);
         if passage == Passage::Wait {
-            server.gate.park();
+            server.durability.gate.park();
             // Once more: a thread that moves a watermark from now on sees that a connection waits.
-            passage = server.gate.passage(client.depends, self.now);
+            passage = server.durability.gate.passage(client.session.delivery.depends, self.now);
             if passage != Passage::Wait {
-                server.gate.unpark();
+                server.durability.gate.unpark();
             }
         }
         match passage {
-            Passage::Open => client.depends = Depends::default(),
+            Passage::Open => client.session.delivery.depends = Depends::default(),
             Passage::Wait => {
-                client.awaiting_commit = true;
-                self.awaiting_commit.tokens.push(token);
+                client.connection.awaiting_commit = true;
+                self.queues.awaiting_commit.tokens.push(token);
             }
             Passage::Failed => self.close(state, token),
         }
@@ -105,19 +107,19 @@ impl Worker {
 
     /// Lets those pass for whom the gate has opened.
     pub(super) fn pass_gate(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        if self.awaiting_commit.tokens.is_empty()
-            || self.awaiting_commit.turns == self.server.gate.turns()
+        if self.queues.awaiting_commit.tokens.is_empty()
+            || self.queues.awaiting_commit.turns == self.server.durability.gate.turns()
         {
             return;
         }
-        self.awaiting_commit.turns = self.server.gate.turns();
-        let mut tokens = std::mem::take(&mut self.awaiting_commit.tokens);
+        self.queues.awaiting_commit.turns = self.server.durability.gate.turns();
+        let mut tokens = std::mem::take(&mut self.queues.awaiting_commit.tokens);
         tokens.retain(|token| {
             let WorkerState { clients, .. } = &mut **state;
-            let client =
-                client_slots::find(clients, *token).filter(|client| client.awaiting_commit);
+            let client = client_slots::find(clients, *token)
+                .filter(|client| client.connection.awaiting_commit);
             let Some(client) = client else { return false };
-            match self.server.gate.passage(client.depends, self.now) {
+            match self.server.durability.gate.passage(client.session.delivery.depends, self.now) {
                 Passage::Open => {}
                 Passage::Wait => return true,
                 Passage::Failed => {
@@ -125,25 +127,32 @@ impl Worker {
                     return false;
                 }
             }
-            client.awaiting_commit = false;
-            self.server.gate.unpark();
-            self.dirty.push(*token);
-            if !client.input.is_empty() && !client.pending && !client.batched {
-                client.pending = true;
-                self.again.push(*token);
+            client.connection.awaiting_commit = false;
+            self.server.durability.gate.unpark();
+            self.queues.dirty.push(*token);
+            if !client.connection.input.is_empty()
+                && !client.connection.pending
+                && !client.connection.batched
+            {
+                client.connection.pending = true;
+                self.queues.again.push(*token);
             }
             false
         });
-        self.awaiting_commit.tokens = tokens;
+        self.queues.awaiting_commit.tokens = tokens;
     }
 
     /// A connection that waits has sent more: its socket would be ready all the time.
     pub(super) fn look_away(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         let WorkerState { clients, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
-        if client.interest != Interest::Hangup {
-            client.interest = Interest::Hangup;
-            if self.reactor.modify(&client.stream, Token(token), Interest::Hangup).is_err() {
+        if client.connection.interest != Interest::Hangup {
+            client.connection.interest = Interest::Hangup;
+            if self
+                .reactor
+                .modify(&client.connection.stream, Token(token), Interest::Hangup)
+                .is_err()
+            {
                 self.close(state, token);
             }
         }
@@ -164,8 +173,8 @@ mod tests {
     use crate::config::Config;
     use crate::durability::apply::tests::server;
     use crate::durability::gate::{Promise, Watermark};
-    use crate::listening::BoundListeners;
-    use crate::worker_messages::WorkerHandle;
+    use crate::node::listening::BoundListeners;
+    use crate::node::worker_messages::WorkerHandle;
 
     /// Runs a test beside a worker whose replies wait for a watermark that only the test moves.
     fn beside_worker(test: impl FnOnce(&Server, &dyn Fn(&str) -> UnixStream)) {
@@ -174,10 +183,10 @@ mod tests {
         let mut config = Config::default();
         (config.port, config.unixsocket) = (0, Some(folder.path("socket").display().to_string()));
         server.listeners = BoundListeners::open(&config, None).unwrap();
-        server.set_workers(vec![WorkerHandle::new(Mailbox::new(reactor.waker()))]);
+        server.node.set_workers(vec![WorkerHandle::new(Mailbox::new(reactor.waker()))]);
         server.set_journal(Mode::Own, Some(Offset(0)));
         server.journal.keep_slot_ends();
-        server.gate.promise(Watermark::Replicas, Promise::All);
+        server.durability.gate.promise(Watermark::Replicas, Promise::All);
         let server = Arc::new(server);
         let own = Arc::clone(&server);
         let worker = std::thread::spawn(move || Worker::new(own, 0, reactor, 1).run());
@@ -198,8 +207,8 @@ mod tests {
     }
 
     fn catch_up(server: &Server, waiting: u32) {
-        until("they wait", || server.gate.waiting() == waiting);
-        server.gate.reach(Watermark::Replicas, server.journal.end());
+        until("they wait", || server.durability.gate.waiting() == waiting);
+        server.durability.gate.reach(Watermark::Replicas, server.journal.end());
         server.wake_all();
     }
 
@@ -210,7 +219,7 @@ mod tests {
             catch_up(server, 1);
             assert_eq!(reply(first), "+OK ");
             let write = send("SET new 2");
-            until("the write waits", || server.gate.waiting() == 1);
+            until("the write waits", || server.durability.gate.waiting() == 1);
             assert_eq!(reply(send("GET old")), "$1 1 ");
             assert_eq!(reply(send("EXISTS old absent")), ":1 ");
             let reads = ["GET new", "EXISTS old new", "DBSIZE"].map(send);
@@ -224,10 +233,10 @@ mod tests {
     fn a_failed_wait_closes_the_connection_without_a_reply() {
         beside_worker(|server, send| {
             let write = send("SET key 1");
-            until("the write waits", || server.gate.waiting() == 1);
-            server.gate.fail_waits();
+            until("the write waits", || server.durability.gate.waiting() == 1);
+            server.durability.gate.fail_waits();
             assert_eq!(reply(write), "");
-            until("it is not counted any more", || server.gate.waiting() == 0);
+            until("it is not counted any more", || server.durability.gate.waiting() == 0);
             assert_eq!(reply(send("PING")), "+PONG ");
         });
     }

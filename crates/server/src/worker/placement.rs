@@ -5,18 +5,20 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use larder_net::{Interest, Token};
 use parking_lot::MutexGuard;
 
-use super::{Worker, WorkerState};
-use crate::client::Client;
-use crate::clock::Ticks;
+use super::Worker;
+use crate::client::connection::Client;
+use crate::client::session::Role;
+use crate::node::client_slots::WorkerState;
+use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Space};
 use crate::server::Server;
-use crate::worker_messages::WorkerMessage;
+use crate::system::clock::Ticks;
 
 /// A worker is saturated when it worked for so many thousandths of the time,
 const SATURATED: usize = 900;
@@ -28,32 +30,6 @@ const CALM: usize = 600;
 const CALM_BEATS: u32 = 10;
 /// Connections that are moved in one exclusive section, which holds everybody up.
 const MOVES_MAX: usize = 128;
-
-/// How many workers serve connections: the first ones.
-pub struct Spread(AtomicUsize);
-
-impl Default for Spread {
-    fn default() -> Spread {
-        Spread(AtomicUsize::new(1))
-    }
-}
-
-impl Spread {
-    /// How many they are.
-    pub fn width(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    /// From now on they are so many.
-    pub fn set(&self, width: usize) {
-        self.0.store(width.max(1), Ordering::Relaxed);
-    }
-
-    fn widen(&self, from: usize, to: usize) {
-        // Another worker may have done it in the same moment.
-        let _ = self.0.compare_exchange(from, to, Ordering::Relaxed, Ordering::Relaxed);
-    }
-}
 
 /// What a thread has done so far, in nanoseconds.
 #[derive(Clone, Copy, Debug, Default)]
@@ -203,8 +179,8 @@ impl Worker {
         let leaves = self.number >= width;
         let mut clients = Vec::new();
         for (token, client) in state.with_tokens() {
-            if (leaves || client.totals.recent > 0) && may_move(client) {
-                clients.push((Reverse(client.totals.recent), token));
+            if (leaves || client.session.totals.recent > 0) && may_move(client) {
+                clients.push((Reverse(client.session.totals.recent), token));
             }
         }
         clients.sort_unstable();
@@ -266,11 +242,11 @@ impl Worker {
             return;
         }
         let Some(mut client) = state.remove(token) else { return };
-        self.reactor.deregister(&client.stream);
-        client.pending = false;
+        self.reactor.deregister(&client.connection.stream);
+        client.connection.pending = false;
         if is_told(server, &client) {
             for message in own.messages_for(token) {
-                client.push_message(&message);
+                client.session.push_message(&message);
             }
         }
         let Some(state) = states.get_mut(to) else { return };
@@ -294,18 +270,22 @@ impl Worker {
     pub(super) fn take_over(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         self.make_counts(state);
         let Some(client) = state.client(token) else { return };
-        if self.reactor.register(&client.stream, Token(token), client.interest).is_err() {
+        if self
+            .reactor
+            .register(&client.connection.stream, Token(token), client.connection.interest)
+            .is_err()
+        {
             return self.close(state, token);
         }
-        if client.stream.holds_input() {
+        if client.connection.stream.holds_input() {
             // The socket does not tell of it.
-            self.unfinished.push((token, false));
+            self.queues.unfinished.push((token, false));
         }
-        if !client.input.is_empty() {
-            client.pending = true;
-            self.again.push(token);
+        if !client.connection.input.is_empty() {
+            client.connection.pending = true;
+            self.queues.again.push(token);
         }
-        self.dirty.push(token);
+        self.queues.dirty.push(token);
     }
 }
 
@@ -318,13 +298,13 @@ fn shares(server: &Server) -> impl Iterator<Item = usize> {
 fn note_activity(state: &mut WorkerState) -> usize {
     let mut active = 0;
     for client in state.clients.iter_mut().filter_map(|client_slot| client_slot.client.as_mut()) {
-        let recent = client.totals.commands - client.totals.counted;
+        let recent = client.session.totals.commands - client.session.totals.counted;
         // What did not change is not written: most connections are idle.
-        if recent != client.totals.recent {
-            client.totals.recent = recent;
+        if recent != client.session.totals.recent {
+            client.session.totals.recent = recent;
         }
         if recent > 0 {
-            client.totals.counted = client.totals.commands;
+            client.session.totals.counted = client.session.totals.commands;
             active += 1;
         }
     }
@@ -334,33 +314,42 @@ fn note_activity(state: &mut WorkerState) -> usize {
 /// Whether a connection is between two requests, and nobody waits for anything of it: one that waits for a key or has replies
 /// to read stays until that is over.
 fn may_move(client: &Client) -> bool {
-    let waits = client.waiting.is_some() || client.held || client.awaiting_commit || client.behind;
-    let ends = client.gone || client.closing || client.peer_gone || client.ended;
-    let follows = client.departs.is_some() || client.replica || client.primary;
-    let idle = client.interest == Interest::Arrivals && client.out.is_empty();
-    idle && !(waits || ends || follows || client.batched)
+    let waits = client.session.waiting.is_some()
+        || client.connection.is_held()
+        || client.connection.awaiting_commit
+        || client.connection.behind;
+    let ends = client.session.is_gone()
+        || client.session.is_closing()
+        || client.connection.is_peer_gone()
+        || client.connection.has_ended();
+    let follows =
+        client.connection.departs.is_some() || client.session.replication.role != Role::Client;
+    let idle = client.connection.interest == Interest::Arrivals && client.session.out.is_empty();
+    idle && !(waits || ends || follows || client.connection.batched)
 }
 
 /// Whether others may have something to tell a connection.
 fn is_told(server: &Server, client: &Client) -> bool {
-    client.subscription_count() > 0 || client.monitor || !server.tracking.is_idle()
+    client.session.subscription_count() > 0
+        || client.session.modes.monitor
+        || !server.tracking.is_idle()
 }
 
 /// Tells everybody who sends messages to a connection where it is now.
 fn readdress(server: &Server, client: &Client, old: Address, new: Address) {
-    if client.subscription_count() > 0 {
+    if client.session.subscription_count() > 0 {
         let mut pubsub = server.pubsub.write();
         let spaces = [Space::Channel, Space::Pattern, Space::Shard];
-        for (space, names) in spaces.into_iter().zip(&client.subscriptions) {
+        for (space, names) in spaces.into_iter().zip(&client.session.subscriptions) {
             names.iter().for_each(|name| pubsub.readdress(space, name, old, new));
         }
     }
-    if client.monitor {
+    if client.session.modes.monitor {
         server.monitors.remove(old);
         server.monitors.add(new);
     }
     if !server.tracking.is_idle() {
-        server.tracking.readdress(client.tracker.as_deref(), client.id, new);
+        server.tracking.readdress(client.session.tracker.as_deref(), client.session.id, new);
     }
 }
 

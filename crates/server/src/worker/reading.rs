@@ -7,8 +7,9 @@ use larder_base::time::Millis;
 use larder_net::{Event, Interest, ReadOutcome, Token};
 use parking_lot::MutexGuard;
 
-use super::{HEAVY_MAX, LISTENERS, Worker, WorkerState, client_slots};
-use crate::client::Client;
+use super::{HEAVY_MAX, LISTENERS, Worker};
+use crate::client::connection::{Client, PeerState};
+use crate::node::client_slots::{self, WorkerState};
 
 impl Worker {
     pub(super) fn on_event(&mut self, state: &mut MutexGuard<'_, WorkerState>, event: Event) {
@@ -26,12 +27,12 @@ impl Worker {
         }
         let WorkerState { clients, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
-        if !client.awaiting_commit {
-            self.dirty.push(token);
+        if !client.connection.awaiting_commit {
+            self.queues.dirty.push(token);
         } else if event.closed {
             // What it waits for cannot reach it any more.
             self.lose_peer(client, token);
-            self.dirty.push(token);
+            self.queues.dirty.push(token);
         } else {
             // There is room for the rest of its output, which waits.
             self.look_away(state, token);
@@ -40,13 +41,14 @@ impl Worker {
 
     /// Reads on where the last turn left something in a socket.
     pub(super) fn read_on(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        for (token, ended) in std::mem::take(&mut self.unfinished) {
+        for (token, ended) in std::mem::take(&mut self.queues.unfinished) {
             // Every other interest was registered since, which reports what is in the socket. What was decrypted already is
             // not there; it is left alone while the connection may not be read.
             let is_left = |client: &mut Client| {
-                client.peer_gone
-                    || client.interest == Interest::Arrivals
-                    || client.interest == Interest::Both && client.stream.holds_input()
+                client.connection.is_peer_gone()
+                    || client.connection.interest == Interest::Arrivals
+                    || client.connection.interest == Interest::Both
+                        && client.connection.stream.holds_input()
             };
             if state.client(token).is_some_and(is_left) {
                 self.read(state, token, ended);
@@ -62,23 +64,23 @@ impl Worker {
         }
         let WorkerState { clients, stats, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
-        if client.awaiting_commit {
+        if client.connection.awaiting_commit {
             return self.look_away(state, token);
         }
-        if client.batched || client.pending || client.is_barred {
+        if client.connection.batched || client.connection.pending || client.connection.is_barred() {
             return self.read_later(state, token, ended);
         }
         let takes_replies = client.takes_replies(&self.server.unread);
         if !takes_replies {
             // What it sends only waits: it is weighed, and watched for what it may do then.
-            self.dirty.push(token);
+            self.queues.dirty.push(token);
             if !self.limits.may_ask_on(&self.server, client) {
-                return self.unfinished.push((token, ended));
+                return self.queues.unfinished.push((token, ended));
             }
         }
-        let (len, capacity) = (client.input.len(), client.input.room());
+        let (len, capacity) = (client.connection.input.len(), client.connection.input.room());
         if self.heavy >= HEAVY_MAX && len >= HEAVY_MAX {
-            return self.unfinished.push((token, ended));
+            return self.queues.unfinished.push((token, ended));
         }
         let room = self.batch.room();
         match self.batch.read(&self.server, client, token) {
@@ -87,32 +89,34 @@ impl Worker {
                     // All of it had to move to a larger place.
                     self.heavy += len;
                 }
-                client.active = self.now;
+                client.session.active = self.now;
                 stats.bytes_in += count as u64;
                 stats.reads += 1;
                 if self.limits.input_exceeded(client, len + count) {
                     stats.overfed += 1;
                     self.close(state, token);
-                } else if count == room || ended || client.stream.holds_input() {
-                    self.unfinished.push((token, ended));
+                } else if count == room || ended || client.connection.stream.holds_input() {
+                    self.queues.unfinished.push((token, ended));
                 }
             }
             ReadOutcome::WouldBlock => {}
-            ReadOutcome::Failed(error) if client.stream.is_handshaking() => {
+            ReadOutcome::Failed(error) if client.connection.stream.is_handshaking() => {
                 report_handshake(client, &error, self.now);
-                if !client.stream.refuse() {
+                if !client.connection.stream.refuse() {
                     self.close(state, token);
                 }
             }
             // What it has sent runs as it reads, or now if others have left it room since. Then its end is found again.
             outcome @ (ReadOutcome::Closed | ReadOutcome::Failed(_))
-                if !takes_replies || client.behind =>
+                if !takes_replies || client.connection.behind =>
             {
-                client.ended = true;
-                self.dirty.push(token);
+                if client.connection.peer == PeerState::Present {
+                    client.connection.peer = PeerState::Ended;
+                }
+                self.queues.dirty.push(token);
                 match outcome {
                     ReadOutcome::Failed(_) => self.lose_peer(client, token),
-                    _ => self.unfinished.push((token, true)),
+                    _ => self.queues.unfinished.push((token, true)),
                 }
             }
             ReadOutcome::Closed | ReadOutcome::Failed(_) => self.close(state, token),
@@ -121,27 +125,33 @@ impl Worker {
 
     /// A client that has sent more than has run yet is not read. One that waits for a script is looked at when that is over.
     fn read_later(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64, ended: bool) {
-        let Some(client) = state.client(token).filter(|client| !client.is_barred) else { return };
-        if client.interest == Interest::End && ended {
+        let Some(client) = state.client(token).filter(|client| !client.connection.is_barred())
+        else {
+            return;
+        };
+        if client.connection.interest == Interest::End && ended {
             // The client left during a pause: its held-back commands are dropped.
             return self.close(state, token);
         }
-        self.unfinished.push((token, ended));
+        self.queues.unfinished.push((token, ended));
     }
 
     /// The peer is gone, but the commands that arrived whole before that are run all the same; their replies are dropped. The
     /// connection is closed when its socket is empty.
     pub(super) fn lose_peer(&mut self, client: &mut Client, token: u64) {
-        client.peer_gone = true;
+        client.connection.peer = PeerState::Gone;
         client.drop_output();
-        if std::mem::take(&mut client.awaiting_commit) {
-            self.server.gate.unpark();
+        if std::mem::take(&mut client.connection.awaiting_commit) {
+            self.server.durability.gate.unpark();
         }
-        if !client.input.is_empty() && !client.pending && !client.batched {
-            client.pending = true;
-            self.again.push(token);
+        if !client.connection.input.is_empty()
+            && !client.connection.pending
+            && !client.connection.batched
+        {
+            client.connection.pending = true;
+            self.queues.again.push(token);
         }
-        self.unfinished.push((token, true));
+        self.queues.unfinished.push((token, true));
     }
 }
 
@@ -151,9 +161,9 @@ fn report_handshake(client: &Client, error: &std::io::Error, now: Millis) {
     static LOGGED: AtomicI64 = AtomicI64::new(0);
     if now.since(Millis(LOGGED.load(Ordering::Relaxed))) >= LOG_EVERY_MS {
         LOGGED.store(now.0, Ordering::Relaxed);
-        crate::log::warning(&format!(
+        crate::system::log::warning(&format!(
             "A client at {} was refused by the TLS port: {error}. Further ones are not logged for a minute.",
-            client.stream.peer()
+            client.connection.stream.peer()
         ));
     }
 }

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use larder_commands::Args;
 use parking_lot::MutexGuard;
 
-use super::batch::Batch;
-use super::{Worker, WorkerState};
-use crate::client::Client;
-use crate::clock::Ticks;
-use crate::dispatch::CommandRunner;
+use super::Worker;
+use super::execution::answer;
+use crate::client::connection::Client;
+use crate::dispatch::runner::CommandRunner;
+use crate::node::client_slots::WorkerState;
 use crate::observe::collect::Scope;
+use crate::system::clock::Ticks;
 
 /// A request that has not come back after this time belongs to a closed connection.
 const FORGOTTEN: Duration = Duration::from_secs(10);
@@ -24,10 +25,11 @@ impl Worker {
         state: &mut MutexGuard<'_, WorkerState>,
         client: Box<Client>,
         token: u64,
-        (args, batch): (Args<'_>, &Batch),
+        args: Args<'_>,
     ) -> Option<(Box<Client>, bool)> {
-        let waiting = &mut self.barred.for_reports;
-        let earlier = waiting.iter().find(|(other, _)| *other == token && client.is_barred);
+        let waiting = &mut self.queues.barred.for_reports;
+        let earlier =
+            waiting.iter().find(|(other, _)| *other == token && client.connection.is_barred());
         let (asked, scope) = match earlier {
             Some((_, asked)) => (*asked, Scope::Counters),
             None => (Instant::now(), Scope::All),
@@ -41,12 +43,12 @@ impl Worker {
         self.take_time();
         self.clock = Ticks::now();
         let mut client = state.take(token)?;
-        if client.closing {
+        if client.session.is_closing() {
             return Some((client, true));
         }
         if !is_collected {
-            self.barred.for_reports.push((token, asked));
-            self.barred.is_last = true;
+            self.queues.barred.for_reports.push((token, asked));
+            self.queues.barred.is_last = true;
             return Some((client, false));
         }
         let WorkerState { stats, commands, .. } = &mut **state;
@@ -60,9 +62,12 @@ impl Worker {
             ready: &mut self.ready,
             clock: &mut self.clock,
             neighbours: None,
-            batch,
+            read_ahead: None,
+            connection: Some(&mut client.connection),
+            controls: self.controls,
         };
-        let ran = runner.resume(&mut client, token, args, None);
+        let outcome = runner.resume(&mut client.session, token, args, None);
+        let ran = answer(&mut client.session, outcome).is_none();
         Some((client, ran))
     }
 }

@@ -12,14 +12,17 @@ use larder_commands::Args;
 use parking_lot::Mutex;
 
 use super::batch::{Batch, Parsed};
-use super::{ClientSlot, HEAVY_MAX, Worker, WorkerState};
-use crate::client::Client;
-use crate::clock::Ticks;
-use crate::dispatch::{CommandRunner, Neighbours, Verdict};
-use crate::observe::reports::Lent;
+use super::{HEAVY_MAX, Worker};
+use crate::client::connection::Client;
+use crate::client::view::ClientView;
+use crate::dispatch::outcome::Outcome;
+use crate::dispatch::runner::{CommandRunner, Neighbours};
+use crate::node::client_slots::{ClientSlot, WorkerState};
+use crate::node::worker_messages::{StandInState, WorkerMessage};
 use crate::server::Server;
-use crate::stats::{CommandStats, Stats};
-use crate::worker_messages::{StandInState, WorkerMessage};
+use crate::system::clock::Ticks;
+use crate::telemetry::reports::Lent;
+use crate::telemetry::stats::{CommandStats, Stats};
 
 /// A stand-in may come to a long script itself. The one after so many holds the worker's connections up.
 const STAND_INS_MAX: usize = 4;
@@ -70,8 +73,8 @@ impl Post<'_> {
         if self.batch.is_full() {
             // The turn was not through with its events, which are not reported again.
             for (token, client) in state.with_tokens() {
-                worker.unfinished.push((token, true));
-                worker.again.extend(client.pending.then_some(token));
+                worker.queues.unfinished.push((token, true));
+                worker.queues.again.extend(client.connection.pending.then_some(token));
             }
         }
         let server = Arc::clone(&worker.server);
@@ -81,7 +84,7 @@ impl Post<'_> {
         let own = Arc::new(StandInState { state: Mutex::new(std::mem::take(*state)), lent });
         handle.stand_ins.lock().push(Arc::clone(&own));
         if let Err(error) = worker.serve(&own.state, &self.is_over) {
-            crate::log::warning(&format!("The event loop of a worker broke: {error}"));
+            crate::system::log::warning(&format!("The event loop of a worker broke: {error}"));
             worker.server.stop();
         }
         // Under the state's lock, so that no reader reports the state without its lent part.
@@ -99,7 +102,10 @@ struct StandIn<'scope, 'env, 'w> {
 }
 
 impl Neighbours for StandIn<'_, '_, '_> {
-    fn call_stand_in(&mut self, client: &Client, stats: &Stats, commands: &[CommandStats]) {
+    fn call_stand_in(&mut self, client: ClientView<'_>, stats: &Stats, commands: &[CommandStats]) {
+        let Some(connection) = client.connection else {
+            unreachable!("a worker's clients have connections")
+        };
         let post = self.post;
         let (worker, _) = &mut *post.worker.lock();
         // With one worker commands run one after the other, as in Redis.
@@ -111,7 +117,7 @@ impl Neighbours for StandIn<'_, '_, '_> {
         // Without a thread the connections wait, and are told so in time.
         let Ok(thread) = thread.spawn_scoped(self.scope, move || post.serve(lent)) else { return };
         self.thread = Some(thread);
-        worker.reactor.deregister(&client.stream);
+        worker.reactor.deregister(&connection.stream);
         worker.long_scripts.away.push((post.token, vec![WorkerMessage::Moved(post.token)]));
         worker.server.scripts.stand_ins.fetch_add(1, Ordering::AcqRel);
     }
@@ -133,14 +139,15 @@ impl Worker {
         (client, token): (&mut Client, u64),
         (parsed, batch): (&Parsed, &Batch),
         args: Args<'_>,
-    ) -> Verdict {
+    ) -> Outcome {
+        let controls = self.controls;
         let server = self.long_scripts.server.take().unwrap_or_else(|| Arc::clone(&self.server));
         let (mut stats, mut commands) = (Stats::default(), std::mem::take(&mut state.commands));
         let (mut rng, mut ready) = (Rng::new(self.rng.next_u64()), std::mem::take(&mut self.ready));
         let (number, begun, mut now, mut clock) = (self.number, self.begun, self.now, self.clock);
         let worker = Mutex::new((&mut *self, &mut *state));
         let post = Post { worker, batch, token, is_over: AtomicBool::new(false) };
-        let (verdict, ended) = thread::scope(|scope| {
+        let (outcome, ended) = thread::scope(|scope| {
             let mut stand_in = StandIn { scope, post: &post, thread: None };
             let mut runner = CommandRunner {
                 server: &server,
@@ -152,16 +159,18 @@ impl Worker {
                 ready: &mut ready,
                 clock: &mut clock,
                 neighbours: Some(&mut stand_in),
-                batch,
+                read_ahead: Some(batch),
+                connection: Some(&mut client.connection),
+                controls,
             };
-            let verdict = runner.run(client, token, parsed.entry, args, parsed.at);
+            let outcome = runner.run(&mut client.session, token, parsed.entry, args, parsed.at);
             now = runner.now;
             let ended = stand_in.thread.and(server.workers.get(number)).map(|handle| {
                 post.is_over.store(true, Ordering::Release);
                 handle.mailbox.wake();
                 Instant::now()
             });
-            (verdict, ended)
+            (outcome, ended)
         });
         state.stats.add(&stats);
         for (sum, more) in commands.iter_mut().zip(&state.commands) {
@@ -174,7 +183,7 @@ impl Worker {
         if let Some(ended) = ended {
             self.take_back(ended.elapsed());
         }
-        verdict
+        outcome
     }
 
     /// The stand-in has ended its last turn, so long after the script.
@@ -189,8 +198,8 @@ impl Worker {
         }
         // Who has waited for this script comes before the next one.
         self.heavy = HEAVY_MAX;
-        self.first.append(&mut self.again);
-        self.first.append(&mut self.barred.tokens);
+        self.queues.first.append(&mut self.queues.again);
+        self.queues.first.append(&mut self.queues.barred.tokens);
         self.put_off = None;
         self.clock = Ticks::now();
     }

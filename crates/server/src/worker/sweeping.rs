@@ -9,14 +9,15 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use larder_base::time::Millis;
+use larder_engine::reporting;
 use larder_engine::restrictions::Restriction;
 use larder_store::expiry::{Due, Tick};
 use larder_store::view::{SWEPT_TOGETHER, Stop};
 use larder_store::{DbIndex, Keyspace};
 use parking_lot::MutexGuard;
 
-use super::{Worker, WorkerState};
-use crate::dispatch;
+use super::Worker;
+use crate::node::client_slots::WorkerState;
 
 /// The time of one step.
 const STEP: Duration = Duration::from_micros(500);
@@ -157,7 +158,7 @@ impl Worker {
     fn next_pass_at(&self) -> Option<Instant> {
         const FAR: i64 = 1000;
         let next = self.server.keyspace.next_due().max(Tick(self.sweeper.last.0 + 1));
-        let left = next.moment().since(crate::server::now());
+        let left = next.moment().since(crate::system::clock::now());
         let left =
             u64::try_from(left.clamp(0, FAR)).ok().filter(|left| *left < FAR.unsigned_abs())?;
         Some(Instant::now() + Duration::from_millis(left + 1))
@@ -192,7 +193,7 @@ impl Worker {
             }
             state.stats.expired += view.tally.expired;
             state.stats.expired_members += view.tally.expired_members;
-            dispatch::publish_changes(&server, &mut view, 0, &mut self.ready);
+            reporting::publish_changes(&server, &mut view, 0, &mut self.ready);
             if Instant::now() >= until {
                 return true;
             }
@@ -215,7 +216,7 @@ impl Worker {
             self.sweeper.go_on_with(db, std::mem::take(&mut view.events.unfinished));
             state.stats.expired += view.tally.expired;
             state.stats.expired_members += view.tally.expired_members;
-            dispatch::publish_changes(&server, &mut view, 0, &mut self.ready);
+            reporting::publish_changes(&server, &mut view, 0, &mut self.ready);
             if Instant::now() >= until {
                 return;
             }

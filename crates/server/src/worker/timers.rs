@@ -9,13 +9,14 @@ use larder_base::time::Millis;
 use larder_protocol::reply::Reply;
 use parking_lot::MutexGuard;
 
-use super::{Worker, WorkerState, client_slots};
+use super::Worker;
 use crate::blocking::Waiter;
-use crate::dispatch;
+use crate::dispatch::recorder::CommandRecorder;
+use crate::node::client_slots::{self, WorkerState};
+use crate::node::slot_wait::PATIENCE;
 use crate::observe::collect::Scope;
-use crate::observe::recent_rates::Activity;
-use crate::recorder::CommandRecorder;
-use crate::stats::Stats;
+use crate::telemetry::recent_rates::Activity;
+use crate::telemetry::stats::Stats;
 
 /// Rates are means of tenths of a second, however often there is a tick.
 const BEAT: Duration = Duration::from_millis(90);
@@ -53,19 +54,19 @@ impl Worker {
     /// How long nothing is due but the tick.
     pub(super) fn until_deadline(&self) -> Duration {
         let mut next = self.timers.next().map(|(when, _)| when);
-        if !self.paused.is_empty()
+        if !self.queues.paused.is_empty()
             && let Some((until, _)) = *self.server.pause.lock()
         {
             next = Some(next.map_or(until, |when| when.min(until)));
         }
-        let barred = match self.barred.again {
+        let barred = match self.queues.barred.again {
             _ if self.server.blocked.has_postponed() => BARRED_REST,
-            _ if self.barred.tokens.is_empty() => Duration::MAX,
+            _ if self.queues.barred.tokens.is_empty() => Duration::MAX,
             Some(again) => again.saturating_duration_since(Instant::now()),
             None => Duration::ZERO,
         };
         let Some(when) = next else { return barred };
-        let left = when.since(crate::server::now());
+        let left = when.since(crate::system::clock::now());
         Duration::from_millis(u64::try_from(left).unwrap_or(0)).min(barred)
     }
 
@@ -80,36 +81,36 @@ impl Worker {
             let Some(client) = client_slots::find(clients, token) else { continue };
             // Looked for a second time, a wait may be over, and the next one has begun.
             let is_due = |waiter: &Arc<Waiter>| waiter.deadline.is_some_and(|when| when <= now);
-            if !client.waiting.as_ref().is_some_and(is_due) {
+            if !client.session.waiting.as_ref().is_some_and(is_due) {
                 continue;
             }
             // A thread that ended the wait before has sent a message.
-            if let Some(waiter) = client.waiting.take_if(|waiter| waiter.end()) {
+            if let Some(waiter) = client.session.waiting.take_if(|waiter| waiter.end()) {
                 self.server.blocked.remove(&waiter);
-                let start = client.out.len();
-                let mut reply = Reply::new(&mut client.out, client.version);
-                if !self.server.replication.waits.give_up(&self.server, &waiter, &mut reply) {
+                let start = client.session.out.len();
+                let mut reply = Reply::new(&mut client.session.out, client.session.version);
+                if !self.server.replication.waits.give_up(&*self.server, &waiter, &mut reply) {
                     reply.null_array();
                 }
                 let mut recorder =
                     CommandRecorder { server: &self.server, stats, commands, now: self.now };
-                recorder.end_wait(client, &waiter, start);
-                self.dirty.push(token);
-                self.again.push(token);
+                recorder.end_wait(&mut client.session, &waiter, start);
+                self.queues.dirty.push(token);
+                self.queues.again.push(token);
             } else {
                 // Another thread is about to serve it, or finds that there is nothing for it after all.
                 self.timers.0.insert((now.saturating_add(5), token));
             }
         }
-        if !self.paused.is_empty() && !self.server.is_paused(true, self.now) {
-            self.again.append(&mut self.paused);
+        if !self.queues.paused.is_empty() && !self.server.is_paused(true, self.now) {
+            self.queues.again.append(&mut self.queues.paused);
         }
-        if !self.barred.tokens.is_empty()
-            && self.barred.again.is_none_or(|again| again <= Instant::now())
+        if !self.queues.barred.tokens.is_empty()
+            && self.queues.barred.again.is_none_or(|again| again <= Instant::now())
         {
-            let took = std::mem::take(&mut self.barred.took).saturating_sub(dispatch::PATIENCE);
-            self.barred.again = Some(Instant::now() + BARRED_REST.max(took * BARRED_SHARE));
-            self.again.append(&mut self.barred.tokens);
+            let took = std::mem::take(&mut self.queues.barred.took).saturating_sub(PATIENCE);
+            self.queues.barred.again = Some(Instant::now() + BARRED_REST.max(took * BARRED_SHARE));
+            self.queues.again.append(&mut self.queues.barred.tokens);
         }
     }
 
@@ -119,14 +120,14 @@ impl Worker {
         if self.server.switches.ticks_paused.load(Ordering::Relaxed) {
             return;
         }
-        if self.accept_again.is_some_and(|when| when <= Instant::now()) {
+        if self.accepting.accept_again.is_some_and(|when| when <= Instant::now()) {
             self.watch_listeners_or_later();
         }
         self.close_overdue(state);
         self.relieve_stalled(state);
         self.server.tracking.keep_limit(&self.server);
         // A pause may have been weakened: they look again, and wait on if it holds them still.
-        self.again.append(&mut self.paused);
+        self.queues.again.append(&mut self.queues.paused);
         self.sweep(state);
         if self.server.is_out_of_memory() {
             let WorkerState { stats, .. } = &mut **state;
@@ -158,8 +159,8 @@ impl Worker {
         let mut buffers = [0; 2];
         for client in state.clients.iter().filter_map(|client_slot| client_slot.client.as_deref()) {
             let [input, output] = &mut buffers;
-            *input = (*input).max(client.input.len());
-            *output = (*output).max(client.out.len());
+            *input = (*input).max(client.connection.input.len());
+            *output = (*output).max(client.session.out.len());
         }
         let Stats { commands, bytes_in, bytes_out, turns, turn_nanos, .. } = state.stats;
         let counts = Activity { commands, received: bytes_in, sent: bytes_out, turns, turn_nanos };
@@ -183,7 +184,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::durability::apply::tests::server;
-    use crate::listening::BoundListeners;
+    use crate::node::listening::BoundListeners;
 
     #[test]
     fn a_listener_that_cannot_be_watched_now_is_watched_later() {
@@ -200,7 +201,7 @@ mod tests {
         for bound in server.listeners.all().iter_mut() {
             worker.reactor.register(&bound.listener, Token(0), Interest::Read).unwrap();
         }
-        worker.accept_again = Some(Instant::now());
+        worker.accepting.accept_again = Some(Instant::now());
         worker.tick(&mut states.lock());
         assert!(!is_watched());
         for bound in server.listeners.all().iter_mut() {

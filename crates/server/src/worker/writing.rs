@@ -4,10 +4,10 @@
 use larder_net::{Interest, Token, WriteOutcome};
 use parking_lot::MutexGuard;
 
-use super::{Worker, WorkerState, client_slots};
-use crate::client::Client;
-use crate::dispatch;
-use crate::server::now;
+use super::Worker;
+use crate::client::connection::{Client, Hold};
+use crate::node::client_slots::{self, WorkerState};
+use crate::system::clock::now;
 
 /// Buffers larger than this are given back when empty.
 const KEEP_BUFFER: usize = 64 * 1024;
@@ -30,43 +30,45 @@ impl Worker {
     /// A part of its output has left.
     fn keep_rest(&mut self, client: &mut Client, token: u64) {
         // Moved up only when that costs less than what was sent.
-        if client.sent > client.out.len() / 2 {
-            client.out.drain(..client.sent);
-            client.sent = 0;
+        if client.session.delivery.sent > client.session.out.len() / 2 {
+            client.session.out.drain(..client.session.delivery.sent);
+            client.session.delivery.sent = 0;
         }
-        if self.limits.is_above_soft(client) && !self.above_soft.contains(&token) {
-            self.above_soft.push(token);
+        if self.limits.is_above_soft(client) && !self.queues.above_soft.contains(&token) {
+            self.queues.above_soft.push(token);
         }
     }
 
     /// Writes every connection that has something to send, once.
     pub(super) fn flush(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        let mut dirty = std::mem::take(&mut self.dirty);
+        let mut dirty = std::mem::take(&mut self.queues.dirty);
         for token in dirty.drain(..) {
             self.write(state, token);
         }
-        self.dirty = dirty;
+        self.queues.dirty = dirty;
     }
 
     fn write(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         let WorkerState { clients, stats, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
-        if client.peer_gone {
-            if client.waiting.is_some() || (client.held && !client.is_barred) {
+        if client.connection.is_peer_gone() {
+            if client.session.waiting.is_some() || (client.connection.hold == Hold::Paused) {
                 return self.close(state, token);
             }
             client.drop_output();
         }
-        if client.wrote && !self.server.cluster.is_before_deadline(now()) {
+        if client.session.delivery.wrote && !self.server.cluster.is_before_deadline(now()) {
             // This process stood still, and another node may have its slots by now: the write may be lost, so it is not acknowledged.
             stats.dropped += 1;
             return self.close(state, token);
         }
-        client.wrote = false;
-        if client.overflown || self.limits.output_exceeded(client, self.now) {
+        client.session.delivery.wrote = false;
+        if client.session.delivery.overflown || self.limits.output_exceeded(client, self.now) {
             stats.dropped += 1;
-            let id = client.id;
-            crate::log::warning(&format!("Client {id} is closed: it does not read its output"));
+            let id = client.session.id;
+            crate::system::log::warning(&format!(
+                "Client {id} is closed: it does not read its output"
+            ));
             return self.close(state, token);
         }
         if !self.send(state, token) {
@@ -78,16 +80,19 @@ impl Worker {
         if !self.watch(client, token, takes_replies) {
             return self.close(state, token);
         }
-        if client.behind && takes_replies {
-            client.behind = false;
-            if !client.pending {
-                client.pending = true;
-                self.again.push(token);
+        if client.connection.behind && takes_replies {
+            client.connection.behind = false;
+            if !client.connection.pending {
+                client.connection.pending = true;
+                self.queues.again.push(token);
             }
         }
         self.limits.weigh(&self.server, client);
         // The client that asked for the end hears of it by the end of the process: only then is the port free, and all on disk.
-        if client.closing && client.out.is_empty() && !dispatch::is_stopping(&self.server) {
+        if client.session.is_closing()
+            && client.session.out.is_empty()
+            && !self.server.is_stopping()
+        {
             self.close(state, token);
         }
     }
@@ -99,28 +104,28 @@ impl Worker {
         }
         let WorkerState { clients, stats, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return false };
-        if client.out.is_empty() {
+        if client.session.out.is_empty() {
             return true;
         }
-        let unsent = client.out.get(client.sent..).unwrap_or(&[]);
-        let WriteOutcome::Bytes(count) = client.stream.write(unsent) else {
+        let unsent = client.session.out.get(client.session.delivery.sent..).unwrap_or(&[]);
+        let WriteOutcome::Bytes(count) = client.connection.stream.write(unsent) else {
             self.lose_peer(client, token);
             return true;
         };
         stats.bytes_out += count as u64;
         stats.writes += 1;
-        client.totals.sent += count as u64;
-        client.sent += count;
+        client.session.totals.sent += count as u64;
+        client.session.delivery.sent += count;
         if count > 0 {
             // A client that takes a long reply is not idle.
-            client.active = self.now;
+            client.session.active = self.now;
         }
-        if client.sent == client.out.len() {
-            client.sent = 0;
-            client.heard = 0;
-            client.above_soft = None;
-            client.out.clear();
-            let spare = std::mem::take(&mut client.out);
+        if client.session.delivery.sent == client.session.out.len() {
+            client.session.delivery.sent = 0;
+            client.session.delivery.heard = 0;
+            client.connection.above_soft = None;
+            client.session.out.clear();
+            let spare = std::mem::take(&mut client.session.out);
             self.keep(spare);
         } else {
             self.keep_rest(client, token);
@@ -136,7 +141,7 @@ impl Worker {
         token: u64,
     ) -> bool {
         // What was cut short must never leave: it may look whole.
-        if state.client(token).is_some_and(|client| client.overflown) {
+        if state.client(token).is_some_and(|client| client.session.delivery.overflown) {
             return true;
         }
         let exceeds = |worker: &Worker, state: &mut MutexGuard<'_, WorkerState>| {
@@ -147,26 +152,26 @@ impl Worker {
 
     /// Waits for what a connection may do next; false if that is impossible.
     fn watch(&mut self, client: &mut Client, token: u64, takes_replies: bool) -> bool {
-        client.unrun.keep(client.input.len());
+        client.connection.unrun.keep(client.connection.input.len());
         let reads_on = takes_replies || self.limits.may_ask_on(&self.server, client);
-        let wanted = match (client.out.is_empty(), reads_on) {
+        let wanted = match (client.session.out.is_empty(), reads_on) {
             // What it sends during a pause is read afterwards: its socket would be ready all the time.
-            (true, _) if client.held && !client.is_barred => Interest::End,
+            (true, _) if client.connection.hold == Hold::Paused => Interest::End,
             (true, _) => Interest::Arrivals,
-            (false, true) if !client.held => Interest::Both,
+            (false, true) if !client.connection.is_held() => Interest::Both,
             // It is read again once it has taken its replies, or others have left it room.
             (false, _) => Interest::Write,
         };
-        if wanted != client.interest {
-            client.interest = wanted;
+        if wanted != client.connection.interest {
+            client.connection.interest = wanted;
             if wanted == Interest::Write {
-                self.stalled.push(token);
+                self.queues.stalled.push(token);
             }
-            if client.stream.holds_input() {
+            if client.connection.stream.holds_input() {
                 // The system reports anew what is in the socket, but not what was decrypted already.
-                self.unfinished.push((token, false));
+                self.queues.unfinished.push((token, false));
             }
-            return self.reactor.modify(&client.stream, Token(token), wanted).is_ok();
+            return self.reactor.modify(&client.connection.stream, Token(token), wanted).is_ok();
         }
         true
     }
@@ -203,8 +208,8 @@ mod tests {
         let (mut reader, _) = listener.accept().unwrap();
         reader.set_nonblocking(true).unwrap();
         let mut client = Client::new(stream, 1, true, Millis(0));
-        client.subscriptions[0].insert(b"news");
-        client.overflown = overflown;
+        client.session.subscriptions[0].insert(b"news");
+        client.session.delivery.overflown = overflown;
         let token = state.add_client(Box::new(client));
         let message = Message::Channel(b"news".to_vec(), vec![b'x'; 100_000]);
         (0..times).for_each(|_| worker.deliver(&mut state, token, &message, true));

@@ -7,7 +7,7 @@ use larder_base::number;
 use larder_base::time::Millis;
 use larder_commands::{Args, CommandError};
 
-use crate::client::Client;
+use crate::client::view::ClientView;
 
 /// See the head of this file.
 pub struct Filter<'a> {
@@ -147,7 +147,7 @@ impl<'a> Filter<'a> {
     }
 
     /// Whether a connection is meant.
-    pub fn has(&self, client: &Client, now: Millis) -> bool {
+    pub fn has(&self, client: ClientView<'_>, now: Millis) -> bool {
         self.conditions.iter().all(|(wanted, condition)| condition.holds(client, now) == *wanted)
     }
 }
@@ -190,29 +190,33 @@ fn condition<'a>(name: &[u8], value: &'a [u8]) -> Result<Condition<'a>, CommandE
 }
 
 impl Condition<'_> {
-    fn holds(&self, client: &Client, now: Millis) -> bool {
+    fn holds(&self, client: ClientView<'_>, now: Millis) -> bool {
         match self {
             Condition::Id(ids) => {
-                i64::try_from(client.id).is_ok_and(|id| ids.binary_search(&id).is_ok())
+                i64::try_from(client.session.id).is_ok_and(|id| ids.binary_search(&id).is_ok())
             }
-            Condition::Type(kind) => client.kind() == *kind,
-            Condition::User(name) => client.username() == *name,
-            Condition::Address(address) => client.stream.peer().to_string().as_bytes() == *address,
-            Condition::LocalAddress(address) => client.stream.local().as_bytes() == *address,
-            Condition::Ip(ip) => ip_of(&client.stream.peer().to_string()).as_bytes() == *ip,
-            Condition::Name(name) => client.name == *name,
-            Condition::LibraryName(name) => client.lib.0 == *name,
-            Condition::LibraryVersion(version) => client.lib.1 == *version,
+            Condition::Type(kind) => client.session.kind() == *kind,
+            Condition::User(name) => client.session.username() == *name,
+            Condition::Address(address) => {
+                client.session.remote.address.to_string().as_bytes() == *address
+            }
+            Condition::LocalAddress(address) => client.local_address().as_bytes() == *address,
+            Condition::Ip(ip) => {
+                ip_of(&client.session.remote.address.to_string()).as_bytes() == *ip
+            }
+            Condition::Name(name) => client.session.name == *name,
+            Condition::LibraryName(name) => client.session.lib.0 == *name,
+            Condition::LibraryVersion(version) => client.session.lib.1 == *version,
             Condition::Flags(letters) => {
                 let flags = client.flags();
                 letters.iter().all(|letter| flags.as_bytes().contains(letter))
             }
             Condition::Capabilities(letters) => {
-                letters.iter().all(|letter| *letter == b'r' && client.redirects)
+                letters.iter().all(|letter| *letter == b'r' && client.session.modes.redirects)
             }
-            Condition::Database(db) => i64::from(client.db.0) == *db,
-            Condition::Age(seconds) => now.since(client.since) / 1000 >= *seconds,
-            Condition::Idle(seconds) => now.since(client.active) / 1000 >= *seconds,
+            Condition::Database(db) => i64::from(client.session.db.0) == *db,
+            Condition::Age(seconds) => now.since(client.session.since) / 1000 >= *seconds,
+            Condition::Idle(seconds) => now.since(client.session.active) / 1000 >= *seconds,
         }
     }
 }

@@ -3,15 +3,17 @@
 
 use std::sync::LazyLock;
 
-use larder_base::{Slot, glob, slot::hash_tag};
+use larder_base::slot::hash_tag;
+use larder_base::{Slot, glob};
 use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 use larder_protocol::reply::Reply;
 use larder_store::{ExpiryMode, Kind, RecordRef, SLOT_BITS};
 
 use super::DISABLED;
 use crate::cluster::slot_words;
-use crate::control::{ControlCommand, Session};
-use crate::dispatch::{self, Verdict};
+use crate::dispatch::outcome::Retry;
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::node::slot_wait;
 
 const BAD_CURSOR: CommandError = CommandError::text("ERR Invalid cursor");
 const OTHER_SLOT: CommandError = CommandError::text("ERR Cursor slot mismatch with SLOT argument");
@@ -102,8 +104,8 @@ impl<'b> Cursor<'b> {
     }
 }
 
-fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
     if !server.cluster.is_on() {
         return Err(DISABLED);
     }
@@ -113,7 +115,7 @@ fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
     let is_vain = of_pattern.is_some_and(|slot| Some(slot) != only);
     if args.at(1) == b"0" {
         let first = only.or(Slot::new(0)).filter(|_| !is_vain);
-        answer(&mut session.reply(), &next_slot(first), 0, &[]);
+        answer(&mut call.reply(), &next_slot(first), 0, &[]);
         return Ok(());
     }
     let cursor = Cursor::read(args.at(1)).ok_or(BAD_CURSOR)?;
@@ -122,7 +124,7 @@ fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
     }
     if is_vain || only.is_some_and(|slot| slot != cursor.slot) {
         let ahead = only.filter(|slot| !is_vain && *slot > cursor.slot);
-        answer(&mut session.reply(), &next_slot(ahead), 0, &[]);
+        answer(&mut call.reply(), &next_slot(ahead), 0, &[]);
         return Ok(());
     }
     let layout = server.run_id.get(..8).unwrap_or_default();
@@ -131,14 +133,13 @@ fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
     let start = position << SLOT_BITS | u64::from(cursor.slot.get());
 
     let (mut found, mut keys) = (0usize, Vec::new());
-    let mut list = Reply::new(&mut keys, session.client.version);
-    let mut view =
-        server.keyspace.view_none(&server.settings, session.client.db, session.runner.now);
+    let mut list = Reply::new(&mut keys, call.session.version);
+    let mut view = server.keyspace.view_none(&server.settings, call.session.db, call.runner.now);
     // What is due is not shown. It goes when a command meets it that tells the replicas.
     view.set_expiry_mode(ExpiryMode::Hide);
     view.roam();
-    if session.others.is_none() && !session.in_exec {
-        view.limit_wait(dispatch::patience);
+    if call.others.is_none() && !call.in_exec {
+        view.limit_wait(slot_wait::patience);
     }
     let takes = |record: RecordRef<'_>| wanted.takes(record);
     let next = view.scan_until(last.get(), start, wanted.count, takes, |key| {
@@ -146,8 +147,8 @@ fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
         found += 1;
     });
     if view.has_given_up() {
-        dispatch::note_barred();
-        session.verdict = Verdict::Barred;
+        slot_wait::note_barred();
+        call.retry = Some(Retry::Barred);
         return Ok(());
     }
     drop(view);
@@ -159,7 +160,7 @@ fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
             format!("{layout}-{{{}}}-{}", tag_of(slot.unwrap_or(last)), more >> SLOT_BITS)
         }
     };
-    answer(&mut session.reply(), &next, found, &keys);
+    answer(&mut call.reply(), &next, found, &keys);
     Ok(())
 }
 

@@ -4,7 +4,8 @@ use larder_base::Slot;
 use larder_commands::{Args, CommandError};
 
 use crate::cluster::slot_words::slot;
-use crate::control::{self, Session};
+use crate::control;
+use crate::dispatch::runner::Call;
 use crate::server::Server;
 
 /// What is told of a slot, in this order. All but the first are counted only if that is wanted.
@@ -14,8 +15,8 @@ const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "networ
 ///
 /// # Errors
 /// What is wrong with it, in Valkey's words.
-pub(super) fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = session.runner.server;
+pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
     let table = server.cluster.table();
     let shown = if server.slot_stats.is_on() { METRICS.len() } else { 1 };
     let own = |slot: &Slot| table.is_own(*slot) || table.is_copied(*slot);
@@ -42,7 +43,7 @@ pub(super) fn run(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(
     } else {
         return Err(control::bad_subcommand(args));
     };
-    let mut reply = session.reply();
+    let mut reply = call.reply();
     reply.array(wanted.len());
     for (slot, values) in wanted {
         reply.array(2);

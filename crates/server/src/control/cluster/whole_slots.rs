@@ -8,39 +8,40 @@ use larder_protocol::reply::Reply;
 
 use crate::cluster::slot_export::{self, SlotMove};
 use crate::cluster::{slot_import, slot_words, slots};
-use crate::control::{self, Session};
-use crate::worker_messages::WorkerMessage;
+use crate::control;
+use crate::dispatch::runner::Call;
+use crate::node::worker_messages::WorkerMessage;
 
 /// Runs one of them; false if it is another subcommand.
 ///
 /// # Errors
 /// What is wrong with it, in Valkey's words.
 pub(super) fn run(
-    session: &mut Session<'_, '_, '_>,
+    call: &mut Call<'_, '_, '_>,
     name: &str,
     args: Args<'_>,
 ) -> Result<bool, CommandError> {
-    let server = session.runner.server;
+    let server = call.runner.server;
     match name {
         "migrateslots" => {
             let slot_moves = slot_moves_of(args)?;
             if let Some(shared) = server.myself() {
-                slot_export::begin(&shared, slot_moves)?;
+                slot_export::begin(&(shared as _), slot_moves)?;
             }
-            session.reply().ok();
+            call.reply().ok();
         }
         "cancelslotmigrations" => {
             if !server.cluster.slot_jobs.cancel() {
                 return Err(CommandError::text("ERR No migrations ongoing"));
             }
-            session.reply().ok();
+            call.reply().ok();
         }
         "getslotmigrations" => server
             .cluster
             .slot_jobs
-            .write(&mut session.reply(), server.config().cluster_slot_migration_log_max_len),
-        "syncslots" => sync_slots(session, args)?,
-        "flushslot" => flush_slot(session, args)?,
+            .write(&mut call.reply(), server.config().cluster_slot_migration_log_max_len),
+        "syncslots" => sync_slots(call, args)?,
+        "flushslot" => flush_slot(call, args)?,
         _ => return Ok(false),
     }
     Ok(true)
@@ -75,7 +76,7 @@ fn slot_moves_of(args: Args<'_>) -> Result<Vec<SlotMove>, CommandError> {
 }
 
 /// Deletes all keys of a slot. The client waits for the thread that does it, whether it says ASYNC or SYNC: nobody else does.
-fn flush_slot(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn flush_slot(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let slots: SlotSet =
         slot_words::slot(args, 2).map(|slot| Slot::new(slot).into_iter().collect())?;
     match args.len() {
@@ -83,16 +84,16 @@ fn flush_slot(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
         4 if args.is(3, "ASYNC") || args.is(3, "SYNC") => {}
         _ => return Err(CommandError::SYNTAX),
     }
-    if session.in_exec || session.transaction.is_some() || session.postponed.is_some() {
+    if call.in_exec || call.transaction.is_some() || call.postponed.is_some() {
         return Err(CommandError::text("ERR FLUSHSLOT is not allowed in transactions"));
     }
-    let server = session.runner.server;
+    let server = call.runner.server;
     let (Some(entry), Some(shared)) = (server.registry.find(args.at(0)), server.myself()) else {
         return Ok(());
     };
-    let waiter = control::waiter(session, entry, args, None);
+    let waiter = control::waiter(call, entry, args, None);
     slots::in_background(server, move || {
-        slots::delete_all_in(&shared, &slots);
+        slots::delete_all_in(&*shared, &slots);
         if waiter.end() {
             let (mut out, address) = (Vec::new(), waiter.address);
             Reply::new(&mut out, waiter.version).ok();
@@ -105,19 +106,19 @@ fn flush_slot(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), C
 }
 
 /// What nodes say to each other. The connection that brings slots leaves its worker with the first word.
-fn sync_slots(session: &mut Session<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+fn sync_slots(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     const WORDS: [&str; 6] =
         ["ACK", "SNAPSHOT-EOF", "REQUEST-PAUSE", "PAUSED", "REQUEST-FAILOVER", "FAILOVER-GRANTED"];
     if args.is(2, "ESTABLISH") {
         let import = slot_words::import_of(args)?;
-        let cluster = &session.runner.server.cluster;
+        let cluster = &call.runner.server.cluster;
         cluster.check_import(&import).map_err(|error| CommandError::new(format!("ERR {error}")))?;
-        if session.in_exec || session.transaction.is_some() || session.postponed.is_some() {
+        if call.in_exec || call.transaction.is_some() || call.postponed.is_some() {
             return Err(CommandError::text("ERR Slots cannot be brought within a transaction"));
         }
-        if let Some(shared) = session.runner.server.myself() {
-            let take = move |client| slot_import::take_over(&shared, client, import);
-            session.client.departs = Some(Box::new(take));
+        if let Some(shared) = call.runner.server.myself() {
+            let take = move |client| slot_import::take_over(&(shared as _), client, import);
+            call.depart(Box::new(take))?;
         }
         return Ok(());
     }

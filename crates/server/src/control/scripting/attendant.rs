@@ -8,24 +8,24 @@ use larder_base::limits::KIB;
 use larder_base::rng::Rng;
 use larder_commands::{Args, CommandError};
 use larder_engine::registry::Entry;
+use larder_engine::request::OwnedArgs;
 use larder_net::{ReadOutcome, WriteOutcome};
 use larder_protocol::Reply;
 use larder_protocol::request::{ArgRange, RequestLimits, RequestParser, Step};
 
-use crate::client::{Client, OwnedArgs, ReplyMode};
-use crate::clock::Ticks;
-use crate::control::Session;
-use crate::control::control_of;
-use crate::dispatch::{self, CommandRunner, Verdict};
+use crate::client::connection::Client;
+use crate::client::session::{ReplyMode, Role, Session};
+use crate::dispatch::runner::{Call, CommandRunner, ControlTable, ReadAhead};
+use crate::dispatch::{gates, queue, rights};
 use crate::durability::gate::Passage;
+use crate::node::client_slots::ClientSlot;
+use crate::node::slow_scripts::SlowScript;
+use crate::node::worker_messages::WorkerMessage;
 use crate::request::Request;
-use crate::server::{Server, now};
-use crate::shutdown::{self, ShutdownOptions};
-use crate::slow_scripts::SlowScript;
-use crate::stats::Stats;
-use crate::worker::{Batch, ClientSlot};
-use crate::worker_messages::WorkerMessage;
-use crate::{transactions, users};
+use crate::server::shutdown_state::ShutdownOptions;
+use crate::server::{Server, shutdown};
+use crate::system::clock::{Ticks, now};
+use crate::telemetry::stats::Stats;
 
 /// Between two looks at the connections, at least.
 const REST: Duration = Duration::from_millis(5);
@@ -50,34 +50,34 @@ impl Attendant {
     }
 
     /// Serves everybody once, if it is time.
-    pub(super) fn look(&mut self, session: &mut Session<'_, '_, '_>, script: &SlowScript) {
+    pub(super) fn look(&mut self, call: &mut Call<'_, '_, '_>, script: &SlowScript) {
         let begun = Instant::now();
         if begun < self.next {
             return;
         }
-        let (server, own) = (session.runner.server, session.runner.worker);
-        let batch = session.runner.batch;
+        let (server, own) = (call.runner.server, call.runner.worker);
+        let (batch, controls) = (call.runner.read_ahead, call.runner.controls);
         let counter = |worker| Counter {
             server,
             worker,
             busy: script.busy(),
-            batch: Some(batch).filter(|_| worker == own),
+            batch: batch.filter(|_| worker == own),
+            controls,
         };
-        for (worker, state) in session.others.iter_mut().flat_map(|all| all.iter_mut()).enumerate()
-        {
+        for (worker, state) in call.others.iter_mut().flat_map(|all| all.iter_mut()).enumerate() {
             counter(worker).serve_all(&mut state.clients);
         }
-        let holds_up = session.runner.neighbours.as_mut().is_none_or(|neighbours| {
+        let holds_up = call.runner.neighbours.as_mut().is_none_or(|neighbours| {
             neighbours.visit_held_up(&mut |all| counter(own).serve_all(all))
         });
         // The first worker, which accepts, may be in a command that cannot wait aside for the script.
         let long_ago = now().saturating_add(-STANDSTILL_MS);
         let stands_still =
             server.workers.first().is_some_and(|first| first.is_busy_since(long_ago));
-        if session.others.is_some() || (holds_up && own == 0) || stands_still {
+        if call.others.is_some() || (holds_up && own == 0) || stands_still {
             // Another worker serves new connections as ever.
             let width = server.spread.width();
-            let is_free = session.others.is_none() && width > 1;
+            let is_free = call.others.is_none() && width > 1;
             self.accept(server, is_free.then_some((own + 1) % width));
         }
         if let Some(handle) = server.workers.get(own).filter(|_| holds_up) {
@@ -122,13 +122,14 @@ impl Attendant {
 /// Answers a request that has to wait while a slow script runs on another thread; false if none does.
 pub fn answer_beside_script(
     server: &Server,
+    controls: &'static ControlTable,
     worker: usize,
     client: &mut Client,
     token: u64,
     args: Args<'_>,
 ) -> bool {
     let Some(busy) = server.scripts.slow.busy() else { return false };
-    Counter { server, worker, busy, batch: None }.answer(client, token, args);
+    Counter { server, worker, busy, batch: None, controls }.answer(client, token, args);
     true
 }
 
@@ -138,7 +139,8 @@ struct Counter<'s> {
     worker: usize,
     busy: CommandError,
     /// What its worker has read already, if that runs the script.
-    batch: Option<&'s Batch>,
+    batch: Option<&'s dyn ReadAhead>,
+    controls: &'static ControlTable,
 }
 
 impl Counter<'_> {
@@ -155,59 +157,70 @@ impl Counter<'_> {
     fn answer_batch(&self, client: &mut Client, token: u64) -> bool {
         let found = self.batch.and_then(|batch| Some((batch, batch.piece_of(token)?)));
         let Some((batch, (piece, requests, is_whole))) = found else { return false };
-        while client.answered < requests.len() && !client.closing {
-            let request = requests.start + client.answered;
-            batch.with_args(piece, request, |_, args| self.answer(client, token, args));
-            client.answered += 1;
+        while client.connection.answered < requests.len() && !client.session.is_closing() {
+            let request = requests.start + client.connection.answered;
+            batch.visit_args(piece, request, &mut |args| self.answer(client, token, args));
+            client.connection.answered += 1;
         }
-        is_whole && !client.closing
+        is_whole && !client.session.is_closing()
     }
 
     /// Answers what a connection sends now. One that has sent more before, which has yet to run, waits for its turn.
     fn serve(&self, client: &mut Client, token: u64) {
-        let waits = client.waiting.is_some() || client.held || client.awaiting_commit;
-        let has_sent = client.pending || client.behind || client.split.is_some();
-        let ends = client.gone || client.closing || client.peer_gone || client.ended;
-        let follows = client.departs.is_some() || client.replica || client.primary;
+        let waits = client.session.waiting.is_some()
+            || client.connection.is_held()
+            || client.connection.awaiting_commit;
+        let has_sent = client.connection.pending
+            || client.connection.behind
+            || client.connection.codec.split.is_some();
+        let ends = client.session.is_gone()
+            || client.session.is_closing()
+            || client.connection.is_peer_gone()
+            || client.connection.has_ended();
+        let follows =
+            client.connection.departs.is_some() || client.session.replication.role != Role::Client;
         if waits || has_sent || ends || follows || !self.send(client) {
             return;
         }
-        if client.batched {
+        if client.connection.batched {
             let goes_on = self.answer_batch(client, token);
             if !self.send(client) || !goes_on {
                 return;
             }
         }
         let mut bytes = [0; READ_MAX];
-        let ReadOutcome::Bytes(count) = client.stream.read(&mut bytes) else { return };
-        client.totals.received += count as u64;
-        client.active = now();
-        client.input.add(bytes.get(..count).unwrap_or_default());
+        let ReadOutcome::Bytes(count) = client.connection.stream.read(&mut bytes) else { return };
+        client.session.totals.received += count as u64;
+        client.session.active = now();
+        client.connection.input.add(bytes.get(..count).unwrap_or_default());
         self.answer_all(client, token);
         self.send(client);
-        if client.closing && token != 0 {
+        if client.session.is_closing() && token != 0 {
             self.server.post(self.worker, WorkerMessage::Close(token));
         }
     }
 
     /// Sends what a connection is owed; false if something is left. What data commands answered before may have to wait for the disk.
     fn send(&self, client: &mut Client) -> bool {
-        if client.out.is_empty() {
+        if client.session.out.is_empty() {
             return true;
         }
-        let is_safe = self.server.gate.passage(client.depends, now()) == Passage::Open;
-        if !is_safe || client.overflown || client.wrote {
+        let is_safe = self.server.durability.gate.passage(client.session.delivery.depends, now())
+            == Passage::Open;
+        if !is_safe || client.session.delivery.overflown || client.session.delivery.wrote {
             return false;
         }
-        let unsent = client.out.get(client.sent..).unwrap_or_default();
-        let WriteOutcome::Bytes(count) = client.stream.write(unsent) else { return false };
-        client.totals.sent += count as u64;
-        client.sent += count;
-        if client.sent < client.out.len() {
+        let unsent = client.session.out.get(client.session.delivery.sent..).unwrap_or_default();
+        let WriteOutcome::Bytes(count) = client.connection.stream.write(unsent) else {
+            return false;
+        };
+        client.session.totals.sent += count as u64;
+        client.session.delivery.sent += count;
+        if client.session.delivery.sent < client.session.out.len() {
             return false;
         }
-        (client.sent, client.heard) = (0, 0);
-        client.out.clear();
+        (client.session.delivery.sent, client.session.delivery.heard) = (0, 0);
+        client.session.out.clear();
         true
     }
 
@@ -215,27 +228,29 @@ impl Counter<'_> {
     fn answer_all(&self, client: &mut Client, token: u64) {
         let limits = RequestLimits {
             max_bulk: self.server.settings.text_max,
-            auth_required: !client.authenticated,
+            auth_required: !client.session.login.authenticated,
             ..RequestLimits::default()
         };
         let mut parser = RequestParser::default();
-        client.parser = RequestParser::default();
+        client.connection.codec.parser = RequestParser::default();
         let mut places: Vec<ArgRange> = Vec::new();
-        while !client.closing {
+        while !client.session.is_closing() {
             let (used, text): (usize, &[u8]) =
-                match parser.next(&client.input, &limits, &mut places) {
-                    Ok(Step::Request { consumed }) => (consumed, &client.input),
+                match parser.next(&client.connection.input, &limits, &mut places) {
+                    Ok(Step::Request { consumed }) => (consumed, &client.connection.input),
                     Ok(Step::Inline { consumed }) => (consumed, parser.inline_text()),
-                    Ok(Step::Incomplete { .. }) if client.input.len() <= INPUT_MAX => return,
-                    Ok(Step::Incomplete { .. }) => return client.closing = true,
+                    Ok(Step::Incomplete { .. }) if client.connection.input.len() <= INPUT_MAX => {
+                        return;
+                    }
+                    Ok(Step::Incomplete { .. }) => return client.session.close(),
                     Err(error) => {
-                        let mut reply = Reply::new(&mut client.out, client.version);
+                        let mut reply = Reply::new(&mut client.session.out, client.session.version);
                         reply.error_bytes(&error.reply_text());
-                        return client.closing = true;
+                        return client.session.close();
                     }
                 };
             let request: OwnedArgs = places.iter().map(|place| place.of(text).to_vec()).collect();
-            client.input.pass(used);
+            client.connection.input.pass(used);
             let slices: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
             if !slices.is_empty() {
                 self.answer(client, token, Args::new(&slices));
@@ -244,32 +259,33 @@ impl Counter<'_> {
     }
 
     fn answer(&self, client: &mut Client, token: u64, args: Args<'_>) {
-        let (server, start) = (self.server, client.out.len());
-        let reply_mode = client.reply_mode;
+        let (server, start) = (self.server, client.session.out.len());
+        let reply_mode = client.session.modes.reply_mode;
         let entry = server.registry.find(args.at(0));
-        let done = dispatch::recognize(client, entry, args).and_then(|entry| {
+        let done = gates::recognize(&client.session, entry, args).and_then(|entry| {
             let request = Request::resolve(&server.keyspace, entry, args, None);
-            users::check_request(server, client, &request, now())?;
-            if !is_served(client, entry, args) {
+            rights::check_request(server, client.view(), &request, now())?;
+            if !is_served(&client.session, entry, args) {
                 return Err(self.busy.clone());
             }
             self.run(client, token, entry, args)
         });
         if let Err(mut fault) = done {
-            if entry.is_some_and(|entry| entry.is_exec) && client.multi.is_some() {
-                fault = transactions::abort(server, client, &fault);
-            } else if let Some(multi) = &mut client.multi {
+            if entry.is_some_and(|entry| entry.is_exec) && client.session.multi.is_some() {
+                fault = queue::abort(server, &mut client.session, &fault);
+            } else if let Some(multi) = &mut client.session.multi {
                 multi.broken = true;
             }
             server.count_error(&String::from_utf8_lossy(fault.as_bytes()));
-            client.out.truncate(start);
-            Reply::new(&mut client.out, client.version).error_bytes(fault.as_bytes());
+            client.session.out.truncate(start);
+            Reply::new(&mut client.session.out, client.session.version)
+                .error_bytes(fault.as_bytes());
         }
         if reply_mode != ReplyMode::On {
-            client.out.truncate(start);
+            client.session.out.truncate(start);
         }
-        if client.reply_mode == ReplyMode::SkipNext {
-            client.reply_mode = ReplyMode::On;
+        if client.session.modes.reply_mode == ReplyMode::SkipNext {
+            client.session.modes.reply_mode = ReplyMode::On;
         }
     }
 
@@ -281,7 +297,7 @@ impl Counter<'_> {
         args: Args<'_>,
     ) -> Result<(), CommandError> {
         if entry.command.name == "shutdown" {
-            crate::log::notice("User requested shutdown while a script runs...");
+            crate::system::log::notice("User requested shutdown while a script runs...");
             let wish = ShutdownOptions::of(|word| matches!(word, "nosave" | "now" | "force"));
             return shutdown::ask(self.server, wish, 0)
                 .map_err(|_| CommandError::text(shutdown::REFUSAL));
@@ -291,32 +307,27 @@ impl Counter<'_> {
             server: self.server,
             worker: self.worker,
             now: now(),
-            rng: &mut Rng::new(client.id),
+            rng: &mut Rng::new(client.session.id),
             stats: &mut stats,
             commands: &mut Vec::new(),
             ready: &mut ready,
             clock: &mut clock,
             neighbours: None,
-            batch: &Batch::empty(),
+            read_ahead: None,
+            connection: Some(&mut client.connection),
+            controls: self.controls,
         };
-        let mut session = Session {
-            runner: &mut runner,
-            client,
-            token,
-            others: None,
-            in_exec: false,
-            transaction: None,
-            postponed: None,
-            verdict: Verdict::Done,
-        };
-        control_of(entry).map_or(Ok(()), |control| crate::control::run(&mut session, control, args))
+        let mut call = Call::new(&mut runner, &mut client.session, token, None);
+        self.controls
+            .of(entry)
+            .map_or(Ok(()), |control| crate::dispatch::subcommands::run(&mut call, control, args))
     }
 }
 
 /// Whether a request is served while a script runs: it ends that, or tells who the client is. None of them takes a slot.
-fn is_served(client: &Client, entry: Entry, args: Args<'_>) -> bool {
+fn is_served(session: &Session, entry: Entry, args: Args<'_>) -> bool {
     let name = entry.command.name;
-    if client.multi.is_some() && !transactions::runs_at_once(name) {
+    if session.multi.is_some() && !queue::runs_at_once(name) {
         return false;
     }
     match name {

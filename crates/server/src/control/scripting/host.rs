@@ -9,22 +9,28 @@ use larder_acl::User;
 use larder_base::rng::Rng;
 use larder_commands::{Args, CommandError, Flags, Run};
 use larder_engine::execution::{Execution, Origin};
-use larder_engine::request::may_write;
+use larder_engine::request::{self, may_write};
 use larder_protocol::Reply;
 use larder_script::{Host, Interruption, LogLevel, ReplicationTargets, ScriptFlags, refusal};
 
 use super::Code;
 use super::attendant::Attendant;
 use super::memory::MemoryBudget;
-use crate::clock::Ticks;
-use crate::control::Session;
-use crate::dispatch::{self, OUT_OF_MEMORY};
+use crate::client::codec;
+use crate::client::rejection::{Rejection, Unserved};
+use crate::client::view::ClientView;
+use crate::control::transactions;
+use crate::dispatch::gates::OUT_OF_MEMORY;
+use crate::dispatch::recorder::CompletedCommand;
+use crate::dispatch::runner::Call;
+use crate::dispatch::{rights, routing, running};
 use crate::durability::record::{Copies, Transaction};
-use crate::recorder::CompletedCommand;
+use crate::node::functions;
+use crate::node::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
 use crate::request::Request;
 use crate::server::Server;
-use crate::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
-use crate::{cluster, functions, transactions, users};
+use crate::system::clock::Ticks;
+use crate::telemetry::monitor;
 
 /// After so long a script leaves its worker to a stand-in, whose start costs a few hundredths of that.
 const LONG: Duration = Duration::from_millis(10);
@@ -40,19 +46,21 @@ const STALE: CommandError =
 
 /// What a script is told instead of the error with which the cluster refuses a request.
 #[cold]
-fn cluster_refusal(fault: &CommandError, request: &Request<'_>) -> CommandError {
-    match fault.as_bytes() {
-        b"CLUSTERDOWN The cluster is down" => CommandError::text(
+fn cluster_refusal(rejection: &Rejection, request: &Request<'_>) -> CommandError {
+    match rejection {
+        Rejection::Unserved(Unserved::Down) => CommandError::text(
             "ERR Script attempted to execute a command while the cluster is down",
         ),
-        b"CLUSTERDOWN Hash slot not served" => {
+        Rejection::Unserved(Unserved::NoOwner) => {
             CommandError::text("ERR Script attempted to access a slot not served")
         }
-        text if text.starts_with(b"CROSSSLOT ") => CommandError::new(format!(
+        Rejection::Unserved(Unserved::CrossSlot) => CommandError::new(format!(
             "ERR Command '{}' in script attempted to access keys that don't hash to the same slot",
             request.entry.command.name
         )),
-        _ => NOT_LOCAL,
+        Rejection::Unserved(Unserved::DownForWrites)
+        | Rejection::Elsewhere(_)
+        | Rejection::Error(_) => NOT_LOCAL,
     }
 }
 
@@ -64,18 +72,18 @@ pub(super) struct Locked<'c> {
 impl<'c> Locked<'c> {
     /// Locks the slots; `None` if somebody holds one of them for long. Replies of commands are written to `said`.
     pub(super) fn slots_of<'w: 'c>(
-        session: &mut Session<'_, 'w, '_>,
+        call: &mut Call<'_, 'w, '_>,
         keys: &[&[u8]],
         said: &'c mut Vec<u8>,
         rng: &'c mut Rng,
     ) -> Option<Self> {
-        let server: &'w Server = session.runner.server;
-        let db = session.client.db;
-        let mut view = session.lock(keys.iter().map(|key| (db, server.keyspace.locate(key))))?;
-        session.postponed = Some(Vec::new());
-        view.no_touch = session.client.no_touch;
-        let caller = dispatch::caller(server, session.client);
-        let reply = Reply::new(said, session.client.version);
+        let server: &'w Server = call.runner.server;
+        let db = call.session.db;
+        let mut view = call.lock(keys.iter().map(|key| (db, server.keyspace.locate(key))))?;
+        call.postponed = Some(Vec::new());
+        view.no_touch = call.session.modes.no_touch;
+        let caller = running::caller(server, call.session);
+        let reply = Reply::new(said, call.session.version);
         let execution = Execution::begin(server, Origin::Script, caller, reply, rng, || view);
         Some(Locked { execution })
     }
@@ -87,30 +95,30 @@ impl<'c> Locked<'c> {
     }
 
     /// Runs a data command; whether it answered an error.
-    fn run(&mut self, session: &mut Session<'_, '_, '_>, request: &Request<'_>) -> bool {
+    fn run(&mut self, call: &mut Call<'_, '_, '_>, request: &Request<'_>) -> bool {
         self.execution.reply().truncate(0);
         self.execution.keys().begin_command(request.keys.iter().map(|key| (key.name, key.at)));
-        self.execution.call(request, session.runner.ready).is_err()
+        self.execution.call(request, call.runner.ready).is_err()
     }
 
     /// What was done goes to the journal as one, and to all who are to hear of it.
-    fn end(self, session: &mut Session<'_, '_, '_>, is_cut_off: bool) {
+    fn end(self, call: &mut Call<'_, '_, '_>, is_cut_off: bool) {
         let Locked { mut execution } = self;
-        let server = session.runner.server;
+        let server = call.runner.server;
         // Journaled here, since the messages that the script published must follow its writes.
         if let Some(unit) = execution.take_unit().filter(|_| !is_cut_off) {
             unit.record(execution.keys().db());
         }
-        for message in session.postponed.take().into_iter().flatten() {
+        for message in call.postponed.take().into_iter().flatten() {
             server.journal.append_stream_only(&message);
         }
-        execution.commit(session.runner.stats, session.runner.ready);
+        execution.commit(call.runner.stats, call.runner.ready);
     }
 }
 
 /// See the head of this file.
 pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
-    session: &'h mut Session<'s, 'w, 'g>,
+    call: &'h mut Call<'s, 'w, 'g>,
     /// Nothing in the exclusive section.
     locked: Option<Locked<'c>>,
     /// The transaction of which the script is a part gets what it does.
@@ -142,28 +150,28 @@ struct Slow {
 impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
     /// For code that runs for this request.
     pub(super) fn new(
-        session: &'h mut Session<'s, 'w, 'g>,
+        call: &'h mut Call<'s, 'w, 'g>,
         locked: Option<Locked<'c>>,
         what: (&'h Code, Args<'h>),
         is_read_only: bool,
     ) -> Self {
-        let server = session.runner.server;
+        let server = call.runner.server;
         let flags = what.0.flags();
-        let is_own = locked.is_none() && session.transaction.is_none();
+        let is_own = locked.is_none() && call.transaction.is_none();
         if is_own {
-            session.transaction = Some(Transaction::of(server.effect_log()));
+            call.transaction = Some(Transaction::of(server.effect_log()));
         }
         let threshold = server.scripts.slow.threshold_ms.load(Ordering::Relaxed);
         let crosses =
             flags.has(ScriptFlags::COMPATIBLE) || flags.has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS);
-        let is_short = session.client.lacks_memory && !flags.has(ScriptFlags::ALLOW_OOM);
+        let is_short = call.session.running.lacks_memory && !flags.has(ScriptFlags::ALLOW_OOM);
         let declared = what.1.at(3);
         let has_keys = !what.1.is(2, "0");
         let mut memory = MemoryBudget::of(server);
         // Each argument counts with the framing that a reply would have: an empty one takes memory, too.
         memory.receive(what.1.from(3).iter().map(|argument| argument.len() + 6).sum());
         ScriptHost {
-            session,
+            call,
             locked,
             is_own,
             is_read_only: is_read_only || flags.has(ScriptFlags::NO_WRITES),
@@ -183,19 +191,19 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
 
     /// The script is over: what it did goes to the journal as one, and to all who are to hear of it.
     pub(super) fn end(self) {
-        let session = self.session;
-        let server = session.runner.server;
+        let call = self.call;
+        let server = call.runner.server;
         // The client that ended the server in the middle of a script wants nothing of it.
-        let is_cut_off = self.slow.is_some() && dispatch::is_stopping(server);
+        let is_cut_off = self.slow.is_some() && server.is_stopping();
         if let Some(slow) = self.slow {
             server.scripts.slow.remove(&slow.script);
-            slow.attendant.end(server, session.runner.worker);
+            slow.attendant.end(server, call.runner.worker);
         }
         if let Some(locked) = self.locked {
-            locked.end(session, is_cut_off);
+            locked.end(call, is_cut_off);
         }
         if self.is_own
-            && let Some(transaction) = session.transaction.take()
+            && let Some(transaction) = call.transaction.take()
             && !is_cut_off
         {
             transaction.end();
@@ -204,7 +212,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
 
     /// Finds a command that scripts may run, with the keys that it names.
     fn admit<'b>(&mut self, args: Args<'b>) -> Result<Request<'b>, CommandError> {
-        let server = self.session.runner.server;
+        let server = self.call.runner.server;
         let entry = server.registry.find(args.at(0));
         let entry = entry.ok_or(CommandError::text(refusal::UNKNOWN_COMMAND))?;
         let command = entry.command;
@@ -223,8 +231,8 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         }
         let at = entry.one_key.then(|| server.keyspace.locate(args.at(1)));
         let request = Request::resolve(&server.keyspace, entry, args, at);
-        let now = self.session.runner.now;
-        users::check_script_call(server, self.session.client, &request, now)?;
+        let now = self.call.runner.now;
+        rights::check_script_call(server, self.call.client(), &request, now)?;
         // PUBLISH and PFCOUNT, too: such a script runs while writes are paused, when the journal must not grow.
         if may_write(flags) && self.is_read_only {
             return Err(CommandError::text(refusal::WRITE_IN_READ_ONLY));
@@ -237,8 +245,10 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let at_hard_times = sub.map_or(command.flags, |sub| sub.flags);
         let admitted = match goes_on {
             true => Ok(()),
-            false => self.session.runner.check_times(self.session.client, entry, at_hard_times),
+            false => self.call.runner.check_times(self.call.session, entry, at_hard_times),
         };
+        let admitted =
+            admitted.map_err(|rejection| codec::error_of(rejection, &self.call.session.remote));
         admitted.map_err(|fault| match fault.as_bytes().starts_with(b"MASTERDOWN ") {
             true => STALE,
             false => fault,
@@ -246,7 +256,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         self.check_slots(&request)?;
         self.has_written |= flags.has(Flags::WRITE);
         if server.cluster.is_on() {
-            self.session.client.note_write(&request);
+            self.call.session.note_write(&request);
         }
         Ok(request)
     }
@@ -254,7 +264,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
     /// A call that was not allowed counts as refused, and the error as answered.
     #[cold]
     fn count_refusal(&mut self, args: Args<'_>, fault: &CommandError) {
-        let runner = &mut *self.session.runner;
+        let runner = &mut *self.call.runner;
         let entry = runner.server.registry.find(args.at(0));
         if let Some(stats) = entry.and_then(|entry| runner.commands.get_mut(entry.number(args))) {
             stats.rejected += 1;
@@ -265,13 +275,12 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
 
     /// In a cluster: whether the keys are here, and in the slot of the others.
     fn check_slots(&mut self, request: &Request<'_>) -> Result<(), CommandError> {
-        let (server, client) = (self.session.runner.server, &*self.session.client);
+        let (server, session) = (self.call.runner.server, &*self.call.session);
         if !server.cluster.is_on() {
             return Ok(());
         }
-        let judged =
-            cluster::judge::of_request(server, client, request, self.session.runner.now, true);
-        judged.map_err(|fault| cluster_refusal(&fault, request))?;
+        let judged = routing::of_request(server, session, request, self.call.runner.now, true);
+        judged.map_err(|rejection| cluster_refusal(&rejection, request))?;
         for key in request.keys.iter().filter(|_| self.keeps_to_slot) {
             if *self.slot.get_or_insert(key.at.slot) != key.at.slot {
                 return Err(CROSS_SLOT);
@@ -283,7 +292,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
     /// The script takes long: lets others know, and serves those whom it holds up.
     #[cold]
     fn be_slow(&mut self) -> Option<Interruption> {
-        let server = self.session.runner.server;
+        let server = self.call.runner.server;
         let slow = self.slow.get_or_insert_with(|| {
             let (code, args) = self.what;
             let function = match code {
@@ -293,7 +302,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             let began = Instant::now().checked_sub(self.threshold);
             let script = Arc::new(SlowScript {
                 function,
-                request: dispatch::owned(args),
+                request: request::owned(args),
                 began: began.unwrap_or_else(Instant::now),
                 has_written: false.into(),
                 is_killed: false.into(),
@@ -302,17 +311,18 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             Slow { script, attendant: Attendant::new() }
         });
         slow.script.has_written.store(self.has_written, Ordering::Release);
-        slow.attendant.look(self.session, &slow.script);
+        slow.attendant.look(self.call, &slow.script);
         let is_killed = slow.script.is_killed.load(Ordering::Acquire);
-        (is_killed || dispatch::is_stopping(server)).then_some(Interruption::Killed)
+        (is_killed || server.is_stopping()).then_some(Interruption::Killed)
     }
 
     /// The script has taken so long that others would notice.
     #[cold]
     fn be_long(&mut self, took: Duration) -> Option<Interruption> {
-        let Session { runner, client, .. } = &mut *self.session;
+        let Call { runner, session, .. } = &mut *self.call;
         let limit = *self.limit.get_or_insert_with(|| {
             if let Some(neighbours) = &mut runner.neighbours {
+                let client = ClientView { session, connection: runner.connection.as_deref() };
                 neighbours.call_stand_in(client, runner.stats, runner.commands);
             }
             unless_zero(runner.server.config().script_time_limit)
@@ -332,7 +342,7 @@ fn unless_zero(millis: u64) -> Duration {
 
 /// Enters a command of the script in the statistics, and shows it to MONITOR.
 fn enter(
-    session: &mut Session<'_, '_, '_>,
+    call: &mut Call<'_, '_, '_>,
     request: &Request<'_>,
     begun: Ticks,
     failed: bool,
@@ -340,11 +350,11 @@ fn enter(
 ) {
     let nanos = Ticks::now().nanos_since(begun);
     let ran = CompletedCommand { entry: request.entry, args: request.args, nanos, failed, reply };
-    session.runner.recorder().enter(session.client, &ran);
-    session.client.totals.commands += 1;
-    let (server, command) = (session.runner.server, request.entry.command);
-    if !server.monitors.is_idle() && dispatch::is_shown(command, request.args) {
-        server.monitors.show_from(server, session.client.db, &"lua", command, request.args);
+    call.runner.recorder().enter(call.session, &ran);
+    call.session.totals.commands += 1;
+    let (server, command) = (call.runner.server, request.entry.command);
+    if !server.monitors.is_idle() && monitor::is_shown(command, request.args) {
+        server.monitors.show_from(server, call.session.db, &"lua", command, request.args);
     }
 }
 
@@ -364,37 +374,37 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
                 return reply.error_bytes(BUSY_WITH_SCRIPT.as_bytes());
             }
         }
-        let session = &mut *self.session;
+        let call = &mut *self.call;
         if let (Some(locked), Run::Data(_)) = (&mut self.locked, request.entry.command.run) {
             locked.execution.reply().set_version(reply.version());
             locked.execution.set_copies(self.copies);
-            let failed = locked.run(session, &request);
+            let failed = locked.run(call, &request);
             let said = locked.execution.reply().written_since(0);
-            enter(session, &request, begun, failed, said);
+            enter(call, &request, begun, failed, said);
             self.memory.receive(said.len());
             return reply.raw(said);
         }
         // Commands write to the client: what they say to a script is taken from there.
-        let kept = std::mem::take(&mut session.client.out);
-        let version = std::mem::replace(&mut session.client.version, reply.version());
+        let kept = std::mem::take(&mut call.session.out);
+        let version = std::mem::replace(&mut call.session.version, reply.version());
         let failed =
-            transactions::run_alone(session, &request, transactions::Part::OfScript(self.copies));
-        let said = std::mem::replace(&mut session.client.out, kept);
-        session.client.version = version;
-        enter(session, &request, begun, failed, &said);
+            transactions::run_alone(call, &request, transactions::Part::OfScript(self.copies));
+        let said = std::mem::replace(&mut call.session.out, kept);
+        call.session.version = version;
+        enter(call, &request, begun, failed, &said);
         self.memory.receive(said.len());
         reply.raw(&said);
     }
 
     fn may_run(&mut self, args: &[&[u8]]) -> Option<bool> {
-        let (server, client) = (self.session.runner.server, &*self.session.client);
+        let (server, session) = (self.call.runner.server, &*self.call.session);
         let entry = server.registry.find(args.first()?)?;
         if !entry.command.fits(args.len()) {
             return None;
         }
         let request = Request::resolve(&server.keyspace, entry, Args::new(args), None);
-        let allows = |user: &Arc<User>| users::judge(user, &request, client.db).is_ok();
-        Some(client.user.as_ref().is_none_or(allows))
+        let allows = |user: &Arc<User>| rights::judge(user, &request, session.db).is_ok();
+        Some(session.login.user.as_ref().is_none_or(allows))
     }
 
     fn log(&mut self, level: LogLevel, message: &[u8]) {

@@ -9,8 +9,9 @@ use larder_script::{Arguments, Budget, Host, Interpreter, ScriptError};
 
 use super::Code;
 use crate::config::REDIS_VERSION;
-use crate::server::{Server, now};
-use crate::slow_scripts::InterpreterBytes;
+use crate::node::slow_scripts::InterpreterBytes;
+use crate::server::Server;
+use crate::system::clock::now;
 
 thread_local! {
     /// Made when the thread's first script comes.

@@ -2,9 +2,8 @@
 //! their rows.
 
 use larder_commands::{Args, Begin, Command, Find, Flags, KeySpec, Run};
-use larder_script::{Argument, CommandCall, Extent};
-
 use larder_engine::registry::Registry;
+use larder_script::{Argument, CommandCall, Extent};
 
 /// Values that stand for those of which the number is not known.
 const REST: usize = 4;
@@ -76,7 +75,7 @@ mod tests {
     use super::*;
 
     fn extent(source: &str) -> Extent {
-        let registry = crate::control::registry(&[]);
+        let registry = crate::control::table::registry(&[]);
         let script = Script::new(source.as_bytes()).unwrap();
         script.reach().extent(|call| extent_of(&registry, call))
     }

@@ -8,14 +8,16 @@ use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 use larder_store::DbIndex;
 
-use super::{Trouble, Writer, open, reason_of};
+use super::Writer;
 use crate::blocking::Waiter;
-use crate::dispatch::Others;
+use crate::durability::aof_files::{open, reason_of};
 use crate::durability::aof_load;
-use crate::log::{notice, warning};
-use crate::replication::roles;
-use crate::server::{Server, now};
-use crate::worker_messages::WorkerMessage;
+use crate::durability::aof_log::Trouble;
+use crate::durability::host::DurabilityHost;
+use crate::node::client_slots::Others;
+use crate::node::worker_messages::WorkerMessage;
+use crate::system::clock::now;
+use crate::system::log::{notice, warning};
 
 impl Writer {
     /// Reads the data back, if somebody asked for it. While a rewrite runs they wait: the AOF may have no base yet.
@@ -24,7 +26,7 @@ impl Writer {
             return;
         }
         let server = Arc::clone(&self.server);
-        let result = server.exclusively(|states| self.read_back(&server, states));
+        let result = server.exclusively(|states| self.read_back(&*server, states));
         if matches!(result, Ok(true)) && self.log.is_some() {
             self.begin_again();
         }
@@ -33,7 +35,7 @@ impl Writer {
             Err(reason) => warning(&format!("DEBUG LOADAOF failed: {reason}")),
         }
         for waiter in std::mem::take(&mut self.reloads) {
-            answer(&server, waiter, result.is_ok());
+            answer(&*server, waiter, result.is_ok());
         }
         server.wake_all();
     }
@@ -41,13 +43,11 @@ impl Writer {
     /// Returns whether the data is not what it was: no log is written, or the end of the AOF was missing.
     pub(super) fn read_back(
         &mut self,
-        server: &Server,
+        server: &dyn DurabilityHost,
         states: &mut Others<'_>,
     ) -> Result<bool, String> {
         // A copy of the primary's data is on its way into the store.
-        if server.restrictions.has(Restriction::Loading)
-            && (!self.unread || server.replication.is_replica())
-        {
+        if server.restrictions.has(Restriction::Loading) && (!self.unread || server.is_replica()) {
             return Err("data is being loaded".to_owned());
         }
         let config = server.config();
@@ -62,7 +62,9 @@ impl Writer {
                 })?;
                 &log.set
             }
-            None if server.aof.status().on => return Err("the log cannot be written".to_owned()),
+            None if server.durability().aof.status().on => {
+                return Err("the log cannot be written".to_owned());
+            }
             None => {
                 opened = open(&config)?.1.ok_or("there is no append-only file")?;
                 &opened
@@ -79,10 +81,10 @@ impl Writer {
         let other = match &loaded {
             Ok(loaded) => self.log.is_none() || loaded.cut.is_some(),
             // A primary's history is still what its log and its replicas have.
-            Err(_) => server.replication.is_replica(),
+            Err(_) => server.is_replica(),
         };
         if other {
-            roles::disown(server, states);
+            server.disown_history(states);
         }
         serve_waiting(server, states);
         loaded.map(|_| other)
@@ -90,7 +92,7 @@ impl Writer {
 }
 
 /// Those who wait for keys find them now.
-fn serve_waiting(server: &Server, states: &mut Others<'_>) {
+fn serve_waiting(server: &dyn DurabilityHost, states: &mut Others<'_>) {
     let Some(applier_state) = states.last_mut() else { return };
     if server.journal.is_active() && !server.journal.records_effects() {
         return;
@@ -101,7 +103,7 @@ fn serve_waiting(server: &Server, states: &mut Others<'_>) {
     server.serve_ready(&mut ready, now(), &mut applier_state.stats, &mut rng);
 }
 
-fn answer(server: &Server, waiter: Arc<Waiter>, fine: bool) {
+fn answer(server: &dyn DurabilityHost, waiter: Arc<Waiter>, fine: bool) {
     if !waiter.end() {
         return;
     }

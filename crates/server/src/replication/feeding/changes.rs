@@ -14,12 +14,12 @@ use crate::durability::changed::{Gathered, KeyFingerprint};
 use crate::durability::cut::{Cut, cut};
 use crate::durability::journal::Reader;
 use crate::durability::rdb_file;
-use crate::log::notice;
-use crate::server::Server;
+use crate::replication::host::ReplicationHost;
+use crate::system::log::notice;
 
 /// From now on changes are noted for replicas, if one of them is of our kind and none are yet. Only in the exclusive
 /// section.
-pub(super) fn note_from_now(server: &Server, is_larder: bool) {
+pub(super) fn note_from_now(server: &dyn ReplicationHost, is_larder: bool) {
     let writes = server.journal.records_effects();
     if is_larder && writes && !server.changed.is_on() {
         server.changed.start(server.config().repl_changed_keys, server.journal.end());
@@ -51,7 +51,7 @@ impl ReplicaSender<'_> {
             }
             None => Err(End::OutOfReach),
         };
-        rdb_file::finish(server, snapshot);
+        rdb_file::finish(&**server, snapshot);
         let reader = sent?;
         self.wait_until_loaded(&reader)?;
         Ok(Some(reader))
@@ -63,8 +63,8 @@ impl ReplicaSender<'_> {
         gathered: Gathered,
     ) -> Option<(Cut, HashSet<KeyFingerprint>, ReplicationId)> {
         let server = self.server;
-        let history = server.replication.state().history;
-        let writes = server.journal.records_effects() && may_follow(server);
+        let history = server.replication().state().history;
+        let writes = server.journal.records_effects() && may_follow(&**server);
         if !writes || !history.can_continue(from, Offset(0), server.journal.end()) {
             return None;
         }
@@ -90,30 +90,31 @@ impl ReplicaSender<'_> {
             replica_state.stage = Stage::Sending;
             replica_state.clone()
         };
-        let peer = self.replica.client.stream.peer();
+        let peer = self.replica.client.connection.stream.peer();
         let (count, offset) = (tags.len(), position.offset);
         notice(&format!("{peer} is sent {count} changed keys, as of offset {offset}"));
-        server.replication.counts.changes.fetch_add(1, Ordering::Relaxed);
+        server.replication().counts.changes.fetch_add(1, Ordering::Relaxed);
         self.replica.note_sent(offset);
         let mark = mark();
         let line = format!("+CHANGES {} {offset}\r\n", position.id);
         self.send(&[line.as_bytes(), b"$EOF:", &mark, b"\r\n"].concat(), Some(reader))?;
         let options = rdb::Options {
-            version: version_for(server, &replica_state),
+            version: version_for(&**server, &replica_state),
             compress: config.rdbcompression,
             checksum: config.rdbchecksum,
         };
-        let open_slots = server.cluster.table().open_slots();
-        let imports = server.cluster.table().slot_imports();
+        let open_slots = server.routing_table().open_slots();
+        let imports = server.routing_table().slot_imports();
         let notes = [
             ("repl-stream-db", database),
             ("cluster-slot-states", &*open_slots),
             ("larder-slot-imports", &*imports),
         ];
         let mut wire = Wire { feed: self, reader, end: None };
-        let written = rdb_file::write_changes(server, snapshot, tags, options, &notes, &mut wire);
+        let written =
+            rdb_file::write_changes(&**server, snapshot, tags, options, &notes, &mut wire);
         let end = wire.end.take();
-        written.map_err(|error| end.unwrap_or_else(|| failed(server, &error)))?;
+        written.map_err(|error| end.unwrap_or_else(|| failed(&**server, &error)))?;
         self.send(&mark, Some(reader))
     }
 }

@@ -7,91 +7,35 @@ use std::collections::HashSet;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use larder_cluster::replication::Position;
-use larder_persist::rdb::{Options, Version};
+use larder_persist::rdb::Options;
 use larder_store::snapshot::Snapshot;
 use parking_lot::Mutex;
 
-use super::super::{keep_history, mark_full_sync};
 use super::{changes, may_follow};
-use crate::config::Config;
 use crate::durability::cut::{Cut, cut};
 use crate::durability::journal::Reader;
-use crate::durability::save::SaveError;
+use crate::durability::save_state::SaveError;
 use crate::durability::{leftovers, rdb_file};
-use crate::log::{notice, warning};
-use crate::server::Server;
-use crate::thread_priority::{self, Share};
+use crate::replication::gathering::{Piece, Recipe, SyncRequest, Temporary, Ticket};
+use crate::replication::history::keep_history;
+use crate::replication::host::ReplicationHost;
+use crate::replication::lifecycle::mark_full_sync;
+use crate::system::log::{notice, warning};
+use crate::system::thread_priority::{self, Share};
 
 /// Bytes of a piece.
 const PIECE: usize = 1 << 20;
 /// Pieces that wait for one replica.
 const AHEAD: usize = 3;
 
-/// What a copy must be for a replica: those who agree can share one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Recipe {
-    pub version: Version,
-    /// Straight into the socket; else through a file, whose length is known.
-    pub diskless: bool,
-    /// For one who wants only what comes after it.
-    pub without_data: bool,
-}
-
-/// A part of a copy.
-pub(super) enum Piece {
-    Bytes(Arc<[u8]>),
-    /// All of it.
-    File(Arc<Temporary>),
-    End,
-    /// It will not be whole.
-    Failed(String),
-}
-
-/// A file that goes with the last who needs it.
-pub(super) struct Temporary(pub PathBuf);
-
-impl Drop for Temporary {
-    fn drop(&mut self) {
-        // It may never have been made.
-        let _ = std::fs::remove_file(&self.0);
-    }
-}
-
-/// The place of a replica in a copy that begins.
-pub(super) struct Ticket {
-    /// What the copy is.
-    pub position: Position,
-    /// Reads the journal from there.
-    pub reader: Reader,
-    pub pieces: Receiver<Piece>,
-}
-
-/// A replica that waits.
-struct SyncRequest {
-    number: u64,
-    recipe: Recipe,
-    is_larder: bool,
-    since: Instant,
-    answer: SyncSender<Ticket>,
-    gone: Arc<AtomicBool>,
-}
-
-/// All who wait. Its lock is a leaf.
-#[derive(Default)]
-pub struct Gathering {
-    requests: Mutex<Vec<SyncRequest>>,
-    copies: AtomicUsize,
-    numbers: AtomicU64,
-}
-
 /// Dropped, the replica neither waits nor takes any more.
 pub(super) struct Waiting<'s> {
-    server: &'s Server,
+    server: &'s dyn ReplicationHost,
     number: u64,
     gone: Arc<AtomicBool>,
     /// Where its ticket comes.
@@ -103,7 +47,7 @@ impl Drop for Waiting<'_> {
         self.gone.store(true, Ordering::Release);
         let number = self.number;
         self.server
-            .replication
+            .replication()
             .gathering
             .requests
             .lock()
@@ -111,42 +55,9 @@ impl Drop for Waiting<'_> {
     }
 }
 
-impl Gathering {
-    /// Whether a copy is being written.
-    pub fn is_copying(&self) -> bool {
-        self.copies.load(Ordering::Acquire) > 0
-    }
-
-    /// Those whose copy is to begin now; they wait no longer.
-    fn take_due(&self, config: &Config, now: Instant) -> Vec<SyncRequest> {
-        let mut requests = self.requests.lock();
-        let Some(first) = requests.first() else { return Vec::new() };
-        let (recipe, since) = (first.recipe, first.since);
-        let is_along = |request: &SyncRequest| request.recipe == recipe;
-        let count = requests.iter().filter(|request| is_along(request)).count();
-        let most = config.repl_diskless_sync_max_replicas;
-        let delay = Duration::from_secs(config.repl_diskless_sync_delay.into());
-        let is_full = most > 0 && count >= most as usize;
-        if recipe.diskless && !is_full && now.saturating_duration_since(since) < delay {
-            return Vec::new();
-        }
-        let (due, rest) = requests.drain(..).partition(is_along);
-        *requests = rest;
-        due
-    }
-
-    /// There was no room for their copy: they wait on, before all others.
-    fn put_back(&self, mut due: Vec<SyncRequest>) {
-        let mut requests = self.requests.lock();
-        due.retain(|request| !request.gone.load(Ordering::Acquire));
-        due.append(&mut requests);
-        *requests = due;
-    }
-}
-
 /// A replica begins to wait for a copy.
-pub(super) fn wait(server: &Server, recipe: Recipe, is_larder: bool) -> Waiting<'_> {
-    let gathering = &server.replication.gathering;
+pub(super) fn wait(server: &dyn ReplicationHost, recipe: Recipe, is_larder: bool) -> Waiting<'_> {
+    let gathering = &server.replication().gathering;
     let number = gathering.numbers.fetch_add(1, Ordering::Relaxed);
     let (answer, tickets) = sync_channel(1);
     let gone = Arc::new(AtomicBool::new(false));
@@ -163,18 +74,18 @@ pub(super) fn wait(server: &Server, recipe: Recipe, is_larder: bool) -> Waiting<
 }
 
 /// Begins a copy for those who have waited long enough, if there is room for one.
-pub(super) fn begin_due(server: &Arc<Server>) {
-    let gathering = &server.replication.gathering;
+pub(super) fn begin_due(server: &Arc<dyn ReplicationHost>) {
+    let gathering = &server.replication().gathering;
     let due = gathering.take_due(&server.config(), Instant::now());
     let Some(recipe) = due.first().map(|request| request.recipe) else { return };
     let made = server.exclusively(|_| {
-        if !may_follow(server) {
+        if !may_follow(&**server) {
             return None;
         }
-        keep_history(server);
-        mark_full_sync(server);
-        changes::note_from_now(server, due.iter().any(|request| request.is_larder));
-        let id = server.replication.state().history.id;
+        keep_history(&**server);
+        mark_full_sync(&**server);
+        changes::note_from_now(&**server, due.iter().any(|request| request.is_larder));
+        let id = server.replication().state().history.id;
         let taken = cut(server).ok()?;
         // A reader each, from the same moment on.
         let readers = due.iter().map(|_| server.journal.join(taken.offset).ok()).collect();
@@ -206,7 +117,7 @@ pub(super) fn begin_due(server: &Arc<Server>) {
     spawn(server, copy, snapshot);
 }
 
-fn spawn(server: &Arc<Server>, copy: Copy, snapshot: Snapshot) {
+fn spawn(server: &Arc<dyn ReplicationHost>, copy: Copy, snapshot: Snapshot) {
     let handed = Arc::new(Mutex::new(Some((copy, snapshot))));
     let taken = Arc::clone(&handed);
     let thread = std::thread::Builder::new().name("copy".to_owned()).spawn(move || {
@@ -218,9 +129,9 @@ fn spawn(server: &Arc<Server>, copy: Copy, snapshot: Snapshot) {
     if let Err(error) = thread {
         warning(&format!("No thread to copy the data: {error}"));
         if let Some((_, snapshot)) = handed.lock().take() {
-            rdb_file::finish(server, snapshot);
+            rdb_file::finish(&**server, snapshot);
         }
-        server.replication.gathering.copies.fetch_sub(1, Ordering::AcqRel);
+        server.replication().gathering.copies.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
@@ -238,7 +149,7 @@ impl Taker {
 
 /// A copy that is being written.
 struct Copy {
-    server: Arc<Server>,
+    server: Arc<dyn ReplicationHost>,
     recipe: Recipe,
     position: Position,
     database: u8,
@@ -253,14 +164,14 @@ impl Copy {
             true => self.write_pieces(&mut snapshot),
             false => self.write_file(&mut snapshot),
         };
-        rdb_file::finish(&self.server, snapshot);
+        rdb_file::finish(&*self.server, snapshot);
         let last = |_: &Taker| match &written {
             Ok(None) => Piece::End,
             Ok(Some(file)) => Piece::File(Arc::clone(file)),
             Err(error) => Piece::Failed(error.to_string()),
         };
         if let Err(error) = &written {
-            self.server.saves.note_failure(error);
+            self.server.durability().saves.note_failure(error);
         }
         self.takers.retain(|taker| !taker.is_gone() && taker.sink.send(last(taker)).is_ok());
         let left = self.takers.len();
@@ -272,7 +183,7 @@ impl Copy {
             Ok(Some(_)) => notice(&format!("The copy is written, {left} replicas take it")),
             Err(error) => notice(&format!("The copy for {count} replicas was given up: {error}")),
         }
-        self.server.replication.gathering.copies.fetch_sub(1, Ordering::AcqRel);
+        self.server.replication().gathering.copies.fetch_sub(1, Ordering::AcqRel);
     }
 
     fn write_pieces(
@@ -305,7 +216,7 @@ impl Copy {
     ) -> Result<(), SaveError> {
         let config = self.server.config();
         let (offset, database) = (self.position.offset.to_string(), self.database.to_string());
-        let table = self.server.cluster.table();
+        let table = self.server.routing_table();
         let (open_slots, imports) = (table.open_slots(), table.slot_imports());
         let mut notes = vec![
             ("repl-stream-db", &*database),
@@ -325,9 +236,9 @@ impl Copy {
         };
         if self.recipe.without_data {
             let none = HashSet::new();
-            return rdb_file::write_changes(&self.server, snapshot, &none, options, &notes, sink);
+            return rdb_file::write_changes(&*self.server, snapshot, &none, options, &notes, sink);
         }
-        rdb_file::write(&self.server, snapshot, options, &notes, sink, |_, _| {
+        rdb_file::write(&*self.server, snapshot, options, &notes, sink, |_, _| {
             match watched.iter().all(|gone| gone.load(Ordering::Relaxed)) {
                 true => Err(nobody()),
                 false => Ok(()),
@@ -362,7 +273,13 @@ impl Write for Fan {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use larder_persist::rdb::Version;
+
     use super::*;
+    use crate::config::Config;
+    use crate::replication::gathering::Gathering;
 
     const DISKLESS: Recipe =
         Recipe { version: Version::DEFAULT, diskless: true, without_data: false };

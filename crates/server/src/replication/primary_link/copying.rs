@@ -15,17 +15,18 @@ use larder_engine::restrictions::Restriction;
 use larder_persist::rdb::Reader;
 use larder_store::{DbIndex, Keyspace};
 
-use super::{End, Session, Wire};
-use crate::client::Client;
+use super::{Call, End, Wire};
+use crate::client::connection::Client;
 use crate::config::DisklessLoad;
-use crate::databases;
 use crate::durability::apply::Applier;
 use crate::durability::journal::Mode;
-use crate::durability::leftovers;
 use crate::durability::rdb_file::{self, Due, Loaded};
-use crate::log::notice;
-use crate::replication::{LinkState, fresh_id, roles};
-use crate::server::{Server, now};
+use crate::durability::{databases, leftovers};
+use crate::replication::host::ReplicationHost;
+use crate::replication::primary::LinkState;
+use crate::replication::{fresh_id, roles};
+use crate::system::clock::now;
+use crate::system::log::notice;
 
 /// Between two signs of life to a primary that hears nothing else.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
@@ -61,7 +62,7 @@ impl Drop for Copying {
 
 /// The snapshot as it comes from the link.
 struct Incoming<'x, 's, 'a> {
-    session: &'x mut Session<'s, 'a>,
+    call: &'x mut Call<'s, 'a>,
     wire: &'x mut Wire,
     part: Vec<u8>,
     at: usize,
@@ -76,12 +77,12 @@ impl Incoming<'_, '_, '_> {
                 Some(Output::Snapshot(bytes)) => (self.part, self.at) = (bytes, 0),
                 Some(Output::SnapshotEnd) => self.ended = true,
                 Some(Output::Send(bytes)) => {
-                    self.wire.send(&bytes, self.session.timeout())?;
+                    self.wire.send(&bytes, self.call.timeout())?;
                 }
                 Some(_) => {}
                 None => {
-                    self.session.check()?;
-                    self.session.receive(self.wire)?;
+                    self.call.check()?;
+                    self.call.receive(self.wire)?;
                     self.wire.link.tick(now())?;
                 }
             }
@@ -107,7 +108,7 @@ impl Read for Incoming<'_, '_, '_> {
     }
 }
 
-impl<'s> Session<'s, '_> {
+impl<'s> Call<'s, '_> {
     pub(super) fn begin_copy(&mut self, position: Option<Position>) -> Result<(), End> {
         let server = self.server;
         let config = server.config();
@@ -122,7 +123,7 @@ impl<'s> Session<'s, '_> {
             DisklessLoad::Disabled | DisklessLoad::OnEmptyDb => fresh_file().map_err(no_file)?,
         };
         {
-            let mut state = server.replication.state();
+            let mut state = server.replication().state();
             state.link = LinkState::Sync;
             state.sync_bytes = [0; 2];
         }
@@ -137,7 +138,7 @@ impl<'s> Session<'s, '_> {
     pub(super) fn begin_changes(&mut self, position: Position) -> Result<(), End> {
         let place = fresh_file().map_err(no_file)?;
         {
-            let mut state = self.server.replication.state();
+            let mut state = self.server.replication().state();
             state.link = LinkState::Sync;
             state.sync_bytes = [0; 2];
         }
@@ -148,7 +149,7 @@ impl<'s> Session<'s, '_> {
 
     pub(super) fn copy(&mut self, wire: &mut Wire, bytes: Vec<u8>) -> Result<(), End> {
         {
-            let mut state = self.server.replication.state();
+            let mut state = self.server.replication().state();
             let [read, total] = &mut state.sync_bytes;
             *read += bytes.len() as u64;
             *total = (*total).max(*read);
@@ -174,7 +175,7 @@ impl<'s> Session<'s, '_> {
     ) -> Result<(), End> {
         let server = self.server;
         // How much comes is not known.
-        server.load_progress.begin(0);
+        server.durability().load_progress.begin(0);
         let beside = match copying.place {
             Place::Beside => Some(server.keyspace.beside()),
             Place::Direct | Place::File(..) => None,
@@ -183,8 +184,7 @@ impl<'s> Session<'s, '_> {
             Some(_) => self.begin_beside(copying)?,
             None => self.empty(false)?,
         }
-        let mut incoming =
-            Incoming { session: self, wire, part, at: 0, ended: false, failed: None };
+        let mut incoming = Incoming { call: self, wire, part, at: 0, ended: false, failed: None };
         let source = BufReader::new(&mut incoming);
         let loaded = match &beside {
             Some(beside) => rdb_file::load_beside(server, beside, source),
@@ -209,7 +209,7 @@ impl<'s> Session<'s, '_> {
         server.exclusively(|_| {
             self.check()?;
             let same = {
-                let state = server.replication.state();
+                let state = server.replication().state();
                 let id = copying.position.map(|position| position.id);
                 state.synced && id == Some(state.history.id)
             };
@@ -236,7 +236,7 @@ impl<'s> Session<'s, '_> {
         verify(server, &mut source).map_err(End::Snapshot)?;
         // Nothing may fail between the end of the old data and `take_over`.
         source.rewind().map_err(no_file)?;
-        server.load_progress.begin(file.metadata().map_err(no_file)?.len());
+        server.durability().load_progress.begin(file.metadata().map_err(no_file)?.len());
         self.empty(copying.changes)?;
         let loaded = match copying.changes {
             true => rdb_file::load_changes(server, source),
@@ -253,8 +253,8 @@ impl<'s> Session<'s, '_> {
         server.exclusively(|_| {
             self.check()?;
             server.restrictions.set(Restriction::Loading, true);
-            server.replication.state().synced = false;
-            server.replication.replicas.close_all();
+            server.replication().state().synced = false;
+            server.replication().replicas.close_all();
             if !stays {
                 databases::flush_all(server, now(), at_once);
             }
@@ -279,7 +279,7 @@ impl<'s> Session<'s, '_> {
                 (Err(reason), None) => Err(End::Snapshot(reason.clone())),
                 (Ok(loaded), None) => self.check().map(|()| {
                     if let Some(beside) = beside {
-                        server.replication.replicas.close_all();
+                        server.replication().replicas.close_all();
                         databases::replace(server, beside, now(), at_once);
                     }
                     self.adopt(copying, loaded);
@@ -325,7 +325,7 @@ impl<'s> Session<'s, '_> {
         server.set_journal(Mode::Follows, Some(offset));
         server.journal.append_raw(database, &[]);
         {
-            let mut state = server.replication.state();
+            let mut state = server.replication().state();
             state.history.replace(id);
             state.synced = true;
         }
@@ -333,7 +333,7 @@ impl<'s> Session<'s, '_> {
         let open_slots = loaded.note("cluster-slot-states").unwrap_or_default();
         let imports = loaded.note("larder-slot-imports").unwrap_or_default();
         let text = String::from_utf8_lossy;
-        server.cluster.loaded_copy(&text(open_slots), &text(imports));
+        server.loaded_copy(&text(open_slots), &text(imports));
         *self.applier = Applier::new(server, database);
         self.applier.serve_link(self.generation);
         self.connected();
@@ -348,7 +348,7 @@ fn with_signs_of_life<R>(primary: &Client, work: impl FnOnce() -> R) -> R {
         scope.spawn(move || {
             while over.recv_timeout(SIGN_OF_LIFE) == Err(RecvTimeoutError::Timeout) {
                 // Where it does not arrive, the link is dead, which shows when it is used next.
-                let _ = primary.stream.write(b"\n");
+                let _ = primary.connection.stream.write(b"\n");
             }
         });
         let result = work();
@@ -369,7 +369,7 @@ fn no_file(error: io::Error) -> End {
 }
 
 /// Reads all of it and keeps nothing: whether it is whole.
-fn verify(server: &Server, source: impl BufRead) -> Result<(), String> {
+fn verify(server: &dyn ReplicationHost, source: impl BufRead) -> Result<(), String> {
     let refuse = |error: larder_persist::rdb::Error| error.to_string();
     let mut reader = Reader::new(source, &server.settings.thresholds).map_err(refuse)?;
     while reader.next_item().map_err(refuse)?.is_some() {}
@@ -384,7 +384,7 @@ mod tests {
 
     use super::*;
     use crate::durability::apply::tests::server;
-    use crate::replication::Primary;
+    use crate::replication::primary::Primary;
 
     #[test]
     fn no_log_takes_what_a_broken_copy_leaves_for_a_point_of_the_old_history() {
@@ -396,8 +396,8 @@ mod tests {
         let before = server.replication.state().history.id;
         let mut applier = Applier::new(&server, DbIndex(0));
         let generation = server.replication.state().generation;
-        let mut session = Session::new(&server, &primary, generation, &mut applier);
-        let mut wire = session.connect().expect("a link");
+        let mut call = Call::new(&server, &primary, generation, &mut applier);
+        let mut wire = call.connect().expect("a link");
         let named = || {
             let end = server.journal.end();
             let reader = server.journal.join(end).expect("the end");
@@ -405,7 +405,7 @@ mod tests {
         };
         assert_eq!(named(), Some(before));
         let copying = Copying { position: None, place: Place::Direct, changes: false };
-        let copied = session.load_as_it_comes(&mut wire, &copying, b"no snapshot".to_vec());
+        let copied = call.load_as_it_comes(&mut wire, &copying, b"no snapshot".to_vec());
         assert!(matches!(copied, Err(End::Snapshot(_))));
         assert_ne!(named(), Some(before));
         assert!(!server.replication.state().synced);
@@ -420,12 +420,12 @@ mod tests {
         let server = server();
         let mut applier = Applier::new(&server, DbIndex(0));
         let generation = server.replication.state().generation;
-        let mut session = Session::new(&server, &primary, generation, &mut applier);
-        let mut wire = session.connect().expect("a link");
+        let mut call = Call::new(&server, &primary, generation, &mut applier);
+        let mut wire = call.connect().expect("a link");
         let full = File::options().write(true).open("/dev/full").expect("a device");
         let place = Place::File(full, PathBuf::from("test-no-copy.rdb"));
-        session.copying = Some(Copying { position: None, place, changes: false });
-        let copied = session.copy(&mut wire, b"REDIS0011".to_vec());
+        call.copying = Some(Copying { position: None, place, changes: false });
+        let copied = call.copy(&mut wire, b"REDIS0011".to_vec());
         assert!(matches!(copied, Err(End::Snapshot(_))), "{copied:?}");
     }
 }

@@ -1,0 +1,68 @@
+//! RESP on a client's connection: how far a request is decoded, and the words for a request that did not run.
+
+use larder_commands::CommandError;
+use larder_protocol::reply::Reply;
+use larder_protocol::request::RequestParser;
+
+use super::rejection::{Redirect, Rejection};
+use super::session::{Remote, Session};
+
+/// The decoder's state between two reads.
+#[derive(Default)]
+pub struct RespCodec {
+    /// How far the first request of the input is parsed.
+    pub parser: RequestParser,
+    /// What stands before the input in that request, if the input begins with a long argument.
+    pub split: Option<Box<SplitRequest>>,
+    /// Bytes that the request still lacks, at least.
+    pub wanted: usize,
+}
+
+/// The beginning of a request whose long argument has a buffer to itself.
+#[derive(Clone)]
+pub struct SplitRequest {
+    /// All that stands before the long argument.
+    pub bytes: Vec<u8>,
+    /// How many arguments that are.
+    pub args: usize,
+}
+
+/// Answers a request that was refused, unless CLIENT REPLY has turned its reply off.
+#[cold]
+pub fn write_error(session: &mut Session, error: &CommandError) {
+    if session.takes_reply() {
+        Reply::new(&mut session.out, session.version).error_bytes(error.as_bytes());
+    }
+}
+
+/// The same for a request that belongs to another node.
+#[cold]
+pub fn write_redirect(session: &mut Session, redirect: &Redirect) {
+    let error = redirect_error(redirect, &session.remote);
+    write_error(session, &error);
+}
+
+/// A rejection as an error, where it becomes part of another reply: that of a script, a transaction or a blocked command.
+pub fn error_of(rejection: Rejection, remote: &Remote) -> CommandError {
+    match rejection {
+        Rejection::Error(error) => error,
+        Rejection::Unserved(reason) => reason.into(),
+        Rejection::Elsewhere(redirect) => redirect_error(&redirect, remote),
+    }
+}
+
+/// The address is the one that this client can reach: for its IP version, and with or without TLS.
+fn redirect_error(redirect: &Redirect, remote: &Remote) -> CommandError {
+    let code = redirect.code();
+    CommandError::new(match redirect {
+        Redirect::Moved(slot, node) | Redirect::Ask(slot, node) => {
+            let endpoint =
+                if remote.address.is_ipv6() { &node.endpoint_ipv6 } else { &node.endpoint };
+            // Without a host, the client uses the one that it is connected to.
+            let host = endpoint.as_deref().unwrap_or("");
+            format!("{code} {} {host}:{}", slot.get(), node.client_ports.choose(remote.is_tls))
+        }
+        Redirect::Split => format!("{code} Multiple keys request during rehashing of slot"),
+        Redirect::Primary(host, port) => format!("{code} {host}:{port}"),
+    })
+}

@@ -1,0 +1,182 @@
+//! What carries a session over a socket: the stream, the codec, the input, and how the event loop stands with them. It knows
+//! no command.
+
+use std::sync::Arc;
+
+use larder_base::time::Millis;
+use larder_net::{Interest, Stream};
+
+use super::codec::RespCodec;
+use super::input::Input;
+use super::reply_budget::{Share, Unread};
+use super::session::{Remote, Session};
+
+/// A session with the connection that it came over. Workers own these.
+pub struct Client {
+    /// The socket's side.
+    pub connection: Connection,
+    /// The commands' side.
+    pub session: Session,
+}
+
+/// One socket, with the requests that arrived and the state of the replies that wait to leave.
+pub struct Connection {
+    /// The socket.
+    pub stream: Stream,
+    /// How far the first request in `input` is decoded.
+    pub codec: RespCodec,
+    /// Bytes received and not yet consumed.
+    pub input: Input,
+    /// Whether the peer still sends and reads.
+    pub peer: PeerState,
+    /// What the reactor watches for.
+    pub interest: Interest,
+    /// The input is part of the batch that runs next.
+    pub batched: bool,
+    /// So many requests in that batch are answered already, since a script held them up.
+    pub answered: usize,
+    /// Whole requests wait for their turn: nothing more is read until they have run.
+    pub pending: bool,
+    /// What holds the next request back.
+    pub hold: Hold,
+    /// Requests in `input` wait until the client has read more of its replies.
+    pub behind: bool,
+    /// The replies wait at the commit gate; until they leave nothing more is read or run.
+    pub awaiting_commit: bool,
+    /// The connection's share of the room for unread replies (`Server::unread`).
+    pub unread: Share,
+    /// Its share of the room for requests that wait for that (`Server::unrun`).
+    pub unrun: Share,
+    /// When the unsent replies came above the soft limit.
+    pub above_soft: Option<Millis>,
+    /// Bytes counted for this client under `maxmemory-clients`.
+    pub accounted: usize,
+    /// The connection is counted among those that have yet to authenticate.
+    pub unauthenticated: bool,
+    /// Its certificate may name a user, and is to be looked at before the first request.
+    pub shows_certificate: bool,
+    /// The connection leaves the worker.
+    pub departs: Option<Departure>,
+}
+
+/// What is left of the other end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerState {
+    /// It sends and reads.
+    Present,
+    /// It has sent all that it will, and has replies to read before the rest of its requests runs.
+    Ended,
+    /// It cannot read any more. The requests that arrived still run, and their replies are dropped.
+    Gone,
+}
+
+/// Why the next request of a connection does not run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// Nothing holds it back.
+    None,
+    /// A pause does. The request is dropped if the client leaves meanwhile.
+    Paused,
+    /// A script does. The request runs even if the client leaves meanwhile.
+    Barred,
+}
+
+/// Takes a connection over that leaves its worker for threads of its own: a replica, or a node that brings slots.
+pub type Departure = Box<dyn FnOnce(Client) + Send + Sync>;
+
+/// A connection that may stay.
+#[derive(Clone, Copy, Debug)]
+pub struct Admitted {
+    /// Its number.
+    pub id: u64,
+    /// It has yet to show the password, and is counted as one of those.
+    pub unauthenticated: bool,
+}
+
+impl Client {
+    /// A new connection with a new session.
+    pub fn new(stream: Stream, id: u64, authenticated: bool, now: Millis) -> Client {
+        let remote = Remote { address: stream.peer().clone(), is_tls: stream.is_tls() };
+        Client {
+            connection: Connection::new(stream),
+            session: Session::new(id, remote, authenticated, now),
+        }
+    }
+
+    /// Whether the client takes its replies quickly enough to get more of them.
+    #[inline]
+    pub fn takes_replies(&mut self, store: &Arc<Unread>) -> bool {
+        self.connection.unread.has_room(store, self.session.unsent())
+    }
+
+    /// The same after some of them were sent.
+    pub fn has_taken_replies(&mut self, store: &Arc<Unread>) -> bool {
+        self.connection.unread.shrink(self.session.unsent());
+        self.takes_replies(store)
+    }
+
+    /// Forgets what was to be sent.
+    pub fn drop_output(&mut self) {
+        self.session.out.clear();
+        (self.session.delivery.sent, self.session.delivery.heard) = (0, 0);
+        self.connection.above_soft = None;
+    }
+
+    /// A client whose socket leads nowhere.
+    #[cfg(test)]
+    pub(crate) fn unconnected(since: Millis) -> Client {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (port, patience) =
+            (listener.local_addr().unwrap().port(), std::time::Duration::from_secs(60));
+        Client::new(Stream::connect("127.0.0.1", port, None, patience).unwrap(), 1, true, since)
+    }
+}
+
+impl Connection {
+    fn new(stream: Stream) -> Connection {
+        Connection {
+            stream,
+            codec: RespCodec::default(),
+            input: Input::default(),
+            peer: PeerState::Present,
+            interest: Interest::Arrivals,
+            batched: false,
+            answered: 0,
+            pending: false,
+            hold: Hold::None,
+            behind: false,
+            awaiting_commit: false,
+            unread: Share::default(),
+            unrun: Share::default(),
+            above_soft: None,
+            accounted: 0,
+            unauthenticated: false,
+            shows_certificate: false,
+            departs: None,
+        }
+    }
+
+    /// Whether a pause or a script holds the next request back.
+    #[inline]
+    pub fn is_held(&self) -> bool {
+        self.hold != Hold::None
+    }
+
+    /// Whether a script does.
+    #[inline]
+    pub fn is_barred(&self) -> bool {
+        self.hold == Hold::Barred
+    }
+
+    /// Whether the peer has sent all that it will, and still reads.
+    #[inline]
+    pub fn has_ended(&self) -> bool {
+        self.peer == PeerState::Ended
+    }
+
+    /// Whether the peer cannot read its replies any more.
+    #[inline]
+    pub fn is_peer_gone(&self) -> bool {
+        self.peer == PeerState::Gone
+    }
+}

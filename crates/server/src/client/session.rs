@@ -1,0 +1,410 @@
+//! What commands see and change of a client: its user, database, transaction, subscriptions and tracking, and the replies
+//! that they wrote. A session has no socket, so a test or another protocol can run commands with one.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use larder_acl::User;
+use larder_base::time::Millis;
+use larder_cluster::replication::{Offset, ReplicaState};
+use larder_commands::Flags;
+use larder_engine::request::OwnedArgs;
+use larder_net::PeerAddr;
+use larder_protocol::reply::{Reply, Version};
+use larder_store::DbIndex;
+
+use super::depends::Depends;
+use super::names::Names;
+use crate::blocking::Waiter;
+use crate::pubsub::Message;
+use crate::request::Request;
+use crate::tracking::{Mode, Tracker};
+
+/// Output up to this many bytes is what Redis keeps in a client's own buffer, the rest in a list.
+pub(super) const FIRST_BUFFER: usize = 16 * 1024;
+
+/// What Redis takes for 16 KiB of the list: the allocator's next size without the head, and the entry of the list.
+const BLOCK: usize = 20 * 1024 - 16;
+const BLOCK_OVERHEAD: usize = 40;
+
+/// Output that no limit counts.
+pub const UNCOUNTED_OUTPUT: usize = FIRST_BUFFER;
+
+/// One client, as commands see it.
+pub struct Session {
+    /// Server-wide number, never used again.
+    pub id: u64,
+    /// Where the requests come from.
+    pub remote: Remote,
+    /// The user, and how far the client has authenticated.
+    pub login: Login,
+    /// Selected database.
+    pub db: DbIndex,
+    /// Protocol version.
+    pub version: Version,
+    /// CLIENT SETNAME.
+    pub name: Vec<u8>,
+    /// CLIENT SETINFO.
+    pub lib: (Vec<u8>, Vec<u8>),
+    /// The open transaction.
+    pub multi: Option<Multi>,
+    /// WATCH.
+    pub watches: Watches,
+    /// The blocked command: it waits for a key, for replicas or for the log.
+    pub waiting: Option<Arc<Waiter>>,
+    /// Channels, patterns and shard channels.
+    pub subscriptions: [Names; 3],
+    /// CLIENT TRACKING.
+    pub tracker: Option<Arc<Tracker>>,
+    /// What the client has switched on for itself.
+    pub modes: Modes,
+    /// The client's part in replication.
+    pub replication: ReplicationPart,
+    /// Replies and messages. Commands write directly into this buffer, and the owner of the session takes them out.
+    pub out: Vec<u8>,
+    /// Whether `out` may be sent, and how far it was.
+    pub delivery: Delivery,
+    /// The state of the request that is running.
+    pub running: Running,
+    /// Whether the session still runs requests.
+    pub life: Life,
+    /// What the client did since it connected.
+    pub totals: Totals,
+    /// When the session began.
+    pub since: Millis,
+    /// When the client last sent or took something, or what it waited for came.
+    pub active: Millis,
+    /// Names of the client's last command and of its subcommand.
+    pub last_command: (&'static str, &'static str),
+}
+
+/// The other end of a session. It chooses the address in a redirect, and names the client in logs.
+#[derive(Clone, Debug)]
+pub struct Remote {
+    /// The client's address.
+    pub address: PeerAddr,
+    /// The client came over TLS.
+    pub is_tls: bool,
+}
+
+/// The identity of a session.
+pub struct Login {
+    /// The user that the client is logged in as; `None` = the server itself, which may do everything.
+    pub user: Option<Arc<User>>,
+    /// The user may not do everything, so each request is checked.
+    pub is_limited: bool,
+    /// The client has given the password, or none is needed.
+    pub authenticated: bool,
+    /// Wrong passwords that the client gave.
+    pub wrong_passwords: u8,
+    /// Since when the client may have to show the password.
+    pub unknown_since: Millis,
+}
+
+/// The keys that a session watches.
+#[derive(Default)]
+pub struct Watches {
+    /// Set when one of them changed.
+    pub changed: Option<Arc<AtomicBool>>,
+    /// The keys, and whether each existed when the watch began.
+    pub keys: HashMap<(DbIndex, Box<[u8]>), bool>,
+    /// Bytes of their names.
+    pub bytes: usize,
+}
+
+/// Independent switches that a client sets by commands.
+#[derive(Default)]
+pub struct Modes {
+    /// CLIENT REPLY.
+    pub reply_mode: ReplyMode,
+    /// CLIENT NO-TOUCH.
+    pub no_touch: bool,
+    /// CLIENT NO-EVICT.
+    pub no_evict: bool,
+    /// CLIENT CACHING, for the next command.
+    pub caching: Option<bool>,
+    /// CLIENT CAPA REDIRECT: the client follows redirects of a server that is not in a cluster.
+    pub redirects: bool,
+    /// READONLY: the client reads from a replica.
+    pub reads_here: bool,
+    /// ASKING: the next command may use a slot that this node is importing.
+    pub asking: bool,
+    /// MONITOR.
+    pub monitor: bool,
+}
+
+/// What a session is to replication.
+#[derive(Default)]
+pub struct ReplicationPart {
+    /// Which end of a replication link the client is, if any.
+    pub role: Role,
+    /// What the client reported of itself as a replica.
+    pub replica_state: Option<Box<ReplicaState>>,
+    /// Where the journal ended after the client's last write, for WAIT.
+    pub last_write_end: Offset,
+}
+
+/// What the other end of a session is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Role {
+    /// An ordinary client.
+    #[default]
+    Client,
+    /// A replica of this server.
+    Replica,
+    /// This server's primary.
+    Primary,
+}
+
+/// The state of the replies in [`Session::out`].
+#[derive(Default)]
+pub struct Delivery {
+    /// How much is sent already.
+    pub sent: usize,
+    /// Bytes of messages that were added since the buffer was last empty.
+    pub heard: usize,
+    /// A reply became larger than may ever be sent, so nothing more is sent.
+    pub overflown: bool,
+    /// In a cluster: one of them is the reply to a write.
+    pub wrote: bool,
+    /// How much of the journal must be durable before they may leave.
+    pub depends: Depends,
+}
+
+/// What is known about the request that is running.
+#[derive(Default)]
+pub struct Running {
+    /// Its long argument, which may become a value without a copy.
+    pub offered: Option<Arc<Vec<u8>>>,
+    /// Memory was used up when it was admitted, and nothing could be evicted. Scripts go by this: a full cache is a little
+    /// above its limit much of the time.
+    pub lacks_memory: bool,
+    /// Its error was already counted, when a command of its script answered it.
+    pub error_is_counted: AtomicBool,
+}
+
+/// The stages of a session. It only moves forward.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Life {
+    /// It runs requests.
+    Open,
+    /// It runs nothing more, and ends when its replies are sent.
+    Closing,
+    /// It was killed or evicted, and other clients no longer see it.
+    Gone,
+}
+
+/// A transaction being queued.
+#[derive(Default)]
+pub struct Multi {
+    /// The commands, in order.
+    pub queue: Vec<OwnedArgs>,
+    /// Bytes that they take.
+    pub bytes: usize,
+    /// A command was refused: EXEC will refuse all.
+    pub broken: bool,
+    /// Some command needs memory: EXEC is refused when it is used up.
+    pub needs_memory: bool,
+    /// Some command may change data.
+    pub writes: bool,
+    /// Some command is not for a time of loading.
+    pub needs_loaded: bool,
+    /// Some command is not for a time in which new data is loaded beside the old.
+    pub needs_settled: bool,
+    /// Some command is not for a replica that has lost its primary.
+    pub needs_fresh: bool,
+    /// The database that the last queued SELECT chooses.
+    pub selected: Option<DbIndex>,
+}
+
+/// Which replies the client wants (CLIENT REPLY).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplyMode {
+    /// All.
+    #[default]
+    On,
+    /// None.
+    Off,
+    /// Not the reply of the next command.
+    SkipNext,
+}
+
+/// What a connection did since it began.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Totals {
+    /// Bytes received.
+    pub received: u64,
+    /// Bytes sent.
+    pub sent: u64,
+    /// Commands run.
+    pub commands: u64,
+    /// Those up to the last beat of its worker.
+    pub counted: u64,
+    /// Those between the last two beats.
+    pub recent: u64,
+}
+
+impl Session {
+    /// A new session in database 0.
+    pub fn new(id: u64, remote: Remote, authenticated: bool, now: Millis) -> Session {
+        Session {
+            id,
+            remote,
+            login: Login {
+                user: None,
+                is_limited: false,
+                authenticated,
+                wrong_passwords: 0,
+                unknown_since: now,
+            },
+            db: DbIndex(0),
+            version: Version::Resp2,
+            name: Vec::new(),
+            lib: (Vec::new(), Vec::new()),
+            multi: None,
+            watches: Watches::default(),
+            waiting: None,
+            subscriptions: Default::default(),
+            tracker: None,
+            modes: Modes::default(),
+            replication: ReplicationPart::default(),
+            out: Vec::new(),
+            delivery: Delivery::default(),
+            running: Running::default(),
+            life: Life::Open,
+            totals: Totals::default(),
+            since: now,
+            active: now,
+            last_command: ("NULL", ""),
+        }
+    }
+
+    /// Runs nothing more, and ends once the replies are sent.
+    pub fn close(&mut self) {
+        self.life = self.life.max(Life::Closing);
+    }
+
+    /// Whether the session runs no more requests.
+    #[inline]
+    pub fn is_closing(&self) -> bool {
+        self.life != Life::Open
+    }
+
+    /// Whether the session was killed or evicted.
+    #[inline]
+    pub fn is_gone(&self) -> bool {
+        self.life == Life::Gone
+    }
+
+    /// Whether the reply of the command that begins now is wanted; moves CLIENT REPLY SKIP on.
+    #[inline]
+    pub fn takes_reply(&mut self) -> bool {
+        match self.modes.reply_mode {
+            ReplyMode::On => true,
+            ReplyMode::Off => false,
+            ReplyMode::SkipNext => {
+                self.modes.reply_mode = ReplyMode::On;
+                false
+            }
+        }
+    }
+
+    /// `normal`, `pubsub`, `replica` or `master`, as CLIENT LIST TYPE and CLIENT KILL TYPE ask.
+    pub fn kind(&self) -> &'static str {
+        match self.replication.role {
+            Role::Replica => "replica",
+            Role::Primary => "master",
+            Role::Client if self.subscription_count() > 0 => "pubsub",
+            Role::Client => "normal",
+        }
+    }
+
+    /// From now on the client has the rights of this user.
+    pub fn log_in(&mut self, user: Arc<User>) {
+        self.login.is_limited = !user.is_unlimited();
+        self.login.user = Some(user);
+    }
+
+    /// The name of the client's user.
+    pub fn username(&self) -> &[u8] {
+        self.login.user.as_ref().map_or(larder_acl::DEFAULT, |user| user.name())
+    }
+
+    /// Notes whether the reply of a request acknowledges a write to keys. A script does so by each of its commands.
+    pub fn note_write(&mut self, request: &Request<'_>) {
+        let writes = request.entry.command.flags.has(Flags::WRITE) && !request.keys.is_empty();
+        self.delivery.wrote |= writes || self.multi.as_ref().is_some_and(|multi| multi.writes);
+    }
+
+    /// A command has run: ASKING and CLIENT CACHING hold for the one behind them, or for a whole transaction.
+    #[inline]
+    pub fn end_what_held_once(&mut self, name: &str) {
+        if self.multi.is_none() {
+            self.modes.asking &= name == "asking";
+            if self.modes.caching.is_some() && name != "client" {
+                self.modes.caching = None;
+            }
+        }
+    }
+
+    /// Writes a message behind what it is owed already, if it is one for a connection of its kind that still wants it: in
+    /// RESP2 a message that was on its way when it left the channel would pass for the reply to its next command.
+    pub fn push_message(&mut self, message: &Message) -> bool {
+        let [channels, patterns, shards] = &self.subscriptions;
+        let resp3 = self.version == Version::Resp3;
+        let heard = match message {
+            Message::Channel(channel, _) => channels.contains(channel),
+            Message::Pattern(pattern, ..) => patterns.contains(pattern),
+            Message::Shard(channel, _) => shards.contains(channel),
+            Message::Invalidate(_) => resp3 || channels.contains(crate::pubsub::INVALIDATIONS),
+            Message::RedirectBroken(_) => resp3,
+            // Behind the answer to QUIT nothing may come: clients count replies.
+            Message::Raw(_) => self.modes.monitor && !self.is_closing(),
+        };
+        if heard {
+            let before = self.out.len();
+            message.encode(&mut Reply::new(&mut self.out, self.version));
+            self.delivery.heard += self.out.len() - before;
+        }
+        heard
+    }
+
+    /// How many channels, patterns and shard channels it listens to.
+    pub fn subscription_count(&self) -> usize {
+        self.subscriptions.iter().map(Names::len).sum()
+    }
+
+    /// The tracker that remembers the keys which the command that ran now has read, if any.
+    #[inline]
+    pub fn caches(&self) -> Option<&Arc<Tracker>> {
+        let tracker = self.tracker.as_ref()?;
+        let caches = match tracker.mode {
+            Mode::Read => true,
+            Mode::OptIn => self.modes.caching == Some(true),
+            Mode::OptOut => self.modes.caching != Some(false),
+            Mode::Broadcast => false,
+        };
+        caches.then_some(tracker)
+    }
+
+    /// Bytes of output that wait to be sent.
+    #[inline]
+    pub fn unsent(&self) -> usize {
+        self.out.len().saturating_sub(self.delivery.sent)
+    }
+
+    /// The same as Redis counts it: whole blocks, without what would fit into the first buffer.
+    pub fn output_memory(&self) -> usize {
+        self.output_blocks() * (BLOCK + BLOCK_OVERHEAD)
+    }
+
+    pub(super) fn output_blocks(&self) -> usize {
+        self.unsent().saturating_sub(FIRST_BUFFER).div_ceil(BLOCK)
+    }
+
+    /// Notes that so many commands ran; one that waits is counted when its wait ends.
+    pub fn count_commands(&mut self, ran: usize) {
+        self.totals.commands += ran.saturating_sub(usize::from(self.waiting.is_some())) as u64;
+    }
+}

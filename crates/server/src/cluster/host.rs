@@ -1,0 +1,29 @@
+//! All that the cluster runtime needs from the layers above it.
+
+use std::sync::Arc;
+
+use larder_base::rng::Rng;
+use larder_base::time::Millis;
+use larder_engine::reporting::Ready;
+
+use super::Cluster;
+use crate::replication::host::ReplicationHost;
+use crate::telemetry::stats::Stats;
+
+/// The server as the cluster runtime sees it: durability, replication, the runtime's own state, and eviction.
+pub trait ClusterHost: ReplicationHost {
+    /// The runtime's state.
+    fn cluster(&self) -> &Cluster;
+
+    /// The server, to be handed to a thread; `None` if it is not shared (in tests).
+    fn myself(&self) -> Option<Arc<dyn ClusterHost>>;
+
+    /// Evicts keys to make room for imported ones; false if no key can go.
+    fn make_room(
+        &self,
+        now: Millis,
+        rng: &mut Rng,
+        stats: &mut Stats,
+        ready: &mut Vec<Ready>,
+    ) -> bool;
+}

@@ -1,0 +1,131 @@
+//! Calls to the membership state machine that first tell it the present state of the data and of replication.
+
+use std::sync::atomic::Ordering;
+
+use larder_base::time::Millis;
+use larder_cluster::membership::{
+    Command, CommandError, Core, DataReport, Event, NotReady, SlotChange, SyncRefusal,
+};
+use larder_cluster::replication::{PrimaryDescription, Source};
+use larder_cluster::slot_set::SlotSet;
+
+use super::host::ClusterHost;
+use super::{Cluster, Request, moves};
+use crate::replication::primary::LinkState;
+use crate::system::clock::now;
+
+impl Cluster {
+    /// Whether SETSLOT would do this now.
+    pub(super) fn check_slot_change(
+        &self,
+        server: &dyn ClusterHost,
+        slot: u16,
+        change: &SlotChange,
+    ) -> Result<(), CommandError> {
+        let report = report(server);
+        let Some(core) = &mut *self.core.lock() else { return Ok(()) };
+        core.handle(self.clock(), Event::Data(report));
+        core.check_slot_change(slot, change)
+    }
+
+    /// Runs a command within a transaction, which answers at once; the bus thread does what follows from it right behind.
+    ///
+    /// # Errors
+    /// The reason, without a code word.
+    pub fn command_at_once(
+        &self,
+        server: &dyn ClusterHost,
+        command: Command,
+    ) -> Result<String, CommandError> {
+        let report = report(server);
+        let result = match &mut *self.core.lock() {
+            Some(core) => {
+                core.handle(self.clock(), Event::Data(report));
+                core.command(self.clock(), command.clone())
+            }
+            None => Err(CommandError("The node is still starting".to_owned())),
+        };
+        if result.is_ok() {
+            moves::tell_later(server, &command);
+        }
+        self.send(Request::Look);
+        result
+    }
+
+    /// Checks the server that this replica's link has reached, before PSYNC is sent.
+    ///
+    /// # Errors
+    /// Why that server must not be replicated.
+    pub fn check_source(
+        &self,
+        server: &dyn ClusterHost,
+        source: Source,
+    ) -> Result<(), SyncRefusal> {
+        self.tell(Event::Data(report(server)));
+        self.tell(Event::Source(source));
+        self.core.lock().as_ref().map_or(Ok(()), Core::check_source)
+    }
+
+    /// What this primary reports to a replica that connects.
+    ///
+    /// # Errors
+    /// The error reply.
+    pub fn describe_primary(
+        &self,
+        server: &dyn ClusterHost,
+    ) -> Result<PrimaryDescription, NotReady> {
+        self.tell(Event::Data(report(server)));
+        self.core.lock().as_ref().map_or(Err(NotReady::Recovering), Core::describe_primary)
+    }
+}
+
+/// What the core must know of the data.
+pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
+    let cluster = server.cluster();
+    let mut bitmap = [0u8; SlotSet::BYTES];
+    let (chunks, _) = bitmap.as_chunks_mut::<8>();
+    for (bytes, word) in chunks.iter_mut().zip(server.keyspace.occupied_anywhere()) {
+        *bytes = word.to_le_bytes();
+    }
+    let (source, synced, link_up, history, loaded) = {
+        let state = server.replication().state();
+        let source = state.primary.as_ref().map(|primary| (primary.host.clone(), primary.port));
+        let loaded = state.loaded.map(|point| point.position);
+        (source, state.synced, state.link == LinkState::Connected, state.history.id, loaded)
+    };
+    let is_replica = source.is_some();
+    let heard = server.replication().heard.load(Ordering::Relaxed);
+    let silent_ms = now().since(Millis(heard)).max(0);
+    let offset = match (is_replica, synced) {
+        (true, false) => 0,
+        // Other kinds of primaries send their first full sync at offset 0, which would mean that there is no data.
+        (true, true) => server.journal.end().0.max(bitmap.iter().any(|byte| *byte != 0).into()),
+        (false, _) => server.journal.end().0,
+    };
+    // An empty set in its place would tell the cluster that this node has lost its data.
+    let Some(slots_with_keys) = SlotSet::from_bitmap(&bitmap) else {
+        unreachable!("the bitmap has the size of a slot set")
+    };
+    DataReport {
+        slots_with_keys,
+        offset,
+        history: Some(history),
+        loaded,
+        written: cluster.written.load(Ordering::Relaxed),
+        source,
+        primary_link_up: is_replica && link_up,
+        primary_last_heard: (is_replica && heard != 0)
+            .then(|| Millis(cluster.clock().0.saturating_sub(silent_ms))),
+        writes_paused: cluster.pauses_writes(now()),
+    }
+}
+
+/// The link to the primary broke or stands again. The core hears of it at once: whatever the primary is from now on, it must show
+/// that it still has its data before this replica gives up its own.
+pub fn replication_changed(server: &dyn ClusterHost) {
+    let cluster = server.cluster();
+    if !cluster.on {
+        return;
+    }
+    cluster.tell(Event::Data(report(server)));
+}

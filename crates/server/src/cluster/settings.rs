@@ -1,0 +1,66 @@
+//! The part of the configuration that the membership state machine reads.
+
+use larder_cluster::membership::Settings;
+
+use crate::config::{self, Config, EndpointType};
+
+/// What the core needs of the configuration.
+pub fn settings(config: &Config) -> Settings {
+    let announced = |own: u16, announced: u16| if announced == 0 { own } else { announced };
+    Settings {
+        node_timeout_ms: config.cluster_node_timeout,
+        ping_interval_ms: config.cluster_ping_interval,
+        port: announced(config.port, config.cluster_announce_port),
+        tls_port: announced(config.tls_port, config.cluster_announce_tls_port),
+        bus_port: announced(port(config).unwrap_or(0), config.cluster_announce_bus_port),
+        tls_cluster: config.tls_cluster,
+        tls_replication: config.tls_replication,
+        announce_ip: config.cluster_announce_ip.clone(),
+        announce_hostname: config.cluster_announce_hostname.clone(),
+        announce_nodename: config.cluster_announce_human_nodename.clone(),
+        announce_client_ipv4: config.cluster_announce_client_ipv4.clone(),
+        announce_client_ipv6: config.cluster_announce_client_ipv6.clone(),
+        announce_client_port: config.cluster_announce_client_port,
+        announce_client_tls_port: config.cluster_announce_client_tls_port,
+        zone: config.availability_zone.clone(),
+        endpoint_type: match config.cluster_preferred_endpoint_type {
+            EndpointType::Ip => larder_cluster::membership::EndpointType::Ip,
+            EndpointType::Hostname => larder_cluster::membership::EndpointType::Hostname,
+            EndpointType::Unknown => larder_cluster::membership::EndpointType::Unknown,
+        },
+        require_full_coverage: config.cluster_require_full_coverage,
+        allow_replica_migration: config.cluster_allow_replica_migration,
+        migration_barrier: config.cluster_migration_barrier,
+        replica_no_failover: config.cluster_replica_no_failover,
+        replica_validity_factor: config.cluster_replica_validity_factor,
+        replication_ping_ms: u64::from(config.repl_ping_replica_period) * 1000,
+        manual_failover_timeout_ms: config.cluster_manual_failover_timeout,
+        forget_ms: config.cluster_blacklist_ttl.saturating_mul(1000),
+        log_details: matches!(config.loglevel, config::LogLevel::Debug | config::LogLevel::Verbose),
+    }
+}
+
+/// The port of the cluster bus.
+///
+/// # Errors
+/// What is wrong with the client port.
+pub fn port(config: &Config) -> Result<u16, String> {
+    let (name, port) = match config.tls_cluster {
+        true => ("tls-port", config.tls_port),
+        false => ("port", config.port),
+    };
+    if port == 0 {
+        return Err(match config.tls_cluster {
+            true => "Cluster mode with tls-cluster yes needs tls-port".to_owned(),
+            false => "Cluster mode needs port beside tls-port, or tls-cluster yes".to_owned(),
+        });
+    }
+    match config.cluster_port {
+        0 => port.checked_add(10_000).ok_or_else(|| {
+            format!(
+                "{name} {port} is too high for cluster mode: its bus listens on that port + 10000. Choose one up to 55535, or set cluster-port."
+            )
+        }),
+        port => Ok(port),
+    }
+}

@@ -1,0 +1,78 @@
+//! The table of all control commands, and what is derived from it: the registry, and the catalog that ACL rules refer to.
+
+use std::sync::{LazyLock, OnceLock};
+
+use larder_acl::{Catalog, CatalogRow};
+use larder_commands::Command;
+use larder_engine::registry::Registry;
+
+use super::{
+    acl, client, cluster, command, connection, debug, functions, latency, memory, migrate, modules,
+    observe, persistence, pubsub, replication, scripting, server, transactions,
+};
+use crate::dispatch::runner::{ControlCommand, ControlTable};
+use crate::server::CommandSet;
+
+/// All control commands.
+pub fn commands() -> impl Iterator<Item = &'static ControlCommand> {
+    [
+        acl::COMMANDS,
+        connection::COMMANDS,
+        cluster::COMMANDS,
+        client::COMMANDS,
+        server::COMMANDS,
+        command::COMMANDS,
+        debug::COMMANDS,
+        modules::COMMANDS,
+        functions::COMMANDS,
+        latency::COMMANDS,
+        memory::COMMANDS,
+        migrate::COMMANDS,
+        observe::COMMANDS,
+        persistence::COMMANDS,
+        pubsub::COMMANDS,
+        replication::COMMANDS,
+        scripting::COMMANDS,
+        transactions::COMMANDS,
+    ]
+    .into_iter()
+    .flatten()
+}
+
+/// The control commands, as dispatch needs them.
+pub fn controls() -> &'static ControlTable {
+    static TABLE: LazyLock<ControlTable> = LazyLock::new(|| ControlTable(commands().collect()));
+    &TABLE
+}
+
+/// The commands as a server needs them, some under other names (`rename-command`).
+pub fn command_set(renamed: &[(String, String)]) -> CommandSet {
+    CommandSet { registry: registry(renamed), catalog: catalog() }
+}
+
+/// All commands by name, some under other names (`rename-command`).
+pub fn registry(renamed: &[(String, String)]) -> Registry {
+    Registry::new(commands().map(|control| &control.command), renamed)
+}
+
+/// The full names of all commands and subcommands, whatever the configuration calls them, each at its position in per-command
+/// statistics.
+pub fn table() -> impl Iterator<Item = (String, &'static Command)> {
+    let own = commands().map(|control| &control.command);
+    larder_commands::families().chain(own).flat_map(|command| {
+        let sub = |sub: &'static Command| (format!("{}|{}", command.name, sub.name), sub);
+        std::iter::once((command.name.to_owned(), command))
+            .chain(command.subcommands.iter().map(sub))
+    })
+}
+
+/// All commands as rules name them. A command's position is that of its statistics.
+pub fn catalog() -> &'static Catalog {
+    static CATALOG: OnceLock<Catalog> = OnceLock::new();
+    CATALOG.get_or_init(|| {
+        let rows = table();
+        Catalog::new(
+            rows.map(|(name, command)| CatalogRow { name, categories: command.all_categories() }),
+        )
+    })
+}

@@ -1,0 +1,104 @@
+//! Changed users take effect: on every connection of every worker, before anything else runs.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use larder_acl::{User, Users};
+use larder_commands::Args;
+use larder_protocol::reply::Reply;
+use larder_store::DbIndex;
+
+use crate::client::session::Session;
+use crate::config::Config;
+use crate::dispatch::runner::Call;
+use crate::node::worker_messages::WorkerMessage;
+use crate::pubsub::{Address, Space};
+use crate::request::Request;
+use crate::server::{Server, leaving};
+
+/// Lets these users hold from now on. Connections of a user who is no more are closed, and those that listen to a channel which
+/// their user may not hear any more; a command that waits for keys which its user may not use any more ends with an error. Only in the exclusive section.
+pub fn enact(call: &mut Call<'_, '_, '_>, users: Users) {
+    let server = call.runner.server;
+    let users = Arc::new(users);
+    server.users.set(Arc::clone(&users));
+    let open = crate::server::users::is_open(users.default_user());
+    server.protected.store(!open, Ordering::Release);
+    if let Some(others) = &mut call.others {
+        for (worker, state) in others.iter_mut().enumerate() {
+            for (at, client_slot) in state.clients.iter_mut().enumerate() {
+                let token = u64::from(client_slot.generation()) << 32 | at as u64;
+                let Some(client) =
+                    client_slot.client.as_mut().filter(|client| !client.session.is_gone())
+                else {
+                    continue;
+                };
+                if refresh(server, &users, &mut client.session) {
+                    client.session.login.authenticated |= open;
+                } else {
+                    leaving::dismiss(server, Address { worker, token }, client);
+                }
+            }
+        }
+    }
+    if !refresh(server, &users, call.session) {
+        // It reads the reply first.
+        call.session.close();
+    }
+    call.session.login.authenticated |= open;
+    for replica in server.replication.replicas.all() {
+        let user = replica.client.session.login.user.as_ref();
+        if user.is_some_and(|user| users.find(user.name()).is_none()) {
+            replica.close();
+        }
+    }
+}
+
+/// Gives the default user the password of the configuration, since CONFIG SET changed that.
+pub fn set_default_password(call: &mut Call<'_, '_, '_>, config: &Config) {
+    let users = Users::clone(&call.runner.server.users.all());
+    enact(
+        call,
+        crate::server::users::with_default_password(
+            users,
+            call.runner.server.users.catalog,
+            config,
+        ),
+    );
+}
+
+/// Gives a connection its user as it is now; false if it has to go.
+fn refresh(server: &Server, users: &Users, session: &mut Session) -> bool {
+    let Some(old) = &session.login.user else { return true };
+    let Some(user) = users.find(old.name()) else { return false };
+    if Arc::ptr_eq(old, user) {
+        return true;
+    }
+    session.log_in(Arc::clone(user));
+    if user.is_unlimited() {
+        return true;
+    }
+    end_wait(server, session, user);
+    let spaces = [Space::Channel, Space::Pattern, Space::Shard];
+    spaces.iter().zip(&session.subscriptions).all(|(space, names)| {
+        names.iter().all(|name| user.allows_channel(name, matches!(space, Space::Pattern)))
+    })
+}
+
+/// Ends the wait of a command that the user may not run any more.
+fn end_wait(server: &Server, session: &Session, user: &User) {
+    let Some(waiter) = &session.waiting else { return };
+    let slices: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
+    let request = Request::resolve(&server.keyspace, waiter.entry, Args::new(&slices), None);
+    let db: DbIndex = waiter.db;
+    let Err(refusal) = crate::dispatch::rights::judge(user, &request, db) else { return };
+    if !waiter.end() {
+        return;
+    }
+    let fault = refusal.fault(user);
+    server.blocked.remove(waiter);
+    let mut out = Vec::new();
+    Reply::new(&mut out, session.version).error_bytes(fault.as_bytes());
+    let Address { worker, token } = waiter.address;
+    server.post(worker, WorkerMessage::Served(token, out, None));
+}

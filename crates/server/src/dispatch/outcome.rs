@@ -1,0 +1,34 @@
+//! What dispatch reports about a request. The caller decides what follows: a worker answers in RESP or runs the request again.
+
+use larder_commands::CommandError;
+
+use crate::client::rejection::Redirect;
+
+/// What became of a request.
+#[derive(Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Outcome {
+    /// It ran or was queued. Its reply, which may be an error, is in the session's output.
+    Done,
+    /// It ran and blocks the session (`Session::waiting`). Its reply comes as a message to the worker.
+    Waits,
+    /// A gate refused it. The refusal is counted, but nothing is written yet.
+    Refused(CommandError),
+    /// It belongs to another node. That is counted as an error, but nothing is written yet.
+    Elsewhere(Redirect),
+    /// It has not begun, and is to be dispatched again.
+    Retry(Retry),
+}
+
+/// When a request that has not begun is to be dispatched again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retry {
+    /// In the exclusive section.
+    Exclusive,
+    /// When the workers' reports are collected, because the command reads metrics.
+    Reports,
+    /// After other requests: another thread holds one of its slots for long.
+    Barred,
+    /// When the pause is over.
+    Paused,
+}

@@ -1,0 +1,69 @@
+//! The queue of an open transaction. `control::transactions` has the commands that begin and run it.
+
+use larder_commands::{Args, CommandError, Flags, Run};
+use larder_engine::request;
+use larder_protocol::reply::Reply;
+use larder_store::DbIndex;
+
+use crate::client::session::{Multi, Session};
+use crate::request::Request;
+use crate::server::Server;
+use crate::server::leaving::forget_watches;
+
+/// Commands that a transaction does not queue.
+pub fn runs_at_once(name: &str) -> bool {
+    matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
+}
+
+/// Queues a request of a command with these flags.
+pub fn queue(server: &Server, session: &mut Session, args: Args<'_>, flags: Flags) {
+    let Some(multi) = &mut session.multi else { unreachable!("only an open transaction queues") };
+    multi.needs_memory |= flags.has(Flags::DENYOOM);
+    multi.writes |= flags.has(Flags::WRITE);
+    multi.needs_loaded |= !flags.has(Flags::LOADING);
+    multi.needs_settled |= flags.has(Flags::NO_ASYNC_LOADING);
+    multi.needs_fresh |= !flags.has(Flags::STALE);
+    if args.is(0, "SELECT") {
+        let number = args.i64(1).ok().and_then(|number| u8::try_from(number).ok());
+        // One that fails leaves the database as it is.
+        let number = number.filter(|number| usize::from(*number) < server.keyspace.databases());
+        multi.selected = number.map(DbIndex).or(multi.selected);
+    }
+    multi.bytes += request::memory_of(args.all());
+    multi.queue.push(request::owned(args));
+    Reply::new(&mut session.out, session.version).simple("QUEUED");
+}
+
+/// Ends a transaction whose EXEC was refused.
+pub fn abort(server: &Server, session: &mut Session, fault: &CommandError) -> CommandError {
+    session.multi = None;
+    forget_watches(server, session);
+    let text = fault.as_bytes();
+    let reason = text.strip_prefix(b"ERR ").unwrap_or(text);
+    CommandError::quoting([b"EXECABORT Transaction discarded because of: ", reason].concat())
+}
+
+/// Whether the transaction of this client has a command that must run in the exclusive section.
+pub fn needs_exclusive(server: &Server, session: &Session) -> bool {
+    let queue = session.multi.as_ref().map_or(&[][..], |multi| &multi.queue);
+    queue.iter().filter_map(|args| server.registry.find(args.first()?)).any(|entry| {
+        entry.command.flags.has(Flags::WHOLE_KEYSPACE) || matches!(entry.command.run, Run::Control)
+    })
+}
+
+/// The queued requests as arguments.
+pub fn words_of(multi: &Multi) -> Vec<Vec<&[u8]>> {
+    multi.queue.iter().map(|owned| owned.iter().map(Vec::as_slice).collect()).collect()
+}
+
+/// Finds commands and keys of the queued requests.
+pub fn resolve<'q>(server: &Server, words: &'q [Vec<&'q [u8]>]) -> Vec<Request<'q>> {
+    let one = |words: &'q Vec<&'q [u8]>| {
+        let entry = server.registry.find(words.first()?)?;
+        Some(Request::resolve(&server.keyspace, entry, Args::new(words), None))
+    };
+    let requests: Vec<_> = words.iter().filter_map(one).collect();
+    // Leaving one out would run a part of the transaction.
+    assert_eq!(requests.len(), words.len(), "only known commands are queued");
+    requests
+}

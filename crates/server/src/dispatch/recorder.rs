@@ -1,0 +1,147 @@
+//! What is kept of a command that ran: counts, statistics by command, the logs of remarkable ones, latency
+//! events. The same for a command alone, in a transaction, and at the end of its wait. It runs nothing.
+
+use std::sync::atomic::Ordering;
+
+use larder_base::Slot;
+use larder_base::time::Millis;
+use larder_commands::{Args, Flags, Group};
+use larder_engine::registry::Entry;
+
+use crate::blocking::Waiter;
+use crate::client::session::Session;
+use crate::request::Request;
+use crate::server::Server;
+use crate::telemetry::stats::{CommandStats, Stats};
+
+/// Where it is written.
+pub struct CommandRecorder<'b> {
+    /// For the logs.
+    pub server: &'b Server,
+    /// The worker's counts.
+    pub stats: &'b mut Stats,
+    /// The worker's statistics by command.
+    pub commands: &'b mut [CommandStats],
+    /// The moment of this loop turn.
+    pub now: Millis,
+}
+
+/// A command that ran.
+pub struct CompletedCommand<'r> {
+    /// Which.
+    pub entry: Entry,
+    /// The request.
+    pub args: Args<'r>,
+    /// How long it took.
+    pub nanos: u64,
+    /// Its reply is an error.
+    pub failed: bool,
+    /// Its reply.
+    pub reply: &'r [u8],
+}
+
+impl CommandRecorder<'_> {
+    /// Enters a command of this client.
+    #[inline]
+    pub fn enter(&mut self, session: &Session, ran: &CompletedCommand<'_>) {
+        self.stats.commands += 1;
+        if self.server.slot_stats.is_on() {
+            self.count_for_slot(ran);
+        }
+        if let Some(stats) = self.commands.get_mut(ran.entry.number(ran.args)) {
+            stats.note(ran.nanos, ran.failed, self.server.latency.is_tracking());
+        }
+        if ran.failed && !session.running.error_is_counted.swap(false, Ordering::Relaxed) {
+            self.stats.errors += 1;
+            let text = ran.reply.get(1..).unwrap_or(&[]);
+            self.server.count_error(&String::from_utf8_lossy(text));
+        }
+        let flags = ran.entry.command.flags;
+        if flags.has(Flags::SKIP_SLOWLOG) {
+            return;
+        }
+        let asked: usize = ran.args.all().iter().map(|arg| arg.len()).sum();
+        let sizes = [ran.nanos / 1000, asked as u64, ran.reply.len() as u64];
+        let mut logs = self.server.logs.iter().zip(sizes);
+        // A delay that is noted takes milliseconds.
+        if ran.nanos >= 1_000_000 || logs.any(|(log, amount)| log.wants(amount)) {
+            self.enter_remarkable(session, ran, sizes);
+        }
+    }
+
+    /// Counts a command for the slot of its first key or channel. What a script does its own commands tell.
+    #[cold]
+    fn count_for_slot(&self, ran: &CompletedCommand<'_>) {
+        let (server, command, args) = (self.server, ran.entry.command, ran.args);
+        let request = Request::resolve(&server.keyspace, ran.entry, args, None);
+        let slot = match request.keys.first() {
+            Some(_) if command.group == Group::Scripting => return,
+            Some(key) => key.at.slot,
+            None if ["spublish", "ssubscribe", "sunsubscribe"].contains(&command.name) => {
+                Slot::of_key(args.at(1)).get()
+            }
+            None => return,
+        };
+        // As they came, in RESP.
+        let head = |length: usize| length.checked_ilog10().unwrap_or(0) as usize + "*1\r\n".len();
+        let words = args.all().iter().map(|word| head(word.len()) + word.len() + "\r\n".len());
+        let received = head(args.len()) + words.sum::<usize>();
+        let writes = command.flags.has(Flags::WRITE) && !ran.failed;
+        let copied = if writes { received * server.replication.replicas.len() } else { 0 };
+        server.slot_stats.count(slot, ran.nanos, received, ran.reply.len() + copied);
+    }
+
+    /// Logs a command that took long, or wanted or answered much.
+    #[cold]
+    fn enter_remarkable(&self, session: &Session, ran: &CompletedCommand<'_>, sizes: [u64; 3]) {
+        let sizes = sizes.map(|amount| i64::try_from(amount).unwrap_or(i64::MAX));
+        for (log, amount) in self.server.logs.iter().zip(sizes) {
+            if log.wants(amount.unsigned_abs()) {
+                let short =
+                    crate::telemetry::commandlog::shortened(ran.entry.command.name, ran.args);
+                let peer = session.remote.address.to_string();
+                log.add(self.now.0 / 1000, amount, short, peer, &session.name);
+            }
+        }
+        let fast = ran.entry.command.flags.has(Flags::FAST);
+        let event = if fast { "fast-command" } else { "command" };
+        let [usec, ..] = sizes;
+        self.server.latency.note(event, usec / 1000, self.now);
+    }
+
+    /// Enters a command to which its user lost the right while it waited: it was refused, and has not run.
+    fn enter_revoked(&mut self, ran: &CompletedCommand<'_>) {
+        if let Some(stats) = self.commands.get_mut(ran.entry.number(ran.args)) {
+            stats.rejected += 1;
+        }
+        self.stats.errors += 1;
+        self.server.count_error(&String::from_utf8_lossy(ran.reply.get(1..).unwrap_or(&[])));
+    }
+
+    /// Enters a command whose wait is over; its reply begins at `start` of what is to be sent, and is taken back if
+    /// nobody wants it. A wait is no delay that somebody would have to look into: idle workers of a queue would
+    /// fill the log of slow commands.
+    pub fn end_wait(&mut self, session: &mut Session, waiter: &Waiter, start: usize) {
+        let slices: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
+        debug_assert!(start <= session.out.len(), "the reply was appended at `start`");
+        let reply = session.out.get(start..).unwrap_or(&[]);
+        let ran = CompletedCommand {
+            entry: waiter.entry,
+            args: Args::new(&slices),
+            nanos: waiter.worked.load(Ordering::Relaxed),
+            failed: reply.first() == Some(&b'-'),
+            reply,
+        };
+        if ran.reply.starts_with(b"-NOPERM") {
+            self.enter_revoked(&ran);
+        } else {
+            self.enter(session, &ran);
+        }
+        if waiter.unheard.load(Ordering::Relaxed) {
+            session.out.truncate(start);
+        }
+        session.totals.commands += 1;
+        // As if it had just asked: it could not be idle.
+        session.active = self.now;
+    }
+}

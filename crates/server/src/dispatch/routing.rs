@@ -1,0 +1,264 @@
+//! The gate of the cluster: whether this node serves a request, or where its client is to go. It runs nothing.
+
+use larder_base::Slot;
+use larder_base::time::Millis;
+use larder_cluster::fence::{self, Access, Refusal, WhenDown};
+use larder_cluster::routing::{Role, RoutingTable};
+use larder_commands::Flags;
+use larder_engine::registry::Entry;
+use larder_store::{DbIndex, ExpiryMode};
+use smallvec::SmallVec;
+
+use super::queue;
+use crate::client::rejection::{Redirect, Rejection, Unserved};
+use crate::client::session::Session;
+use crate::cluster::judge::{DOWN, TRY_AGAIN, UNSERVED};
+use crate::request::Request;
+use crate::server::Server;
+
+/// How a request that is served here is run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// As any other.
+    Served,
+    /// In the exclusive section: its slot is on the move, and which keys are still here must not change in between.
+    Alone,
+}
+
+/// Judges a request of a client; `alone`: it is in the exclusive section already.
+///
+/// # Errors
+/// Where the client is to go, or why it must wait.
+#[inline]
+pub fn of_request(
+    server: &Server,
+    session: &Session,
+    request: &Request<'_>,
+    now: Millis,
+    alone: bool,
+) -> Result<Verdict, Rejection> {
+    if !server.cluster.is_on() {
+        return Ok(Verdict::Served);
+    }
+    let verdict = if let Some(first) = request.keys.first()
+        && server.cluster.is_open(first.at.slot)
+        && request.keys.iter().all(|key| key.at.slot == first.at.slot)
+        && server.cluster.is_before_deadline(now)
+    {
+        Verdict::Served
+    } else {
+        look_closer(server, session, request, now, alone)?
+    };
+    // Writes without keys run in any state. A FUNCTION LOAD at start-up must not keep a replica from restoring the shard's keys.
+    if request.entry.command.flags.has(Flags::WRITE)
+        && (!request.keys.is_empty() || !server.cluster.is_recovering())
+    {
+        server.cluster.note_write();
+    }
+    Ok(verdict)
+}
+
+/// Judges a script that says it may write: a replica sends its client to where that is possible.
+///
+/// # Errors
+/// Where the client is to go.
+pub fn of_writing_script(server: &Server, key: &[u8]) -> Result<(), Rejection> {
+    let slot = Slot::of_key(key);
+    if !server.cluster.is_on() || server.cluster.is_open(slot.get()) {
+        return Ok(());
+    }
+    let table = server.cluster.table();
+    if table.is_own(slot) || table.importing_from(slot).is_some() {
+        return Ok(());
+    }
+    Err(table.owner(slot).map_or(UNSERVED, |owner| Rejection::moved(slot, owner)))
+}
+
+/// What a request, or a transaction as a whole, wants.
+#[derive(Default)]
+pub(crate) struct Wanted<'b> {
+    slots: SmallVec<[(Slot, DbIndex, &'b [u8]); 4]>,
+    /// The database of the next command.
+    pub(crate) db: DbIndex,
+    /// It puts a key into another database, from where one of that name may have left already.
+    crosses_databases: bool,
+    pub(crate) writes: bool,
+    /// It is about shard channels, which have slots as keys have.
+    channels: bool,
+    /// How many of `slots` are channels.
+    channel_count: usize,
+    /// It lists the keys of a slot: those that are here if it is on the move.
+    lists: bool,
+    asks: bool,
+    migrates: bool,
+}
+
+impl<'b> Wanted<'b> {
+    fn add(&mut self, server: &Server, request: &'b Request<'_>) {
+        let (command, args, keys, db) =
+            (request.entry.command, request.args, &request.keys, self.db);
+        self.writes |= command.flags.has(Flags::WRITE);
+        self.asks |= command.flags.has(Flags::ASKING);
+        self.migrates |= command.name == "migrate";
+        let located = keys.iter().filter_map(|key| Some((Slot::new(key.at.slot)?, db, key.name)));
+        self.slots.extend(located);
+        let channels = match command.name {
+            "select" => {
+                let number = args.i64(1).ok().and_then(|number| u8::try_from(number).ok());
+                let is_there = |number: &u8| usize::from(*number) < server.keyspace.databases();
+                self.db = number.filter(is_there).map_or(db, DbIndex);
+                return;
+            }
+            "move" | "copy" => {
+                let names_other = |at| {
+                    args.is(at, "DB") && args.i64(at + 1).is_ok_and(|to| to != i64::from(db.0))
+                };
+                self.crosses_databases |=
+                    command.name == "move" || (3..args.len()).any(names_other);
+                return;
+            }
+            "clusterscan" => {
+                self.lists = true;
+                self.slots.push((Slot::of_key(args.at(1)), db, args.at(1)));
+                return;
+            }
+            "ssubscribe" | "sunsubscribe" => args.from(1),
+            "spublish" => args.span(1, 1),
+            _ => return,
+        };
+        self.channels = true;
+        self.channel_count += channels.len();
+        self.slots.extend(channels.iter().map(|channel| (Slot::of_key(channel), db, *channel)));
+    }
+}
+
+#[cold]
+fn look_closer(
+    server: &Server,
+    session: &Session,
+    request: &Request<'_>,
+    now: Millis,
+    alone: bool,
+) -> Result<Verdict, Rejection> {
+    let multi = session.multi.as_ref().filter(|_| request.entry.is_exec);
+    let words = multi.map(queue::words_of).unwrap_or_default();
+    let queued = queue::resolve(server, &words);
+    // A request that is queued will run where the transaction has selected by then.
+    let selected = session.multi.as_ref().and_then(|multi| multi.selected);
+    let db = selected.filter(|_| !request.entry.is_exec).unwrap_or(session.db);
+    let mut wanted = Wanted { db, asks: session.modes.asking, ..Wanted::default() };
+    wanted.add(server, request);
+    for queued in &queued {
+        wanted.add(server, queued);
+    }
+    let Some((slot, ..)) = wanted.slots.first().copied() else { return Ok(Verdict::Served) };
+    let table = server.cluster.table_for(slot);
+    let owner = table.owner(slot).ok_or(UNSERVED)?;
+    if wanted.slots.iter().any(|(other, ..)| *other != slot) {
+        return Err(CROSS_SLOT);
+    }
+    check_state(server, &table, &wanted, now)?;
+    let own = table.is_own(slot);
+    // A replica knows of the slots that its primary moves, and reads from it are judged as there.
+    let reads_copy = session.modes.reads_here && !wanted.writes;
+    let acts = table.role == Role::Primary || reads_copy;
+    let leaves = table.migrating_to(slot).filter(|_| own || (reads_copy && table.is_copied(slot)));
+    let comes = table.importing_from(slot).filter(|_| acts);
+    if wanted.migrates && (leaves.is_some() || comes.is_some()) {
+        return Ok(Verdict::Served);
+    }
+    let is_moving = leaves.is_some() || (comes.is_some() && wanted.asks);
+    if is_moving && wanted.lists {
+        return Ok(Verdict::Served);
+    }
+    if is_moving && !wanted.channels {
+        if wanted.crosses_databases {
+            return Err(TRY_AGAIN);
+        }
+        if !alone {
+            return Ok(Verdict::Alone);
+        }
+        let missing = count_missing(server, session, &wanted, now);
+        return match leaves {
+            Some(to) if missing == wanted.slots.len() => Err(Rejection::ask(slot, to)),
+            Some(_) if missing > 0 => Err(TRY_AGAIN),
+            None if missing > 0 && wanted.slots.len() > 1 => Err(TRY_AGAIN),
+            Some(_) | None => Ok(Verdict::Served),
+        };
+    }
+    if own {
+        return Ok(Verdict::Served);
+    }
+    // Messages to a shard reach all its nodes.
+    if (session.modes.reads_here || wanted.channels) && table.is_copied(slot) && !wanted.writes {
+        return Ok(Verdict::Served);
+    }
+    Err(Rejection::moved(slot, owner))
+}
+
+/// Whether the cluster is in a state in which this may be served.
+fn check_state(
+    server: &Server,
+    table: &RoutingTable,
+    wanted: &Wanted<'_>,
+    now: Millis,
+) -> Result<(), Rejection> {
+    let config = server.config();
+    let allowed = WhenDown {
+        reads: config.cluster_allow_reads_when_down,
+        channels: config.cluster_allow_pubsubshard_when_down,
+    };
+    // A transaction may use both channels and keys.
+    let access = match (wanted.writes, wanted.channel_count == wanted.slots.len()) {
+        (true, _) => Access::Write,
+        (false, true) => Access::Channel,
+        (false, false) => Access::Read,
+    };
+    let expired = !server.cluster.is_before_deadline(now);
+    fence::check(table, access, expired, allowed).map_err(|refusal| match refusal {
+        Refusal::Down => DOWN,
+        Refusal::ReadsOnly => DOWN_FOR_WRITES,
+    })
+}
+
+/// How many of the keys are not here.
+fn count_missing(server: &Server, session: &Session, wanted: &Wanted<'_>, now: Millis) -> usize {
+    let mut view = server.keyspace.view_all(&server.settings, session.db, now);
+    view.set_expiry_mode(ExpiryMode::Hide);
+    let missing = wanted.slots.iter().filter(|(_, db, key)| {
+        view.select(*db);
+        !view.contains(key) && !server.cluster.in_flight.holds(*db, key)
+    });
+    missing.count()
+}
+
+const CROSS_SLOT: Rejection = Rejection::Unserved(Unserved::CrossSlot);
+
+const DOWN_FOR_WRITES: Rejection = Rejection::Unserved(Unserved::DownForWrites);
+
+/// Sends a client that follows redirections from a replica to its primary, for all writes, and for reads unless it said
+/// READONLY.
+///
+/// # Errors
+/// `REDIRECT host:port`.
+pub fn redirect(
+    server: &Server,
+    session: &Session,
+    entry: Entry,
+    writes: bool,
+) -> Result<(), Rejection> {
+    let reads = entry.command.flags.has(Flags::READONLY) && !session.modes.reads_here;
+    if !session.modes.redirects || !(reads || writes) {
+        return Ok(());
+    }
+    // Until the other one leads, it would send them back.
+    if server.replication.failover.is_running() {
+        return Ok(());
+    }
+    match &server.replication.state().primary {
+        Some(primary) => {
+            Err(Rejection::Elsewhere(Redirect::Primary(primary.host.as_str().into(), primary.port)))
+        }
+        None => Ok(()),
+    }
+}

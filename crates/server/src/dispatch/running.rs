@@ -1,0 +1,428 @@
+//! The path of a request: through the gates, into its command, and into the statistics.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use larder_base::time::Millis;
+use larder_commands::{Args, Command, Flags, Run, Wait};
+use larder_engine::registry::Entry;
+use larder_engine::request::owned;
+use larder_engine::restrictions::Restriction;
+use larder_persist::rdb::{DumpError, restore_unsummed};
+use larder_protocol::reply::{Reply, Version};
+use larder_store::keyspace::Located;
+use larder_store::{DbIndex, Interest, Settings, View};
+
+use super::outcome::{Outcome, Retry};
+use super::recorder::CompletedCommand;
+use super::runner::{Call, CommandRunner, ControlTable};
+use super::{gates, queue, rights, routing, subcommands};
+use crate::blocking::Waiter;
+use crate::client::rejection::Rejection;
+use crate::client::session::{ReplyMode, Session};
+use crate::execution::{Caller, Execution, Origin};
+use crate::node::client_slots::Others;
+use crate::node::script_flags::declares_writes;
+use crate::node::slot_wait::{note_barred, patience};
+use crate::pubsub::Address;
+use crate::request::Request;
+use crate::server::Server;
+use crate::system::clock::{Ticks, now};
+use crate::telemetry::monitor::is_shown;
+
+impl CommandRunner<'_> {
+    /// Runs one request of a client; `entry` is what its name says.
+    pub fn run(
+        &mut self,
+        session: &mut Session,
+        token: u64,
+        entry: Option<Entry>,
+        args: Args<'_>,
+        at: Option<Located>,
+    ) -> Outcome {
+        if self.is_held(session, entry, args) {
+            return Outcome::Retry(Retry::Paused);
+        }
+        let entry = match gates::recognize(session, entry, args) {
+            Ok(entry) => entry,
+            Err(fault) => return self.turn_away(session, args, fault.into()),
+        };
+        let request = Request::resolve(&self.server.keyspace, entry, args, at);
+        // Before it is judged: a refusal is entered into ACL LOG with it.
+        session.last_command = (entry.command.name, "");
+        if !entry.command.subcommands.is_empty() {
+            let sub = entry.command.subcommand(args);
+            session.last_command.1 = sub.map_or("", |(_, sub)| sub.name);
+        }
+        let verdict = match self.admit(session, token, &request) {
+            Ok(verdict) => verdict,
+            Err(rejection) => return self.turn_away(session, args, rejection),
+        };
+        let queues = session.multi.is_some() && !queue::runs_at_once(entry.command.name);
+        if queues {
+            let sub = entry.command.subcommand(args).map(|(_, sub)| sub.flags);
+            let (start, wanted) = (session.out.len(), session.takes_reply());
+            let mut flags = sub.unwrap_or(entry.command.flags);
+            // EXEC is judged like a write, then.
+            if declares_writes(&self.server.scripts.known, &self.server.functions, args)
+                == Some(true)
+            {
+                flags = flags.or(Flags::WRITE);
+            }
+            queue::queue(self.server, session, args, flags);
+            if !wanted {
+                session.out.truncate(start);
+            }
+            return Outcome::Done;
+        }
+        if verdict == routing::Verdict::Alone
+            || needs_other_workers(self.controls, entry, args)
+            || (entry.is_exec && queue::needs_exclusive(self.server, session))
+        {
+            let reads =
+                self.controls.of(entry).is_some_and(|control| (control.reads_metrics)(args));
+            return Outcome::Retry(if reads { Retry::Reports } else { Retry::Exclusive });
+        }
+        self.execute(session, token, &request, None)
+    }
+
+    /// Whether a pause holds a request back.
+    #[inline]
+    fn is_held(&self, session: &Session, entry: Option<Entry>, args: Args<'_>) -> bool {
+        self.server.restrictions.has(Restriction::Paused)
+            && self.server.holds(session, entry, args, self.now)
+    }
+
+    /// The outcome of a request that is not run.
+    #[cold]
+    fn turn_away(
+        &mut self,
+        session: &mut Session,
+        args: Args<'_>,
+        rejection: Rejection,
+    ) -> Outcome {
+        if gates::is_web_request(args) {
+            self.dismiss_web_page(session);
+            return Outcome::Done;
+        }
+        self.refuse(session, args, rejection)
+    }
+
+    /// Runs an admitted request in the exclusive section. The thread that had the section before may have closed a gate.
+    pub fn run_exclusive(
+        &mut self,
+        session: &mut Session,
+        token: u64,
+        args: Args<'_>,
+        others: &mut Others<'_>,
+    ) -> Outcome {
+        self.resume(session, token, args, Some(others))
+    }
+
+    /// Runs an admitted request after its worker has let go of its state for a while, and checks the gates again.
+    pub fn resume(
+        &mut self,
+        session: &mut Session,
+        token: u64,
+        args: Args<'_>,
+        others: Option<&mut Others<'_>>,
+    ) -> Outcome {
+        let Some(entry) = self.server.registry.find(args.at(0)) else {
+            unreachable!("only an admitted request is resumed");
+        };
+        if self.is_held(session, Some(entry), args) {
+            return Outcome::Retry(Retry::Paused);
+        }
+        let sub = entry.command.subcommand(args).map(|(_, sub)| sub.flags);
+        let request = Request::resolve(&self.server.keyspace, entry, args, None);
+        let allowed = rights::check_request(self.server, self.view(session), &request, self.now);
+        let judge = |()| routing::of_request(self.server, session, &request, self.now, true);
+        match allowed
+            .map_err(Rejection::from)
+            .and_then(judge)
+            .and_then(|_| self.check_times(session, entry, sub.unwrap_or(entry.command.flags)))
+        {
+            Ok(()) => self.execute(session, token, &request, others),
+            Err(rejection) => self.refuse(session, args, rejection),
+        }
+    }
+
+    /// Runs an admitted command, whatever its kind, and keeps the statistics.
+    fn execute(
+        &mut self,
+        session: &mut Session,
+        token: u64,
+        request: &Request<'_>,
+        others: Option<&mut Others<'_>>,
+    ) -> Outcome {
+        let (entry, args) = (request.entry, request.args);
+        let reply_mode = session.modes.reply_mode;
+        let (mut start, heard) = (session.out.len(), session.delivery.heard);
+        let was_off = session.modes.reply_mode == ReplyMode::Off;
+        let wanted = session.takes_reply();
+        if others.is_some() {
+            *self.clock = Ticks::now();
+        }
+        let reply_max = self.server.reply_max(session);
+        if self.server.cluster.is_on() {
+            session.note_write(request);
+        }
+        let ran = match entry.command.run {
+            Run::Data(_) => {
+                let outcome = self.run_data(session, token, request, others.is_some());
+                outcome.map(|outcome| outcome.is_err()).ok_or(Retry::Barred)
+            }
+            Run::Control => self.run_control(session, token, request, others, start),
+        };
+        let failed = match ran {
+            Ok(failed) => failed,
+            Err(retry) => {
+                session.modes.reply_mode = reply_mode;
+                return Outcome::Retry(retry);
+            }
+        };
+        // What it let the client hear first is no part of its reply.
+        start += session.delivery.heard - heard;
+        // After it ran: EXEC comes behind the commands that it ran.
+        if !self.server.monitors.is_idle() && is_shown(entry.command, args) {
+            self.server.monitors.show(self.server, session, entry.command, args);
+        }
+        if self.server.journal.records_effects() && may_record(entry) {
+            session.replication.last_write_end = self.server.journal.end();
+        }
+        self.account(session, entry, args, failed, start);
+        // What subscriptions answer are messages, not replies.
+        let message = entry.command.flags.has(Flags::PUBSUB.or(Flags::NOSCRIPT)) && !failed;
+        if !wanted && !message && !switches_replies_on(entry, args, was_off) {
+            session.out.truncate(start);
+            if let Some(waiter) = &session.waiting {
+                waiter.unheard.store(true, Ordering::Relaxed);
+            }
+        } else if session.out.len() > reply_max {
+            // It may have ended early, so nobody is to read it; and what follows must not build on it.
+            session.delivery.overflown = true;
+            session.close();
+        }
+        session.end_what_held_once(entry.command.name);
+        self.serve_waiting();
+        if session.waiting.is_some() { Outcome::Waits } else { Outcome::Done }
+    }
+
+    /// A control command of a client, whose reply begins at `start`; whether it answered an error.
+    ///
+    /// # Errors
+    /// If it was not begun.
+    fn run_control(
+        &mut self,
+        session: &mut Session,
+        token: u64,
+        request: &Request<'_>,
+        others: Option<&mut Others<'_>>,
+        start: usize,
+    ) -> Result<bool, Retry> {
+        let heard = session.delivery.heard;
+        let Some(control) = self.controls.of(request.entry) else {
+            unreachable!("every control command has a function");
+        };
+        let mut call = Call::new(self, session, token, others);
+        let result = subcommands::run(&mut call, control, request.args);
+        if let Some(retry) = call.retry {
+            return Err(retry);
+        }
+        let Err(fault) = result else { return Ok(false) };
+        session.out.truncate(start + session.delivery.heard - heard);
+        Reply::new(&mut session.out, session.version).error_bytes(fault.as_bytes());
+        Ok(true)
+    }
+
+    /// Serves those who waited for keys that the last command has filled.
+    fn serve_waiting(&mut self) {
+        if !self.ready.is_empty() {
+            let mut ready = std::mem::take(self.ready);
+            self.server.serve_ready(&mut ready, self.now, self.stats, self.rng);
+            *self.ready = ready;
+            // What others were served is not of the next command, which must notice how late it is.
+            *self.clock = Ticks::now();
+        }
+    }
+
+    /// Counts, times and logs a command that ran; its reply begins at `start`.
+    fn account(
+        &mut self,
+        session: &Session,
+        entry: Entry,
+        args: Args<'_>,
+        failed: bool,
+        start: usize,
+    ) {
+        let now = Ticks::now();
+        let nanos = now.nanos_since(*self.clock);
+        *self.clock = now;
+        if let Some(waiter) = &session.waiting {
+            // It is not over: who ends its wait enters it.
+            waiter.worked.fetch_add(nanos, Ordering::Relaxed);
+            return;
+        }
+        debug_assert!(start <= session.out.len(), "a command leaves earlier replies alone");
+        let reply = session.out.get(start..).unwrap_or(&[]);
+        self.recorder().enter(session, &CompletedCommand { entry, args, nanos, failed, reply });
+    }
+
+    /// A data command of a client outside transactions. `Err` = it answered an error, `None` = it was not begun, since somebody
+    /// holds its slots for long.
+    fn run_data(
+        &mut self,
+        session: &mut Session,
+        token: u64,
+        request: &Request<'_>,
+        exclusive: bool,
+    ) -> Option<Result<(), ()>> {
+        let (server, keyspace) = (self.server, &self.server.keyspace);
+        let caller = caller(server, session);
+        // Looked up before the view is made: in between, it would have to be moved.
+        let settings: &Settings = &server.settings;
+        let (db, now_before) = (session.db, self.now);
+        let reply = Reply::new(&mut session.out, session.version);
+        let view = || keyspace.view_none(settings, db, now_before);
+        let mut execution = Execution::begin(server, Origin::Client, caller, reply, self.rng, view);
+        let keys = execution.keys();
+        if exclusive && request.entry.command.flags.has(Flags::WHOLE_KEYSPACE) {
+            *keys = keyspace.view_all(settings, db, self.now);
+        } else {
+            if !exclusive {
+                keys.limit_wait(patience);
+            }
+            lock_keys(keys, request);
+            if keys.has_given_up() {
+                note_barred();
+                return None;
+            }
+        }
+        self.now = keys.keep_time(now);
+        keys.serve(session.modes.no_touch, session.running.offered.as_ref());
+        let start = execution.reply().len();
+        let outcome = execution.call(request, self.ready);
+        // One that locks slots as it goes has come to one that is held: what it answers lacks that.
+        let is_cut_short = execution.keys().has_given_up();
+        if is_cut_short {
+            execution.reply().truncate(start);
+        }
+        if let Ok(larder_commands::Outcome::Wait(wait)) = &outcome {
+            let at = Address { worker: self.worker, token };
+            let waiter = waiter(db, session.version, at, request, wait, self.now);
+            for key in &waiter.keys {
+                execution.keys().set_interest(key, Interest::BLOCKED, true);
+            }
+            // Queued while the slots of its keys are still locked: nothing can be missed.
+            server.blocked.add(&waiter);
+            session.waiting = Some(waiter);
+        }
+        execution.commit(self.stats, self.ready);
+        if is_cut_short {
+            note_barred();
+            return None;
+        }
+        Some(match outcome {
+            Ok(_) => Ok(()),
+            Err(_) => {
+                explain_refusal(server, request.entry.command, request.args);
+                Err(())
+            }
+        })
+    }
+}
+
+/// A client as the engine sees it.
+#[inline]
+pub fn caller(server: &Server, session: &Session) -> Caller {
+    Caller {
+        id: session.id,
+        tracker: session.caches().cloned(),
+        reply_max: server.reply_max(session),
+    }
+}
+
+/// Tells the operator what is wrong with a payload, if that is why it was refused.
+#[cold]
+fn explain_refusal(server: &Server, command: &Command, args: Args<'_>) {
+    use std::error::Error as _;
+    if command.name != "restore" {
+        return;
+    }
+    let payload = restore_unsummed(args.at(3), &server.settings.thresholds);
+    if let Err(error @ DumpError::Format(_)) = payload {
+        let reason = error.source().map_or(String::new(), ToString::to_string);
+        // Tools look for these words.
+        crate::system::log::verbose(&format!(
+            "A payload is refused, its integrity check failed: {reason}"
+        ));
+    }
+}
+
+fn waiter(
+    db: DbIndex,
+    version: Version,
+    address: Address,
+    request: &Request<'_>,
+    wait: &Wait,
+    now: Millis,
+) -> Arc<Waiter> {
+    let (entry, args) = (request.entry, request.args);
+    let deadline =
+        wait.timeout_ms.map(|ms| now.saturating_add(i64::try_from(ms).unwrap_or(i64::MAX)));
+    let mut keys: Vec<Vec<u8>> = wait.keys.iter().map(|at| args.at(*at).to_vec()).collect();
+    keys.sort();
+    keys.dedup();
+    Arc::new(Waiter {
+        address,
+        entry,
+        args: wait.args.clone().unwrap_or_else(|| owned(args)),
+        db,
+        version,
+        deadline,
+        worked: AtomicU64::new(0),
+        ended: AtomicBool::new(false),
+        serving: parking_lot::Mutex::default(),
+        unheard: AtomicBool::new(false),
+        keys,
+        group: wait.group.clone(),
+    })
+}
+
+/// Locks the slots of all keys of a request; a command that names none may find some.
+#[inline]
+fn lock_keys(view: &mut View<'_>, request: &Request<'_>) {
+    if request.entry.command.flags.has(Flags::LOCKS_INCREMENTALLY) {
+        return view.roam();
+    }
+    match request.keys.as_slice() {
+        [only] => view.lock_key(only.name, only.at),
+        keys => view.lock_each(keys.iter().map(|key| (key.name, key.at))),
+    }
+}
+
+/// Whether a command may have put something into the journal.
+#[inline]
+fn may_record(entry: Entry) -> bool {
+    let flags = entry.command.flags;
+    flags.has(Flags::WRITE) || flags.has(Flags::MAY_REPLICATE) || entry.is_exec
+}
+
+/// Whether a command is answered although no reply was wanted when it came: it switches them on.
+fn switches_replies_on(entry: Entry, args: Args<'_>, were_off: bool) -> bool {
+    match entry.command.name {
+        "client" => args.is(1, "REPLY") && args.is(2, "ON"),
+        // CLIENT REPLY SKIP holds for it as for any other.
+        "reset" => were_off,
+        _ => false,
+    }
+}
+
+/// Whether a request needs the exclusive section or the reports of all workers.
+fn needs_other_workers(controls: &ControlTable, entry: Entry, args: Args<'_>) -> bool {
+    let flags = entry.command.flags;
+    (flags.has(Flags::WHOLE_KEYSPACE) && !flags.has(Flags::LOCKS_INCREMENTALLY))
+        || controls
+            .of(entry)
+            .is_some_and(|control| (control.exclusive)(args) || (control.reads_metrics)(args))
+}

@@ -1,0 +1,104 @@
+//! The state of the AOF that its thread shares with the rest of the server. `aof` runs the thread.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Instant;
+
+use parking_lot::{Condvar, Mutex};
+
+use crate::blocking::Waiter;
+
+/// Bytes that the AOF may lag behind before commands are held back.
+pub const LAG_BYTES_MAX: u64 = 64 << 20;
+
+/// What others want of the thread.
+#[derive(Default)]
+pub(super) struct Requests {
+    pub(super) on: bool,
+    pub(super) rewrite: bool,
+    pub(super) ended: bool,
+    /// Clients that want the data to be read back.
+    pub(super) reloads: Vec<Arc<Waiter>>,
+}
+
+/// How the AOF stands; INFO shows it.
+#[derive(Clone, Debug)]
+pub struct Status {
+    /// It is written, or begins to be.
+    pub on: bool,
+    /// Its first base is not there yet.
+    pub begins: bool,
+    /// When the rewrite that runs began.
+    pub rewriting: Option<Instant>,
+    /// One is to begin.
+    pub scheduled: bool,
+    /// One that failed is to be tried again, when the pause after failures is over.
+    pub again: bool,
+    /// How long the last one took, in seconds.
+    pub last_rewrite_s: Option<u64>,
+    /// Whether it succeeded.
+    pub last_rewrite_ok: bool,
+    /// Rewrites so far.
+    pub rewrites: u64,
+    /// Failures since the last that succeeded.
+    pub failures: u64,
+    /// When the last one ended.
+    pub rewrite_ended: Option<Instant>,
+    /// Bytes of all files.
+    pub size: u64,
+    /// The same after the last rewrite, or the start.
+    pub base_size: u64,
+    /// Times that forcing to disk took so long that replies had to wait.
+    pub delayed: u64,
+}
+
+/// The AOF, as other threads see it.
+pub struct Aof {
+    pub(super) wish: Mutex<Requests>,
+    pub(super) bell: Condvar,
+    pub(super) status: Mutex<Status>,
+    pub(super) thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl Default for Aof {
+    fn default() -> Aof {
+        let status = Status {
+            on: false,
+            begins: false,
+            rewriting: None,
+            scheduled: false,
+            again: false,
+            last_rewrite_s: None,
+            last_rewrite_ok: true,
+            rewrites: 0,
+            failures: 0,
+            rewrite_ended: None,
+            size: 0,
+            base_size: 0,
+            delayed: 0,
+        };
+        Aof {
+            wish: Mutex::default(),
+            bell: Condvar::new(),
+            status: Mutex::new(status),
+            thread: Mutex::default(),
+        }
+    }
+}
+
+impl Aof {
+    /// How it stands.
+    pub fn status(&self) -> Status {
+        self.status.lock().clone()
+    }
+
+    /// The journal begins anew: what is on disk is of other bytes, and the AOF must begin anew, too.
+    pub fn begin_anew(&self) {
+        self.note(|status| status.begins = status.on);
+    }
+
+    /// Changes what INFO shows.
+    pub(super) fn note(&self, change: impl FnOnce(&mut Status)) {
+        change(&mut self.status.lock());
+    }
+}

@@ -1,0 +1,386 @@
+//! What every part of the server shares: the engine, the configuration, the workers' states and the exclusive section. It
+//! knows nothing of durability, replication or the cluster. ARCHITECTURE.md gives the order of the locks.
+
+pub mod background;
+pub mod certificates;
+pub mod client_slots;
+pub mod evictions;
+pub mod functions;
+pub mod listening;
+pub mod memory;
+pub mod script_flags;
+pub mod settings;
+pub mod slot_wait;
+pub mod slow_scripts;
+pub mod spread;
+pub mod worker_messages;
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use larder_base::hash::KeyHasher;
+use larder_base::rng::Rng;
+use larder_base::time::Millis;
+use larder_engine::Engine;
+use larder_engine::host::Host;
+use larder_engine::registry::Registry;
+use larder_engine::reporting::Ready;
+use larder_store::{Keyspace, Record};
+use parking_lot::{Mutex, MutexGuard, RwLock};
+
+use self::background::Background;
+use self::certificates::Certificates;
+use self::client_slots::WorkerState;
+use self::evictions::Evictions;
+use self::functions::FunctionRegistry;
+use self::memory::MemoryProbe;
+use self::settings::settings_of;
+use self::slow_scripts::AllScripts;
+use self::worker_messages::{WorkerHandle, WorkerMessage};
+use crate::blocking::Waiter;
+use crate::config::Config;
+use crate::pubsub::{Address, Message};
+use crate::system::clock::{Ticks, now};
+use crate::system::oom_score::OomScore;
+use crate::telemetry::latency::Latency;
+use crate::telemetry::monitor::Monitors;
+use crate::telemetry::slot_stats::SlotStats;
+use crate::telemetry::stats::Stats;
+
+/// The shared base of a server. The runtimes see this much of it.
+pub struct Node {
+    /// The data plane.
+    pub engine: Engine,
+    /// Frees big values on a thread of its own.
+    pub background: Arc<Background>,
+    /// Counts of what was evicted.
+    pub evictions: Evictions,
+    /// What the commands of each hash slot take.
+    pub slot_stats: SlotStats,
+    /// Libraries of functions.
+    pub functions: FunctionRegistry,
+    /// Scripts: those that it knows, and those that run for long.
+    pub scripts: AllScripts,
+    /// Bytes that snapshots were written to and that no disk or replica has taken yet.
+    pub staged: AtomicUsize,
+    /// Counts the configurations that were in force: whoever keeps a copy of options sees that it is old.
+    pub revision: AtomicU64,
+    /// The configuration in force; see [`Node::config`].
+    config: RwLock<Arc<Config>>,
+    /// The kernel's opinion of this process.
+    pub oom_score: OomScore,
+    /// What it shows to those who speak TLS.
+    pub certificates: Certificates,
+    /// The workers.
+    pub workers: Arc<Vec<WorkerHandle>>,
+    /// The state of the one thread beside the workers that changes data: it repeats a log or a primary's stream, and
+    /// holds this meanwhile.
+    pub applier_state: Mutex<WorkerState>,
+    /// Held by whoever runs in the exclusive section.
+    pub exclusive: Mutex<()>,
+    /// Clients that sent MONITOR.
+    pub monitors: Monitors,
+    /// Latency events.
+    pub latency: Latency,
+    /// How the server asks its allocator.
+    pub memory: MemoryProbe,
+    /// `maxmemory` in bytes, for the hot path; 0 = no limit.
+    pub maxmemory: AtomicUsize,
+    /// How many are connected.
+    pub connected: ConnectionCounts,
+    /// The next client's number.
+    pub next_client: AtomicU64,
+    /// What DEBUG turns off for tests.
+    pub switches: Switches,
+    /// The server is to end.
+    pub stopping: AtomicBool,
+}
+
+impl Deref for Node {
+    type Target = Engine;
+    /// Nearly everything here works on the data, so the engine's fields are named as if they were the node's own.
+    #[inline]
+    fn deref(&self) -> &Engine {
+        &self.engine
+    }
+}
+
+impl Node {
+    /// An empty node over these workers. Its configuration takes effect with `Server::configure`.
+    pub fn new(
+        config: &Config,
+        registry: Registry,
+        workers: Vec<WorkerHandle>,
+        memory: MemoryProbe,
+        [k0, k1]: [u64; 2],
+    ) -> Node {
+        let (workers, background) = (Arc::new(workers), Arc::new(Background::default()));
+        let host =
+            Surroundings { workers: Arc::clone(&workers), background: Arc::clone(&background) };
+        let engine = Engine::new(
+            Keyspace::new(KeyHasher::new(k0, k1), config.databases_in_use()),
+            settings_of(config, KeyHasher::new(k1, k0)),
+            registry,
+            Arc::new(host),
+        );
+        let restrictions = engine.restrictions.clone();
+        Node {
+            engine,
+            background,
+            evictions: Evictions::default(),
+            slot_stats: SlotStats::default(),
+            functions: FunctionRegistry::default(),
+            scripts: AllScripts::default(),
+            staged: AtomicUsize::new(0),
+            revision: AtomicU64::new(0),
+            config: RwLock::new(Arc::new(Config::default())),
+            oom_score: OomScore::default(),
+            certificates: Certificates::default(),
+            workers,
+            applier_state: Mutex::new(WorkerState::default()),
+            exclusive: Mutex::new(()),
+            monitors: Monitors::new(restrictions),
+            latency: Latency::default(),
+            memory,
+            maxmemory: AtomicUsize::new(0),
+            connected: ConnectionCounts::default(),
+            next_client: AtomicU64::new(1),
+            switches: Switches::default(),
+            stopping: AtomicBool::new(false),
+        }
+    }
+
+    /// Publishes a configuration. `Server::configure` is the only caller.
+    pub(crate) fn set_config(&self, config: Config) {
+        *self.config.write() = Arc::new(config);
+        self.revision.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Whether the server is shutting down.
+    #[inline]
+    pub fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
+    /// Puts others in the place of its workers.
+    #[cfg(test)]
+    pub fn set_workers(&mut self, workers: Vec<WorkerHandle>) {
+        self.workers = Arc::new(workers);
+        let (workers, background) = (Arc::clone(&self.workers), Arc::clone(&self.background));
+        self.engine.host = Arc::new(Surroundings { workers, background });
+    }
+
+    /// The configuration in force.
+    pub fn config(&self) -> Arc<Config> {
+        Arc::clone(&self.config.read())
+    }
+
+    /// Tells the keyspace whether every change is to be reported. Whoever finds that out last says it last.
+    pub fn observe(&self) {
+        let _one = self.tracking.judged.lock();
+        let all = self.events.load(Ordering::Acquire) != 0 || self.tracking.broadcasts();
+        self.keyspace.observe_all(all);
+    }
+
+    /// Serves those who wait for keys that became ready, at the present moment: what made them ready may have taken long.
+    pub fn serve_ready(
+        &self,
+        ready: &mut Vec<Ready>,
+        since: Millis,
+        stats: &mut Stats,
+        rng: &mut Rng,
+    ) {
+        self.engine.serve_ready(ready, now().max(since), stats, rng);
+    }
+
+    /// Runs `work` while nobody changes anything: with all states locked, those of the workers ascending, then
+    /// the one apart. The caller must hold no state.
+    pub fn exclusively<R>(&self, work: impl FnOnce(&mut [MutexGuard<'_, WorkerState>]) -> R) -> R {
+        let _only = self.exclusive.lock();
+        work(&mut self.all_states())
+    }
+
+    /// The same, unless `stop` comes first: from somebody who is in the exclusive section and waits for the caller.
+    pub fn exclusively_unless<R>(
+        &self,
+        stop: &AtomicBool,
+        work: impl FnOnce(&mut [MutexGuard<'_, WorkerState>]) -> R,
+    ) -> Option<R> {
+        const LOOK: Duration = Duration::from_millis(10);
+        while !stop.load(Ordering::Acquire) {
+            if let Some(_only) = self.exclusive.try_lock_for(LOOK) {
+                return Some(work(&mut self.all_states()));
+            }
+        }
+        None
+    }
+
+    /// The same for a worker, whose connections wait meanwhile; `None` if another has no end of its turn soon, since it runs a script.
+    pub fn exclusively_if_soon<R>(
+        &self,
+        work: impl FnOnce(&mut [MutexGuard<'_, WorkerState>]) -> R,
+    ) -> Option<R> {
+        const PATIENCE: Duration = Duration::from_millis(5);
+        if self.scripts.some_run_long() {
+            return None;
+        }
+        let _only = self.exclusive.try_lock_for(PATIENCE)?;
+        let mut busy = 0;
+        let all = self.states_with(&mut busy, PATIENCE);
+        let mut all = all.or_else(|| self.states_with(&mut busy, PATIENCE))?;
+        Some(work(&mut all))
+    }
+
+    fn all_states(&self) -> Vec<MutexGuard<'_, WorkerState>> {
+        let (mut busy, mut patience) = (0, Duration::from_millis(5));
+        loop {
+            if let Some(all) = self.states_with(&mut busy, patience) {
+                return all;
+            }
+            // Several workers may have long turns.
+            patience *= 2;
+        }
+    }
+
+    /// All states, beginning with that of the worker which was busy last: while it is waited for the others go on.
+    fn states_with(
+        &self,
+        busy: &mut usize,
+        patience: Duration,
+    ) -> Option<Vec<MutexGuard<'_, WorkerState>>> {
+        let states = self.workers.iter().map(|worker| &worker.state);
+        let states = states.chain(std::iter::once(&self.applier_state));
+        let awaited = *busy;
+        let mut first = Some(states.clone().nth(awaited)?.try_lock_for(patience)?);
+        let mut all = Vec::with_capacity(self.workers.len() + 1);
+        for (at, state) in states.enumerate() {
+            *busy = at;
+            all.push(if at == awaited { first.take()? } else { state.try_lock_for(patience)? });
+        }
+        Some(all)
+    }
+
+    /// Puts a message into the mailbox of the client's worker. Whoever wrote messages calls `wake_all` later,
+    /// outside all slot locks.
+    pub fn post(&self, worker: usize, mail: WorkerMessage) {
+        if let Some(handle) = self.workers.get(worker) {
+            handle.post(mail);
+        }
+    }
+
+    /// Wakes every worker that has messages.
+    pub fn wake_all(&self) {
+        for worker in self.workers.iter().filter(|worker| !worker.mailbox.is_empty()) {
+            worker.mailbox.wake();
+        }
+    }
+
+    /// Whether memory is used up.
+    #[inline]
+    pub fn is_out_of_memory(&self) -> bool {
+        self.memory_excess() > 0
+    }
+
+    /// By how much memory exceeds `maxmemory`.
+    #[inline]
+    pub fn memory_excess(&self) -> usize {
+        let limit = self.maxmemory.load(Ordering::Relaxed);
+        let used = if limit == 0 { 0 } else { (self.memory.used)() };
+        if used <= limit {
+            return 0;
+        }
+        self.background.press();
+        // What waits to be freed is as good as free.
+        let counted = used.saturating_sub(self.uncounted());
+        counted.saturating_sub(self.background.waiting_bytes()).saturating_sub(limit)
+    }
+
+    /// Bytes that no key must go for: what replicas and the log have yet to take, and which keys changed. Each key that
+    /// goes would be one more thing for them to take. Nor for what snapshots alone still hold: a key that they have yet to
+    /// save is there until then, and would free nothing. Nor for what they are written to on the way to their place.
+    #[inline]
+    pub fn uncounted(&self) -> usize {
+        let of_snapshots = self.keyspace.snapshot_bytes() + self.staged.load(Ordering::Relaxed);
+        self.journal.surplus() + self.changed.memory() + of_snapshots
+    }
+
+    /// Tells everybody to end.
+    pub fn stop(&self) {
+        self.stopping.store(true, Ordering::Release);
+        for worker in self.workers.iter() {
+            worker.mailbox.wake();
+        }
+    }
+}
+
+/// What DEBUG turns off for tests.
+pub struct Switches {
+    /// Keys that are due are deleted unasked (DEBUG SET-ACTIVE-EXPIRE).
+    pub sweeps: AtomicBool,
+    /// Workers do nothing by the clock (DEBUG PAUSE-CRON).
+    pub ticks_paused: AtomicBool,
+    /// Scripts may call DEBUG and CLIENT (DEBUG SET-DISABLE-DENY-SCRIPTS).
+    pub scripts_probe: AtomicBool,
+    /// Moves of whole slots stop before the source holds writes back (DEBUG SLOTMIGRATION).
+    pub holds_exports: AtomicBool,
+    /// They stop before the target claims the slots.
+    pub holds_imports: AtomicBool,
+}
+
+impl Default for Switches {
+    fn default() -> Switches {
+        let [ticks_paused, scripts_probe, holds_exports, holds_imports] =
+            [false; 4].map(AtomicBool::new);
+        Switches {
+            sweeps: AtomicBool::new(true),
+            ticks_paused,
+            scripts_probe,
+            holds_exports,
+            holds_imports,
+        }
+    }
+}
+
+/// How many connections there are.
+#[derive(Default)]
+pub struct ConnectionCounts {
+    /// Those that are open.
+    pub open: AtomicUsize,
+    /// Those that have yet to authenticate.
+    pub unauthenticated: AtomicUsize,
+    /// Those refused since the start or CONFIG RESETSTAT.
+    pub rejected: AtomicU64,
+}
+
+/// What the engine reaches of the server.
+struct Surroundings {
+    workers: Arc<Vec<WorkerHandle>>,
+    background: Arc<Background>,
+}
+
+impl Host for Surroundings {
+    fn tell(&self, to: Address, message: Arc<Message>, first: bool) -> bool {
+        self.workers.get(to.worker).is_some_and(|worker| worker.tell(to.token, message, first))
+    }
+
+    fn answer(&self, waiter: &Arc<Waiter>, reply: Vec<u8>) {
+        if let Some(worker) = self.workers.get(waiter.address.worker) {
+            let token = waiter.address.token;
+            worker.post(WorkerMessage::Served(token, reply, Some(Arc::clone(waiter))));
+        }
+    }
+
+    fn free(&self, values: Vec<Record>) {
+        self.background.free(values);
+    }
+
+    fn nanos(&self) -> u64 {
+        Ticks::now().nanos()
+    }
+
+    fn warn(&self, text: &str) {
+        crate::system::log::warning(text);
+    }
+}

@@ -1,0 +1,183 @@
+//! The certificates in force: read at the start, by CONFIG SET, and when their files change. Open connections keep theirs; new ones
+//! are for new connections. What is bad changes nothing. It must never know who shows them to whom.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use larder_net::tls::ciphers::is_obsolete_version;
+use larder_net::{ClientCertificates, KeyFile, SessionLimits, TlsConfig, TlsFiles};
+use parking_lot::{Mutex, MutexGuard, RwLock};
+
+use super::listening::BoundListeners;
+use crate::config::{Config, TlsAuthClients};
+use crate::system::log::{notice, warning};
+
+/// See the head of this file.
+#[derive(Default)]
+pub struct Certificates {
+    current: RwLock<Option<TlsConfig>>,
+    /// There are some.
+    shown: AtomicBool,
+    /// Held from reading the files until they are in force, so that no other thread puts an older state in its place.
+    seen: Mutex<Seen>,
+}
+
+/// The files as they were.
+#[derive(Default)]
+pub struct Seen {
+    /// When they were read last.
+    read: Vec<Stamp>,
+    /// At the last look, if they had changed.
+    changed: Option<Vec<Stamp>>,
+    /// Seconds since the last look.
+    waited: u64,
+}
+
+/// What changes with a file: when it was written, its length, and which one it is.
+type Stamp = Option<(SystemTime, u64, u64)>;
+
+impl Certificates {
+    /// Those in force; `None` = nothing is encrypted.
+    pub fn current(&self) -> Option<TlsConfig> {
+        self.current.read().clone()
+    }
+
+    /// Whether there are any; it takes no lock.
+    pub fn are_shown(&self) -> bool {
+        self.shown.load(Ordering::Relaxed)
+    }
+
+    /// For those who read them and put them in force.
+    pub fn hold(&self) -> MutexGuard<'_, Seen> {
+        self.seen.lock()
+    }
+
+    /// Puts them in force for connections from now on.
+    pub fn set(&self, seen: &mut Seen, stamps: Vec<Stamp>, tls: Option<TlsConfig>) {
+        *seen = Seen { read: stamps, ..Seen::default() };
+        self.shown.store(tls.is_some(), Ordering::Relaxed);
+        *self.current.write() = tls;
+    }
+
+    /// Reads the files anew when they have changed, and have stopped changing: a certificate and its key are seldom written
+    /// at the same moment. Call it once a second.
+    pub fn look(&self, config: &Config, listeners: &BoundListeners) {
+        // The thread that sets options holds this, too: the next look is soon enough.
+        let Some(mut seen) = self.seen.try_lock() else { return };
+        seen.waited += 1;
+        if seen.changed.is_none() && seen.waited < config.tls_auto_reload_interval {
+            return;
+        }
+        seen.waited = 0;
+        let stamps = stamps(config);
+        if stamps == seen.read {
+            seen.changed = None;
+            return;
+        }
+        if seen.changed.as_ref() != Some(&stamps) {
+            seen.changed = Some(stamps);
+            return;
+        }
+        match read(config) {
+            Ok(tls) => {
+                if let Some(tls) = &tls {
+                    listeners.set_tls(tls);
+                }
+                self.set(&mut seen, stamps, tls);
+                notice(
+                    "TLS materials reloaded successfully: new connections meet the new certificate",
+                );
+            }
+            Err(reason) => {
+                // Told once: these files are not read again before they change.
+                *seen = Seen { read: stamps, ..Seen::default() };
+                warning(&format!(
+                    "The files of TLS have changed, and are bad: {reason}. The former certificate stays in force."
+                ));
+            }
+        }
+    }
+}
+
+fn is_wanted(config: &Config) -> bool {
+    config.tls_port != 0 || config.tls_replication || config.tls_cluster
+}
+
+fn paths(config: &Config) -> Vec<PathBuf> {
+    let Config { tls_cert_file, tls_key_file, tls_ca_cert_file, tls_ca_cert_dir, .. } = config;
+    let towards = [&config.tls_client_cert_file, &config.tls_client_key_file];
+    let others = [tls_ca_cert_file, tls_ca_cert_dir].into_iter().chain(towards).flatten();
+    [tls_cert_file, tls_key_file].into_iter().chain(others).map(PathBuf::from).collect()
+}
+
+/// How the files are now. To be taken before they are read: what changes meanwhile is found at the next look.
+pub fn stamps(config: &Config) -> Vec<Stamp> {
+    use std::os::unix::fs::MetadataExt;
+    if !is_wanted(config) {
+        return Vec::new();
+    }
+    let stamp = |path: PathBuf| {
+        let about = std::fs::metadata(path).ok()?;
+        Some((about.modified().ok()?, about.len(), about.ino()))
+    };
+    paths(config).into_iter().map(stamp).collect()
+}
+
+/// The certificates that the configuration names; `None` = nothing is to be encrypted.
+///
+/// # Errors
+/// A text that names the file, or the option, and what is wrong with it.
+pub fn read(config: &Config) -> Result<Option<TlsConfig>, String> {
+    if config.tls_cluster && config.cluster_enabled && config.tls_port == 0 {
+        return Err("tls-cluster needs tls-port: the nodes tell it to each other".to_owned());
+    }
+    if !is_wanted(config) {
+        return Ok(None);
+    }
+    for (name, path) in
+        [("tls-cert-file", &config.tls_cert_file), ("tls-key-file", &config.tls_key_file)]
+    {
+        if path.is_empty() {
+            return Err(format!("TLS (tls-port, tls-replication, tls-cluster) needs {name}"));
+        }
+    }
+    let towards_servers = match (&config.tls_client_cert_file, &config.tls_client_key_file) {
+        (None, None) => None,
+        (Some(certificate), Some(key)) => Some(KeyFile {
+            certificate: certificate.into(),
+            key: key.into(),
+            pass: config.tls_client_key_file_pass.reveal().to_owned(),
+        }),
+        _ => return Err("tls-client-cert-file and tls-client-key-file need each other".to_owned()),
+    };
+    let files = TlsFiles {
+        own: KeyFile {
+            certificate: (&config.tls_cert_file).into(),
+            key: (&config.tls_key_file).into(),
+            pass: config.tls_key_file_pass.reveal().to_owned(),
+        },
+        towards_servers,
+        authorities: config.tls_ca_cert_file.as_ref().map(Into::into),
+        authorities_dir: config.tls_ca_cert_dir.as_ref().map(Into::into),
+        clients: match config.tls_auth_clients {
+            TlsAuthClients::No => ClientCertificates::Ignored,
+            TlsAuthClients::Optional => ClientCertificates::Optional,
+            TlsAuthClients::Yes => ClientCertificates::Required,
+        },
+        links: config.tls_replication || config.tls_cluster,
+        protocols: config.tls_protocols.clone(),
+        ciphers: config.tls_ciphers.clone(),
+        suites: config.tls_ciphersuites.clone(),
+        own_order: config.tls_prefer_server_ciphers,
+        sessions: config.tls_session_caching.then(|| SessionLimits {
+            count: config.tls_session_cache_size,
+            age: Duration::from_secs(config.tls_session_cache_timeout),
+        }),
+    };
+    TlsConfig::read(&files).map(Some).inspect(|_| {
+        for name in config.tls_protocols.split_whitespace().filter(|it| is_obsolete_version(it)) {
+            warning(&format!("WARNING: tls-protocols names {name}, which is not offered"));
+        }
+    })
+}

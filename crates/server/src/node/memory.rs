@@ -1,0 +1,42 @@
+//! How the server learns how much memory it uses. The program supplies the allocator.
+
+use std::sync::atomic::AtomicUsize;
+
+/// How the server learns about its allocator.
+#[derive(Clone, Copy)]
+pub struct MemoryProbe {
+    /// Bytes allocated now, counted exactly.
+    pub used: fn() -> usize,
+    /// The allocator's name for INFO.
+    pub allocator: &'static str,
+    /// What the allocator says itself.
+    pub figures: fn() -> AllocatorFigures,
+    /// The allocator's report for people.
+    pub report: fn() -> String,
+    /// Gives free memory back to the system.
+    pub purge: fn(),
+    /// Begins to keep huge pages ready for what is to come, behind everybody's back.
+    pub make_huge: fn(),
+}
+
+/// The allocator's own view, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AllocatorFigures {
+    /// Handed out.
+    pub allocated: usize,
+    /// In pages that hold something handed out.
+    pub active: usize,
+    /// In physical memory, the allocator's own needs included.
+    pub resident: usize,
+    /// In pages that the system may take at any time.
+    pub muzzy: usize,
+}
+
+/// Memory in use at two moments, in bytes.
+#[derive(Default)]
+pub struct MemoryMarks {
+    /// The most that was seen.
+    pub peak: AtomicUsize,
+    /// When the server had just started.
+    pub at_start: AtomicUsize,
+}

@@ -1,0 +1,25 @@
+//! How long a thread waits for a slot that another thread holds, before it lets other requests go first.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+thread_local! {
+    /// When a request of this worker last found a slot held for long.
+    static BARRED: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// How long a request waits for a slot before it lets others go first.
+pub const PATIENCE: Duration = Duration::from_millis(2);
+
+/// The same at this moment. While some slot is held for long, many requests may come
+/// that need it: not each of them may hold its worker up.
+pub fn patience() -> Duration {
+    let is_recent = |barred: Instant| barred.elapsed() < 20 * PATIENCE;
+    if BARRED.get().is_some_and(is_recent) { Duration::ZERO } else { PATIENCE }
+}
+
+/// A request has waited in vain for a slot.
+#[cold]
+pub fn note_barred() {
+    BARRED.set(Some(Instant::now()));
+}

@@ -1,0 +1,57 @@
+//! Keeping the replication history for replicas that may come back, and giving it up.
+
+use std::sync::atomic::Ordering;
+
+use larder_cluster::replication::Position;
+use larder_store::DbIndex;
+
+use super::host::ReplicationHost;
+use crate::durability::journal::Mode;
+use crate::durability::point::Point;
+
+/// The point of a history that the data is now. Only in the exclusive section.
+pub fn point(server: &dyn ReplicationHost) -> Option<Point> {
+    let (id, synced) = {
+        let state = server.replication().state();
+        (state.history.id, state.synced)
+    };
+    if !synced || !server.replication().kept.load(Ordering::Acquire) {
+        return None;
+    }
+    if server.journal.records_effects() {
+        // A replica that goes on from here knows no database.
+        server.journal.forget_database();
+    }
+    let database = server.journal.database().unwrap_or(DbIndex(0));
+    Some(Point { position: Position { id, offset: server.journal.end() }, database })
+}
+
+/// From now on the history is kept for those who come back. Only in the exclusive section.
+pub fn keep_history(server: &dyn ReplicationHost) {
+    if !server.replication().kept.swap(true, Ordering::AcqRel) {
+        server.journal.set_backlog(server.config().repl_backlog_size);
+    }
+    if !server.journal.is_active() {
+        server.set_journal(Mode::Own, None);
+    }
+}
+
+/// No replica came back for long: the past is not kept any more. One that comes later takes all data.
+pub(super) fn forget_history(server: &dyn ReplicationHost) {
+    server.exclusively(|_| {
+        let replication = server.replication();
+        if !replication.replicas.is_empty() || replication.is_replica() {
+            return;
+        }
+        replication.kept.store(false, Ordering::Release);
+        server.journal.set_backlog(0);
+        replication.begin_history();
+        server.name_history();
+        if !server.journal.has_readers() {
+            server.set_journal(Mode::Off, None);
+        }
+    });
+    crate::system::log::notice(
+        "Replication backlog freed: no replica was connected for repl-backlog-ttl seconds",
+    );
+}

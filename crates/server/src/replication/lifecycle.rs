@@ -1,0 +1,176 @@
+//! What replication does at start-up, on its timer and at shutdown.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use larder_base::time::Millis;
+use larder_engine::restrictions::Restriction;
+
+use super::history::forget_history;
+use super::host::ReplicationHost;
+use super::primary::Primary;
+use super::{failover, own_deadlines, primary_link, roles};
+use crate::system::clock::now;
+
+/// Bytes of a sign of life.
+pub(super) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+
+/// Says whom this server is to follow, from the first moment on: nothing is followed yet, but whoever asks while the data is
+/// loaded must not take it for a primary.
+pub fn prepare(server: &dyn ReplicationHost) {
+    let config = server.config();
+    let primary = config.replicaof.clone().map(|(host, port)| Primary { host, port });
+    server.replication().state().primary = primary;
+    server.replication().refresh(&config);
+    server.refresh_pause();
+}
+
+/// Plays the part that the configuration says; the data is loaded. Nobody is served before it is played.
+///
+/// # Errors
+/// If there is no thread to be had.
+pub fn begin(server: &Arc<dyn ReplicationHost>) -> std::io::Result<()> {
+    server.exclusively(|states| {
+        // As yet it was said and not done.
+        let primary = server.replication().state().primary.take();
+        if let Some(primary) = primary {
+            let database = server.journal.database();
+            roles::follow(&**server, states, primary, false);
+            if let Some(database) = database {
+                // The stream goes on where the file ended.
+                server.journal.append_raw(database, &[]);
+            }
+        }
+        server.restrictions.set(Restriction::Loading, false);
+        server.refresh_pause();
+    });
+    primary_link::start(server)
+}
+
+/// What replication does by the clock: to be called about ten times a second, with no lock held.
+pub fn tick(server: &dyn ReplicationHost) {
+    let replication = server.replication();
+    let only = server.exclusive.lock();
+    // Read under the lock: nobody sets another meanwhile.
+    let (config, now) = (server.config(), now());
+    replication.refresh(&config);
+    drop(only);
+    replication.waits.check(server);
+    if server.restrictions.has(Restriction::Paused) {
+        // One that is over ends, whether anybody asks or not.
+        server.is_paused(false, now);
+    }
+    own_deadlines::tick(server, now);
+    failover::tick(server, now);
+    let follows = replication.is_replica();
+    let count = replication.replicas.len();
+    if count > 0 {
+        replication.alone_since.store(now.0, Ordering::Relaxed);
+        let period = i64::from(config.repl_ping_replica_period) * 1000;
+        let last = replication.pinged.load(Ordering::Relaxed);
+        // A last time that is still to come was told by a clock that was set back since.
+        let is_due = !(0..period).contains(&(now.0 - last));
+        // Nothing is added to a history that is about to be handed over.
+        if !follows && is_due && !replication.failover.is_running() {
+            replication.pinged.store(now.0, Ordering::Relaxed);
+            ping(server);
+        }
+        return;
+    }
+    // The first of them hears the first sign of life a period after it came.
+    replication.pinged.store(now.0, Ordering::Relaxed);
+    if !follows && replication.kept.load(Ordering::Relaxed) && config.repl_backlog_ttl > 0 {
+        let alone = now.since(Millis(replication.alone_since.load(Ordering::Relaxed))) / 1000;
+        if u64::try_from(alone).unwrap_or(0) >= config.repl_backlog_ttl {
+            forget_history(server);
+        }
+    }
+}
+
+pub(super) fn ping(server: &dyn ReplicationHost) {
+    // Under a lock of the exclusive section: nobody may turn the journal into another's meanwhile.
+    server.exclusively(|_| {
+        // The data may have been saved for the end meanwhile: who has more than the file could not go on behind it.
+        let ends = server.stopping.load(Ordering::Acquire);
+        if server.journal.records_effects() && !ends {
+            server.journal.append_stream_only(PING);
+        }
+    });
+    server.journal.wake();
+}
+
+/// Advances the offset before a full sync in a cluster, where nodes compare their data by offsets. Writes from before the first
+/// replica have no offset, so that replica would otherwise rank with a node that has no data. Only in the exclusive section.
+pub(super) fn mark_full_sync(server: &dyn ReplicationHost) {
+    if server.settings.in_cluster
+        && server.journal.records_effects()
+        && !server.cluster_pauses_writes(now())
+    {
+        server.journal.append_stream_only(PING);
+    }
+}
+
+/// Lets replicas have what is still on its way to them, so that they can go on when this server comes back; the workers
+/// have ended.
+pub fn finish(server: &dyn ReplicationHost) {
+    let timeout_s = server.config().shutdown_timeout;
+    let until = now().saturating_add(i64::from(timeout_s) * 1000);
+    let lag = || server.replication().replicas.some_lag(server.journal.end());
+    // A replica that is not waited for is not asked either: the question would lie behind what was saved.
+    if timeout_s == 0 || server.replication().hurries.load(Ordering::Acquire) || !lag() {
+        return;
+    }
+    server.exclusively(|_| server.replication().waits.ask(server, server.journal.end()));
+    server.replication().over.store(true, Ordering::Release);
+    server.journal.wake();
+    while now() < until && lag() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    if lag() {
+        crate::system::log::warning(
+            "Some replicas do not have everything yet: the server ends nevertheless",
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_cluster::replication::{Offset, ReplicaState};
+
+    use super::*;
+    use crate::client::connection::Client;
+    use crate::config::Config;
+    use crate::durability::apply::tests::server_with;
+    use crate::durability::journal::Mode;
+    use crate::replication::replicas;
+
+    #[test]
+    fn nothing_is_said_to_replicas_behind_the_last_save() {
+        let config = Config::default().set(&[(b"shutdown-timeout", b"0")]).expect("an option").0;
+        let server = server_with(config);
+        let mut replica_state = ReplicaState::new(now());
+        replica_state.stage = larder_cluster::replication::Stage::Online;
+        server
+            .replication
+            .replicas
+            .add(Arc::new(replicas::Replica::new(Client::unconnected(now()), replica_state)));
+        server.set_journal(Mode::Own, Some(Offset(1000)));
+        server.stop();
+        ping(&server);
+        assert!(server.replication.replicas.some_lag(server.journal.end()));
+        finish(&server);
+        assert_eq!(server.journal.end(), Offset(1000));
+    }
+
+    #[test]
+    fn replicas_hear_of_an_idle_primary_after_the_clock_was_set_back() {
+        let server = server_with(Config::default());
+        let replica = replicas::Replica::new(Client::unconnected(now()), ReplicaState::new(now()));
+        server.replication.replicas.add(Arc::new(replica));
+        server.set_journal(Mode::Own, Some(Offset(1000)));
+        server.replication.pinged.store(now().0 + 7_200_000, Ordering::Relaxed);
+        (0..2).for_each(|_| tick(&server));
+        assert_eq!(server.journal.end().since(Offset(1000)), PING.len() as u64, "once");
+    }
+}

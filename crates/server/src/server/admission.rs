@@ -1,0 +1,99 @@
+//! Which clients may come in, and what is held back: limits on connections, protected mode, CLIENT PAUSE.
+
+use std::sync::atomic::Ordering;
+
+use larder_base::time::Millis;
+use larder_commands::{Args, Command, Flags};
+use larder_engine::registry::{Entry, RegisteredCommand};
+use larder_engine::request::may_write;
+use larder_net::Stream;
+
+use crate::client::connection::{Admitted, Client};
+use crate::client::session::Session;
+use crate::node::functions::FunctionRegistry;
+use crate::node::script_flags::declares_writes;
+use crate::server::Server;
+
+impl Server {
+    /// Whether CLIENT PAUSE holds this request back. What would be refused anyway is refused at once.
+    pub fn holds(
+        &self,
+        session: &Session,
+        entry: Option<Entry>,
+        args: Args<'_>,
+        now: Millis,
+    ) -> bool {
+        let Some(RegisteredCommand { command, is_exec, .. }) = entry else { return false };
+        let refused = !command.fits(args.len())
+            || !(session.login.authenticated || command.flags.has(Flags::NO_AUTH));
+        // The client that would end the pause must not have to wait for its end.
+        if refused || (command.name == "client" && args.is(1, "UNPAUSE")) {
+            return false;
+        }
+        let queued = || session.multi.iter().flat_map(|multi| &multi.queue);
+        let queued_writes = |words: &Vec<Vec<u8>>| {
+            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+            let args = Args::new(&words);
+            self.registry.find(args.at(0)).is_some_and(|entry| self.may_write(entry.command, args))
+        };
+        let writes = self.may_write(command, args) || *is_exec && queued().any(queued_writes);
+        self.is_paused(writes, now) || self.cluster.slot_jobs.pauses_reads(now)
+    }
+
+    /// Whether a request may add to the journal.
+    fn may_write(&self, command: &Command, args: Args<'_>) -> bool {
+        if command.name == "function" {
+            return FunctionRegistry::is_change(args);
+        }
+        may_write(command.flags)
+            && declares_writes(&self.scripts.known, &self.functions, args) != Some(false)
+    }
+
+    /// Whether a connection may stay: answers and drops it if not.
+    pub fn admit(&self, stream: &Stream) -> Option<Admitted> {
+        let config = self.config();
+        let unauthenticated = self.protected.load(Ordering::Relaxed);
+        let refusal: Option<&[u8]> = if self.connected.open.load(Ordering::Acquire)
+            >= self.maxclients.load(Ordering::Relaxed)
+        {
+            Some(b"-ERR max number of clients reached\r\n")
+        } else if unauthenticated
+            && self.connected.unauthenticated.load(Ordering::Relaxed)
+                >= (self.maxclients.load(Ordering::Relaxed) / 4).max(1)
+        {
+            // Clients that never authenticate must not keep out those that do.
+            Some(b"-ERR max number of unauthenticated clients reached\r\n")
+        } else if config.protected_mode && !unauthenticated && !stream.peer().is_local() {
+            Some(
+                b"-DENIED Larder is running in protected mode: no password is set, so only connections \
+                  from this machine are accepted. Set requirepass, or protected-mode no.\r\n",
+            )
+        } else {
+            None
+        };
+        if let Some(text) = refusal {
+            self.connected.rejected.fetch_add(1, Ordering::Relaxed);
+            // Best effort: the connection is closed anyway.
+            let _ = stream.write(text);
+            return None;
+        }
+        self.connected.open.fetch_add(1, Ordering::AcqRel);
+        self.reports.note_admitted();
+        // Counted here, not where it is given a slot: a burst is admitted before the first of it has a client slot.
+        self.connected.unauthenticated.fetch_add(usize::from(unauthenticated), Ordering::Relaxed);
+        Some(Admitted { id: self.next_client.fetch_add(1, Ordering::Relaxed), unauthenticated })
+    }
+
+    /// The client of a connection that may stay.
+    pub fn client_of(&self, stream: Stream, admitted: Admitted, now: Millis) -> Client {
+        let Admitted { id, unauthenticated } = admitted;
+        stream.set_keepalive(self.config().tcp_keepalive);
+        // No password may be asked for any more since it was let in.
+        let known = !unauthenticated || !self.protected.load(Ordering::Acquire);
+        let mut client = Client::new(stream, id, known, now);
+        client.session.log_in(self.users.default_user());
+        client.connection.unauthenticated = unauthenticated;
+        client.connection.shows_certificate = client.connection.stream.is_tls();
+        client
+    }
+}

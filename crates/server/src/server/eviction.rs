@@ -1,0 +1,142 @@
+//! Making room: at `maxmemory`, keys go before a command that needs memory runs, within a bounded time. Which
+//! keys, `store::eviction` decides.
+
+use std::time::{Duration, Instant};
+
+use larder_base::rng::Rng;
+use larder_base::time::Millis;
+use larder_engine::counts::Counts;
+use larder_engine::reporting::{self, Ready};
+use larder_engine::restrictions::Restriction;
+use larder_store::eviction::{Choice, Pool};
+
+use crate::node::slot_wait;
+use crate::server::Server;
+use crate::telemetry::stats::Stats;
+
+/// How long one command may be held up by eviction, as Redis reads `maxmemory-eviction-tenacity`.
+fn patience(tenacity: u32) -> Duration {
+    match tenacity {
+        0..=10 => Duration::from_micros(50 * u64::from(tenacity)),
+        // Grows by 15 % a step, to about two minutes at 99.
+        11..=99 => {
+            let steps = i32::try_from(tenacity - 10).unwrap_or(0);
+            Duration::from_secs_f64(500e-6 * 1.15f64.powi(steps))
+        }
+        _ => Duration::MAX,
+    }
+}
+
+impl Server {
+    /// Evicts until as much has gone as memory was above the limit, or patience ends: then the next command goes on with
+    /// it. What telling of that takes (invalidations, the journal) is nobody's reason to go. False if nothing more can
+    /// go. While writes are held back the data stands still, and whoever may run goes on; so it is while data is loading, of
+    /// which what goes would come back in part. The caller holds no slot.
+    pub fn make_room(
+        &self,
+        now: Millis,
+        rng: &mut Rng,
+        stats: &mut Stats,
+        ready: &mut Vec<Ready>,
+    ) -> bool {
+        if self.restrictions.has_any([Restriction::Loading, Restriction::LoadingBeside])
+            || (self.restrictions.has(Restriction::Paused) && self.is_paused(true, now))
+        {
+            return true;
+        }
+        let Some(eviction) = self.settings.eviction else { return false };
+        let begun = Instant::now();
+        let patience = patience(self.config().maxmemory_eviction_tenacity);
+        let choice = Choice { keyspace: &self.keyspace, settings: &self.settings, eviction, now };
+        // Another worker that evicts now has the pool; fresh samples alone do nearly as well.
+        let mut own = Pool::default();
+        let mut shared = self.evictions.pool.try_lock();
+        let pool = shared.as_deref_mut().unwrap_or(&mut own);
+        let (mut looked, mut vain, mut found) = (0u32, 0u32, true);
+        let (wanted, mut gone) = (self.memory_excess(), 0usize);
+        while gone < wanted && self.is_out_of_memory() {
+            let Some(victim) = pool.victim(&choice, rng) else {
+                found = false;
+                break;
+            };
+            let (keyspace, at) = (&self.keyspace, victim.at);
+            let mut view = keyspace.view_none(&self.settings, victim.db, now);
+            view.limit_wait(slot_wait::patience);
+            view.lock_slots(&[at.slot]);
+            looked += 1;
+            if view.has_given_up() {
+                // A script keeps it for now.
+                slot_wait::note_barred();
+                vain += 1;
+            } else if let Some(bytes) = view.evict(&victim.key) {
+                gone = gone.saturating_add(bytes);
+                self.evictions.note(eviction, victim.idle_ms);
+            } else if view.tally.expired == 0 {
+                vain += 1;
+            }
+            stats.count(&view.tally);
+            reporting::publish_changes(self, &mut view, 0, ready);
+            if vain > 1000 {
+                found = false;
+                break;
+            }
+            if looked.is_multiple_of(16) && begun.elapsed() >= patience {
+                break;
+            }
+        }
+        let took = i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX);
+        self.latency.note("eviction-cycle", took, now);
+        // Where nothing was wanted any more, another worker made room.
+        found || !self.is_out_of_memory()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use larder_store::DbIndex;
+
+    use super::*;
+    use crate::config::{Config, EvictionPolicy};
+    use crate::durability::apply::tests::{play, server_with};
+    use crate::node::evictions::{NAMED, eviction_of};
+
+    #[test]
+    fn nothing_is_evicted_while_data_is_loading() {
+        let options: [(&[u8], &[u8]); 2] =
+            [(b"maxmemory", b"1mb"), (b"maxmemory-policy", b"allkeys-lru")];
+        let mut server = server_with(Config::default().set(&options).expect("options").0);
+        server.node.memory.used = || 2 << 20;
+        play(&server, &["SET a 1"]);
+        let keys_after = |loads: bool| {
+            server.restrictions.set(Restriction::Loading, loads);
+            let (rng, stats) = (&mut Rng::new(1), &mut Stats::default());
+            let made = server.make_room(crate::system::clock::now(), rng, stats, &mut Vec::new());
+            (made, server.keyspace.len(DbIndex(0)))
+        };
+        assert_eq!([true, false].map(keys_after), [(true, 1), (false, 0)]);
+    }
+
+    #[test]
+    fn nobody_is_refused_because_another_worker_made_room() {
+        static ASKED: AtomicU64 = AtomicU64::new(0);
+        let options: [(&[u8], &[u8]); 2] =
+            [(b"maxmemory", b"1mb"), (b"maxmemory-policy", b"allkeys-lru")];
+        let mut server = server_with(Config::default().set(&options).expect("options").0);
+        play(&server, &["SET a 1"]);
+        // There is room when it begins, and none when it is through.
+        server.node.memory.used =
+            || if ASKED.fetch_add(1, Ordering::Relaxed) == 0 { 0 } else { 2 << 20 };
+        let (rng, stats) = (&mut Rng::new(1), &mut Stats::default());
+        assert!(server.make_room(crate::system::clock::now(), rng, stats, &mut Vec::new()));
+        assert_eq!(server.keyspace.len(DbIndex(0)), 1);
+    }
+
+    #[test]
+    fn every_policy_but_one_evicts() {
+        assert_eq!(eviction_of(EvictionPolicy::NoEviction, 5), None);
+        assert_eq!(NAMED.len(), EvictionPolicy::NAMES.len() - 1);
+        assert!(patience(10) == Duration::from_micros(500) && patience(100) == Duration::MAX);
+    }
+}

@@ -1,0 +1,153 @@
+//! The wiring between the runtimes: every call that a lower one makes to a higher one passes through here.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use larder_base::rng::Rng;
+use larder_base::time::Millis;
+use larder_cluster::membership::{CommandError, SyncRefusal};
+use larder_cluster::replication::{Offset, ReplicationId, Source};
+use larder_cluster::routing::RoutingTable;
+use larder_cluster::slot_set::SlotSet;
+use larder_commands::Args;
+use larder_engine::journal::Mode;
+use larder_engine::reporting::Ready;
+
+use super::Server;
+use crate::cluster::host::ClusterHost;
+use crate::cluster::{Cluster, moves, reporting};
+use crate::config::Config;
+use crate::durability::host::{Durability, DurabilityHost};
+use crate::durability::point::Point;
+use crate::node::client_slots::Others;
+use crate::replication::host::ReplicationHost;
+use crate::replication::{Replication, history, roles};
+use crate::telemetry::stats::Stats;
+
+impl DurabilityHost for Server {
+    fn durability(&self) -> &Durability {
+        &self.durability
+    }
+
+    fn set_journal(&self, mode: Mode, from: Option<Offset>) {
+        Server::set_journal(self, mode, from);
+    }
+
+    fn refresh_pause(&self) {
+        Server::refresh_pause(self);
+    }
+
+    fn is_replica(&self) -> bool {
+        self.replication.is_replica()
+    }
+
+    fn primary_generation(&self) -> u64 {
+        self.replication.state().generation
+    }
+
+    fn needs_history(&self) -> bool {
+        self.replication.kept.load(Ordering::Acquire) || self.replication.is_replica()
+    }
+
+    fn history_id(&self) -> ReplicationId {
+        self.replication.state().history.id
+    }
+
+    fn history_point(&self) -> Option<Point> {
+        history::point(self)
+    }
+
+    fn resume_history(&self, point: Point) {
+        roles::resume(self, point);
+    }
+
+    fn disown_history(&self, states: &mut Others<'_>) {
+        roles::disown(self, states);
+    }
+
+    fn cancel_full_syncs(&self) {
+        self.replication.replicas.close_copied();
+    }
+
+    fn check_waits(&self) {
+        self.replication.waits.check(self);
+    }
+
+    fn note_flush(&self) {
+        self.cluster.slot_jobs.note_flush(&SlotSet::all());
+    }
+
+    fn replay_cluster_command(&self, args: Args<'_>) -> Result<(), CommandError> {
+        moves::repeat(self, args)
+    }
+}
+
+impl ReplicationHost for Server {
+    fn replication(&self) -> &Replication {
+        &self.replication
+    }
+
+    fn configure(&self, config: Config) {
+        Server::configure(self, config);
+    }
+
+    fn name_history(&self) {
+        Server::name_history(self);
+    }
+
+    fn is_paused(&self, writes: bool, now: Millis) -> bool {
+        Server::is_paused(self, writes, now)
+    }
+
+    fn cluster_pauses_writes(&self, now: Millis) -> bool {
+        self.cluster.pauses_writes(now)
+    }
+
+    fn is_shutting_down(&self) -> bool {
+        self.shutdown.is_underway()
+    }
+
+    fn routing_table(&self) -> Arc<RoutingTable> {
+        self.cluster.table()
+    }
+
+    fn loaded_copy(&self, open_slots: &str, imports: &str) {
+        self.cluster.loaded_copy(open_slots, imports);
+    }
+
+    fn note_acknowledged(&self) {
+        self.cluster.note_acknowledged();
+    }
+
+    fn link_changed(&self) {
+        reporting::replication_changed(self);
+    }
+
+    fn check_source(&self, source: Source) -> Result<(), SyncRefusal> {
+        self.cluster.check_source(self, source)
+    }
+
+    fn check_full_sync(&self) -> Result<(), SyncRefusal> {
+        self.cluster.check_full_sync()
+    }
+}
+
+impl ClusterHost for Server {
+    fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    fn myself(&self) -> Option<Arc<dyn ClusterHost>> {
+        Server::myself(self).map(|server| server as _)
+    }
+
+    fn make_room(
+        &self,
+        now: Millis,
+        rng: &mut Rng,
+        stats: &mut Stats,
+        ready: &mut Vec<Ready>,
+    ) -> bool {
+        Server::make_room(self, now, rng, stats, ready)
+    }
+}

@@ -1,0 +1,69 @@
+//! Removes a client from everything that other clients and threads know of it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::Server;
+use crate::by_slot;
+use crate::client::connection::Client;
+use crate::client::session::{Life, Session};
+use crate::node::worker_messages::WorkerMessage;
+use crate::pubsub::{Address, Space};
+
+/// Lets a connection be gone for everybody, at once: whoever goes on finds that it waits for nothing, listens to nothing and
+/// runs nothing more. Its worker closes it soon. Only in the exclusive section.
+pub fn dismiss(server: &Server, at: Address, client: &mut Client) {
+    client.session.life = Life::Gone;
+    client.connection.departs = None;
+    // No other client pays for what it holds until then.
+    server
+        .clients_memory
+        .fetch_sub(std::mem::take(&mut client.connection.accounted), Ordering::Relaxed);
+    forget(server, at, &mut client.session);
+    server.post(at.worker, WorkerMessage::Close(at.token));
+}
+
+/// Undoes everything that others know of a connection.
+pub(crate) fn forget(server: &Server, at: Address, session: &mut Session) {
+    // It stays, since its worker has noted when it gives up.
+    if let Some(waiter) = &session.waiting {
+        waiter.end();
+        server.blocked.remove(waiter);
+    }
+    forget_watches(server, session);
+    if let Some(tracker) = session.tracker.take() {
+        server.tracking.end(&tracker);
+        server.observe();
+    }
+    if !server.tracking.is_idle() {
+        server.tracking.closed(server, session.id);
+    }
+    if session.modes.monitor {
+        server.monitors.remove(at);
+    }
+    if session.subscription_count() > 0 {
+        let mut pubsub = server.pubsub.write();
+        let spaces = [Space::Channel, Space::Pattern, Space::Shard];
+        for (space, names) in spaces.into_iter().zip(&mut session.subscriptions) {
+            for name in names.drain() {
+                pubsub.unsubscribe(space, &name, at);
+            }
+        }
+    }
+}
+
+/// Forgets a client's watched keys.
+pub fn forget_watches(server: &Server, session: &mut Session) {
+    let Some(flag) = session.watches.changed.take() else { return };
+    let mut watch = server.watch.lock();
+    session.watches.bytes = 0;
+    for (db, key) in std::mem::take(&mut session.watches.keys).into_keys() {
+        let name = by_slot::name(db, &key);
+        if let Some(flags) = watch.get_mut(&name) {
+            flags.retain(|other| !Arc::ptr_eq(other, &flag));
+            if flags.is_empty() {
+                watch.remove(&name);
+            }
+        }
+    }
+}

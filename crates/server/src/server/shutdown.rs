@@ -1,0 +1,297 @@
+//! How the server is asked to end, by SHUTDOWN or by a signal, and what must be done before it may. While replicas lack
+//! something, everybody is served on, but nothing is changed any more, and the end can be called off. It knows no
+//! connections; what comes after the workers have ended is the start's to do, in its order (`startup`).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use larder_engine::restrictions::Restriction;
+use larder_protocol::reply::Reply;
+
+use super::shutdown_state::{Handover, Run, ShutdownOptions};
+use crate::blocking::Waiter;
+use crate::cluster::handover;
+use crate::durability::save;
+use crate::durability::save_state::SaveError;
+use crate::node::worker_messages::WorkerMessage;
+use crate::server::Server;
+use crate::system::clock::now;
+use crate::system::log::{notice, warning};
+
+/// A failover by hand takes a fraction of a second; a node that does not answer in this time will not.
+const HANDOVER_MS: i64 = 5000;
+/// Clients that waited for the new primary are sent there in this time.
+const REDIRECT_MS: i64 = 300;
+
+/// Why the server goes on.
+#[derive(Debug, thiserror::Error)]
+pub enum Refused {
+    /// The data is not safe.
+    #[error("Error trying to save the DB, can't exit: {0}")]
+    Unsaved(#[from] SaveError),
+    /// A start would not find the log that is configured.
+    #[error("Writing initial AOF, can't exit")]
+    LogBegins,
+    /// SAFE, and no replica has taken over.
+    #[error("This node owns slots that no replica has taken over, can't exit safely")]
+    OwnsSlots,
+}
+
+/// Asks for the end: it comes at once, or is underway afterwards, since replicas lack something. One that is underway
+/// already goes on as it was asked for, unless it is to come now. Only in the exclusive section; `dirty` are all
+/// modifications so far.
+///
+/// # Errors
+/// Why the server goes on.
+pub fn ask(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Refused> {
+    let ending = &server.shutdown;
+    if server.stopping.load(Ordering::Acquire) {
+        return Ok(());
+    }
+    if ending.is_wanted() {
+        return if options.now { come(server, options, dirty) } else { Ok(()) };
+    }
+    if handover::begin(server, options.failover || !options.now) {
+        let (offset, until) = (server.journal.end(), now().saturating_add(HANDOVER_MS));
+        let handover = Some(Handover { until, done: None });
+        *ending.run.lock() = Some(Run { options, until, offset, handover, waiters: Vec::new() });
+        return Ok(());
+    }
+    wait_for_replicas(server, options, Vec::new(), dirty)
+}
+
+/// The end comes once the replicas have everything.
+fn wait_for_replicas(
+    server: &Server,
+    options: ShutdownOptions,
+    waiters: Vec<Arc<Waiter>>,
+    dirty: u64,
+) -> Result<(), Refused> {
+    let ending = &server.shutdown;
+    let (offset, timeout_s) = (server.journal.end(), server.config().shutdown_timeout);
+    if options.now || timeout_s == 0 || !server.replication.replicas.some_lag(offset) {
+        if !waiters.is_empty() {
+            // They are told if nothing comes of it.
+            let run = Run { options, until: now(), offset, handover: None, waiters };
+            *ending.run.lock() = Some(run);
+        }
+        return come(server, options, dirty);
+    }
+    notice("Waiting for replicas before shutting down.");
+    let until = now().saturating_add(i64::from(timeout_s) * 1000);
+    *ending.run.lock() = Some(Run { options, until, offset, handover: None, waiters });
+    ending.underway.store(true, Ordering::Release);
+    server.refresh_pause();
+    server.replication.waits.ask(server, offset);
+    Ok(())
+}
+
+/// Asks for the end because a signal came, as configured for it.
+pub fn ask_by_signal(server: &Server, signal: i32) {
+    let config = server.config();
+    let (name, words) = match signal {
+        signal_hook::consts::SIGINT => ("SIGINT", &config.shutdown_on_sigint),
+        _ => ("SIGTERM", &config.shutdown_on_sigterm),
+    };
+    notice(&format!("Received {name} scheduling shutdown..."));
+    let underway = server.shutdown.run.lock().as_ref().map(|run| run.options);
+    let options = match underway.filter(|_| signal == signal_hook::consts::SIGINT) {
+        Some(options) => {
+            notice("Asked once more: no replica is waited for any longer.");
+            ShutdownOptions { now: true, by_signal: true, ..options }
+        }
+        None => {
+            ShutdownOptions { by_signal: true, ..ShutdownOptions::of(|word| words.contains(&word)) }
+        }
+    };
+    // Why it may not end is in the log.
+    let _ = server.exclusively(|states| {
+        ask(server, options, states.iter().map(|state| state.stats.dirty).sum())
+    });
+    server.journal.wake();
+    server.wake_all();
+}
+
+/// Lets an end come that has waited for replicas long enough.
+pub fn tick(server: &Server) {
+    if !hand_over(server) {
+        return;
+    }
+    let is_due = || {
+        let run = server.shutdown.run.lock();
+        let waited = run.as_ref().map(|run| (run.until, run.offset, run.options));
+        waited.filter(|(until, offset, _)| {
+            *until <= now() || !server.replication.replicas.some_lag(*offset)
+        })
+    };
+    if is_due().is_none() {
+        return;
+    }
+    server.exclusively(|states| {
+        // It may have been called off meanwhile.
+        if let Some((.., options)) = is_due() {
+            let _ = come(server, options, states.iter().map(|state| state.stats.dirty).sum());
+        }
+    });
+    server.wake_all();
+}
+
+/// Looks how a handover goes; false while it goes on.
+fn hand_over(server: &Server) -> bool {
+    let moment = now();
+    if !server.shutdown.is_wanted() {
+        return true;
+    }
+    let is_hopeless = !handover::is_running(server) && !handover::has_succeeded(server);
+    let ended = {
+        let mut run = server.shutdown.run.lock();
+        let Some(handover) = run.as_mut().and_then(|run| run.handover.as_mut()) else {
+            return true;
+        };
+        if handover.done.is_none() && server.replication.is_replica() {
+            handover.done = Some(moment);
+        }
+        let gives_up = is_hopeless || handover.until <= moment;
+        handover.done.map_or(gives_up, |done| moment.since(done) >= REDIRECT_MS)
+    };
+    if ended {
+        server.exclusively(|states| {
+            // It may have been called off meanwhile.
+            let Some(run) = server.shutdown.run.lock().take() else { return };
+            let dirty = states.iter().map(|state| state.stats.dirty).sum();
+            let _ = wait_for_replicas(server, run.options, run.waiters, dirty);
+        });
+        server.wake_all();
+    }
+    false
+}
+
+/// Calls the end off that is underway; false if none is. Only in the exclusive section.
+pub fn abort(server: &Server) -> bool {
+    let underway = server.shutdown.is_wanted();
+    if underway {
+        notice("Shutdown manually aborted.");
+        call_off(server);
+    }
+    underway
+}
+
+/// The end. What is to be saved is saved before anything ends: a server that cannot save goes on rather than lose what
+/// it holds. While it loads there is nothing to save.
+fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Refused> {
+    tell_of_replicas(server);
+    let wanted = options.save.unwrap_or(!server.config().save.is_empty());
+    let saves = wanted && !server.restrictions.has(Restriction::Loading);
+    let prepared = match options.force {
+        true => Ok(()),
+        false if options.safe && !server.cluster.table().own_slots.is_empty() => {
+            Err(Refused::OwnsSlots)
+        }
+        false => prepare(server, options, saves, dirty),
+    };
+    if let Err(reason) = prepared {
+        warning(&reason.to_string());
+        warning("Errors trying to shut down the server. Check the logs for more information.");
+        call_off(server);
+        return Err(reason);
+    }
+    server.durability.saves.ask_at_end(saves);
+    // Replicas that were waited for are not waited for again: nothing was changed since.
+    let hurries = options.now || server.shutdown.is_underway();
+    server.replication.hurries.store(hurries, Ordering::Release);
+    server.stop();
+    Ok(())
+}
+
+fn prepare(
+    server: &Server,
+    options: ShutdownOptions,
+    saves: bool,
+    dirty: u64,
+) -> Result<(), Refused> {
+    let log = server.durability.aof.status();
+    // Its base is written, or will be as soon as the thread of the log hears of it.
+    let is_coming = log.rewriting.is_some() || log.last_rewrite_ok;
+    if log.begins && is_coming && !options.by_signal {
+        return Err(Refused::LogBegins);
+    }
+    if saves {
+        save::save_before_end(server, dirty)?;
+    }
+    Ok(())
+}
+
+/// Says which replicas have everything.
+fn tell_of_replicas(server: &Server) {
+    let waited = server.shutdown.run.lock().as_ref().map(|run| run.offset);
+    let offset = waited.unwrap_or(server.journal.end());
+    let all = server.replication.replicas.all();
+    let mut in_sync = 0;
+    for replica in &all {
+        if !replica.lags(offset) {
+            in_sync += 1;
+            continue;
+        }
+        let replica_state = replica.replica_state.lock().clone();
+        notice(&format!(
+            "Lagging replica {}:{} reported offset {} behind master, lag={}, state={}.",
+            replica.host(&replica_state),
+            replica_state.port,
+            offset.since(replica_state.acked),
+            replica_state.lag_s(now()),
+            replica_state.stage.name(),
+        ));
+    }
+    if !all.is_empty() {
+        let count = all.len();
+        notice(&format!("{in_sync} of {count} replicas are in sync when shutting down."));
+    }
+}
+
+/// The server goes on, and whoever waited for its end is told.
+fn call_off(server: &Server) {
+    handover::abort(server);
+    let Some(run) = server.shutdown.run.lock().take() else { return };
+    server.shutdown.underway.store(false, Ordering::Release);
+    server.refresh_pause();
+    for waiter in run.waiters.into_iter().filter(|waiter| waiter.end()) {
+        let mut out = Vec::new();
+        Reply::new(&mut out, waiter.version).error_bytes(REFUSAL.as_bytes());
+        let address = waiter.address;
+        server.post(address.worker, WorkerMessage::Served(address.token, out, Some(waiter)));
+    }
+}
+
+/// What SHUTDOWN answers where the server goes on; the log says why.
+pub const REFUSAL: &str = "ERR Errors trying to SHUTDOWN. Check logs.";
+
+#[cfg(test)]
+mod tests {
+    use larder_cluster::replication::{Offset, ReplicaState, Stage};
+    use signal_hook::consts::{SIGINT, SIGTERM};
+
+    use super::*;
+    use crate::client::connection::Client;
+    use crate::config::Config;
+    use crate::durability::apply::tests::server_with;
+    use crate::durability::journal::Mode;
+    use crate::replication::replicas::Replica;
+
+    #[test]
+    fn a_second_interrupt_ends_the_wait_for_replicas() {
+        let server = server_with(Config::default().set(&[(b"save", b"")]).expect("an option").0);
+        let mut replica_state = ReplicaState::new(now());
+        replica_state.stage = Stage::Online;
+        server
+            .replication
+            .replicas
+            .add(Arc::new(Replica::new(Client::unconnected(now()), replica_state)));
+        server.set_journal(Mode::Own, Some(Offset(1000)));
+        let stops = |signal| {
+            ask_by_signal(&server, signal);
+            assert!(server.shutdown.is_underway());
+            server.stopping.load(Ordering::Acquire)
+        };
+        assert_eq!([SIGINT, SIGTERM, SIGINT].map(stops), [false, false, true]);
+    }
+}

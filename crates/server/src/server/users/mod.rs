@@ -1,0 +1,77 @@
+//! The users of the server and what they may do. Rules and judgements are those of the crate `larder-acl`; here they meet
+//! the configuration. `dispatch::rights` checks requests, and `control::user_changes` applies changes.
+//!
+//! Each connection holds the user as which it logged in. Users change in the exclusive section only, which gives every
+//! connection its user anew: so a right that was taken away is gone at once, and a request asks no lock.
+
+pub mod log;
+
+use std::sync::Arc;
+
+use larder_acl::{Catalog, DEFAULT, Defaults, Digest, User, Users};
+use parking_lot::RwLock;
+
+use crate::config::{Config, PubsubDefault};
+
+/// See the head of this file.
+pub struct Accounts {
+    users: RwLock<Arc<Users>>,
+    /// The commands that rules refer to.
+    pub catalog: &'static Catalog,
+    /// ACL LOG.
+    pub log: log::AclLog,
+}
+
+impl Accounts {
+    /// The user `default` alone, with the password of the configuration.
+    pub fn new(config: &Config, catalog: &'static Catalog) -> Accounts {
+        let users = with_default_password(Users::new(catalog), catalog, config);
+        Accounts { users: RwLock::new(Arc::new(users)), catalog, log: log::AclLog::default() }
+    }
+
+    /// The users now.
+    pub fn all(&self) -> Arc<Users> {
+        Arc::clone(&self.users.read())
+    }
+
+    /// The user of connections that have not logged in.
+    pub fn default_user(&self) -> Arc<User> {
+        Arc::clone(self.users.read().default_user())
+    }
+
+    /// The user who has this name and password, if it may log in.
+    pub fn log_in(&self, name: &[u8], password: &[u8]) -> Option<Arc<User>> {
+        // Computed for unknown names, too: how long it takes must not tell which names there are.
+        let digest = Digest::of(password);
+        self.users.read().find(name).filter(|user| user.admits(&digest)).cloned()
+    }
+
+    pub(crate) fn set(&self, users: Arc<Users>) {
+        *self.users.write() = users;
+    }
+}
+
+/// Whether everybody who connects may go on as this user.
+pub fn is_open(default: &User) -> bool {
+    default.is_enabled() && default.needs_no_password()
+}
+
+/// What a new set of rights begins with.
+pub fn defaults(config: &Config) -> Defaults {
+    Defaults { all_channels: config.acl_pubsub_default == PubsubDefault::AllChannels }
+}
+
+/// Gives the default user the password of `requirepass`; without one it needs none.
+pub(crate) fn with_default_password(mut users: Users, catalog: &Catalog, config: &Config) -> Users {
+    let password = [b">", config.requirepass.reveal().as_bytes()].concat();
+    let rules: [&[u8]; 2] = match config.requirepass.is_empty() {
+        true => [b"resetpass", b"nopass"],
+        false => [b"resetpass", &password],
+    };
+    let set = users.set(catalog, defaults(config), DEFAULT, &rules);
+    debug_assert_eq!(set, Ok(()), "no password is a bad rule");
+    users
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,12 @@
+//! How many clients the limit on open files allows.
+
+/// Asks the system for descriptors for that many clients. Returns how many can be served.
+pub fn clients_possible(wanted: u32, workers: usize) -> u32 {
+    /// For listeners and files.
+    const SHARED: u64 = 32;
+    /// An event loop, its waker, and the spare one.
+    const EACH: u64 = 3;
+    let own = SHARED + EACH * workers as u64;
+    let granted = larder_net::raise_descriptor_limit(u64::from(wanted) + own).unwrap_or(1024);
+    u32::try_from(granted.saturating_sub(own).max(1)).unwrap_or(u32::MAX).min(wanted)
+}

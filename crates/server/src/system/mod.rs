@@ -1,0 +1,12 @@
+//! The process and the operating system: clocks, the log, priorities, limits and supervisors. The lowest layer; it knows
+//! neither clients nor data.
+
+pub mod arguments;
+pub mod clock;
+pub mod daemon;
+pub mod descriptors;
+pub mod log;
+pub mod memory_limit;
+pub mod oom_score;
+pub mod supervisor;
+pub mod thread_priority;

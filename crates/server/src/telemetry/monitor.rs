@@ -1,0 +1,127 @@
+//! MONITOR: every command that runs, shown to those who asked.
+
+use std::fmt::Display;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use larder_commands::{Args, Command, Flags};
+use larder_engine::Engine;
+use larder_engine::restrictions::{Restriction, Restrictions};
+use larder_net::PeerAddr;
+use larder_store::DbIndex;
+use parking_lot::Mutex;
+
+use super::commandlog;
+use crate::client::session::Session;
+use crate::pubsub::{Address, Broadcast, Message};
+
+/// The clients in MONITOR.
+pub struct Monitors {
+    all: Mutex<Vec<Address>>,
+    restrictions: Restrictions,
+}
+
+impl Monitors {
+    /// None as yet.
+    pub fn new(restrictions: Restrictions) -> Monitors {
+        Monitors { all: Mutex::default(), restrictions }
+    }
+
+    /// Whether nobody watches.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        !self.restrictions.has(Restriction::Monitored)
+    }
+
+    /// Adds a watcher.
+    pub fn add(&self, who: Address) {
+        let mut all = self.all.lock();
+        if !all.contains(&who) {
+            all.push(who);
+        }
+        self.restrictions.set(Restriction::Monitored, !all.is_empty());
+    }
+
+    /// Removes a watcher.
+    pub fn remove(&self, who: Address) {
+        let mut all = self.all.lock();
+        all.retain(|other| *other != who);
+        self.restrictions.set(Restriction::Monitored, !all.is_empty());
+    }
+
+    /// Shows a request of a client.
+    pub fn show(&self, engine: &Engine, session: &Session, command: &Command, args: Args<'_>) {
+        match &session.remote.address {
+            // Here alone it is named so: clients tell the kinds apart by it.
+            PeerAddr::Unix(path) => {
+                self.show_from(engine, session.db, &format!("unix:{path}"), command, args);
+            }
+            peer => self.show_from(engine, session.db, peer, command, args),
+        }
+    }
+
+    /// Shows a request that came from there and has run in this database.
+    pub fn show_from(
+        &self,
+        engine: &Engine,
+        db: DbIndex,
+        from: &dyn Display,
+        command: &Command,
+        args: Args<'_>,
+    ) {
+        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mut line =
+            format!("+{}.{:06} [{} {from}]", since.as_secs(), since.subsec_micros(), db.0)
+                .into_bytes();
+        for arg in commandlog::presentable(command.name, args) {
+            line.push(b' ');
+            quote(&mut line, &arg);
+        }
+        line.extend_from_slice(b"\r\n");
+        let mut broadcast = Broadcast::new(Message::Raw(line));
+        self.all.lock().iter().for_each(|at| broadcast.send(engine, *at));
+    }
+}
+
+/// Writes bytes in double quotes, with escapes for what is not printable.
+fn quote(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.reserve(bytes.len() + 2);
+    out.push(b'"');
+    for byte in bytes {
+        match byte {
+            b'\\' | b'"' => out.extend_from_slice(&[b'\\', *byte]),
+            b'\n' => out.extend_from_slice(b"\\n"),
+            b'\r' => out.extend_from_slice(b"\\r"),
+            b'\t' => out.extend_from_slice(b"\\t"),
+            7 => out.extend_from_slice(b"\\a"),
+            8 => out.extend_from_slice(b"\\b"),
+            b' '..=b'~' => out.push(*byte),
+            other => {
+                let [high, low] = [other >> 4, other & 15].map(|digit| match digit {
+                    ..10 => b'0' + digit,
+                    _ => b'a' + digit - 10,
+                });
+                out.extend_from_slice(&[b'\\', b'x', high, low]);
+            }
+        }
+    }
+    out.push(b'"');
+}
+
+/// Whether MONITOR shows a request: not those for administrators, which may hold secrets.
+pub fn is_shown(command: &Command, args: Args<'_>) -> bool {
+    let shown = |flags: Flags| !flags.has(Flags::ADMIN) && !flags.has(Flags::SKIP_MONITOR);
+    shown(command.flags) && command.subcommand(args).is_none_or(|(_, sub)| shown(sub.flags))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_that_are_not_printable_are_escaped() {
+        let mut out = Vec::new();
+        quote(&mut out, b"a \"\\\r\n\t\x07\x08\x00\x1f\x7f\xa0\xff");
+        let wanted = r#""a \"\\\r\n\t\a\b\x00\x1f\x7f\xa0\xff""#;
+        assert_eq!(String::from_utf8_lossy(&out), wanted);
+    }
+}
