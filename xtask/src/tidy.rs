@@ -1,8 +1,9 @@
 //! `cargo xtask tidy`: what the compiler does not check of our habits, read from the text: the head of each file, the
-//! lengths of files and functions, where `unsafe` stands, which crate uses which. ARCHITECTURE.md is the
-//! source of the last two. It runs no program but git.
+//! lengths of files and functions, where `unsafe` stands, which crate uses which, and the layers of `server`.
+//! ARCHITECTURE.md is the source of the last three. It runs no program but git.
 
 mod circles;
+mod layers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -44,6 +45,7 @@ pub fn run() -> Result<()> {
     wrong.extend(unsafe_modules(&architecture, &with_unsafe));
     wrong.extend(edges(&architecture)?);
     wrong.extend(circles::check(&files)?);
+    wrong.extend(layers::check(&architecture, &files));
     if wrong.is_empty() {
         println!("{} files tidy", files.len());
         return Ok(());

@@ -11,7 +11,7 @@ use crate::foreign::root;
 const ALLOWED: &str = "xtask/tidy-circles.txt";
 
 /// Modules with those that they use.
-type Uses = BTreeMap<String, BTreeSet<String>>;
+pub(super) type Uses = BTreeMap<String, BTreeSet<String>>;
 
 /// What is wrong: modules in a circle that are not in the list, and modules in the list that are in none.
 pub fn check(files: &[(String, String)]) -> Result<Vec<String>> {
@@ -31,7 +31,7 @@ pub fn check(files: &[(String, String)]) -> Result<Vec<String>> {
 }
 
 /// Which modules use which within each crate. A test module is no part of the structure.
-fn uses(files: &[(String, String)]) -> Uses {
+pub(super) fn uses(files: &[(String, String)]) -> Uses {
     let of_crates = |path: &&str| path.starts_with("crates/") && path.contains("/src/");
     let modules: BTreeSet<String> =
         files.iter().map(|(path, _)| path.as_str()).filter(of_crates).map(module).collect();
