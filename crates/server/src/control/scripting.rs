@@ -1,4 +1,4 @@
-//! EVAL and its like, and SCRIPT; FCALL runs its code here, too. What scripts ask of the server goes through [`ScriptHost`].
+//! EVAL and its like, and SCRIPT; FCALL runs its code here, too. What scripts ask of the server goes through `ScriptHost`.
 
 pub mod attendant;
 mod host;

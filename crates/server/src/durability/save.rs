@@ -334,7 +334,7 @@ pub fn reload(
 /// Fills the keyspace from the file, if there is one, at the start: if its data is a point of a history, that goes on.
 ///
 /// # Errors
-/// As [`load`].
+/// As `load`.
 pub fn load_at_start(server: &dyn DurabilityHost) -> Result<(), String> {
     // What is due, the primary says.
     let follows = server.config().replicaof.is_some();
