@@ -32,7 +32,9 @@ const PROGRAM_TESTS: Step = step(
         "test --workspace --no-fail-fast --test program --test commands --test config_vs_redis",
     )],
 );
-const BUILD_ALL: Action = Cargo("build --workspace --all-targets");
+// With the examples, cargo chooses the features that the tests have.
+const BUILD_PROGRAMS: Action = Cargo("build --workspace --bins --examples");
+const BUILD_TESTS: Action = Cargo("test --workspace --no-run");
 
 /// Before each commit.
 pub const CHECK: Tier =
@@ -49,7 +51,7 @@ pub const CI: Tier = Tier {
         step("script-lints", &[PythonPackages, Node], &[Call(lint_scripts::run)]),
         CLIPPY,
         step("fuzz-targets", &[], &[Call(check_fuzz_targets)]),
-        step(BUILD, &[], &[BUILD_ALL, Call(build_redis_rs)]),
+        step(BUILD, &[], &[BUILD_PROGRAMS, BUILD_TESTS, Call(build_redis_rs)]),
         step("doc-tests", &[], &[Cargo("test --workspace --doc")]),
         UNIT_TESTS,
         PROGRAM_TESTS,
@@ -74,6 +76,7 @@ pub const CI: Tier = Tier {
             &[Check("replication --chains 3 --rounds 3"), Check("replication --restarts 6")],
         ),
         step("sentinel", &[REDIS_70, PythonPackages], &[Check("sentinel --rounds 1")]),
+        step("restarts", &[], &[Check("restarts --rounds 3")]),
         step(
             "crashes",
             &[],
@@ -98,7 +101,11 @@ pub const LONG: Tier = Tier {
     subject: Some("release/larder"),
     is_long: true,
     steps: &[
-        step(BUILD, &[], &[BUILD_ALL, Cargo("build --release"), Call(build_redis_rs)]),
+        step(
+            BUILD,
+            &[],
+            &[BUILD_PROGRAMS, BUILD_TESTS, Cargo("build --release"), Call(build_redis_rs)],
+        ),
         UNIT_TESTS,
         PROGRAM_TESTS,
         step("bad-input", &[REDIS_74], &[Check("bad-input")]),
@@ -123,6 +130,7 @@ pub const LONG: Tier = Tier {
         ),
         step("sentinel", &[REDIS_70, PythonPackages], &[Check("sentinel")]),
         step("crashes", &[], &[Check("crash-points 200000 2"), Check("crash"), Check("faults")]),
+        step("restarts", &[], &[Check("restarts --rounds 40")]),
         step("flips", &[], &[Check("flips")]),
         step("endure", &[], &[Check("endure")]),
         step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
@@ -138,7 +146,8 @@ pub const LONG: Tier = Tier {
             "simulator",
             &[],
             &[Cargo(
-                "LARDER_SIM_SEEDS=5000 test --release --package larder-cluster --lib random_faults",
+                "LARDER_SIM_SEEDS=5000 test --release --package larder-cluster --lib -- random_faults \
+                 a_restarted_primary_loses a_replaced_primary no_write_is_lost_when_the_last_step",
             )],
         ),
         step(
