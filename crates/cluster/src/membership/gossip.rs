@@ -86,7 +86,7 @@ impl Core {
             } else {
                 NodeRole::Unknown
             };
-            self.nodes_changed();
+            self.node_joined();
         }
     }
 

@@ -121,6 +121,15 @@ impl Core {
         self.output.nodes_changed = true;
     }
 
+    /// A node is new. A primary that restarts without knowing the others asks no replica for newer data, so in a small cluster
+    /// they are saved at once. In a large one the nodes that are saved already tell it about the rest.
+    pub(super) fn node_joined(&mut self) {
+        self.nodes_changed();
+        if self.members.len() <= SMALL_CLUSTER {
+            self.save_unsynced();
+        }
+    }
+
     /// Slots have moved among other shards.
     pub(super) fn owners_changed(&mut self) {
         self.output.save = self.output.save.max(Save::Soon);

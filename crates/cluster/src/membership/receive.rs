@@ -310,7 +310,7 @@ impl Core {
         self.forgotten.remove(&header.sender);
         self.heard_from(key);
         self.header_received(key, header);
-        self.nodes_changed();
+        self.node_joined();
         Some(key)
     }
 
@@ -447,6 +447,10 @@ impl Core {
         }
         if let Some(primary) = known.and_then(|key| self.members.get_mut(key)) {
             primary.had_replicas = true;
+        }
+        if known == Some(self.members.me.key) {
+            // After a restart this node must ask that replica for newer data.
+            self.save_unsynced();
         }
         self.nodes_changed();
     }
