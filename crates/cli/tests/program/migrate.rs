@@ -133,3 +133,17 @@ fn a_key_that_is_called_keys_hides_no_other_from_the_rights() {
     assert!(migrate("secret keys own").starts_with("NOPERM"));
     assert_eq!(migrate("own keys own"), "NOKEY");
 }
+
+#[test]
+fn a_target_serves_a_transaction_that_names_one_new_key_twice() {
+    let folder = Folder::new("migrate-twice");
+    let (_nodes, _, target) = open_slot(&folder, &[]);
+    let mut client = Client::to(target);
+    for (second, expected) in [("{b}other", "TRYAGAIN"), ("{b}new", "1 2")] {
+        for line in ["ASKING", "MULTI", "INCR {b}new", &format!("INCR {second}")] {
+            client.ask(line);
+        }
+        let reply = client.ask("EXEC").join(" ");
+        assert!(reply.starts_with(expected), "{reply}");
+    }
+}

@@ -94,6 +94,11 @@ pub(crate) struct Wanted<'b> {
 }
 
 impl<'b> Wanted<'b> {
+    /// One key that is named several times is either here or not.
+    fn has_several_keys(&self) -> bool {
+        self.slots.iter().any(|key| Some(key) != self.slots.first())
+    }
+
     fn add(&mut self, server: &Server, request: &'b Request<'_>) {
         let (command, args, keys, db) =
             (request.entry.command, request.args, &request.keys, self.db);
@@ -182,7 +187,7 @@ fn look_closer(
         return match leaves {
             Some(to) if missing == wanted.slots.len() => Err(Rejection::ask(slot, to)),
             Some(_) if missing > 0 => Err(TRY_AGAIN),
-            None if missing > 0 && wanted.slots.len() > 1 => Err(TRY_AGAIN),
+            None if missing > 0 && wanted.has_several_keys() => Err(TRY_AGAIN),
             Some(_) | None => Ok(Verdict::Served),
         };
     }
