@@ -129,7 +129,9 @@ impl Worker {
         // A pause may have been weakened: they look again, and wait on if it holds them still.
         self.queues.again.append(&mut self.queues.paused);
         self.sweep(state);
-        if self.server.is_out_of_memory() {
+        // The invalidations of keys that were evicted in this turn take memory until they are sent. Evicting for that memory
+        // would cause more of them.
+        if self.queues.dirty.is_empty() && self.server.is_out_of_memory() {
             let WorkerState { stats, .. } = &mut **state;
             self.server.make_room(self.now, &mut self.rng, stats, &mut self.ready);
         }
