@@ -86,7 +86,10 @@ fn used_paths(code: &str, own: &str) -> BTreeSet<String> {
     let (name, parent) = (own.split("::").next().unwrap_or(own), own.rsplit_once("::"));
     let parent = parent.map_or(own, |(parent, _)| parent);
     let mut paths = BTreeSet::new();
-    for line in code.lines().filter(|line| !line.trim_start().starts_with("//")) {
+    let lines: Vec<&str> =
+        code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    // By statements, because rustfmt spreads a long import over several lines.
+    for line in lines.join(" ").split(';') {
         for (word, base) in [("crate::", name), ("super::", parent)] {
             for (at, _) in line.match_indices(word) {
                 let rest = line.get(at + word.len()..).unwrap_or("");
@@ -165,6 +168,15 @@ mod tests {
         ];
         let found = in_circles(&uses(&files));
         assert_eq!(found.keys().collect::<Vec<_>>(), ["x::a", "x::b", "x::c"]);
+    }
+
+    #[test]
+    fn an_import_may_span_lines() {
+        let used = used_paths("use super::{\n    a,\n    b::B,\n};\nfn f() { c() }", "x::own");
+        assert!(
+            used.contains("x::a") && used.contains("x::b::B") && !used.contains("x::c"),
+            "{used:?}"
+        );
     }
 
     #[test]
