@@ -224,6 +224,7 @@ impl Data {
             may_block: true,
             in_script: false,
             ready: None,
+            reserved: &[],
             reply_max: usize::MAX,
         };
         if repeats {

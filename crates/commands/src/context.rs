@@ -26,6 +26,8 @@ pub struct Context<'a> {
     /// The key whose change makes a blocked command run again. If that key can serve the command, the command runs
     /// as if it had just been sent, on all its keys.
     pub ready: Option<&'a [u8]>,
+    /// Keys from which that command must take nothing: what arrives there is for a client that has waited longer.
+    pub reserved: &'a [&'a [u8]],
     /// Bytes of output above which the connection is closed without sending them: who writes very much may
     /// stop there. `usize::MAX` = none.
     pub reply_max: usize,

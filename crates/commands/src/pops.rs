@@ -61,7 +61,7 @@ fn take_first<T: Ends>(
         return Ok(false);
     }
     for key in keys {
-        if ctx.keys.peek::<T>(key)?.is_none_or(Typed::is_empty) {
+        if ctx.keys.peek::<T>(key)?.is_none_or(Typed::is_empty) || ctx.reserved.contains(key) {
             continue;
         }
         let Some(found) = ctx.keys.write::<T>(key)? else { continue };

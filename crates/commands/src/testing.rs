@@ -100,6 +100,7 @@ impl CommandHarness {
             may_block: true,
             in_script: false,
             ready: self.ready.as_deref(),
+            reserved: &[],
             reply_max: usize::MAX,
         };
         let result = handler(&mut context, view);

@@ -280,12 +280,33 @@ impl Engine {
             waiter.worked.fetch_add(self.host.nanos().saturating_sub(begun), Ordering::Relaxed);
             self.host.answer(waiter, reply.to_vec());
         };
-        if !self.run_waiter(entry, db, version, args, Some(key), now, counts, rng, answer, ready) {
+        let reserved = self.reserved_keys(waiter, key, ready);
+        let origin = Origin::Unblocked { key, reserved: &reserved };
+        if !self.run_waiter(entry, db, version, args, origin, now, counts, rng, answer, ready) {
             // Nothing for it after all: it waits on, in its old place.
             waiter.ended.store(false, Ordering::Release);
             return false;
         }
         true
+    }
+
+    /// The other keys of a waiter for which another client is first in line. If such a key has an element, and this command did
+    /// not add it, then another worker did and is about to serve that client.
+    fn reserved_keys<'w>(
+        &self,
+        waiter: &'w Arc<Waiter>,
+        key: &[u8],
+        ready: &[Ready],
+    ) -> SmallVec<[&'w [u8]; 2]> {
+        let is_reserved = |other: &&[u8]| {
+            *other != key
+                && self
+                    .blocked
+                    .first(waiter.db, other)
+                    .is_some_and(|first| !Arc::ptr_eq(&first, waiter))
+                && !ready.iter().any(|own| own.db == waiter.db && own.key == *other)
+        };
+        waiter.keys.iter().map(Vec::as_slice).filter(is_reserved).collect()
     }
 
     /// Puts back what a command took for a client that is gone: its reply never left. Moves (BLMOVE) need
@@ -307,13 +328,24 @@ impl Engine {
         let db = waiter.db;
         let args = Args::new(&slices);
         let unheard = &mut |_: &[u8]| {};
-        self.run_waiter(entry, db, waiter.version, args, None, now, counts, rng, unheard, ready);
+        self.run_waiter(
+            entry,
+            db,
+            waiter.version,
+            args,
+            Origin::Server,
+            now,
+            counts,
+            rng,
+            unheard,
+            ready,
+        );
         let mut served = std::mem::take(ready);
         self.serve_ready(&mut served, now, counts, rng);
         *ready = served;
     }
 
-    /// Runs a data command outside of any connection, for the sake of a key if it waited; false if it would wait on. Its reply goes to `answer` before
+    /// Runs a data command outside of any connection; false if it would wait on. Its reply goes to `answer` before
     /// anybody is told what it changed: who gets it may cache that.
     #[expect(clippy::too_many_arguments, reason = "what a command needs comes from several owners")]
     pub fn run_waiter(
@@ -322,7 +354,7 @@ impl Engine {
         db: DbIndex,
         version: Version,
         args: Args<'_>,
-        key: Option<&[u8]>,
+        origin: Origin<'_>,
         now: Millis,
         counts: &mut dyn Counts,
         rng: &mut Rng,
@@ -332,7 +364,7 @@ impl Engine {
         let request = Request::resolve(&self.keyspace, entry, args, None);
         let located: SmallVec<[Located; 4]> = request.keys.iter().map(|key| key.at).collect();
         let mut out = Vec::new();
-        let (origin, reply) = (Origin::Unblocked(key), Reply::new(&mut out, version));
+        let reply = Reply::new(&mut out, version);
         let view = || self.keyspace.view(&self.settings, db, &located, now);
         let mut execution = Execution::begin(self, origin, Caller::NONE, reply, rng, view);
         let over = !matches!(execution.call(&request, ready), Ok(Outcome::Wait(_)));

@@ -24,8 +24,13 @@ use crate::tracking::Tracker;
 pub enum Origin<'k> {
     /// A client's single command, which may block.
     Client,
-    /// A blocked command that runs again, for the key that became ready if there is one.
-    Unblocked(Option<&'k [u8]>),
+    /// A blocked command that runs again.
+    Unblocked {
+        /// The key that became ready.
+        key: &'k [u8],
+        /// Its other keys whose new elements are for clients that have waited longer.
+        reserved: &'k [&'k [u8]],
+    },
     /// A transaction. Its effects are journaled as one unit.
     Transaction,
     /// A script. Its effects are journaled as one unit.
@@ -87,9 +92,14 @@ impl<'e, 'a> Execution<'e, 'a> {
                 reply,
                 effects: Effects::new(records),
                 rng,
-                may_block: matches!(origin, Origin::Client | Origin::Unblocked(_)),
+                may_block: matches!(origin, Origin::Client | Origin::Unblocked { .. }),
                 in_script: origin == Origin::Script,
-                ready: if let Origin::Unblocked(key) = origin { key } else { None },
+                ready: if let Origin::Unblocked { key, .. } = origin { Some(key) } else { None },
+                reserved: if let Origin::Unblocked { reserved, .. } = origin {
+                    reserved
+                } else {
+                    &[]
+                },
                 reply_max: caller.reply_max,
             },
             origin,

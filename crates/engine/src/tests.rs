@@ -181,3 +181,31 @@ fn a_slot_depends_on_the_journal_up_to_its_own_last_change() {
     stage.engine.journal.set_mode(Mode::Own, Some(Offset(5)));
     assert_eq!(end_of(&stage, "a"), Offset(5));
 }
+
+#[test]
+fn a_blocked_client_leaves_the_element_that_another_worker_is_about_to_serve() {
+    let mut stage = Stage::new();
+    assert_eq!(stage.run(1, "BLPOP one 0") + &stage.run(2, "BLPOP one two 0"), "");
+    // Another worker has pushed, and has not served its ready keys yet.
+    let Stage { engine, tally, now, .. } = &mut stage;
+    let (push, mut theirs): ([&[u8]; 3], _) = ([b"RPUSH", b"one", b"first"], Vec::new());
+    let entry = engine.registry.find(b"rpush").unwrap();
+    let (args, rng) = (Args::new(&push), &mut Rng::new(1));
+    engine.run_waiter(
+        entry,
+        DB,
+        Version::Resp2,
+        args,
+        Origin::Server,
+        *now,
+        tally,
+        rng,
+        &mut |_| {},
+        &mut theirs,
+    );
+    stage.run(3, "RPUSH two second");
+    assert_eq!(stage.run(3, "LLEN one") + &stage.run(3, "LLEN two"), ":1 :0 ");
+    stage.ready = theirs;
+    stage.run(3, "LLEN one");
+    assert_eq!(stage.run(3, "LLEN one"), ":0 ");
+}

@@ -105,7 +105,7 @@ fn delete_in(
             db,
             Version::Resp2,
             args,
-            None,
+            larder_engine::execution::Origin::Server,
             now(),
             stats,
             &mut rng,
