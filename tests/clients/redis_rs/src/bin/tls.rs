@@ -7,6 +7,7 @@ use redis::{
 };
 
 fn main() -> RedisResult<()> {
+    #[allow(deprecated, reason = "ring builds in seconds")]
     rustls::crypto::ring::default_provider().install_default().expect("the first one");
     let mut args = std::env::args().skip(1);
     let port = args.next().expect("a port");

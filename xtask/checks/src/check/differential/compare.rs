@@ -100,6 +100,12 @@ fn canonical(words: &[Vec<u8>], value: &Value) -> String {
                 words.iter().filter(|word| word.eq_ignore_ascii_case(b"GET")).count().max(1),
             )
         }
+        // Without a COUNT, each server may stop anywhere.
+        ("SCAN" | "SSCAN" | "HSCAN" | "ZSCAN", Value::Array(items))
+            if items.len() == 2 && !has(b"100000") =>
+        {
+            "a cursor and some items".to_owned()
+        }
         // A whole iteration, since COUNT is larger than any key.
         ("SCAN" | "SSCAN" | "HSCAN" | "ZSCAN", Value::Array(items)) => match &items[..] {
             [cursor, Value::Array(items)] => {

@@ -66,15 +66,16 @@ pub fn picture(stream: &Stream) -> String {
         }
         text.push(')');
     }
-    stream.groups().for_each(|group| text.push_str(&group_picture(stream, group)));
+    stream.groups().for_each(|group| text.push_str(&group_picture(group)));
     text
 }
 
-fn group_picture(stream: &Stream, group: &Group) -> String {
+fn group_picture(group: &Group) -> String {
     let number = |value: Option<i64>| value.map_or("null".to_owned(), |value| value.to_string());
     let read = group.entries_read.map(u64::cast_signed);
-    let (name, lag) = (one(group.name().as_bytes()), number(stream.lag(group)));
-    let mut text = format!(" group {name} {} {} {lag}", shown(group.last_id), number(read));
+    // The lag is left out: it is not stored, and releases of Redis derive it differently.
+    let name = one(group.name().as_bytes());
+    let mut text = format!(" group {name} {} {}", shown(group.last_id), number(read));
     for pending in group.pending_from(StreamId::MIN) {
         let consumer = one(pending.consumer.as_bytes());
         let (id, when, count) = (shown(pending.id), pending.delivered.0, pending.count);
@@ -126,7 +127,7 @@ pub fn told(answer: &Reply) -> Result<String> {
     }
     for group in field(answer, "groups")?.as_array().context("no groups")? {
         text.push_str(" group");
-        for name in ["name", "last-delivered-id", "entries-read", "lag"] {
+        for name in ["name", "last-delivered-id", "entries-read"] {
             text.push_str(&format!(" {}", plain(field(group, name)?)?));
         }
         for pending in field(group, "pending")?.as_array().context("nothing pending")? {

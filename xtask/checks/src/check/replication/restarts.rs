@@ -2,14 +2,13 @@
 //! kept on disk, a log or a snapshot. Whoever held a part of the same history goes on from there without a full copy,
 //! and then both hold the same. It knows no protocol but what clients see.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use larder_base::Rng;
 
 use super::{REST, Writer, data};
-use crate::process::{Server, Shutdown, text_of};
+use crate::process::{Server, Shutdown};
 
 /// What is tried once.
 #[derive(Clone, Copy, Debug)]
@@ -138,6 +137,8 @@ fn field(server: &Server, section: &str, name: &str) -> Result<String> {
 
 /// Waits until a ping has come behind the last change and is in the AOF, if there is one. No further ping follows.
 fn wait_for_ping(primary: &Server) -> Result<()> {
+    // A key that expires just before the kill would reach the replica and not the AOF.
+    primary.connect()?.expect(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"])?;
     let place = || field(primary, "replication", "master_repl_offset");
     let (before, until) = (place()?, Instant::now() + REST);
     while place()? == before {
@@ -149,15 +150,8 @@ fn wait_for_ping(primary: &Server) -> Result<()> {
     if field(primary, "persistence", "aof_enabled")? == "0" {
         return Ok(());
     }
-    let dir = client.expect(&["CONFIG", "GET", "dir"])?;
-    let dir = dir.as_array().and_then(|pair| pair.get(1)).context("no dir")?;
-    let file = Path::new(&text_of(dir.clone())).join("appendonlydir/appendonly.aof.1.incr.aof");
-    let history = field(primary, "replication", "master_replid")?;
-    // The ping itself is not written, only the offset behind it.
-    while !String::from_utf8_lossy(&std::fs::read(&file)?)
-        .contains(&format!("#REPL:{history} {}\r", place()?))
-    {
-        ensure!(Instant::now() < until, "the AOF does not note the ping");
+    while field(primary, "persistence", "aof_buffer_length")? != "0" {
+        ensure!(Instant::now() < until, "the AOF does not take the ping");
         std::thread::sleep(Duration::from_millis(10));
     }
     Ok(())
