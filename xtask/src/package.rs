@@ -91,6 +91,8 @@ fn build(target: &str) -> Result<PathBuf> {
     let mut cargo = Command::new("cargo");
     cargo.current_dir(root()).args(["build", "--profile", "dist", "--package", "larder-cli"]);
     cargo.args(["--target", target, "--target-dir"]).arg(&folder);
+    // In the place of the value in .cargo/config.toml, which has jemalloc built with less optimisation.
+    cargo.env("MAKEFLAGS", "");
     run_program(cargo.env("RUSTFLAGS", format!("{flags} -C target-feature=+crt-static")))?;
     Ok(folder.join(target).join("dist/larder"))
 }
