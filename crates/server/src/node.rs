@@ -65,7 +65,7 @@ pub struct Node {
     pub scripts: AllScripts,
     /// Bytes that snapshots were written to and that no disk or replica has taken yet.
     pub staged: AtomicUsize,
-    /// Counts the configurations that were in force: whoever keeps a copy of options sees that it is old.
+    /// Counts the configurations that were in force: a thread that keeps a copy of options can see that the copy is old.
     pub revision: AtomicU64,
     /// The configuration in force; see [`Node::config`].
     config: RwLock<Arc<Config>>,
@@ -78,7 +78,7 @@ pub struct Node {
     /// The state of the one thread beside the workers that changes data: it repeats a log or a primary's stream, and
     /// holds this meanwhile.
     pub applier_state: Mutex<WorkerState>,
-    /// Held by whoever runs in the exclusive section.
+    /// Held by the thread that runs in the exclusive section.
     pub exclusive: Mutex<()>,
     /// Clients that sent MONITOR.
     pub monitors: Monitors,
@@ -177,7 +177,7 @@ impl Node {
         Arc::clone(&self.config.read())
     }
 
-    /// Tells the keyspace whether every change is to be reported. Whoever finds that out last says it last.
+    /// Tells the keyspace whether every change is to be reported. A lock orders the callers, so the newest answer wins.
     pub fn observe(&self) {
         let _one = self.tracking.judged.lock();
         let all = self.events.load(Ordering::Acquire) != 0 || self.tracking.broadcasts();
@@ -262,7 +262,7 @@ impl Node {
         Some(all)
     }
 
-    /// Puts a message into the mailbox of the client's worker. Whoever wrote messages calls `wake_all` later,
+    /// Puts a message into the mailbox of the client's worker. The sender calls `wake_all` later,
     /// outside all slot locks.
     pub fn post(&self, worker: usize, mail: WorkerMessage) {
         if let Some(handle) = self.workers.get(worker) {

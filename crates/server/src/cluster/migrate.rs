@@ -1,4 +1,4 @@
-//! MIGRATE: keys go to another server, by its own RESTORE, and are deleted here once it and its replicas have them. Nobody waits meanwhile: a key
+//! MIGRATE: keys go to another server, by its own RESTORE, and are deleted here once it and its replicas have them. No client is blocked meanwhile: a key
 //! that was changed on the way is sent again, the second time with its slot locked, so a key that is written all the time
 //! moves, too. It runs in a thread of its own, and its client waits for the answer; only within a transaction it holds
 //! everybody up.

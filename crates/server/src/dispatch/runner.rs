@@ -113,7 +113,7 @@ impl<'w> Call<'_, 'w, '_> {
         Some(view)
     }
 
-    /// Lets the client hear what is on its way to it. Whoever published that has counted it as received: it comes before
+    /// Lets the client hear what is on its way to it. The publisher has counted it as received: it comes before
     /// the client stops listening, or it would not be told any more.
     pub fn hear_first(&mut self) {
         if self.session.subscription_count() == 0 {

@@ -234,7 +234,7 @@ fn pieces<'p>(part: &'p Part, marks: &'p Marks, to: Offset) -> Vec<(&'p [u8], Of
 pub(super) enum Trouble {
     /// The disk fails.
     Disk(io::Error),
-    /// The journal began anew: so must the AOF.
+    /// The journal has started again, so the AOF must start again too.
     Lost,
 }
 

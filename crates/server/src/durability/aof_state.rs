@@ -92,7 +92,7 @@ impl Aof {
         self.status.lock().clone()
     }
 
-    /// The journal begins anew: what is on disk is of other bytes, and the AOF must begin anew, too.
+    /// The journal starts again. The files on disk hold another history, so the AOF must start again too.
     pub fn begin_anew(&self) {
         self.note(|status| status.begins = status.on);
     }

@@ -75,7 +75,7 @@ pub fn write(
     write_keys(server, snapshot, None, options, notes, sink, progress)
 }
 
-/// As [`write()`], of some keys only, which are named first, whether they are still there or not: whoever has the
+/// As [`write()`], of some keys only, which are named first, whether they are still there or not: a replica that has the
 /// others takes this over by [`load_changes`]. Only servers of our kind understand it.
 ///
 /// # Errors

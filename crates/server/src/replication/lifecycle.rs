@@ -16,7 +16,7 @@ use crate::system::clock::now;
 /// Bytes of a sign of life.
 pub(super) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
-/// Says whom this server is to follow, from the first moment on: nothing is followed yet, but whoever asks while the data is
+/// Says whom this server is to follow, from the first moment on: nothing is followed yet, but a client that asks while the data is
 /// loaded must not take it for a primary.
 pub fn prepare(server: &dyn ReplicationHost) {
     let config = server.config();
@@ -26,7 +26,7 @@ pub fn prepare(server: &dyn ReplicationHost) {
     server.refresh_pause();
 }
 
-/// Plays the part that the configuration says; the data is loaded. Nobody is served before it is played.
+/// Takes the configured role once the data is loaded. No client is served before that.
 ///
 /// # Errors
 /// If there is no thread to be had.

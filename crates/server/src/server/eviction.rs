@@ -30,7 +30,7 @@ fn patience(tenacity: u32) -> Duration {
 impl Server {
     /// Evicts until as much has gone as memory was above the limit, or patience ends: then the next command goes on with
     /// it. What telling of that takes (invalidations, the journal) is nobody's reason to go. False if nothing more can
-    /// go. While writes are held back the data stands still, and whoever may run goes on; so it is while data is loading, of
+    /// go. While writes are held back the data stands still, and commands that may run go on; so it is while data is loading, of
     /// which what goes would come back in part. The caller holds no slot.
     pub fn make_room(
         &self,

@@ -10,7 +10,7 @@ use crate::client::session::{Life, Session};
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Space};
 
-/// Lets a connection be gone for everybody, at once: whoever goes on finds that it waits for nothing, listens to nothing and
+/// Lets a connection be gone for everybody, at once: the next command finds that it waits for nothing, listens to nothing and
 /// runs nothing more. Its worker closes it soon. Only in the exclusive section.
 pub fn dismiss(server: &Server, at: Address, client: &mut Client) {
     client.session.life = Life::Gone;

@@ -54,7 +54,7 @@ pub struct Shutdown {
 
 pub(super) struct Run {
     pub(super) options: ShutdownOptions,
-    /// It comes then, whoever lacks something.
+    /// The server shuts down then, even if a replica still lags.
     pub(super) until: Millis,
     /// What replicas are to have.
     pub(super) offset: Offset,

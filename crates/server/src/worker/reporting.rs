@@ -36,7 +36,7 @@ impl Worker {
         };
         waiting.retain(|(other, asked)| *other != token && asked.elapsed() < FORGOTTEN);
         state.put_back(token, client);
-        // The client must see its own earlier commands, whoever takes the state next.
+        // The client must see its own earlier commands, whichever thread takes the state next.
         self.server.report(self.number, state, scope);
         let is_collected = MutexGuard::unlocked(state, || self.server.try_collect(asked));
         // An exclusive section may have run meanwhile.

@@ -198,7 +198,7 @@ impl<V: Cached> Drain<V> {
         shared.append(last, change, &encoded).await.ok()
     }
 
-    /// Tells the cache server of writes that the database has. An entry that was evicted meanwhile, and loaded anew
+    /// Tells the cache server of writes that the database has. An entry that was evicted meanwhile, and loaded again
     /// from the old row, is put right, too. What cannot be told waits for the next time.
     async fn tell(&self, saved: &[(u64, Change<V>)]) {
         for group in saved.chunks(TOLD_TOGETHER) {
