@@ -76,6 +76,13 @@ impl Core {
         }
     }
 
+    /// Whether this primary has released some of these slots and their new owner has not announced its claim yet. If this node
+    /// fails meanwhile, its replica may take the slots back.
+    #[must_use]
+    pub fn awaits_claim(&self, slots: &SlotSet) -> bool {
+        self.members.me.is_primary() && self.unconfirmed_slots().any(|slot| slots.contains(slot))
+    }
+
     fn unconfirmed_slots(&self) -> impl Iterator<Item = Slot> + '_ {
         self.departed.slots.iter().filter(|slot| !self.departed.deleting.contains(*slot))
     }

@@ -145,13 +145,32 @@ fn run(server: &Arc<dyn ClusterHost>, job: &SlotJob) {
         result
     });
     match &result {
-        Ok(()) => job.enter(Stage::Success),
+        Ok(()) => {
+            await_claim(&**server, job);
+            job.enter(Stage::Success);
+        }
         Err(End::Cancelled) => job.enter(Stage::Cancelled),
         Err(End::Failed(reason)) => job.end(Stage::Failed, reason.clone()),
     }
     match result {
         Ok(()) => notice(&format!("Slot migration {name} is done")),
         Err(end) => notice(&format!("Slot migration {name} ends: {end}. The slots stay here")),
+    }
+}
+
+/// Waits until the target has announced the slots: only then does the move survive a failure of this node. Writes go on meanwhile.
+fn await_claim(server: &dyn ClusterHost, job: &SlotJob) {
+    let begun = Instant::now();
+    let is_open = || {
+        server
+            .cluster()
+            .core
+            .lock()
+            .as_ref()
+            .is_some_and(|core| core.awaits_claim(&job.about.slots))
+    };
+    while is_open() && begun.elapsed() < PATIENCE {
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 
