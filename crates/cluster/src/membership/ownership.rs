@@ -197,10 +197,9 @@ impl Core {
             self.members.unclaimed.insert(slot);
         }
         if changed {
-            if !lost.is_empty() {
-                self.save_unsynced();
-            }
             if concerns_this_shard || !lost.is_empty() {
+                // A replica that restarts without knowing the slots of its shard takes its own keys for foreign ones.
+                self.save_unsynced();
                 self.topology_changed();
             } else {
                 self.owners_changed();
