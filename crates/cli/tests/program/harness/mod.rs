@@ -130,7 +130,12 @@ impl Client {
 
     fn try_ask_bytes(&mut self, line: &str) -> io::Result<Vec<Vec<u8>>> {
         self.0.get_mut().write_all(format!("{line}\r\n").as_bytes())?;
-        self.0.fill_buf()?;
+        // A read with a timeout is not restarted after a signal, such as that of another test's server when it exits.
+        while let Err(error) = self.0.fill_buf() {
+            if error.kind() != io::ErrorKind::Interrupted {
+                return Err(error);
+            }
+        }
         let mut texts = Vec::new();
         self.reply_bytes(&mut texts);
         Ok(texts)
