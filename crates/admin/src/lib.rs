@@ -1,0 +1,1 @@
+//! Talks to running nodes: discovery, plans, backup and restore.

@@ -1,0 +1,1 @@
+//! memcached's text, meta and binary protocols, without I/O.
