@@ -34,9 +34,7 @@ impl Trial {
     /// Whether it comes back with all that the other has of the history, or with less if it follows.
     fn may_continue(self) -> bool {
         match (self.leads, self.ending) {
-            // A replica that is killed just after its full sync may not have the new history on disk yet.
-            (false, Shutdown::Kill) => larder_testing::checks_timing(),
-            (false, Shutdown::Term) => true,
+            (false, _) => true,
             // Clients that write until the end leave a replica that is ahead of the log.
             (true, Shutdown::Kill) => self.log && !self.busy,
             (true, Shutdown::Term) => true,
@@ -97,6 +95,7 @@ fn play(subject: &str, peer: &str, trial: Trial, rng: &mut Rng) -> Result<(bool,
     let follows = options(!trial.leads).into_iter().chain(follows);
     let mut replica = Server::start_with(second, &follows.collect::<Vec<_>>())?;
     rest(&primary, &replica)?;
+    wait_for_aof_base(&replica)?;
 
     let mut writer = Writer::start(&primary, rng.next_u64())?;
     std::thread::sleep(Duration::from_millis(100 + rng.below(300)));
@@ -135,6 +134,17 @@ fn field(server: &Server, section: &str, name: &str) -> Result<String> {
     let text = String::from_utf8_lossy(reply.as_bytes().context("INFO is no text")?).into_owned();
     let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     found.map(str::to_owned).with_context(|| format!("{name} in INFO {section}"))
+}
+
+/// After a full sync, a replica rewrites its AOF in the background. Until then its files hold the old history, and a
+/// restart needs another full sync.
+fn wait_for_aof_base(replica: &Server) -> Result<()> {
+    let until = Instant::now() + REST;
+    while field(replica, "persistence", "aof_rewrite_in_progress")? != "0" {
+        ensure!(Instant::now() < until, "the replica's AOF rewrite does not finish");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Ok(())
 }
 
 /// Waits until a ping has come behind the last change and is in the AOF, if there is one. No further ping follows.
