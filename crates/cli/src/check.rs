@@ -1,7 +1,6 @@
 //! `larder check FILE`: verifies an RDB file, a log, a manifest or a configuration, and with `--fix` cuts the torn tail of a
 //! log. Opens the files; what is in them is for `persist` and for the server's configuration to know.
 
-use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -14,29 +13,20 @@ use larder_server::control::table::catalog;
 use larder_server::server::acl_file;
 use larder_server::startup::registry;
 
-const USAGE: &str = "\
-Usage: larder check [--fix] FILE
-Verifies an RDB file, an append-only file, its manifest, or a redis.conf, and says where it breaks.
---fix cuts the torn tail of an append-only file.";
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Runs the program's task; the arguments are those after `check`.
-pub fn run(args: &[OsString]) -> ExitCode {
-    if args.iter().any(|arg| arg == "--help" || arg == "-h") {
-        println!("{USAGE}");
-        return ExitCode::SUCCESS;
-    }
-    let (flags, files): (Vec<_>, Vec<_>) =
-        args.iter().partition(|arg| arg.as_bytes().starts_with(b"-"));
-    if let Some(flag) = flags.iter().find(|flag| **flag != "--fix") {
-        eprintln!("No option {}\n{USAGE}", flag.display());
-        return ExitCode::from(2);
-    }
-    let [file] = files.as_slice() else {
-        eprintln!("{USAGE}");
-        return ExitCode::from(2);
-    };
-    let path = Path::new(file);
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Cut off the incomplete tail of an append-only file
+    #[arg(long)]
+    fix: bool,
+    /// The file to verify
+    file: PathBuf,
+}
+
+/// Verifies the file, and says where it breaks.
+pub fn run(arguments: &Arguments) -> ExitCode {
+    let path = &arguments.file;
     if is_configuration(path) {
         return verify_configuration(path);
     }
@@ -47,7 +37,7 @@ pub fn run(args: &[OsString]) -> ExitCode {
         }
         Err(error) => {
             eprintln!("{}: {error}", path.display());
-            refused(path, &error, !flags.is_empty())
+            refused(path, &error, arguments.fix)
         }
     }
 }

@@ -4,11 +4,13 @@
 mod alloc;
 mod broken;
 mod check;
+mod commands;
 mod container;
 mod hints;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 mod hosts;
 mod link;
+mod login;
 mod manual;
 #[cfg(target_os = "linux")]
 mod pages;
@@ -38,13 +40,13 @@ fn main() -> ExitCode {
     // Where it is installed in the place of redis-server, links to that have these names.
     let is_called = |end: &str| program.as_encoded_bytes().ends_with(end.as_bytes());
     if is_called("check-rdb") || is_called("check-aof") {
-        return check::run(&args);
+        args.insert(0, "check".into());
     }
     if is_called("sentinel") || args.iter().any(|arg| arg == "--sentinel") {
         complain(&"Larder is no Sentinel: the redis-sentinel of Redis or Valkey watches it");
         return ExitCode::from(1);
     }
-    if let Some(code) = run_command(&args) {
+    if let Some(code) = commands::run(&args) {
         return code;
     }
     if args.first().is_some_and(|first| first == "server") {
@@ -58,8 +60,7 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
         Some("--help" | "-h" | "help") => {
-            println!("{}\n\n{}", manual::usage(), reference::help());
-            return ExitCode::SUCCESS;
+            return manual::print(manual::help(commands::tree()).as_bytes());
         }
         _ => {}
     }
@@ -106,18 +107,6 @@ fn serve(base: Option<&Path>, args: Vec<OsString>) -> ExitCode {
             complain(&reason);
             ExitCode::from(1)
         }
-    }
-}
-
-/// Runs a command of the program that is no server; `None` if the arguments are for that.
-fn run_command(args: &[OsString]) -> Option<ExitCode> {
-    let (first, rest) = args.split_first()?;
-    match first.to_str() {
-        Some("check") => Some(check::run(rest)),
-        Some("up") => Some(up::run(rest)),
-        Some("tls-init") => Some(tls_init::run(rest)),
-        Some("top") => Some(top::run(rest)),
-        _ => manual::run(args),
     }
 }
 

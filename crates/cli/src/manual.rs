@@ -1,143 +1,88 @@
-//! The program's commands in one table, and what is made from it and from the table of options: shell completions, the man page and
-//! a sample configuration. It must never know how a command works.
+//! What is generated from the tree of subcommands and the table of options: help, shell completions, the man page and a sample
+//! configuration. It must never know how a command works.
 
-use std::ffi::OsString;
-use std::fmt::Write;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
+use clap::builder::PossibleValuesParser;
+use clap::{Arg, ArgAction, Command, ValueHint};
+use clap_mangen::Man;
 use larder_server::config::{Kind, Row, Support, options, reference};
 
-/// A command of the program.
-pub struct Command {
-    /// Its first word.
-    pub name: &'static str,
-    /// What may follow.
-    pub arguments: &'static str,
-    /// One sentence.
-    pub about: &'static str,
-    /// Its own options: name, what it takes, one sentence.
-    pub flags: &'static [(&'static str, &'static str, &'static str)],
-    /// Whether the server's options may follow, too.
-    pub takes_options: bool,
-    /// Words that may follow.
-    pub words: &'static [&'static str],
+const USAGE: &str = "\
+larder server [CONFIG-FILE | -] [--OPTION VALUE ...]
+       larder CONFIG-FILE [--OPTION VALUE ...]
+       larder COMMAND [ARGUMENT ...]
+       larder --version | --help";
+
+/// The shells that have completions.
+#[derive(Clone, Copy, clap::ValueEnum)]
+pub enum Shell {
+    Bash,
+    Zsh,
+    Fish,
 }
 
-const NONE: Command =
-    Command { name: "", arguments: "", about: "", flags: &[], takes_options: false, words: &[] };
-
-/// All of them.
-pub static COMMANDS: &[Command] = &[
-    Command {
-        name: "server",
-        arguments: "[CONFIG-FILE | -] [--OPTION VALUE ...]",
-        about: "Runs a server in the foreground.",
-        takes_options: true,
-        ..NONE
-    },
-    Command {
-        name: "up",
-        arguments: "[CONFIG-FILE] [--shards N] [--replicas N] [--zones N] [--port PORT] [--dir FOLDER] [--tls] [--OPTION VALUE ...]",
-        about: "Runs a whole cluster on this machine.",
-        flags: &[
-            ("--shards", "N", "Number of shards (3)."),
-            ("--replicas", "N", "Replicas of each shard (1)."),
-            ("--zones", "N", "Zones that the nodes are spread over (3)."),
-            ("--port", "PORT", "Port of the first node (7000)."),
-            ("--dir", "FOLDER", "Where the data stays (larder-cluster)."),
-            ("--tls", "", "Encrypts all connections, with certificates of its own."),
-        ],
-        takes_options: true,
-        ..NONE
-    },
-    Command {
-        name: "top",
-        arguments: "[-h HOST] [-p PORT] [--user NAME] [--pass PASSWORD] [--tls --cacert FILE [--cert FILE [--key FILE] [--key-pass PHRASE]]]",
-        about: "Shows what a server or a whole cluster is doing. The password is taken from the environment variable REDISCLI_AUTH.",
-        flags: &[
-            ("-h", "HOST", "Host of any server (127.0.0.1)."),
-            ("-p", "PORT", "Its port (6379)."),
-            ("--user", "NAME", "User to log in as."),
-            ("--pass", "PASSWORD", "Its password, if not from the environment."),
-            ("--tls", "", "Connects by TLS."),
-            (
-                "--cacert",
-                "FILE",
-                "Authority of the servers' certificates, or a folder with several.",
-            ),
-            ("--cert", "FILE", "Certificate to show."),
-            ("--key", "FILE", "Its private key, unless that is in the same file."),
-            ("--key-pass", "PHRASE", "Pass phrase of the key."),
-        ],
-        ..NONE
-    },
-    Command {
-        name: "check",
-        arguments: "[--fix] FILE",
-        about: "Verifies an RDB file, an append-only file, its manifest or a configuration file.",
-        flags: &[("--fix", "", "Cuts the torn tail of an append-only file.")],
-        ..NONE
-    },
-    Command {
-        name: "tls-init",
-        arguments: "FOLDER [HOST ...]",
-        about: "Makes an authority and certificates for servers and clients, to try TLS out.",
-        ..NONE
-    },
-    Command {
-        name: "completions",
-        arguments: "bash|zsh|fish",
-        about: "Prints completions for a shell.",
-        words: &["bash", "zsh", "fish"],
-        ..NONE
-    },
-    Command { name: "man", about: "Prints the man page, for man -l -.", ..NONE },
-    Command {
-        name: "sample-config",
-        about: "Prints a configuration file that explains each option and shows its default.",
-        ..NONE
-    },
-];
-
-/// The head of `larder --help`.
-pub fn usage() -> String {
-    let mut text = String::new();
-    for (number, command) in COMMANDS.iter().enumerate() {
-        let start = if number == 0 { "Usage:" } else { "      " };
-        text += format!("{start} larder {} {}", command.name, command.arguments).trim_end();
-        text.push('\n');
-        if number == 0 {
-            text += "       larder CONFIG-FILE [--OPTION VALUE ...]\n";
-        }
-    }
-    text + "       larder --version | --help"
+/// Writes a text to the standard output.
+pub fn print(text: &[u8]) -> ExitCode {
+    if io::stdout().write_all(text).is_ok() { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }
 
-/// Runs one of the commands that print a text; `None` if it is another one.
-pub fn run(args: &[OsString]) -> Option<ExitCode> {
-    let words: Vec<&str> = args.iter().filter_map(|word| word.to_str()).collect();
-    let text = match words.as_slice() {
-        ["completions", "bash"] => bash(),
-        ["completions", "zsh"] => zsh(),
-        ["completions", "fish"] => fish(),
-        ["man"] => man(),
-        ["sample-config"] => sample_config(),
-        ["completions" | "man" | "sample-config", "--help" | "-h"] => usage(),
-        [name @ ("completions" | "man" | "sample-config"), ..] => {
-            let command = COMMANDS.iter().find(|command| command.name == *name)?;
-            let usage = format!("Usage: larder {name} {}", command.arguments);
-            super::complain(&usage.trim_end());
-            return Some(ExitCode::from(2));
-        }
-        _ => return None,
+/// What `larder --help` prints.
+pub fn help(tree: Command) -> String {
+    let template = "{usage-heading} {usage}\n\nCommands:\n{subcommands}";
+    let commands = tree.override_usage(USAGE).help_template(template).render_help();
+    format!(
+        "{commands}\nEach command has a help of its own, such as larder check --help.\n\n{}",
+        reference::help()
+    )
+}
+
+/// The script that completes the program's arguments in a shell.
+pub fn completions(shell: Shell, tree: Command) -> Vec<u8> {
+    let shell = match shell {
+        Shell::Bash => clap_complete::Shell::Bash,
+        Shell::Zsh => clap_complete::Shell::Zsh,
+        Shell::Fish => clap_complete::Shell::Fish,
     };
-    let written = std::io::Write::write_all(&mut std::io::stdout(), text.as_bytes());
-    Some(if written.is_ok() { ExitCode::SUCCESS } else { ExitCode::from(1) })
+    let mut tree = with_server_options(tree).args(server_options());
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut tree, "larder", &mut script);
+    script
 }
 
-/// Options that do something here: nobody is to be led to the others.
-fn offered() -> impl Iterator<Item = &'static Row> {
-    options::all().map(|(_, row)| row).filter(|row| !row.hidden)
+/// Adds the server's options to the subcommands that take them.
+pub fn with_server_options(tree: Command) -> Command {
+    let add = |command: Command| {
+        let is_new =
+            |option: &Arg| command.get_arguments().all(|own| own.get_long() != option.get_long());
+        let options: Vec<Arg> = server_options().filter(is_new).collect();
+        command.args(options).arg(Arg::new("CONFIG-FILE").value_hint(ValueHint::FilePath))
+    };
+    tree.version(env!("CARGO_PKG_VERSION")).mut_subcommand("server", add).mut_subcommand("up", add)
+}
+
+/// The options that are not hidden, described for clap. They are never parsed by it.
+fn server_options() -> impl Iterator<Item = Arg> {
+    let rows =
+        options::THEMES.iter().flat_map(|(theme, rows)| rows.iter().map(move |row| (*theme, row)));
+    rows.filter(|(_, row)| !row.hidden).map(|(theme, row)| {
+        let default = if row.default.is_empty() { "empty" } else { row.default };
+        let (about, takes) = (row.about, reference::takes(row.kind));
+        let option = Arg::new(row.name)
+            .long(row.name)
+            .value_name("VALUE")
+            .action(ArgAction::Set)
+            .help_heading(theme)
+            .help(about)
+            .long_help(format!("{about}{} Takes: {takes}. Default: {default}.", limits(row)))
+            .hide_possible_values(true);
+        match choices(row.kind) {
+            [] if is_path(row) => option.value_hint(ValueHint::AnyPath),
+            [] => option,
+            words => option.value_parser(PossibleValuesParser::new(words)),
+        }
+    })
 }
 
 fn choices(kind: Kind) -> &'static [&'static str] {
@@ -153,195 +98,53 @@ fn is_path(row: &Row) -> bool {
     matches!(row.kind, Kind::Text) && ends.iter().any(|end| row.name.ends_with(end))
 }
 
-fn names() -> String {
-    COMMANDS.iter().map(|command| command.name).collect::<Vec<_>>().join(" ")
+/// One page with all subcommands, followed by the server's options.
+pub fn man(tree: Command) -> Vec<u8> {
+    let mut page = Vec::new();
+    // Writing to memory cannot fail.
+    let _ = write_man(tree, &mut page);
+    page
 }
 
-fn flag_names(command: &Command) -> String {
-    command.flags.iter().map(|(name, _, _)| *name).collect::<Vec<_>>().join(" ")
+fn write_man(mut tree: Command, page: &mut Vec<u8>) -> io::Result<()> {
+    let version = concat!("Larder ", env!("CARGO_PKG_VERSION"));
+    writeln!(page, ".TH LARDER 1 \"\" \"{version}\" \"User Commands\"")?;
+    tree.build();
+    Man::new(tree.clone()).render_name_section(page)?;
+    writeln!(page, ".SH SYNOPSIS\n.nf\n{}\n.fi", USAGE.replace("       ", "").replace('-', "\\-"))?;
+    for command in tree.get_subcommands() {
+        write_subcommand(command, page)?;
+    }
+    writeln!(
+        page,
+        ".SH OPTIONS OF THE SERVER\nIn a file, each line has a name and a value. As an argument, the name follows two hyphens. \
+         Later options override earlier ones. CONFIG GET and CONFIG SET show and change them while the server runs."
+    )?;
+    let mut options = Vec::new();
+    let server = Command::new("server").disable_help_flag(true).args(server_options());
+    Man::new(server).render_options_section(&mut options)?;
+    write!(page, "{}", String::from_utf8_lossy(&options).replace(".SH ", ".SS "))?;
+    writeln!(
+        page,
+        ".SH FILES\n.TP\n.I /etc/larder/larder.conf\nThe configuration of the service.\n.TP\n.I /var/lib/larder\nIts data."
+    )
 }
 
-/// Writing into a String cannot fail.
-fn add(text: &mut String, arguments: std::fmt::Arguments<'_>) {
-    let _ = text.write_fmt(arguments);
-}
-
-fn bash() -> String {
-    let all: Vec<String> = offered().map(|row| format!("--{}", row.name)).collect();
-    let mut text = format!(
-        "# Completions of larder for bash.\n\n_larder() {{\n    \
-         local word=${{COMP_WORDS[COMP_CWORD]}} before=${{COMP_WORDS[COMP_CWORD-1]}} flags= words=\n    \
-         local options=\"{}\"\n    COMPREPLY=()\n    case $before in\n",
-        all.join(" ")
-    );
-    for row in offered().filter(|row| !choices(row.kind).is_empty()) {
-        let words = choices(row.kind).join(" ");
-        add(&mut text, format_args!("        --{}) words=\"{words}\" ;;\n", row.name));
+fn write_subcommand(command: &Command, page: &mut Vec<u8>) -> io::Result<()> {
+    let name = command.get_bin_name().unwrap_or(command.get_name());
+    let (man, mut parts) = (Man::new(command.clone()), Vec::new());
+    man.render_description_section(&mut parts)?;
+    man.render_synopsis_section(&mut parts)?;
+    man.render_options_section(&mut parts)?;
+    if command.get_after_help().is_some() {
+        man.render_extra_section(&mut parts)?;
     }
-    text += "    esac\n    if [[ -n $words ]]; then\n        \
-             COMPREPLY=($(compgen -W \"$words\" -- \"$word\"))\n        return\n    fi\n    \
-             if ((COMP_CWORD == 1)) && [[ $word != -* ]]; then\n";
-    add(
-        &mut text,
-        format_args!(
-            "        COMPREPLY=($(compgen -W \"{}\" -- \"$word\") $(compgen -f -- \"$word\"))\n        return\n    fi\n    \
-             case ${{COMP_WORDS[1]}} in\n",
-            names()
-        ),
-    );
-    for command in COMMANDS {
-        let (flags, words) = (flag_names(command), command.words.join(" "));
-        let options = if command.takes_options { " $options" } else { "" };
-        add(
-            &mut text,
-            format_args!(
-                "        {}) flags=\"{flags}{options} --help\" words=\"{words}\" ;;\n",
-                command.name
-            ),
-        );
+    writeln!(page, ".SH \"{}\"", name.to_uppercase())?;
+    for line in String::from_utf8_lossy(&parts).lines() {
+        writeln!(page, "{}", if line.starts_with(".SH ") { ".PP" } else { line })?;
     }
-    text + "        *) flags=\"$options --help --version\" ;;\n    esac\n    \
-            if [[ $word == -* ]]; then\n        COMPREPLY=($(compgen -W \"$flags\" -- \"$word\"))\n    \
-            elif [[ -n $words ]]; then\n        COMPREPLY=($(compgen -W \"$words\" -- \"$word\"))\n    \
-            else\n        COMPREPLY=($(compgen -f -- \"$word\"))\n    fi\n}\n\
-            complete -o filenames -F _larder larder\n"
-}
-
-/// Text between single quotes of a shell.
-fn quoted(text: &str) -> String {
-    text.replace('\'', "'\\''")
-}
-
-fn zsh() -> String {
-    let mut text = String::from(
-        "#compdef larder\n# Completions of larder for zsh.\n\n_larder() {\n    local -a options commands\n    options=(\n",
-    );
-    // In a specification brackets and colons part its fields.
-    let plain = |text: &str| {
-        let text = text.replace('\\', "\\\\").replace('[', "\\[").replace(']', "\\]");
-        quoted(&text.replace(':', "\\:"))
-    };
-    for row in offered() {
-        let action = match choices(row.kind) {
-            [] if is_path(row) => "_files".to_owned(),
-            [] => " ".to_owned(),
-            words => format!("({})", words.join(" ")),
-        };
-        let (name, about) = (row.name, plain(row.about));
-        add(&mut text, format_args!("        '--{name}[{about}]:value:{action}'\n"));
-    }
-    text += "    )\n    commands=(\n";
-    for command in COMMANDS {
-        add(&mut text, format_args!("        '{}:{}'\n", command.name, plain(command.about)));
-    }
-    text += "    )\n    if ((CURRENT == 2)) && [[ $PREFIX != -* ]]; then\n        \
-             _describe command commands\n        _files\n        return\n    fi\n    case $words[2] in\n";
-    for command in COMMANDS {
-        add(&mut text, format_args!("        {}) _arguments '--help[Explains it]'", command.name));
-        for (name, value, about) in command.flags {
-            let value = if value.is_empty() { String::new() } else { format!(":{value}: ") };
-            add(&mut text, format_args!(" '{name}[{}]{value}'", plain(about)));
-        }
-        if command.takes_options {
-            text += " $options";
-        }
-        if command.words.is_empty() {
-            text += " '*:file:_files' ;;\n";
-        } else {
-            add(&mut text, format_args!(" '2:word:({})' ;;\n", command.words.join(" ")));
-        }
-    }
-    text + "        *) _arguments $options '*:file:_files' ;;\n    esac\n}\n\n\
-            if [[ $funcstack[1] == _larder ]]; then\n    _larder \"$@\"\nelse\n    compdef _larder larder\nfi\n"
-}
-
-fn fish() -> String {
-    let mut text = String::from("# Completions of larder for fish.\n\n");
-    let all = names();
-    for command in COMMANDS {
-        let (name, about) = (command.name, quoted(command.about));
-        add(
-            &mut text,
-            format_args!("complete -c larder -n __fish_use_subcommand -a {name} -d '{about}'\n"),
-        );
-        let condition = format!("complete -c larder -n '__fish_seen_subcommand_from {name}'");
-        for (flag, value, about) in command.flags {
-            let kind = if flag.starts_with("--") { "-l" } else { "-s" };
-            let value = if value.is_empty() { "" } else { " -x" };
-            let (flag, about) = (flag.trim_start_matches('-'), quoted(about));
-            add(&mut text, format_args!("{condition} {kind} {flag}{value} -d '{about}'\n"));
-        }
-        if !command.words.is_empty() {
-            add(&mut text, format_args!("{condition} -f -a '{}'\n", command.words.join(" ")));
-        }
-    }
-    let others: Vec<&str> = COMMANDS
-        .iter()
-        .filter(|command| !command.takes_options)
-        .map(|command| command.name)
-        .collect();
-    add(&mut text, format_args!("\n# Options of the server; the commands are: {all}.\n"));
-    for row in offered() {
-        let value = match choices(row.kind) {
-            [] if is_path(row) => "-r".to_owned(),
-            [] => "-x".to_owned(),
-            words => format!("-x -a '{}'", words.join(" ")),
-        };
-        let (name, about, others) = (row.name, quoted(row.about), others.join(" "));
-        add(
-            &mut text,
-            format_args!(
-                "complete -c larder -n 'not __fish_seen_subcommand_from {others}' -l {name} {value} -d '{about}'\n"
-            ),
-        );
-    }
-    text
-}
-
-/// Text for roff: a backslash and a hyphen have other meanings there, and so has a dot or a quote that begins a line.
-fn roff(text: &str) -> String {
-    let text = text.replace('\\', "\\e").replace('-', "\\-");
-    if text.starts_with(['.', '\'']) { format!("\\&{text}") } else { text }
-}
-
-fn man() -> String {
-    let version = env!("CARGO_PKG_VERSION");
-    let mut text = format!(
-        ".TH LARDER 1 \"\" \"Larder {version}\" \"User Commands\"\n.SH NAME\nlarder \\- distributed cache that speaks Redis\n.SH SYNOPSIS\n"
-    );
-    for command in COMMANDS {
-        let (name, arguments) = (roff(command.name), roff(command.arguments));
-        let gap = if arguments.is_empty() { "" } else { "\n" };
-        add(&mut text, format_args!(".B larder {name}{gap}{arguments}\n.br\n"));
-    }
-    text += ".B larder\nCONFIG\\-FILE [\\-\\-OPTION VALUE ...]\n.SH COMMANDS\n";
-    for command in COMMANDS {
-        let (name, about) = (roff(command.name), roff(command.about));
-        add(&mut text, format_args!(".TP\n.B {name}\n{about}\n"));
-        for (flag, value, about) in command.flags {
-            let (flag, about) = (roff(flag), roff(about));
-            add(&mut text, format_args!(".RS\n.TP\n.B {flag} {value}\n{about}\n.RE\n"));
-        }
-    }
-    text += ".SH OPTIONS OF THE SERVER\nIn a file, one a line: the name and the value. As arguments: with two hyphens before the name. \
-             Later ones win. CONFIG GET and CONFIG SET show and change them while the server runs.\n";
-    for (theme, rows) in options::THEMES {
-        add(&mut text, format_args!(".SS {}\n", roff(theme)));
-        for row in rows.iter().filter(|row| !row.hidden) {
-            let (name, takes) = (roff(row.name), roff(&reference::takes(row.kind)));
-            let default = if row.default.is_empty() { "empty" } else { row.default };
-            let (about, default) = (roff(row.about), roff(default));
-            add(
-                &mut text,
-                format_args!(
-                    ".TP\n.B \\-\\-{name}\n{about}{}\nTakes: {takes}. Default: {default}.\n",
-                    roff(&limits(row))
-                ),
-            );
-        }
-    }
-    text + ".SH FILES\n.TP\n.I /etc/larder/larder.conf\nConfiguration of the service.\n.TP\n.I /var/lib/larder\nIts data.\n\
-            .SH SEE ALSO\n.BR redis\\-cli (1)\n"
+    let mut below = command.get_subcommands().filter(|it| it.get_name() != "help");
+    below.try_for_each(|command| write_subcommand(command, page))
 }
 
 /// What an option does not do here, as a sentence after a blank.
@@ -353,7 +156,8 @@ fn limits(row: &Row) -> String {
     }
 }
 
-fn sample_config() -> String {
+/// A configuration file in which each option is explained and commented out.
+pub fn sample_config() -> String {
     let mut text = String::from(
         "# Configuration of Larder. Each line that is commented out shows an option with its default;\n\
          # to change it, remove the '#' before it. 'larder check FILE' verifies this file.\n",
@@ -362,14 +166,11 @@ fn sample_config() -> String {
         // The reader wants to change something: options without effect would only be in the way.
         let mut rows = rows.iter().filter(|row| !row.hidden && row.support == Support::Supported);
         let Some(first) = rows.next() else { continue };
-        add(&mut text, format_args!("\n######## {theme}\n"));
+        text += &format!("\n######## {theme}\n");
         for row in std::iter::once(first).chain(rows) {
-            add(
-                &mut text,
-                format_args!("\n# {}\n# Takes: {}.\n", row.about, reference::takes(row.kind)),
-            );
+            text += &format!("\n# {}\n# Takes: {}.\n", row.about, reference::takes(row.kind));
             let value = if row.default.is_empty() { "\"\"" } else { row.default };
-            add(&mut text, format_args!("#{} {value}\n", row.name));
+            text += &format!("#{} {value}\n", row.name);
         }
     }
     text

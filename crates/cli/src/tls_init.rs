@@ -1,23 +1,15 @@
 //! `larder tls-init`: an authority of one's own, with certificates for servers and clients, to try TLS out. It overwrites nothing.
 
-use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::Path;
-use std::process::ExitCode;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
-
-const USAGE: &str = "\
-Usage: larder tls-init FOLDER [HOST ...]
-
-Makes an authority (ca.crt, ca.key) and certificates for servers (server.crt, server.key) and clients (client.crt, client.key), to try
-TLS out. The servers' one is for localhost and for the names and addresses that follow. Files that are there are left alone.";
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// What some programs allow at most.
@@ -28,24 +20,22 @@ const AUTHORITY_DAYS: u32 = 3650;
 const FILES: [[&str; 2]; 3] =
     [["ca.crt", "ca.key"], ["server.crt", "server.key"], ["client.crt", "client.key"]];
 
-/// Runs the command.
-pub fn run(args: &[OsString]) -> ExitCode {
-    let words: Option<Vec<&str>> = args.iter().map(|word| word.to_str()).collect();
-    let (folder, hosts) = match words.as_deref() {
-        Some(["--help" | "-h" | "help", ..]) => {
-            println!("{USAGE}");
-            return ExitCode::SUCCESS;
-        }
-        Some([folder, hosts @ ..]) if !folder.starts_with('-') => (Path::new(folder), hosts),
-        _ => {
-            super::complain(&USAGE);
-            return ExitCode::from(2);
-        }
-    };
-    if let Err(reason) = make(folder, hosts) {
-        super::complain(&reason);
-        return ExitCode::from(1);
-    }
+#[derive(clap::Args)]
+#[command(
+    after_help = "It creates a CA (ca.crt, ca.key), a server certificate (server.crt, server.key) and a client \
+    certificate (client.crt, client.key).\nExisting files are never overwritten."
+)]
+pub struct Arguments {
+    /// The folder for the files
+    folder: PathBuf,
+    /// Names and addresses that the server certificate is valid for, besides localhost
+    #[arg(value_name = "HOST")]
+    hosts: Vec<String>,
+}
+
+/// Makes the files, and says how to use them.
+pub fn run(Arguments { folder, hosts }: &Arguments) -> Result<(), String> {
+    make(folder, &hosts.iter().map(String::as_str).collect::<Vec<_>>())?;
     let place = folder.display();
     println!(
         "Made an authority and certificates in {place}; they hold for {CERTIFICATE_DAYS} days.\n\n    \
@@ -54,7 +44,7 @@ pub fn run(args: &[OsString]) -> ExitCode {
          Whoever has {place}/ca.key can make more of them: keep it to yourself.",
         client_options(folder)
     );
-    ExitCode::SUCCESS
+    Ok(())
 }
 
 /// What redis-cli needs to connect.

@@ -7,138 +7,46 @@ mod screen;
 mod table;
 mod terminal;
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::net::SocketAddr;
-use std::path::Path;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use larder_net::{KeyFile, TlsConfig};
-use larder_server::system::arguments::blot_out;
-
-use fleet::{Access, Fleet};
+use fleet::Fleet;
 use terminal::{Event, Terminal};
 
-const USAGE: &str = "\
-Usage: larder top [-h HOST] [-p PORT] [--user NAME] [--pass PASSWORD] [--tls --cacert FILE [--cert FILE [--key FILE] [--key-pass PHRASE]]]
-
-Shows a server with its replicas, or a whole cluster, given any of its nodes (127.0.0.1 port 6379), and renews that each second;
-q or Ctrl-C ends it. Without a terminal it prints one table. A password is best given by the environment variable REDISCLI_AUTH.
-With --tls it connects by TLS to all of them: --cacert names the authority of their certificates, or a folder with several, and
---cert and --key what it shows itself. Without --key, the key is in the file of --cert; --key-pass opens an encrypted key.";
+use crate::login::Login;
 
 /// Between two looks.
 const PERIOD: Duration = Duration::from_secs(1);
 /// The width of a table that is written into a file or a pipe.
 const PLAIN_WIDTH: usize = 200;
 
+#[derive(clap::Args)]
+#[command(disable_help_flag = true)]
+#[command(
+    after_help = "The screen is renewed each second; q or Ctrl-C ends it. Without a terminal it prints one table."
+)]
+pub struct Arguments {
+    /// The host of any node
+    #[arg(short, long, default_value = "127.0.0.1")]
+    host: String,
+    /// The port of that node
+    #[arg(short, long, default_value_t = 6379, value_parser = clap::value_parser!(u16).range(1..))]
+    port: u16,
+    /// Print help
+    #[arg(long, action = clap::ArgAction::Help)]
+    help: Option<bool>,
+    #[command(flatten)]
+    login: Login,
+}
+
 /// Runs until the user ends it.
-pub fn run(args: &[OsString]) -> ExitCode {
-    if args.iter().any(|arg| arg == "--help" || arg == "help") {
-        println!("{USAGE}");
-        return ExitCode::SUCCESS;
-    }
-    match read(args).and_then(|(seed, access)| watch(Fleet::new(seed, access), seed)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(reason) => {
-            super::complain(&reason);
-            ExitCode::from(1)
-        }
-    }
-}
-
-/// What was given, by its longest name.
-#[derive(Default)]
-struct Given<'a>(BTreeMap<&'static str, &'a str>);
-
-/// Each option's names, and whether a value follows.
-const OPTIONS: &[(&[&str], bool)] = &[
-    (&["--host", "-h"], true),
-    (&["--port", "-p"], true),
-    (&["--user"], true),
-    (&["--pass", "-a"], true),
-    (&["--tls"], false),
-    (&["--cacert", "--cacertdir"], true),
-    (&["--cert"], true),
-    (&["--key"], true),
-    (&["--key-pass"], true),
-];
-
-impl<'a> Given<'a> {
-    fn read(args: &'a [OsString]) -> Result<Given<'a>, String> {
-        let mut given = Given::default();
-        let mut args = args.iter().map(|arg| arg.to_str().ok_or("An argument is not valid UTF-8"));
-        while let Some(name) = args.next().transpose()? {
-            let option = OPTIONS.iter().find(|(names, _)| names.contains(&name));
-            let Some(([longest, ..], has_value)) = option else {
-                return Err(format!("'{name}' is no option of larder top\n\n{USAGE}"));
-            };
-            let value = match has_value {
-                true => args.next().transpose()?.ok_or(format!("{name} needs a value"))?,
-                false => "",
-            };
-            given.0.insert(longest, value);
-        }
-        Ok(given)
-    }
-
-    fn get(&self, name: &str) -> Option<&'a str> {
-        self.0.get(name).copied()
-    }
-
-    fn tls(&self) -> Result<Option<TlsConfig>, String> {
-        if self.get("--tls").is_none() {
-            let idle = ["--cacert", "--cert", "--key", "--key-pass"]
-                .iter()
-                .find(|name| self.get(name).is_some());
-            return idle
-                .map_or(Ok(None), |name| Err(format!("{name} is for --tls, which is missing")));
-        }
-        // Names in certificates are not compared, since nodes are found by their addresses: so the system's authorities,
-        // which vouch for anybody, will not do.
-        let trusted = self.get("--cacert").ok_or(
-            "--tls needs --cacert FILE, the authority that issued the servers' certificates",
-        )?;
-        let pass = self.get("--key-pass");
-        let _ = blot_out(pass.as_slice());
-        let shown = match (self.get("--cert"), self.get("--key")) {
-            (None, None) if pass.is_none() => None,
-            (Some(certificate), key) => Some(KeyFile {
-                certificate: certificate.into(),
-                key: key.unwrap_or(certificate).into(),
-                pass: pass.unwrap_or_default().to_owned(),
-            }),
-            (None, _) => return Err("--key and --key-pass need --cert".to_owned()),
-        };
-        TlsConfig::to_connect(Path::new(trusted), shown.as_ref()).map(Some)
-    }
-}
-
-fn read(args: &[OsString]) -> Result<(SocketAddr, Access), String> {
-    let given = Given::read(args)?;
-    let host = given.get("--host").unwrap_or("127.0.0.1");
-    let port = given.get("--port").unwrap_or("6379");
-    let number = port.parse().ok().filter(|port| *port != 0);
-    let number = number.ok_or(format!("--port takes a port, not '{port}'"))?;
-    let user = given.get("--user").map(str::to_owned);
-    let password = match given.get("--pass") {
-        Some(password) => {
-            // Where that fails, others on this machine see it, as with redis-cli.
-            let _ = blot_out(&[password]);
-            Some(password.to_owned())
-        }
-        None => std::env::var("REDISCLI_AUTH").ok(),
-    };
-    if user.is_some() && password.is_none() {
-        return Err("--user needs a password: set REDISCLI_AUTH, or give --pass".to_owned());
-    }
-    let access = Access { user, password, tls: given.tls()? };
-    let seed = fleet::resolve(host, number)
+pub fn run(Arguments { host, port, login, .. }: &Arguments) -> Result<(), String> {
+    let access = login.access()?;
+    let seed = fleet::resolve(host, *port)
         .map_err(|error| format!("Can't find the host '{host}': {error}"))?;
-    Ok((seed, access))
+    watch(Fleet::new(seed, access), seed)
 }
 
 fn watch(mut fleet: Fleet, seed: SocketAddr) -> Result<(), String> {
@@ -191,27 +99,4 @@ fn watch(mut fleet: Fleet, seed: SocketAddr) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn wrong_arguments_are_named() {
-        let given = |line: &str| {
-            read(&line.split_whitespace().map(OsString::from).collect::<Vec<_>>())
-                .map(|(seed, _)| seed.to_string())
-        };
-        assert_eq!(given("-h 127.0.0.2 -p 7000"), Ok("127.0.0.2:7000".to_owned()));
-        for (line, part) in [
-            ("7000", "'7000' is no option"),
-            ("-p", "-p needs a value"),
-            ("-p 0", "takes a port, not '0'"),
-            ("-p 70000", "takes a port, not '70000'"),
-        ] {
-            let error = given(line).unwrap_err();
-            assert!(error.contains(part), "{line}: {error}");
-        }
-    }
 }

@@ -3,6 +3,7 @@
 //! option can lock it out: nodes report over a private socket and are stopped by a signal.
 
 mod arguments;
+mod extra_ports;
 mod folder;
 mod layout;
 mod network;
@@ -11,9 +12,7 @@ mod process;
 mod watch;
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::net::Ipv4Addr;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -21,7 +20,7 @@ use std::time::Instant;
 use larder_server::config::TlsAuthClients;
 use larder_server::system::supervisor::Supervisor;
 
-use arguments::{USAGE, Wanted};
+pub use arguments::{Arguments, split as split_arguments};
 use folder::Stored;
 use layout::{Layout, Shape, plural};
 use options::Options;
@@ -30,27 +29,13 @@ use process::{Process, say};
 
 use crate::tls_init;
 
-/// Runs a cluster until it is told to end.
-pub fn run(args: &[OsString]) -> ExitCode {
-    if args.first().is_some_and(|arg| arg == "help")
-        || args.iter().any(|arg| arg == "--help" || arg == "-h")
-    {
-        say(USAGE);
-        return ExitCode::SUCCESS;
-    }
-    match Wanted::read(args).and_then(|wanted| up(&wanted)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(reason) => {
-            super::complain(&reason);
-            ExitCode::from(1)
-        }
-    }
-}
-
-fn up(wanted: &Wanted) -> Result<(), String> {
-    let options = Options::new(wanted)?;
+/// Runs a cluster until it is told to end. `for_nodes` are the server options of the command line.
+pub fn run(mut wanted: Arguments, for_nodes: Vec<String>) -> Result<(), String> {
+    wanted.options = for_nodes;
+    let wanted = &wanted;
+    let mut options = Options::new(wanted)?;
     let ended = watch_signals()?;
-    let layout = prepare(wanted, &options)?;
+    let layout = prepare(wanted, &mut options)?;
     let mut nodes = Vec::new();
     let served = serve(&mut nodes, &layout, wanted, &options, &ended);
     let stopped = process::stop_all(&mut nodes);
@@ -58,7 +43,7 @@ fn up(wanted: &Wanted) -> Result<(), String> {
 }
 
 /// Creates the folder of a new cluster or checks that of an existing one, and announces the cluster.
-fn prepare(wanted: &Wanted, options: &Options) -> Result<Layout, String> {
+fn prepare(wanted: &Arguments, options: &mut Options) -> Result<Layout, String> {
     options.network.check_free(1)?;
     let stored = Stored::read(wanted, options)?;
     let shape = match &stored {
@@ -84,6 +69,9 @@ fn prepare(wanted: &Wanted, options: &Options) -> Result<Layout, String> {
         wanted.folder.display(),
         plural(zones.len(), "zone"),
     ));
+    for notice in options.network.claim_extra_ports(shape.nodes())? {
+        say(&notice);
+    }
     if options.config.daemonize {
         say("The configuration file says daemonize yes, but larder up stays in the foreground.");
     }
@@ -94,7 +82,7 @@ fn prepare(wanted: &Wanted, options: &Options) -> Result<Layout, String> {
 fn serve(
     nodes: &mut Vec<Process>,
     layout: &Layout,
-    wanted: &Wanted,
+    wanted: &Arguments,
     options: &Options,
     ended: &AtomicBool,
 ) -> Result<(), String> {
@@ -108,8 +96,9 @@ fn serve(
     watch::until_ready(nodes, options, ended)?;
     if !ended.load(Ordering::Acquire) {
         watch::show(nodes, options);
+        let extra = options.network.announce_extra_ports();
         say(&format!(
-            "\nReady after {:.1} s. Try it in another terminal:\n\n    {} set hello world\n\n\
+            "{extra}\nReady after {:.1} s. Try it in another terminal:\n\n    {} set hello world\n\n\
              Ctrl-C ends all nodes; their data stays in {} for the next larder up.",
             begun.elapsed().as_secs_f64(),
             client_command(wanted, options)?,
@@ -124,7 +113,7 @@ fn serve(
 }
 
 /// The redis-cli command that connects to the first node. It holds no password.
-fn client_command(wanted: &Wanted, options: &Options) -> Result<String, String> {
+fn client_command(wanted: &Arguments, options: &Options) -> Result<String, String> {
     let (config, ports) = (&options.config, options.network.ports(0)?);
     let mut words = vec!["redis-cli".to_owned()];
     if ports.plain == 0 && options.makes_certificates {

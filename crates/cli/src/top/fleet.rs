@@ -6,11 +6,10 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use larder_net::TlsConfig;
-
 use super::keys::KeySampler;
 use super::sample::{Activity, Info, Sample, latencies};
 use crate::link::Link;
+use crate::login::Access;
 
 /// Latency and hit ratio are those of this time.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -20,17 +19,6 @@ const SLOTS: u64 = 16_384;
 
 /// What is said of a server that closes the connection without a reason.
 pub const CLOSED: &str = "connection closed";
-
-/// How servers are reached, and as which user; the password is never shown.
-#[derive(Default, Clone)]
-pub struct Access {
-    /// `None`: the default user.
-    pub user: Option<String>,
-    /// `None`: no AUTH is sent.
-    pub password: Option<String>,
-    /// `None`: connections are not encrypted.
-    pub tls: Option<TlsConfig>,
-}
 
 /// One server.
 #[derive(Default)]

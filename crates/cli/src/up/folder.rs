@@ -11,7 +11,7 @@ use larder_cluster::membership::Lasting;
 use larder_cluster::nodes_conf::{NodeLine, NodesConf};
 use larder_server::cluster::conf_file::ConfFile;
 
-use super::arguments::Wanted;
+use super::arguments::Arguments;
 use super::layout::{self, Layout, Shape};
 use super::network::Ports;
 use super::options::Options;
@@ -25,7 +25,7 @@ pub struct Stored {
 
 impl Stored {
     /// Reads the folder; `None` if it has no nodes. The cluster must be the one that is asked for.
-    pub fn read(wanted: &Wanted, options: &Options) -> Result<Option<Stored>, String> {
+    pub fn read(wanted: &Arguments, options: &Options) -> Result<Option<Stored>, String> {
         let found = node_ports(options)?;
         let Some(first) = found.first() else { return Ok(None) };
         let (folder, count) = (wanted.folder.display(), found.len());

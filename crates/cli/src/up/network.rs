@@ -1,11 +1,13 @@
 //! The address and the ports of each node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use larder_net::Listener;
 use larder_server::config::Config;
+
+use super::extra_ports::{EXTRA_PORTS, ExtraPort};
 
 /// The distance from a client port to its bus port, unless `cluster-port` is set.
 const BUS_OFFSET: u16 = 10_000;
@@ -35,6 +37,16 @@ pub struct Network {
     bind: Vec<String>,
     /// Each option that sets a port, with its value for the first node.
     first: [(&'static str, u16); 9],
+    extra: Vec<Extra>,
+}
+
+/// One kind of further port.
+struct Extra {
+    kind: &'static ExtraPort,
+    /// The value for the first node; 0 turns it off.
+    first: u16,
+    /// The port of each node that has one, by the node's index.
+    open: BTreeMap<u16, u16>,
 }
 
 impl Network {
@@ -73,7 +85,13 @@ impl Network {
             ("cluster-announce-client-tls-port", config.cluster_announce_client_tls_port),
             ("replica-announce-port", config.replica_announce_port),
         ];
-        Ok(Network { host, tls_cluster: config.tls_cluster, bind, first })
+        let extra = |kind: &'static ExtraPort| Extra {
+            kind,
+            first: (kind.value)(config),
+            open: BTreeMap::new(),
+        };
+        let extra = EXTRA_PORTS.iter().map(extra).collect();
+        Ok(Network { host, tls_cluster: config.tls_cluster, bind, first, extra })
     }
 
     pub fn is_localhost(&self) -> bool {
@@ -130,6 +148,51 @@ impl Network {
             }
         }
         Ok(())
+    }
+
+    /// Gives so many nodes those of their further ports that are free. Returns a notice for each kind that some node lacks.
+    pub fn claim_extra_ports(&mut self, count: u16) -> Result<Vec<String>, String> {
+        let mut used = BTreeSet::new();
+        for index in 0..count {
+            let Ports { plain, tls, bus } = self.ports(index)?;
+            used.extend([plain, tls, bus]);
+        }
+        let is_free = |port| self.bind.iter().all(|host| Listener::tcp(host, port, 1).is_ok());
+        let mut notices = Vec::new();
+        for Extra { kind, first, open } in self.extra.iter_mut().filter(|extra| extra.first != 0) {
+            let mut taken = Vec::new();
+            for (index, port) in (0..count).zip(*first..=u16::MAX) {
+                if used.insert(port) && is_free(port) {
+                    open.insert(index, port);
+                } else {
+                    taken.push(port.to_string());
+                }
+            }
+            if !taken.is_empty() {
+                let (option, ports) = (kind.option, taken.join(", "));
+                notices.push(match taken.len() {
+                    1 => format!("Port {ports} is taken, so one node runs without {option}; choose others with --{option}"),
+                    count => format!("Ports {ports} are taken, so {count} nodes run without {option}; choose others with --{option}"),
+                });
+            }
+        }
+        Ok(notices)
+    }
+
+    /// The options that set the further ports of the node with this index.
+    pub fn extra_port_options(&self, index: u16) -> impl Iterator<Item = (&'static str, String)> {
+        let port = move |extra: &Extra| extra.open.get(&index).unwrap_or(&0).to_string();
+        self.extra.iter().map(move |extra| (extra.kind.option, port(extra)))
+    }
+
+    /// A paragraph with a line for each kind of further port that is open; empty if there is none.
+    pub fn announce_extra_ports(&self) -> String {
+        let line = |extra: &Extra| {
+            let address = SocketAddr::new(self.host, *extra.open.values().next()?);
+            Some(format!("  {}\n", (extra.kind.announce)(address)))
+        };
+        let lines: String = self.extra.iter().filter_map(line).collect();
+        if lines.is_empty() { lines } else { format!("\n{lines}") }
     }
 }
 

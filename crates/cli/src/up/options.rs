@@ -11,7 +11,8 @@ use larder_server::server::{acl_file, users};
 use larder_server::startup::registry;
 use larder_server::system::arguments;
 
-use super::arguments::{OWN_OPTIONS, Wanted};
+use super::arguments::{Arguments, declared};
+use super::extra_ports::EXTRA_PORTS;
 use super::network::{Network, Ports};
 use crate::tls_init;
 
@@ -39,7 +40,7 @@ pub struct Options {
 
 impl Options {
     /// Checks the options. Nothing is written.
-    pub fn new(wanted: &Wanted) -> Result<Options, String> {
+    pub fn new(wanted: &Arguments) -> Result<Options, String> {
         let folder = absolute(&wanted.folder)?;
         let mut defaults: Settings = vec![
             ("port", FIRST_PORT.to_string()),
@@ -66,7 +67,12 @@ impl Options {
             defaults.push(("tls-key-file", file("server.key")));
             defaults.push(("tls-ca-cert-file", file("ca.crt")));
         }
-        let first_node = folder.join(if plain == 0 { tls } else { plain }.to_string());
+        let first_port = if plain == 0 { tls } else { plain };
+        for extra in EXTRA_PORTS {
+            let shifted = i32::from(extra.default) + i32::from(first_port) - i32::from(FIRST_PORT);
+            defaults.push((extra.option, u16::try_from(shifted).unwrap_or(0).to_string()));
+        }
+        let first_node = folder.join(first_port.to_string());
         given.extend(words(&input_files(&config, &first_node, &folder)?));
         let (raw, config) = parse(&defaults, &given)?;
 
@@ -127,6 +133,7 @@ impl Options {
         own.extend(config.pidfile.as_deref().map(|path| ("pidfile", own_file(path))));
         own.extend(config.unixsocket.as_deref().map(|path| ("unixsocket", own_file(path))));
         own.extend(self.network.port_options(index)?);
+        own.extend(self.network.extra_port_options(index));
         let on_stop = ["--shutdown-on-sigint", "now"].into_iter().chain(on_stop).map(str::to_owned);
         Ok(self.given.iter().cloned().chain(on_stop).chain(words(&own)).collect())
     }
@@ -174,13 +181,15 @@ fn describe(error: &LoadError) -> String {
         return format!("--{name} cannot be used: {reason}");
     }
     let unknown = format!("--{name} is an option neither of larder up nor of the server");
-    match meant::nearest(name, OWN_OPTIONS.into_iter()).or_else(|| meant::option(name)) {
+    let up = declared();
+    let own = up.get_arguments().filter_map(clap::Arg::get_long);
+    match meant::nearest(name, own).or_else(|| meant::option(name)) {
         Some(meant) => format!("{unknown}. Did you mean --{meant}?"),
         None => format!("{unknown}; larder --help lists the options"),
     }
 }
 
-fn refuse_conflicts(wanted: &Wanted, config: &Config) -> Result<(), String> {
+fn refuse_conflicts(wanted: &Arguments, config: &Config) -> Result<(), String> {
     let conflict = if !config.cluster_enabled {
         "cluster-enabled no: larder up starts a cluster; use larder server for a single server"
     } else if config.replicaof.is_some() {
@@ -196,7 +205,7 @@ fn refuse_conflicts(wanted: &Wanted, config: &Config) -> Result<(), String> {
 }
 
 /// The plain port and the TLS port of the first node; 0 stands for none.
-fn client_ports(wanted: &Wanted, config: &Config) -> (u16, u16) {
+fn client_ports(wanted: &Arguments, config: &Config) -> (u16, u16) {
     match (wanted.tls, wanted.port.unwrap_or(config.port), config.tls_port) {
         (false, plain, tls) => (plain, tls),
         (true, 0, 0) => (0, FIRST_PORT),

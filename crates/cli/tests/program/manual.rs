@@ -24,9 +24,9 @@ fn options() -> Vec<&'static str> {
 fn every_option_and_command_is_named() {
     let texts = [
         (printed(&["completions", "bash"]), "--", [" ", "\""]),
-        (printed(&["completions", "zsh"]), "'--", ["[", "["]),
+        (printed(&["completions", "zsh"]), "'--", ["=[", "=["]),
         (printed(&["completions", "fish"]), "-l ", [" ", " "]),
-        (printed(&["man"]), ".B \\-\\-", ["\n", "\n"]),
+        (printed(&["man"]), "\\fB\\-\\-", ["\\fR", "\\fR"]),
     ];
     for (text, before, ends) in &texts {
         for option in options() {
@@ -47,7 +47,8 @@ fn bash_completes_by_the_script() {
     let script = folder.file("larder.bash", &printed(&["completions", "bash"]));
     let complete = |words: &str| {
         let ask = format!(
-            "source {script}; COMP_WORDS=({words}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)); _larder; echo ${{COMPREPLY[@]}}"
+            "source {script}; COMP_WORDS=({words}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)); \
+             _larder larder ${{COMP_WORDS[-1]}} ${{COMP_WORDS[-2]}}; echo ${{COMPREPLY[@]}}"
         );
         let output = Command::new("bash").args(["--norc", "-c", &ask]).output().unwrap();
         assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
@@ -60,10 +61,7 @@ fn bash_completes_by_the_script() {
         complete("larder up --sh"),
         "--shards --shutdown-timeout --shutdown-on-sigint --shutdown-on-sigterm"
     );
-    assert_eq!(
-        complete("larder top --"),
-        "--user --pass --tls --cacert --cert --key --key-pass --help"
-    );
+    assert_eq!(complete("larder top --k"), "--key --key-pass");
     assert_eq!(complete("larder completions z"), "zsh");
 }
 
@@ -86,5 +84,35 @@ fn the_sample_configuration_is_accepted_with_every_line_in_force() {
 fn a_wrong_shell_is_answered_with_the_right_ones() {
     let output = run(&["completions", "tcsh"]);
     assert_eq!(output.status.code(), Some(2));
-    assert_eq!(output.stderr, b"Usage: larder completions bash|zsh|fish\n");
+    assert!(String::from_utf8(output.stderr).unwrap().contains("bash, zsh, fish"));
+}
+
+#[test]
+fn help_and_wrong_arguments_have_their_exit_statuses() {
+    for line in [
+        "up help",
+        "up -h",
+        "up --shards 1 --help",
+        "top help",
+        "top --help",
+        "tls-init help",
+        "man -h",
+    ] {
+        let args: Vec<&str> = line.split(' ').collect();
+        assert!(printed(&args).starts_with(&format!("Usage: larder {}", args[0])), "{line}");
+    }
+    for (line, status, part) in [
+        ("up --shards 0", 1, "1..=1000"),
+        ("up --port 70000", 1, "65535"),
+        ("top 7000", 1, "'7000'"),
+        ("top -p", 1, "--port"),
+        ("top -p 1 -p 0", 1, "'0'"),
+        ("top -a -secret --cacertdir x", 1, "--cacert is for --tls"),
+        ("tls-init", 2, "FOLDER"),
+        ("man page", 2, "'page'"),
+    ] {
+        let output = run(&line.split(' ').collect::<Vec<_>>());
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(status) && said.contains(part), "{line}: {said}");
+    }
 }

@@ -1,0 +1,113 @@
+//! The subcommands of the program. Each one declares its own arguments; help, completions and the man page derive from them.
+//! The server's arguments never come here, because it reads them as redis-server does.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::{CommandFactory, Parser};
+
+use crate::{check, manual, tls_init, top, up};
+
+const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
+
+/// A distributed cache that speaks the protocol of Redis
+#[derive(Parser)]
+#[command(name = "larder", bin_name = "larder", args_override_self = true)]
+#[command(disable_help_subcommand = true)]
+enum Command {
+    /// Run a server in the foreground
+    #[command(override_usage = "larder server [CONFIG-FILE | -] [--OPTION VALUE ...]")]
+    Server,
+    /// Run a whole cluster on this machine
+    Up(up::Arguments),
+    /// Show what a server or a whole cluster is doing
+    Top(top::Arguments),
+    /// Verify an RDB file, an append-only file, its manifest or a configuration file
+    Check(check::Arguments),
+    /// Create a CA and certificates for trying out TLS
+    TlsInit(tls_init::Arguments),
+    /// Print completions for a shell
+    Completions {
+        /// The shell to print them for
+        shell: manual::Shell,
+    },
+    /// Print the man page, for man -l -
+    Man,
+    /// Print a configuration file that explains each option and shows its default
+    SampleConfig,
+}
+
+/// The whole tree of subcommands.
+pub fn tree() -> clap::Command {
+    Command::command().mut_subcommands(|command| command.help_template(HELP))
+}
+
+/// Runs the subcommand that `args` begin with. Returns `None` if the arguments are for the server.
+pub fn run(args: &[OsString]) -> Option<ExitCode> {
+    let (name, rest) = args.split_first()?;
+    let (name, mut rest) = (name.to_str().filter(|name| *name != "server")?, rest.to_vec());
+    let tree = tree();
+    let subcommand = tree.find_subcommand(name)?;
+    if let Some(first) = rest.first_mut().filter(|first| *first == "help")
+        && matches!(name, "up" | "top" | "tls-init")
+    {
+        *first = "--help".into();
+    }
+    let mut for_nodes = Vec::new();
+    if name == "up" {
+        match up::split_arguments(subcommand, &rest) {
+            Ok(parts) => (rest, for_nodes) = parts,
+            Err(reason) => return Some(finish(Err(reason))),
+        }
+    }
+    let words = ["larder", name].map(OsString::from).into_iter().chain(rest);
+    let parsed = tree.try_get_matches_from(words);
+    let command = match parsed.and_then(|found| clap::FromArgMatches::from_arg_matches(&found)) {
+        Ok(command) => command,
+        Err(error) => {
+            // The reader may have closed the pipe.
+            let _ = error.print();
+            return Some(ExitCode::from(if error.use_stderr() { usage_status(name) } else { 0 }));
+        }
+    };
+    Some(match command {
+        Command::Server => return None,
+        Command::Up(arguments) => finish(up::run(arguments, for_nodes)),
+        Command::Top(arguments) => finish(top::run(&arguments)),
+        Command::Check(arguments) => check::run(&arguments),
+        Command::TlsInit(arguments) => finish(tls_init::run(&arguments)),
+        Command::Completions { shell } => manual::print(&manual::completions(shell, self::tree())),
+        Command::Man => manual::print(&manual::man(self::tree())),
+        Command::SampleConfig => manual::print(manual::sample_config().as_bytes()),
+    })
+}
+
+/// The exit status for wrong arguments.
+fn usage_status(subcommand: &str) -> u8 {
+    match subcommand {
+        "up" | "top" => 1,
+        // Their `status` exits with 1 and 2 for a cluster that is at risk or down.
+        "cluster" | "geo" => 3,
+        _ => 2,
+    }
+}
+
+/// Prints the error, if any, and returns the exit status 0 or 1.
+pub fn finish(result: Result<(), String>) -> ExitCode {
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(reason) => {
+            crate::complain(&reason);
+            ExitCode::from(1)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_declarations_are_consistent() {
+        super::tree().debug_assert();
+        crate::manual::with_server_options(super::tree()).debug_assert();
+    }
+}

@@ -1,0 +1,142 @@
+//! The options for user, password and TLS that all subcommands share which connect to running nodes.
+
+use std::io::{self, IsTerminal, Write};
+use std::path::PathBuf;
+
+use larder_net::{KeyFile, TlsConfig};
+use larder_server::system::arguments::blot_out;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+
+/// The environment variables that may hold the password. The first one that is set counts.
+const PASSWORD_VARIABLES: [&str; 2] = ["LARDER_PASSWORD", "REDISCLI_AUTH"];
+
+/// How servers are reached, and as which user; the password is never shown.
+#[derive(Default, Clone)]
+pub struct Access {
+    /// `None`: the default user.
+    pub user: Option<String>,
+    /// `None`: no AUTH is sent.
+    pub password: Option<String>,
+    /// `None`: connections are not encrypted.
+    pub tls: Option<TlsConfig>,
+}
+
+// No doc comment: clap would show it as the description of each subcommand that includes the group.
+#[derive(clap::Args, Clone, Default)]
+#[command(next_help_heading = "Login")]
+pub struct Login {
+    /// The user to log in as
+    #[arg(long, global = true, value_name = "NAME", allow_hyphen_values = true)]
+    user: Option<String>,
+    /// The password; prefer the environment variable LARDER_PASSWORD or REDISCLI_AUTH
+    #[arg(short = 'a', long, global = true, value_name = "PASSWORD", allow_hyphen_values = true)]
+    pass: Option<String>,
+    /// Ask for the password
+    #[arg(long, global = true, conflicts_with = "pass")]
+    askpass: bool,
+    /// Connect with TLS
+    #[arg(long, global = true)]
+    tls: bool,
+    /// The CA of the servers' certificates, or a folder of CAs
+    #[arg(long, global = true, alias = "cacertdir", value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// The client certificate
+    #[arg(long, global = true, value_name = "FILE")]
+    cert: Option<PathBuf>,
+    /// The private key of the client certificate, unless it is in the same file
+    #[arg(long, global = true, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// The passphrase of an encrypted private key
+    #[arg(long, global = true, value_name = "PHRASE", allow_hyphen_values = true)]
+    key_pass: Option<String>,
+}
+
+impl Login {
+    /// Finds the password, reads the certificates, and hides the secrets from `ps`.
+    ///
+    /// # Errors
+    /// The options contradict each other, or a file cannot be used.
+    pub fn access(&self) -> Result<Access, String> {
+        for secret in self.pass.iter().chain(&self.key_pass) {
+            hide_argument(secret);
+        }
+        let password = match self.askpass {
+            true => Some(ask_secret("Password: ")?),
+            false => self.pass.clone().or_else(|| {
+                let mut values = PASSWORD_VARIABLES.iter().filter_map(|it| std::env::var(it).ok());
+                values.find(|value| !value.is_empty())
+            }),
+        };
+        if self.user.is_some() && password.is_none() {
+            return Err("--user needs a password: set LARDER_PASSWORD, or give --askpass".into());
+        }
+        Ok(Access { user: self.user.clone(), password, tls: self.tls()? })
+    }
+
+    fn tls(&self) -> Result<Option<TlsConfig>, String> {
+        if !self.tls {
+            let given = [
+                ("--cacert", self.cacert.is_some()),
+                ("--cert", self.cert.is_some()),
+                ("--key", self.key.is_some()),
+                ("--key-pass", self.key_pass.is_some()),
+            ];
+            return match given.iter().find(|(_, is_given)| *is_given) {
+                Some((name, _)) => Err(format!("{name} is for --tls, which is missing")),
+                None => Ok(None),
+            };
+        }
+        // Names in certificates are not compared, since nodes are found by their addresses. The system's CAs would therefore
+        // vouch for anybody.
+        let trusted = self
+            .cacert
+            .as_ref()
+            .ok_or("--tls needs --cacert FILE, the CA that issued the servers' certificates")?;
+        let shown = match (&self.cert, &self.key) {
+            (None, None) if self.key_pass.is_none() => None,
+            (Some(certificate), key) => Some(KeyFile {
+                certificate: certificate.clone(),
+                key: key.as_ref().unwrap_or(certificate).clone(),
+                pass: self.key_pass.clone().unwrap_or_default(),
+            }),
+            (None, _) => return Err("--key and --key-pass need --cert".to_owned()),
+        };
+        TlsConfig::to_connect(trusted, shown.as_ref()).map(Some)
+    }
+}
+
+/// Overwrites a secret in the arguments that `ps` shows, also where it is joined to its option.
+pub fn hide_argument(secret: &str) {
+    let arguments: Vec<String> =
+        std::env::args_os().filter_map(|it| it.into_string().ok()).collect();
+    let holds_it = |argument: &&str| {
+        argument.strip_suffix(secret).is_some_and(|option| {
+            matches!(option, "" | "-a") || (option.starts_with('-') && option.ends_with('='))
+        })
+    };
+    // If the system refuses, others on this machine can see the secret, as with redis-cli.
+    let _ = blot_out(&arguments.iter().map(String::as_str).filter(holds_it).collect::<Vec<_>>());
+}
+
+/// Reads a line from the standard input, without echo if that is a terminal.
+///
+/// # Errors
+/// The input cannot be read.
+pub fn ask_secret(prompt: &str) -> Result<String, String> {
+    let read = || -> io::Result<String> {
+        let (stdin, mut line) = (io::stdin(), String::new());
+        if stdin.is_terminal() {
+            let before = tcgetattr(&stdin)?;
+            let mut silent = before.clone();
+            silent.local_modes = (silent.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
+            tcsetattr(&stdin, OptionalActions::Flush, &silent)?;
+            let read = write!(io::stderr(), "{prompt}").and_then(|()| stdin.read_line(&mut line));
+            tcsetattr(&stdin, OptionalActions::Now, &before)?;
+            read?;
+        } else {
+            stdin.read_line(&mut line)?;
+        }
+        Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    };
+    read().map_err(|error| format!("Can't read the password: {error}"))
+}

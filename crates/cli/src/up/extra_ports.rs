@@ -1,0 +1,20 @@
+//! Further ports that `larder up` opens on each node. A node runs without such a port if the port is taken.
+
+use std::net::SocketAddr;
+
+use larder_server::config::Config;
+
+/// One kind of port.
+pub struct ExtraPort {
+    /// The server option that opens it.
+    pub option: &'static str,
+    /// Reads that option.
+    pub value: fn(&Config) -> u16,
+    /// Its default on the first node of a cluster that starts at port 7000. Another `--port` shifts it by the same distance.
+    pub default: u16,
+    /// The line that tells the user about it, given the first address at which it is open.
+    pub announce: fn(SocketAddr) -> String,
+}
+
+/// All of them, in the order in which they are printed.
+pub const EXTRA_PORTS: &[ExtraPort] = &[];
