@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use larder_base::number;
 use larder_base::time::Millis;
-use larder_persist::rdb::{self, DumpError, Version};
+use larder_persist::rdb::{self, DumpError, NoteOptions, Version};
 use larder_store::eviction::bits;
 use larder_store::settings::EvictionBits;
-use larder_store::{Deadline, EventClass, Hash, RecordRef, Settings};
+use larder_store::{Deadline, EventClass, Hash, Note, RecordRef, Settings};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
@@ -64,6 +65,8 @@ struct Events {
     absolute: bool,
     idle_s: Option<i64>,
     frequency: Option<i64>,
+    /// The note of a memcached item, which comes as several IDLETIME options.
+    note: Option<Note>,
 }
 
 fn dump(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
@@ -75,11 +78,29 @@ fn dump(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     };
     let bytes = dump_record(record, ctx.settings);
     let bytes = bytes.map_err(|error| CommandError::new(format!("ERR {error}")))?;
-    ctx.reply.bulk(&bytes);
+    match record.note().filter(|note| note.is_durable()) {
+        Some(note) => ctx.reply.bulk(&rdb::with_note(bytes, note)),
+        None => ctx.reply.bulk(&bytes),
+    }
     Ok(Outcome::Done)
 }
 
-/// The value of a record as DUMP answers it: in the oldest version that can say it, which most servers understand.
+/// Lends the command that creates a memcached item with its note. Every server accepts it, and older ones drop the note.
+pub fn with_item_restore<R>(
+    key: &[u8],
+    text: &[u8],
+    note: Note,
+    when: Option<Millis>,
+    take: impl FnOnce(&[&[u8]]) -> R,
+) -> R {
+    let (payload, options) = (rdb::dump_string(text), NoteOptions::new(note));
+    // 0 would mean that the key never expires.
+    let when = number::decimal_i64(when.map_or(0, |when| when.get().max(1)));
+    let [a, b, c, d, e, f] = options.words();
+    take(&[b"RESTORE", key, when.as_bytes(), &payload, b"REPLACE", b"ABSTTL", a, b, c, d, e, f])
+}
+
+/// The payload of a record without its note: in the oldest version that can say it, which most servers understand.
 ///
 /// # Errors
 /// If no version can say it.
@@ -94,6 +115,7 @@ pub fn dump_record(record: RecordRef<'_>, settings: &Settings) -> Result<Vec<u8>
 
 fn told(args: Args<'_>) -> Result<Events, CommandError> {
     let mut told = Events::default();
+    let mut idle_times = Vec::new();
     let mut at = 4;
     while at < args.len() {
         let more = at + 1 < args.len();
@@ -108,6 +130,7 @@ fn told(args: Args<'_>) -> Result<Events, CommandError> {
                 return Err(CommandError::text("ERR Invalid IDLETIME value, must be >= 0"));
             }
             told.idle_s = Some(seconds);
+            idle_times.push(seconds);
         } else if args.is(at, "FREQ") && more && told.idle_s.is_none() {
             at += 1;
             let frequency = args.i64(at)?;
@@ -120,6 +143,7 @@ fn told(args: Args<'_>) -> Result<Events, CommandError> {
         }
         at += 1;
     }
+    told.note = NoteOptions::parse(&idle_times);
     Ok(told)
 }
 
@@ -133,8 +157,9 @@ fn restore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
     if ttl < 0 {
         return Err(CommandError::text("ERR Invalid TTL value, must be >= 0"));
     }
-    let read = if ctx.settings.skip_checksums { rdb::restore_unsummed } else { rdb::restore };
-    let value = read(args.at(3), &ctx.settings.thresholds).map_err(|error| {
+    let read =
+        rdb::restore_noted(args.at(3), &ctx.settings.thresholds, !ctx.settings.skip_checksums);
+    let (value, note) = read.map_err(|error| {
         // The place is for the operator, whom the server tells; the client gets Redis's words.
         match error {
             DumpError::Footer => {
@@ -162,9 +187,14 @@ fn restore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
         return Ok(Outcome::Done);
     }
     ctx.keys.put(key, value, when.map_or(Deadline::None, Deadline::At));
+    if let Some(note) = note.or(told.note) {
+        ctx.keys.set_note(key, note);
+    }
     mark(ctx, key, &told);
     ctx.keys.signal(key, EventClass::Generic, "restore");
-    if ctx.effects.are_wanted() {
+    if note.is_some() {
+        replicate_item(ctx, key);
+    } else if ctx.effects.are_wanted() {
         let older = in_older_form(ctx, key, args.at(3));
         if when.is_some() || older.is_some() {
             let when = when.map_or(0, Millis::get).to_string();
@@ -180,6 +210,27 @@ fn restore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
     }
     ctx.reply.ok();
     Ok(Outcome::Done)
+}
+
+/// Has the copies of the data store the string at a key as it is now, with its note if they need that.
+pub(crate) fn replicate_item(ctx: &mut Context<'_>, key: &[u8]) {
+    let Context { keys, effects, .. } = ctx;
+    if !effects.are_wanted() {
+        return;
+    }
+    let Some(record) = keys.record(key) else { return };
+    let Some(text) = record.text_value() else { return };
+    let note = record.note().filter(|note| note.is_durable());
+    text.with_bytes(|text| match (note, record.deadline()) {
+        (Some(note), when) => {
+            with_item_restore(key, text, note, when, |words| effects.replicate_as(words));
+        }
+        (None, Some(when)) => {
+            let when = number::decimal_i64(when.get());
+            effects.replicate_as(&[b"SET", key, text, b"PXAT", when.as_bytes()]);
+        }
+        (None, None) => effects.replicate_as(&[b"SET", key, text]),
+    });
 }
 
 /// The value of a key that was restored from a newer server's payload, as every replica reads it: without the TTLs of

@@ -37,7 +37,7 @@ mod testing;
 pub use access::access;
 pub use args::Args;
 pub use context::{Context, Outcome, Wait};
-pub use dump::dump_record;
+pub use dump::{dump_record, with_item_restore};
 pub use effects::{Effects, deletion};
 pub use error::CommandError;
 pub use table::{Access, Begin, Command, Find, Flags, Group, Handler, KeySpec, Run};

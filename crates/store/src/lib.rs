@@ -7,6 +7,7 @@ pub mod expiry;
 mod flushed;
 pub mod keyspace;
 mod lock;
+mod note;
 pub mod record;
 pub mod settings;
 pub mod snapshot;
@@ -16,6 +17,7 @@ pub mod value;
 pub mod view;
 
 pub use keyspace::{DbIndex, Interest, Keyspace};
+pub use note::Note;
 pub use record::{Payload, Record, RecordMut, RecordRef};
 pub use settings::Settings;
 pub use trash::Trash;
@@ -23,4 +25,6 @@ pub use value::{
     End, Hash, HashBuilder, Kind, List, Set, SetBuilder, SortedSet, SortedSetBuilder, Stream, Text,
     Thresholds, Typed, Value, ValueMut, ValueRef,
 };
-pub use view::{Change, Deadline, EventClass, ExpiryMode, Gone, SLOT_BITS, View, What, WrongType};
+pub use view::{
+    Change, Deadline, EventClass, ExpiryMode, FastRead, Gone, SLOT_BITS, View, What, WrongType,
+};

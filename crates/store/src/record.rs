@@ -14,10 +14,11 @@ use std::sync::Arc;
 
 use larder_base::time::Millis;
 
-use crate::value::{Hash, Kind, List, Set, SortedSet, Stream, Value, ValueMut, ValueRef};
+use crate::note::Note;
+use crate::value::{Hash, Kind, List, Set, SortedSet, Stream, Text, Value, ValueMut, ValueRef};
 use head::{
-    EVICTION_SHIFT, FORM_BOXED, FORM_INT, FORM_MASK, FORM_TEXT, HAS_DEADLINE, LANES, LANES_SHIFT,
-    LENGTHS_OFFSET, Parts, RAW, VALUE_OFFSET, WIDE, kind,
+    EVICTION_SHIFT, FORM_BOXED, FORM_INT, FORM_MASK, FORM_TEXT, HAS_DEADLINE, HAS_NOTE, LANES,
+    LANES_SHIFT, LENGTHS_OFFSET, Parts, RAW, VALUE_OFFSET, WIDE, kind,
 };
 
 /// What a record carries besides its key.
@@ -144,6 +145,13 @@ impl Raw {
         Some(Millis(unsafe { ptr::read_unaligned(at.cast::<i64>()) }))
     }
 
+    /// Where the note lies, if there is one.
+    #[inline]
+    fn note(self) -> Option<*mut [u8; Note::BYTES]> {
+        let at = || self.at.as_ptr().wrapping_add(self.parts().key - Note::BYTES).cast();
+        head::has_note(self.meta()).then(at)
+    }
+
     fn write_payload(self, bytes: &[u8]) {
         let parts = self.parts();
         let room = parts.payload_len.min(bytes.len());
@@ -249,6 +257,13 @@ impl<'a> RecordRef<'a> {
         self.raw.deadline()
     }
 
+    /// What memcached keeps beside the string, if a memcached client stored it.
+    #[inline]
+    pub fn note(self) -> Option<Note> {
+        // SAFETY: every constructor that makes room for a note writes one.
+        self.raw.note().map(|at| Note::from_bytes(unsafe { ptr::read(at) }))
+    }
+
     /// Whether the text was grown in place (OBJECT ENCODING says `raw`).
     pub fn is_raw(self) -> bool {
         self.raw.meta() & (FORM_MASK | RAW) == FORM_TEXT | RAW
@@ -277,12 +292,26 @@ impl<'a> RecordRef<'a> {
         self.raw
     }
 
-    /// A deep copy under another key, keeping the deadline.
+    /// A deep copy under another key, keeping the deadline and the note.
     pub fn copy_as(self, key: &[u8]) -> Record {
-        match self.payload() {
-            Payload::Text(text) => Record::text(key, text, self.deadline(), self.is_raw()),
-            Payload::Int(value) => Record::integer(key, value, self.deadline()),
-            Payload::Boxed(value) => Record::boxed(key, value.to_value(), self.deadline()),
+        self.copy_with(key, self.deadline(), self.note())
+    }
+
+    fn copy_with(self, key: &[u8], deadline: Option<Millis>, note: Option<Note>) -> Record {
+        match (self.payload(), note) {
+            (Payload::Text(text), None) => Record::text(key, text, deadline, self.is_raw()),
+            (Payload::Int(value), None) => Record::integer(key, value, deadline),
+            (Payload::Text(text), Some(note)) => {
+                let record = Record::noted_text(key, Text::Bytes(text), deadline, note);
+                record.raw.set_meta(record.raw.meta() | self.raw.meta() & RAW);
+                record
+            }
+            (Payload::Int(value), Some(note)) => {
+                Record::noted_text(key, Text::Int(value), deadline, note)
+            }
+            (Payload::Boxed(value), _) => {
+                Record::noted_boxed(key, value.to_value(), deadline, note)
+            }
         }
     }
 }
@@ -312,11 +341,12 @@ impl<'a> RecordMut<'a> {
     }
 
     /// Overwrites inline text by text of the same length, clearing the raw mark. Returns false,
-    /// changing nothing, when the record has another form or length.
+    /// changing nothing, when the record has another form or length, or a note.
     #[inline]
     pub fn overwrite_text(&mut self, text: &[u8]) -> bool {
         let meta = self.raw.meta();
-        if meta & FORM_MASK != FORM_TEXT || self.raw.parts().payload_len != text.len() {
+        if meta & (FORM_MASK | HAS_NOTE) != FORM_TEXT || self.raw.parts().payload_len != text.len()
+        {
             return false;
         }
         self.raw.write_payload(text);
@@ -324,14 +354,40 @@ impl<'a> RecordMut<'a> {
         true
     }
 
-    /// Overwrites an integer payload. Returns false for other forms.
+    /// Overwrites an integer payload. Returns false for other forms, and if there is a note.
     #[inline]
     pub fn overwrite_integer(&mut self, value: i64) -> bool {
-        if self.raw.meta() & FORM_MASK != FORM_INT {
+        if self.raw.meta() & (FORM_MASK | HAS_NOTE) != FORM_INT {
             return false;
         }
         self.raw.write_payload(&value.to_ne_bytes());
         true
+    }
+
+    /// Overwrites an inline value and its note. Returns false, changing nothing, when the record has another form or
+    /// length, or no note.
+    #[inline]
+    pub(crate) fn overwrite_noted(&mut self, text: Text<'_>, note: Note) -> bool {
+        let form = self.raw.meta() & (FORM_MASK | HAS_NOTE | RAW);
+        match text {
+            Text::Int(value) if form == FORM_INT | HAS_NOTE => {
+                self.raw.write_payload(&value.to_ne_bytes());
+            }
+            Text::Bytes(bytes)
+                if form == FORM_TEXT | HAS_NOTE && self.raw.parts().payload_len == bytes.len() =>
+            {
+                self.raw.write_payload(bytes);
+            }
+            Text::Int(_) | Text::Bytes(_) => return false,
+        }
+        self.overwrite_note(note)
+    }
+
+    /// Overwrites an existing note. Returns false when the record has none.
+    #[inline]
+    pub(crate) fn overwrite_note(&mut self, note: Note) -> bool {
+        // SAFETY: the record has room for a note there; we borrow exclusively.
+        self.raw.note().map(|at| unsafe { ptr::write(at, note.to_bytes()) }).is_some()
     }
 
     /// Moves an existing deadline. Returns false, changing nothing, when the record has none.
@@ -380,8 +436,40 @@ impl Record {
 
     /// A record with a value of its own.
     pub fn boxed(key: &[u8], value: Value, deadline: Option<Millis>) -> Record {
-        let form = head::boxed_form(value.as_ref().kind());
-        let record = Record::shell(form, key, 0, deadline);
+        Record::noted_boxed(key, value, deadline, None)
+    }
+
+    /// A record with an inline string and a note.
+    pub fn noted_text(key: &[u8], text: Text<'_>, deadline: Option<Millis>, note: Note) -> Record {
+        let with = |form: u32, payload: &[u8]| {
+            let record = Record::shell(form | HAS_NOTE, key, payload.len(), deadline);
+            record.raw.write_payload(payload);
+            record
+        };
+        let mut record = match text {
+            Text::Int(value) => with(FORM_INT, &value.to_ne_bytes()),
+            Text::Bytes(bytes) => with(FORM_TEXT, bytes),
+        };
+        record.as_mut().overwrite_note(note);
+        record
+    }
+
+    /// A record with a value of its own. Only a string keeps the note.
+    #[inline]
+    pub(crate) fn noted_boxed(
+        key: &[u8],
+        value: Value,
+        deadline: Option<Millis>,
+        note: Option<Note>,
+    ) -> Record {
+        let form = match (value.as_ref().kind(), note) {
+            (Kind::String, Some(_)) => head::NOTED_BOXED_FORM,
+            (kind, _) => head::boxed_form(kind),
+        };
+        let mut record = Record::shell(form, key, 0, deadline);
+        if let Some(note) = note {
+            record.as_mut().overwrite_note(note);
+        }
         // SAFETY: a boxed shell has its word, not yet initialised, and its type is that of the value.
         unsafe { word::write(record.raw.word(), value) };
         record
@@ -422,14 +510,23 @@ impl Record {
         match deadline {
             Some(when) if self.as_mut().overwrite_deadline(when) => self,
             None if self.deadline().is_none() => self,
-            _ => self.rebuild(None, deadline),
+            _ => {
+                let note = self.as_ref().note();
+                self.rebuild(None, deadline, note)
+            }
         }
     }
 
-    /// The same payload under another key, keeping deadline and eviction bits.
+    /// The same payload under another key, keeping deadline, note and eviction bits.
     pub fn with_key(self, key: &[u8]) -> Record {
+        let (deadline, note) = (self.deadline(), self.as_ref().note());
+        self.rebuild(Some(key), deadline, note)
+    }
+
+    /// The same string with this note.
+    pub(crate) fn with_note(self, note: Note) -> Record {
         let deadline = self.deadline();
-        self.rebuild(Some(key), deadline)
+        self.rebuild(None, deadline, Some(note))
     }
 
     /// The boxed value itself, freeing the rest; `Err(self)` for inline payloads.
@@ -448,16 +545,15 @@ impl Record {
         raw
     }
 
-    fn rebuild(self, key: Option<&[u8]>, deadline: Option<Millis>) -> Record {
+    fn rebuild(self, key: Option<&[u8]>, deadline: Option<Millis>, note: Option<Note>) -> Record {
         let bits = self.as_ref().eviction_bits();
         let lanes = self.as_ref().lanes();
         let name = key.unwrap_or(self.raw.key());
         let fresh = match self.raw.payload() {
-            Payload::Text(text) => Record::text(name, text, deadline, self.as_ref().is_raw()),
-            Payload::Int(value) => Record::integer(name, value, deadline),
+            Payload::Text(_) | Payload::Int(_) => self.as_ref().copy_with(name, deadline, note),
             Payload::Boxed(_) => {
                 let name = name.to_vec();
-                Record::boxed(&name, self.move_value_out(), deadline)
+                Record::noted_boxed(&name, self.move_value_out(), deadline, note)
             }
         };
         fresh.raw.set_eviction_bits(bits);

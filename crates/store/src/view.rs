@@ -9,6 +9,7 @@
 mod changes;
 mod fast_get;
 mod hashes;
+mod items;
 mod locking;
 mod payload;
 mod sweep;
@@ -26,6 +27,7 @@ pub use self::changes::{
     Change, Deadline, EventClass, Events, Gone, GoneMembers, Report, Tally, What, WrongType,
 };
 pub use self::hashes::HashMut;
+pub use self::items::FastRead;
 pub use self::sweep::{SWEPT_TOGETHER, Stop};
 pub use self::walk::SLOT_BITS;
 use crate::expiry;

@@ -1,9 +1,10 @@
 //! DUMP payloads: one value, the version of its form and a checksum. It knows no key.
 
-use larder_store::{Payload, Thresholds, Value, ValueRef};
+use larder_store::{Note, Payload, Thresholds, Value, ValueRef};
 
 use super::encode::{Output, kind_of};
 use super::input::Input;
+use super::note::PAYLOAD_TAG;
 use super::write::{WriteError, check_version};
 use super::{Error, Reason, Version, code, decode, opcode};
 use crate::crc64::Crc64;
@@ -57,11 +58,32 @@ pub fn dump_without_field_ttl(payload: &Payload<'_>) -> Result<Vec<u8>, WriteErr
 
 /// The payload that a written value is, with its footer.
 fn sealed(out: Output<Vec<u8>>, version: Version) -> Result<Vec<u8>, WriteError> {
-    let mut bytes = out.into_sink()?;
+    Ok(with_footer(out.into_sink()?, version))
+}
+
+/// The payload of a string, not compressed: for the journal, where it is written on every store.
+pub fn dump_string(text: &[u8]) -> Vec<u8> {
+    const LENGTH_OF_64_BITS: u8 = 0x81;
+    let mut bytes = Vec::with_capacity(text.len() + 10 + FOOTER_BYTES);
+    bytes.extend_from_slice(&[code::STRING, LENGTH_OF_64_BITS]);
+    bytes.extend_from_slice(&(text.len() as u64).to_be_bytes());
+    bytes.extend_from_slice(text);
+    with_footer(bytes, Version::DEFAULT)
+}
+
+/// The payload of a string with its note behind the value.
+pub fn with_note(mut payload: Vec<u8>, note: Note) -> Vec<u8> {
+    payload.truncate(payload.len().saturating_sub(FOOTER_BYTES));
+    payload.extend_from_slice(&PAYLOAD_TAG);
+    payload.extend_from_slice(&note.to_bytes());
+    with_footer(payload, Version::DEFAULT)
+}
+
+fn with_footer(mut bytes: Vec<u8>, version: Version) -> Vec<u8> {
     bytes.extend_from_slice(&version.number().to_le_bytes());
     let checksum = Crc64::of(&bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());
-    Ok(bytes)
+    bytes
 }
 
 /// The number of the version that a payload says it is of; `None` if it is too short to say.
@@ -76,7 +98,7 @@ pub fn payload_version(payload: &[u8]) -> Option<u16> {
 /// # Errors
 /// If the payload is not whole, or contradicts itself.
 pub fn restore(payload: &[u8], limits: &Thresholds) -> Result<Value, DumpError> {
-    read_payload(payload, limits, true)
+    restore_noted(payload, limits, true).map(|(value, _)| value)
 }
 
 /// The same, but for the checksum: for tests, which damage payloads.
@@ -84,7 +106,7 @@ pub fn restore(payload: &[u8], limits: &Thresholds) -> Result<Value, DumpError> 
 /// # Errors
 /// As [`restore`].
 pub fn restore_unsummed(payload: &[u8], limits: &Thresholds) -> Result<Value, DumpError> {
-    read_payload(payload, limits, false)
+    restore_noted(payload, limits, false).map(|(value, _)| value)
 }
 
 /// The sources of function libraries as FUNCTION DUMP gives them.
@@ -137,20 +159,35 @@ fn check_footer(payload: &[u8], judges_sum: bool) -> Result<(&[u8], Version), Du
     Ok((bytes, version))
 }
 
-fn read_payload(payload: &[u8], limits: &Thresholds, judges_sum: bool) -> Result<Value, DumpError> {
+/// The value in a payload and its note. The checksum is ignored unless `judges_sum`.
+///
+/// # Errors
+/// As [`restore`].
+pub fn restore_noted(
+    payload: &[u8],
+    limits: &Thresholds,
+    judges_sum: bool,
+) -> Result<(Value, Option<Note>), DumpError> {
     let (value, version) = check_footer(payload, judges_sum)?;
     read_value(value, version, limits).map_err(DumpError::Format)
 }
 
-fn read_value(bytes: &[u8], version: Version, limits: &Thresholds) -> Result<Value, Error> {
+fn read_value(
+    bytes: &[u8],
+    version: Version,
+    limits: &Thresholds,
+) -> Result<(Value, Option<Note>), Error> {
     let mut input = Input::new(bytes);
     let kind = input.byte()?;
     let value = decode::value(&mut input, kind, version, limits)?;
     if value.as_ref().is_empty() {
         return Err(input.error(Reason::Invalid("an empty collection")));
     }
-    if input.offset() != bytes.len() as u64 {
-        return Err(input.error(Reason::Invalid("bytes behind the value")));
+    let rest = usize::try_from(input.offset()).ok().and_then(|end| bytes.get(end..));
+    let note = rest.and_then(|rest| rest.strip_prefix(&PAYLOAD_TAG)?.try_into().ok());
+    match note {
+        Some(note) if kind == code::STRING => Ok((value, Some(Note::from_bytes(note)))),
+        _ if rest.is_some_and(<[u8]>::is_empty) => Ok((value, None)),
+        _ => Err(input.error(Reason::Invalid("bytes behind the value"))),
     }
-    Ok(value)
 }

@@ -5,6 +5,7 @@ mod decode;
 mod dump;
 mod encode;
 mod input;
+mod note;
 mod packed;
 mod read;
 mod stream;
@@ -15,9 +16,10 @@ mod write;
 use std::io;
 
 pub use dump::{
-    DumpError, dump, dump_functions, dump_without_field_ttl, payload_version, restore,
-    restore_functions, restore_unsummed,
+    DumpError, dump, dump_functions, dump_string, dump_without_field_ttl, payload_version, restore,
+    restore_functions, restore_noted, restore_unsummed, with_note,
 };
+pub use note::NoteOptions;
 pub use read::{Entry, Eviction, Item, Reader};
 pub use write::{Options, WriteError, Writer};
 

@@ -4,10 +4,11 @@
 use std::io::BufRead;
 
 use larder_base::Millis;
-use larder_store::{Thresholds, Value};
+use larder_store::{Note, Thresholds, Value};
 
 use super::decode;
 use super::input::Input;
+use super::note::AUX_NAME;
 use super::{Error, Reason, Version, code, opcode};
 
 /// What a file says next.
@@ -70,6 +71,8 @@ pub struct Entry {
     pub eviction: Option<Eviction>,
     /// The value; never an empty collection.
     pub value: Value,
+    /// The flags and CAS value of a memcached item.
+    pub note: Option<Note>,
 }
 
 /// What an eviction policy knew of a key.
@@ -134,7 +137,10 @@ impl<R: BufRead> Reader<R> {
         }
         let offset = self.input.offset();
         let item = match self.input.byte()? {
-            opcode::AUX => Item::Aux(self.text()?, self.text()?),
+            opcode::AUX => match (self.text()?, self.text()?) {
+                (name, text) if name == AUX_NAME => self.noted_entry(offset, &text)?,
+                (name, text) => Item::Aux(name, text),
+            },
             opcode::SELECT => {
                 self.db = self.input.length()?;
                 Item::Select(self.db)
@@ -160,6 +166,19 @@ impl<R: BufRead> Reader<R> {
 
     fn text(&mut self) -> Result<Vec<u8>, Error> {
         Ok(self.input.text()?.into_bytes())
+    }
+
+    /// The string that follows its note.
+    fn noted_entry(&mut self, offset: u64, note: &[u8]) -> Result<Item, Error> {
+        let first = self.input.byte()?;
+        match (self.entry(offset, first)?, note.try_into()) {
+            (Item::Entry(entry @ Entry { value: Value::Text(_), .. }), Ok(note)) => {
+                Ok(Item::Entry(Entry { note: Some(Note::from_bytes(note)), ..entry }))
+            }
+            _ => {
+                Err(Error { offset, reason: Reason::Invalid("a damaged note of a memcached item") })
+            }
+        }
     }
 
     /// A key with what precedes it.
@@ -194,7 +213,7 @@ impl<R: BufRead> Reader<R> {
         if value.as_ref().is_empty() {
             return Ok(Item::EmptyKey(key));
         }
-        Ok(Item::Entry(Entry { offset, db: self.db, key, deadline, eviction, value }))
+        Ok(Item::Entry(Entry { offset, db: self.db, key, deadline, eviction, value, note: None }))
     }
 
     /// An error in the value of this key.

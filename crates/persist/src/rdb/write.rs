@@ -5,9 +5,10 @@ use std::io::{self, Write};
 
 use larder_base::Millis;
 use larder_store::snapshot::Head;
-use larder_store::{Kind, Payload, RecordRef, Text};
+use larder_store::{Kind, Note, Payload, RecordRef, Text};
 
 use super::encode::{FieldForm, Output, kind_of};
+use super::note::AUX_NAME;
 use super::read::Eviction;
 use super::{Version, code, opcode};
 
@@ -150,7 +151,15 @@ impl<W: Write> Writer<W> {
         self.out.value(payload, self.version)
     }
 
-    /// A whole record.
+    /// The note of the string that [`Writer::entry`] writes next.
+    ///
+    /// # Errors
+    /// If the sink fails.
+    pub fn note(&mut self, note: Note) -> Result<(), WriteError> {
+        self.aux(AUX_NAME, &note.to_bytes())
+    }
+
+    /// A whole record, with its note if copies need that.
     ///
     /// # Errors
     /// As [`Writer::entry`].
@@ -159,6 +168,9 @@ impl<W: Write> Writer<W> {
         record: RecordRef<'_>,
         eviction: Option<Eviction>,
     ) -> Result<(), WriteError> {
+        if let Some(note) = record.note().filter(|note| note.is_durable()) {
+            self.note(note)?;
+        }
         self.entry(record.key(), record.deadline(), eviction, &record.payload())
     }
 

@@ -11,6 +11,7 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_commands::{Args, dump_record};
 use larder_engine::reporting::Ready;
+use larder_persist::rdb::NoteOptions;
 use larder_protocol::encode::encode_command;
 use larder_protocol::reply::{Reply, Version};
 use larder_store::{DbIndex, ExpiryMode, Interest, View};
@@ -314,10 +315,12 @@ fn request(
     let ttl = record.deadline().map_or(0, |when: Millis| when.since(moment).max(1)).to_string();
     let payload = dump_record(record, &server.settings).ok()?;
     let verb: &[u8] = if server.cluster().is_on() { b"RESTORE-ASKING" } else { b"RESTORE" };
+    let note = record.note().filter(|note| note.is_durable()).map(NoteOptions::new);
     let mut words: Vec<&[u8]> = vec![verb, key, ttl.as_bytes(), &payload];
     if wanted.replace {
         words.push(b"REPLACE");
     }
+    words.extend(note.iter().flat_map(NoteOptions::words));
     let mut bytes = Vec::with_capacity(payload.len() + key.len() + 64);
     encode_command(&mut bytes, &words);
     Some(bytes)

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicUsize;
 
 use larder_base::{Millis, Slot, number};
 use larder_cluster::slot_set::SlotSet;
+use larder_commands::with_item_restore;
 use larder_protocol::encode::encode_command;
 use larder_store::snapshot::{Head, Item, Snapshot};
 use larder_store::value::Kind;
@@ -164,7 +165,12 @@ impl<'a> Base<'a> {
         self.select(db);
         let (key, payload) = (record.key(), record.payload());
         if let Some(text) = record.text_value() {
-            text.with_bytes(|text| command(&mut self.out, &[b"SET", key, text]));
+            if let Some(note) = record.note().filter(|note| note.is_durable()) {
+                let write = |words: &[&[u8]]| command(&mut self.out, words);
+                text.with_bytes(|text| with_item_restore(key, text, note, None, write));
+            } else {
+                text.with_bytes(|text| command(&mut self.out, &[b"SET", key, text]));
+            }
             expire(&mut self.out, key, record.deadline());
             return;
         }

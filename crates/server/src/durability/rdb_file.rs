@@ -513,6 +513,8 @@ impl Putting<'_> {
             view.expect_keys(*at, expected);
             if !view.put_new(&entry.key, entry.value, entry.deadline) {
                 self.failed.lock().get_or_insert(format!("a key twice, at byte {}", entry.offset));
+            } else if let Some(note) = entry.note {
+                view.set_note(&entry.key, note);
             }
         }
     }

@@ -22,13 +22,14 @@
 //! | 6, 7 | snapshot lanes | snapshot lanes |
 //! | 8 to 31 | eviction | eviction |
 //!
-//! Two things have their place here although no command creates them yet. A record without them is not a byte longer.
+//! A record without one of the following two things is not a byte longer for it.
 //!
 //! - A *note* holds what memcached keeps beside a string: the CAS value (8 bytes), the flags (4) and marks (1).
-//! - The payload of an *encoded* record starts with one byte that gives the value's kind and says how to get the value:
+//! - No command creates an *encoded* record yet. Its payload starts with one byte that gives the value's kind and says how to get the value:
 //!   by decompressing the bytes that follow, or by reading it from the place on disk that they name. Its key, deadline,
 //!   note and meta bits lie where they do in any other record, so expiry, eviction and SCAN never decode it.
 
+use crate::note::Note;
 use crate::value::Kind;
 
 pub const FORM_MASK: u32 = 0b11;
@@ -38,7 +39,7 @@ pub const FORM_BOXED: u32 = 2;
 pub const HAS_DEADLINE: u32 = 1 << 2;
 pub const WIDE: u32 = 1 << 3;
 pub const RAW: u32 = 1 << 4;
-const HAS_NOTE: u32 = 1 << 5;
+pub const HAS_NOTE: u32 = 1 << 5;
 pub const LANES_SHIFT: u32 = 6;
 pub const LANES: u32 = 0b11 << LANES_SHIFT;
 pub const EVICTION_SHIFT: u32 = 8;
@@ -51,7 +52,6 @@ pub const LENGTHS_OFFSET: usize = 4;
 pub const VALUE_OFFSET: usize = 8;
 const BOXED_HEAD: usize = VALUE_OFFSET + size_of::<u64>();
 const DEADLINE_BYTES: usize = 8;
-const NOTE_BYTES: usize = 13;
 const NARROW_MAX: usize = 255;
 
 /// Where the parts of a record lie.
@@ -75,7 +75,7 @@ impl Parts {
             (LENGTHS_OFFSET + 2, meta & HAS_NOTE != 0)
         };
         let note = deadline + if meta & HAS_DEADLINE != 0 { DEADLINE_BYTES } else { 0 };
-        let key = note + if has_note { NOTE_BYTES } else { 0 };
+        let key = note + if has_note { Note::BYTES } else { 0 };
         Parts { deadline, key, key_len, payload: key + key_len, payload_len }
     }
 
@@ -96,6 +96,18 @@ pub fn meta(form: u32, key_len: usize, payload_len: usize, has_deadline: bool) -
 #[inline]
 pub fn boxed_form(kind: Kind) -> u32 {
     FORM_BOXED | (kind as u32) << KIND_SHIFT
+}
+
+/// The form and kind bits of a boxed string with a note.
+pub const NOTED_BOXED_FORM: u32 = FORM_BOXED | KIND_NOTED_STRING << KIND_SHIFT;
+
+/// Whether a record has a note. It lies right before the key.
+#[inline]
+pub fn has_note(meta: u32) -> bool {
+    match meta & FORM_MASK {
+        FORM_BOXED => meta & (FORM_MASK | KIND) == NOTED_BOXED_FORM,
+        _ => meta & HAS_NOTE != 0,
+    }
 }
 
 /// The type of a boxed record's value.

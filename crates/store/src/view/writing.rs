@@ -9,6 +9,7 @@ use larder_base::time::Millis;
 
 use super::{Deadline, EventClass, Gone, INLINE_TEXT_MAX, Spot, View, WrongType, wake};
 use crate::expiry;
+use crate::note::Note;
 use crate::record::{Payload, Record, RecordRef};
 use crate::value::{Kind, Typed, Value, ValueMut};
 
@@ -96,7 +97,7 @@ impl View<'_> {
         self.add(Record::integer(key, value, when));
     }
 
-    /// Lets `edit` change the text at a key in place; an absent key is an empty text. The deadline stays.
+    /// Lets `edit` change the text at a key in place; an absent key is an empty text. The deadline stays, and so do the flags of a note.
     /// If the text is empty afterwards and the key was absent, it is not created.
     ///
     /// # Errors
@@ -119,6 +120,10 @@ impl View<'_> {
             return Err(WrongType);
         }
         self.preserve(spot);
+        let note = self.at(spot).and_then(RecordRef::note).map(Note::edited);
+        if let Some((mut record, note)) = self.at_mut(spot).zip(note) {
+            record.overwrite_note(note);
+        }
         if let Some(ValueMut::Text(text)) = self.at_mut(spot).and_then(|record| record.into_value())
         {
             return Ok(edit(Arc::make_mut(text)));
@@ -127,7 +132,13 @@ impl View<'_> {
         let result = edit(&mut text);
         let when = self.resolve(spot, Deadline::Keep);
         let record = text_record(key, text, when, true);
-        self.replace(spot, record);
+        self.replace(
+            spot,
+            match note {
+                Some(note) => record.with_note(note),
+                None => record,
+            },
+        );
         Ok(result)
     }
 
@@ -313,7 +324,7 @@ impl View<'_> {
     }
 
     /// A long text as a value: the one that is offered, if it is that.
-    fn text_value(&self, text: &[u8]) -> Value {
+    pub(super) fn text_value(&self, text: &[u8]) -> Value {
         let same = |offered: &&Arc<Vec<u8>>| std::ptr::eq(offered.as_slice(), text);
         Value::Text(match self.offered.as_ref().filter(same) {
             Some(offered) => Arc::clone(offered),
@@ -330,7 +341,7 @@ impl View<'_> {
     }
 
     /// Sets the deadline of a preserved record if that needs no other allocation; false if it does.
-    fn redate_in_place(&mut self, spot: Spot, when: Option<Millis>) -> bool {
+    pub(super) fn redate_in_place(&mut self, spot: Spot, when: Option<Millis>) -> bool {
         let (now, keyspace) = (self.now, self.keyspace);
         let Some((db, slot, data)) = self.guards.get_mut(spot.guard) else { return false };
         match (data.table.at(spot.place).deadline(), when) {
