@@ -7,9 +7,11 @@
 //! - [`nodes_conf`]: what a node remembers over a restart.
 //! - [`routing`]: what the data plane needs to know of the cluster.
 //! - [`fence`]: whether a node may still answer a request.
+//! - [`layout`]: a description of a whole cluster, and the losses that it would not survive.
 
 pub mod bus;
 pub mod fence;
+pub mod layout;
 pub mod membership;
 pub mod node_id;
 pub mod nodes_conf;

@@ -450,9 +450,7 @@ impl NodeLine {
         }
         let (first, last) = field.split_once('-').unwrap_or((field, field));
         let (first, last) = (slot(first)?.get(), slot(last)?.get());
-        for slot in (first..=last).filter_map(Slot::new) {
-            self.slots.insert(slot);
-        }
+        self.slots = self.slots.union(&SlotSet::of_range(first..=last));
         Ok(())
     }
 }

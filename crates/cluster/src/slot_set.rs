@@ -46,6 +46,42 @@ impl SlotSet {
         Some(SlotSet::of_words(&words))
     }
 
+    /// The slots of a range. Numbers beyond the last slot are left out.
+    #[must_use]
+    pub fn of_range(range: RangeInclusive<u16>) -> SlotSet {
+        let (first, end) = (usize::from(*range.start()), usize::from(*range.end()) + 1);
+        // The bits of a word that stand for slots below `limit`.
+        let below = |limit: usize, index: usize| match limit.saturating_sub(index * 64) {
+            bits @ 0..64 => (1 << bits) - 1,
+            _ => u64::MAX,
+        };
+        let words: [u64; WORDS] = std::array::from_fn(|at| below(end, at) & !below(first, at));
+        SlotSet::of_words(&words)
+    }
+
+    /// The slots that are in either set.
+    #[must_use]
+    pub fn union(&self, other: &SlotSet) -> SlotSet {
+        self.combine(other, |own, other| own | other)
+    }
+
+    /// The slots that are in both sets.
+    #[must_use]
+    pub fn intersection(&self, other: &SlotSet) -> SlotSet {
+        self.combine(other, |own, other| own & other)
+    }
+
+    /// The slots that are not in `other`.
+    #[must_use]
+    pub fn difference(&self, other: &SlotSet) -> SlotSet {
+        self.combine(other, |own, other| own & !other)
+    }
+
+    fn combine(&self, other: &SlotSet, word: fn(u64, u64) -> u64) -> SlotSet {
+        let words: [u64; WORDS] = std::array::from_fn(|at| word(self.word(at), other.word(at)));
+        SlotSet::of_words(&words)
+    }
+
     fn of_words(words: &[u64]) -> SlotSet {
         let is_used = |word: &u64| *word != 0;
         let (Some(first), Some(last)) =

@@ -1,0 +1,324 @@
+//! A blocking connection to a server, with login, TLS and a timeout. It must never know what is asked.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use larder_cluster::layout::Address;
+use larder_net::{ReadOutcome, Stream, TlsConfig, Until, WriteOutcome};
+use larder_protocol::encode::encode_command;
+use larder_protocol::response::{self, Value};
+
+const READ_BYTES: usize = 16 * 1024;
+
+/// How servers are reached, and as which user. It has no `Debug`, so that the password cannot reach a log.
+#[derive(Default, Clone)]
+pub struct Access {
+    /// `None`: the default user.
+    pub user: Option<String>,
+    /// `None`: no AUTH is sent.
+    pub password: Option<String>,
+    /// `None`: connections are not encrypted.
+    pub tls: Option<TlsConfig>,
+}
+
+/// A request that failed, and the server that it was for.
+#[derive(Debug, thiserror::Error)]
+#[error("{address}: {cause}")]
+pub struct Error {
+    /// The server.
+    pub address: Address,
+    /// What went wrong.
+    pub cause: Cause,
+}
+
+/// Why a request failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Cause {
+    /// Nothing listens on the port.
+    #[error("connection refused")]
+    Refused,
+    /// The server was silent for longer than the timeout.
+    #[error("no answer in time")]
+    TimedOut,
+    /// The server closed the connection without giving a reason.
+    #[error("connection closed")]
+    Closed,
+    /// Any other failure of the network, of name resolution or of TLS.
+    #[error("{0}")]
+    Io(io::Error),
+    /// The server replied with this error.
+    #[error("{0}")]
+    Reply(String),
+    /// The reply does not have the form that the request calls for.
+    #[error("unexpected reply: {0}")]
+    Unexpected(String),
+}
+
+/// An open connection.
+pub struct Connection {
+    address: Address,
+    stream: Stream,
+    timeout: Duration,
+    received: Vec<u8>,
+    /// The bytes at the start of `received` that have been handed out.
+    consumed: usize,
+    is_broken: bool,
+}
+
+impl Error {
+    /// The text of the server's error reply, if it sent one.
+    #[must_use]
+    pub fn reply(&self) -> Option<&str> {
+        match &self.cause {
+            Cause::Reply(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    /// Whether the server replied with this error code, such as `LOADING`.
+    #[must_use]
+    pub fn has_code(&self, code: &str) -> bool {
+        self.reply().is_some_and(|text| text.split(' ').next() == Some(code))
+    }
+
+    /// Whether the server wants a password, or another one.
+    #[must_use]
+    pub fn is_login(&self) -> bool {
+        self.has_code("NOAUTH") || self.has_code("WRONGPASS")
+    }
+}
+
+impl From<io::Error> for Cause {
+    fn from(error: io::Error) -> Cause {
+        use io::ErrorKind as Kind;
+        match error.kind() {
+            Kind::WouldBlock | Kind::TimedOut => Cause::TimedOut,
+            Kind::ConnectionRefused => Cause::Refused,
+            // The TLS layer explains an early end in its own text.
+            Kind::UnexpectedEof if error.get_ref().is_some() => Cause::Io(error),
+            Kind::UnexpectedEof | Kind::ConnectionReset | Kind::BrokenPipe => Cause::Closed,
+            _ => Cause::Io(error),
+        }
+    }
+}
+
+impl Connection {
+    /// Connects and logs in. `timeout` bounds each silence of the server, here and in later requests.
+    ///
+    /// # Errors
+    /// The server cannot be reached, a certificate is not accepted, or the login is refused.
+    pub fn open(
+        address: &Address,
+        access: &Access,
+        timeout: Duration,
+    ) -> Result<Connection, Error> {
+        let stream = Stream::connect(&address.host, address.port, None, timeout)
+            .and_then(|stream| match &access.tls {
+                Some(tls) => stream.connect_tls(tls, timeout),
+                None => Ok(stream),
+            })
+            .map_err(|error| Error { address: address.clone(), cause: error.into() })?;
+        stream.set_nodelay(true);
+        let (address, received) = (address.clone(), Vec::new());
+        let mut connection =
+            Connection { address, stream, timeout, received, consumed: 0, is_broken: false };
+        if let Some(password) = &access.password {
+            // In this form, a server without a password accepts any.
+            connection.call(&["AUTH", access.user.as_deref().unwrap_or("default"), password])?;
+        }
+        Ok(connection)
+    }
+
+    /// The address that it was opened with.
+    #[must_use]
+    pub fn address(&self) -> &Address {
+        &self.address
+    }
+
+    /// The address that the host name resolved to.
+    #[must_use]
+    pub fn peer(&self) -> Address {
+        match self.stream.peer() {
+            larder_net::PeerAddr::Tcp(address) => (*address).into(),
+            larder_net::PeerAddr::Unix(_) => self.address.clone(),
+        }
+    }
+
+    /// Sets the longest silence that later requests accept.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
+    }
+
+    /// Whether a request has failed on it. Late replies would then be taken for those of other requests.
+    #[must_use]
+    pub fn is_broken(&self) -> bool {
+        self.is_broken
+    }
+
+    /// Whether an idle connection is of no more use: it is broken, or the server has closed it.
+    pub fn is_stale(&mut self) -> bool {
+        self.is_broken || !matches!(self.read_available(), Ok(0))
+    }
+
+    /// Sends one command and returns its reply.
+    ///
+    /// # Errors
+    /// The connection fails, or the reply is an error.
+    pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<Value, Error> {
+        self.send(words)?;
+        let reply = self.receive().inspect_err(|_| self.is_broken = true)?;
+        self.checked(reply)
+    }
+
+    /// Sends one command and returns its reply as text.
+    ///
+    /// # Errors
+    /// The connection fails, or the reply is an error or not text.
+    pub fn text<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<String, Error> {
+        let reply = self.call(words)?;
+        match reply.as_bytes() {
+            Some(text) => Ok(String::from_utf8_lossy(text).into_owned()),
+            None => Err(self.error(Cause::Unexpected("it is not text".to_owned()))),
+        }
+    }
+
+    /// Sends commands in one pipeline and returns their replies, error replies included.
+    ///
+    /// # Errors
+    /// The connection fails.
+    pub fn pipeline<W: AsRef<[u8]>>(&mut self, commands: &[Vec<W>]) -> Result<Vec<Value>, Error> {
+        let mut request = Vec::new();
+        for command in commands {
+            encode_command(&mut request, command);
+        }
+        self.write(&request)?;
+        let replies: Result<Vec<Value>, Error> = commands.iter().map(|_| self.receive()).collect();
+        replies.inspect_err(|_| self.is_broken = true)
+    }
+
+    /// Turns an error reply of a pipeline into an error.
+    ///
+    /// # Errors
+    /// The reply is an error.
+    pub fn checked(&self, reply: Value) -> Result<Value, Error> {
+        match reply {
+            Value::Error(text) | Value::BulkError(text) => {
+                Err(self.error(Cause::Reply(String::from_utf8_lossy(&text).into_owned())))
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    /// Sends a command without waiting for its reply.
+    ///
+    /// # Errors
+    /// The connection fails.
+    pub fn send<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<(), Error> {
+        let mut request = Vec::new();
+        encode_command(&mut request, words);
+        self.write(&request)
+    }
+
+    /// Waits for the next reply or message, which may be an error reply. It may be called again after a timeout.
+    ///
+    /// # Errors
+    /// The connection fails, or nothing arrives in time.
+    pub fn receive(&mut self) -> Result<Value, Error> {
+        loop {
+            let cause = match response::parse(self.unread()) {
+                Ok(Some((value, length))) => {
+                    self.consumed += length;
+                    return Ok(value);
+                }
+                Ok(None) => match self.wait_for_input() {
+                    Ok(()) => continue,
+                    Err(error) => error.into(),
+                },
+                Err(error) => Cause::Unexpected(error.to_string()),
+            };
+            self.is_broken |= !matches!(cause, Cause::TimedOut);
+            return Err(self.error(cause));
+        }
+    }
+
+    /// An error that names this server.
+    #[must_use]
+    pub fn error(&self, cause: Cause) -> Error {
+        Error { address: self.address.clone(), cause }
+    }
+
+    fn unread(&self) -> &[u8] {
+        self.received.get(self.consumed..).unwrap_or_default()
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        if self.is_broken {
+            return Err(self.error(Cause::Closed));
+        }
+        let result = self.write_all(bytes);
+        self.is_broken = result.is_err();
+        result.map_err(|error| self.error(error.into()))
+    }
+
+    fn write_all(&mut self, mut rest: &[u8]) -> io::Result<()> {
+        let mut progress = Instant::now();
+        while !rest.is_empty() {
+            match self.stream.write(rest) {
+                // A server may stop reading a long pipeline until its replies are taken.
+                WriteOutcome::Bytes(0) if self.read_available()? > 0 => progress = Instant::now(),
+                WriteOutcome::Bytes(0) if progress.elapsed() > self.timeout => {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+                WriteOutcome::Bytes(0) => {
+                    self.stream.wait(Until::Writable, Duration::from_millis(10));
+                }
+                WriteOutcome::Bytes(count) => {
+                    rest = rest.get(count..).unwrap_or_default();
+                    progress = Instant::now();
+                }
+                WriteOutcome::Failed(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn wait_for_input(&mut self) -> io::Result<()> {
+        let begun = Instant::now();
+        while self.read_available()? == 0 {
+            let left = self.timeout.checked_sub(begun.elapsed()).ok_or(io::ErrorKind::TimedOut)?;
+            self.stream.wait(Until::Readable, left.min(Duration::from_secs(60)));
+        }
+        Ok(())
+    }
+
+    /// Reads what has arrived, at most doubling the buffer: a long reply is parsed from its start after each call.
+    fn read_available(&mut self) -> io::Result<usize> {
+        self.received.drain(..std::mem::take(&mut self.consumed));
+        let (before, mut part) = (self.received.len(), [0; READ_BYTES]);
+        while self.received.len() <= 2 * before {
+            match self.stream.read(&mut part) {
+                ReadOutcome::Bytes(count) => {
+                    self.received.extend_from_slice(part.get(..count).unwrap_or_default());
+                }
+                ReadOutcome::WouldBlock => break,
+                // The last reply comes first; the next read reports the end.
+                _ if self.received.len() > before => break,
+                ReadOutcome::Closed => return Err(io::ErrorKind::UnexpectedEof.into()),
+                ReadOutcome::Failed(error) => return Err(error),
+            }
+        }
+        Ok(self.received.len() - before)
+    }
+}
+
+/// The bytes that follow the last reply, such as the snapshot after SYNC. A closed connection is an error, not an end.
+impl io::Read for Connection {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.unread().is_empty() {
+            self.wait_for_input().inspect_err(|_| self.is_broken = true)?;
+        }
+        let count = self.unread().read(buffer)?;
+        self.consumed += count;
+        Ok(count)
+    }
+}

@@ -1,0 +1,221 @@
+//! Finds all nodes from one address, asks each of them, and merges their views into one layout. A node is believed about
+//! itself; the others speak only for nodes that do not answer. It must never change anything.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use larder_cluster::bus::flags;
+use larder_cluster::layout::{Address, Health, Layout, Node, OpenMove, Role};
+use larder_cluster::nodes_conf::{NodeLine, NodesConf};
+use larder_cluster::{NodeId, SlotSet};
+
+use crate::connection::{Cause, Connection, Error};
+use crate::info::Info;
+use crate::pool::Pool;
+use crate::replies::{self, Migration};
+use crate::standalone;
+use crate::survey::{NodeState, Survey};
+
+impl Pool {
+    /// Surveys the cluster of the node at `seed`, or the primary and replicas of a standalone server. If that node does not
+    /// answer, a node of this pool's last survey takes its place.
+    ///
+    /// # Errors
+    /// No node answers, or the user may not run INFO and CLUSTER NODES.
+    pub fn survey(&mut self, seed: &Address) -> Result<Survey, Error> {
+        let mut result = self.survey_from(seed);
+        for member in self.members.clone() {
+            if result.is_ok() {
+                break;
+            }
+            result = self.survey_from(&member).or(result);
+        }
+        let survey = result?;
+        let answering = survey.layout.nodes.iter().filter(|node| survey.info(node.id).is_some());
+        self.members = answering.map(|node| node.address.clone()).collect();
+        Ok(survey)
+    }
+
+    fn survey_from(&mut self, seed: &Address) -> Result<Survey, Error> {
+        let connection = self.connection(seed)?;
+        let first = inspect(connection)?;
+        let Some(me) = first.myself().map(|line| line.id) else {
+            return Ok(standalone::survey(self, seed, first));
+        };
+        let peer = connection.peer();
+        let lines = first.view.iter().filter(|line| line.flags & flags::HANDSHAKE == 0);
+        let lines: Vec<NodeLine> = lines.cloned().collect();
+        let mut nodes: Vec<Node> =
+            lines.iter().map(|line| self.locate(line, seed, &peer)).collect();
+        nodes.sort_by(|a, b| (&a.address, a.id).cmp(&(&b.address, b.id)));
+
+        let mut states = BTreeMap::from([(me, first)]);
+        let mut others: Vec<&mut Node> =
+            nodes.iter_mut().filter(|node| node.id != me && node.address.is_known()).collect();
+        let addresses: Vec<Address> = others.iter().map(|node| node.address.clone()).collect();
+        for (node, answer) in others.iter_mut().zip(self.each(&addresses, inspect)) {
+            let state = accept(node, answer);
+            states.insert(node.id, state);
+        }
+        if nodes.iter().any(|node| states.get(&node.id).is_none_or(|state| state.info.is_none())) {
+            self.add_announced_zones(seed, &mut nodes);
+        }
+        Ok(merge(nodes, states, &lines, me))
+    }
+
+    /// A node as the seed describes it. A node that has met no other does not know its own host.
+    fn locate(&mut self, line: &NodeLine, seed: &Address, peer: &Address) -> Node {
+        let is_seed = line.flags & flags::MYSELF != 0;
+        let address = match (is_seed, line.host.is_empty()) {
+            (true, true) => peer.clone(),
+            _ if line.flags & flags::NOADDR != 0 => Address::new("", 0),
+            _ => Address::new(&line.host, line.port),
+        };
+        if is_seed {
+            self.set_alternative(address.clone(), seed.clone());
+        } else if !line.hostname.is_empty() {
+            self.set_alternative(address.clone(), Address::new(&line.hostname, line.port));
+        }
+        let health = match line.flags {
+            set if set & flags::FAIL != 0 => Health::Failed,
+            set if set & (flags::PFAIL | flags::NOADDR) != 0 => Health::Suspected,
+            _ => Health::Unknown,
+        };
+        Node { health, ..Node::new(line.id, address) }
+    }
+
+    /// Only the gossip tells the zone of a node that does not answer.
+    fn add_announced_zones(&mut self, seed: &Address, nodes: &mut [Node]) {
+        let Ok(shards) = self.call(seed, &["CLUSTER", "SHARDS"]) else { return };
+        let members =
+            replies::items(&shards).iter().filter_map(|shard| replies::field(shard, "nodes"));
+        for member in members.flat_map(replies::items) {
+            let id = replies::field_text(member, "id");
+            let zone = replies::field_text(member, "availability-zone");
+            if let Some(node) = nodes.iter_mut().find(|node| node.id.as_str() == id) {
+                node.zone = (!zone.is_empty()).then(|| zone.to_owned());
+            }
+        }
+    }
+}
+
+/// Asks one node about itself. The view of a standalone server is empty.
+pub(crate) fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
+    let info = Info::parse(&connection.text(&["INFO"])?);
+    if info.text("cluster_enabled") != "1" {
+        return Ok(NodeState { info: Some(info), ..NodeState::default() });
+    }
+    let view = view(connection)?;
+    let is_serving =
+        Info::parse(&connection.text(&["CLUSTER", "INFO"])?).text("cluster_state") == "ok";
+    let migrations = match connection.call(&["CLUSTER", "GETSLOTMIGRATIONS"]) {
+        Ok(reply) => Some(Migration::list(&reply)),
+        Err(error) if error.reply().is_some() => None,
+        Err(error) => return Err(error),
+    };
+    Ok(NodeState {
+        info: Some(info),
+        error: None,
+        view,
+        is_serving,
+        moves_whole_slots: migrations.is_some(),
+        migrations: migrations.unwrap_or_default(),
+    })
+}
+
+/// The lines of CLUSTER NODES.
+pub(crate) fn view(connection: &mut Connection) -> Result<Vec<NodeLine>, Error> {
+    match NodesConf::parse(&connection.text(&["CLUSTER", "NODES"])?) {
+        Ok(Some(conf)) => Ok(conf.nodes),
+        Ok(None) => Err("it is empty"),
+        Err(error) => Err(error.reason),
+    }
+    .map_err(|reason| connection.error(Cause::Unexpected(format!("CLUSTER NODES: {reason}"))))
+}
+
+/// Checks that an answer comes from the node that was asked for.
+fn accept(node: &mut Node, answer: Result<NodeState, Error>) -> NodeState {
+    let (error, is_gone) = match answer {
+        Ok(state) if state.myself().is_some_and(|line| line.id == node.id) => return state,
+        Ok(_) => ("another node answers at its address".to_owned(), true),
+        Err(error) => (error.cause.to_string(), matches!(error.cause, Cause::Refused)),
+    };
+    if is_gone && node.health == Health::Unknown {
+        node.health = Health::Suspected;
+    }
+    NodeState { error: Some(error), ..NodeState::default() }
+}
+
+/// `lines` is the view of the seed.
+fn merge(
+    mut nodes: Vec<Node>,
+    mut states: BTreeMap<NodeId, NodeState>,
+    lines: &[NodeLine],
+    seed: NodeId,
+) -> Survey {
+    let mut claims = Vec::new();
+    for node in &mut nodes {
+        let state = states.entry(node.id).or_insert_with(|| NodeState {
+            error: Some("its address is unknown".to_owned()),
+            ..NodeState::default()
+        });
+        let hearsay = lines.iter().find(|line| line.id == node.id);
+        let Some(line) = state.myself().or(hearsay) else { continue };
+        node.role = line.primary.map_or(Role::Primary, Role::Replica);
+        node.may_fail_over = line.flags & flags::NOFAILOVER == 0;
+        claims.push((Reverse(line.config_epoch), node.id, line.slots.clone()));
+        if let Some(info) = &state.info {
+            let is_ready = info.is_ready() && (state.is_serving || !node.is_primary());
+            node.health = if is_ready { Health::Up } else { Health::Unready };
+            node.zone = info.zone();
+            node.is_full = info.is_full();
+        }
+    }
+    claims.sort_by_key(|(epoch, id, _)| (*epoch, *id));
+    let mut layout = Layout::new(nodes);
+    let mut free = SlotSet::all();
+    // The nodes are not asked at one instant, so a slot that just moved may be claimed by neither side.
+    let hearsay = states.values().flat_map(|state| &state.view).map(|line| (line.id, &line.slots));
+    for (id, slots) in claims.iter().map(|(_, id, slots)| (*id, slots)).chain(hearsay) {
+        if slots.intersects(&free)
+            && let Some(node) = layout.node_mut(id).filter(|node| node.is_primary())
+        {
+            node.slots = node.slots.union(&slots.intersection(&free));
+            free = free.difference(slots);
+        }
+    }
+    let owners: BTreeMap<NodeId, SlotSet> =
+        layout.owners().map(|node| (node.id, node.slots.clone())).collect();
+    for node in &mut layout.nodes {
+        let view = states.get(&node.id).map(|state| state.view.as_slice()).unwrap_or_default();
+        let seen = view.iter().filter(|line| !line.slots.is_empty());
+        let seen: BTreeMap<_, _> = seen.map(|line| (line.id, line.slots.clone())).collect();
+        node.disagrees = !view.is_empty() && seen != owners;
+    }
+    layout.moves = open_moves(&layout, &states);
+    Survey { layout, states, seed }
+}
+
+/// Replicas mirror the marks of their primaries, so only primaries are read.
+fn open_moves(layout: &Layout, states: &BTreeMap<NodeId, NodeState>) -> Vec<OpenMove> {
+    let mut moves: BTreeMap<(NodeId, NodeId, bool), SlotSet> = BTreeMap::new();
+    let mut add = |key, slots: &SlotSet| {
+        let known = moves.entry(key).or_default();
+        *known = known.union(slots);
+    };
+    for node in layout.nodes.iter().filter(|node| node.is_primary()) {
+        let Some(state) = states.get(&node.id) else { continue };
+        let Some(line) = state.myself() else { continue };
+        for (slot, to) in &line.migrating {
+            add((node.id, *to, false), &SlotSet::of_range(*slot..=*slot));
+        }
+        for (slot, from) in &line.importing {
+            add((*from, node.id, false), &SlotSet::of_range(*slot..=*slot));
+        }
+        for migration in state.migrations.iter().filter(|migration| migration.is_running()) {
+            add((migration.from, migration.to, true), &migration.slots);
+        }
+    }
+    let moves = moves.into_iter();
+    moves.map(|((from, to, is_atomic), slots)| OpenMove { slots, from, to, is_atomic }).collect()
+}

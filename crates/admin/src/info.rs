@@ -1,0 +1,109 @@
+//! The fields of a reply to INFO or CLUSTER INFO. It must never know connections.
+
+use std::collections::HashMap;
+
+use larder_cluster::layout::Address;
+
+/// The fields of INFO, by name.
+#[derive(Debug, Default, Clone)]
+pub struct Info(HashMap<String, String>);
+
+impl Info {
+    /// Reads a reply. Lines that are not fields are skipped.
+    #[must_use]
+    pub fn parse(text: &str) -> Info {
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        Info(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    /// A field as text; empty if it is missing.
+    #[must_use]
+    pub fn text(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// A field as a number, if it is one.
+    #[must_use]
+    pub fn number(&self, name: &str) -> Option<u64> {
+        self.text(name).parse().ok()
+    }
+
+    /// The number of keys in all databases.
+    #[must_use]
+    pub fn keys(&self) -> u64 {
+        let databases = self.0.iter().filter(|(name, _)| {
+            name.strip_prefix("db").is_some_and(|rest| rest.parse::<u32>().is_ok())
+        });
+        databases.filter_map(|(_, line)| part(line, "keys")?.parse::<u64>().ok()).sum()
+    }
+
+    /// Whether the server is a replica.
+    #[must_use]
+    pub fn is_replica(&self) -> bool {
+        self.text("role") == "slave"
+    }
+
+    /// The addresses of the connected replicas.
+    #[must_use]
+    pub fn replicas(&self) -> Vec<Address> {
+        let lines = (0..).map_while(|number| self.0.get(&format!("slave{number}")));
+        lines
+            .filter_map(|line| {
+                Some(Address::new(part(line, "ip")?, part(line, "port")?.parse().ok()?))
+            })
+            .collect()
+    }
+
+    /// The address of a replica's primary.
+    #[must_use]
+    pub fn primary(&self) -> Option<Address> {
+        Some(Address::new(self.text("master_host"), self.text("master_port").parse().ok()?))
+    }
+
+    /// The product and its version, such as `Valkey 9.1.0`.
+    #[must_use]
+    pub fn product(&self) -> String {
+        let products = [("Larder", "larder_version"), ("Valkey", "valkey_version")];
+        let known = products.into_iter().find(|(_, field)| !self.text(field).is_empty());
+        let (name, field) = known.unwrap_or(("Redis", "redis_version"));
+        format!("{name} {}", self.text(field))
+    }
+
+    /// The availability zone, if one is set.
+    #[must_use]
+    pub fn zone(&self) -> Option<String> {
+        Some(self.text("availability_zone")).filter(|zone| !zone.is_empty()).map(str::to_owned)
+    }
+
+    /// Whether the server has loaded its data and, as a replica, is in sync with its primary.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.text("loading") != "1"
+            && (!self.is_replica() || self.text("master_link_status") == "up")
+    }
+
+    /// `maxmemory`, if one is set.
+    #[must_use]
+    pub fn memory_limit(&self) -> Option<u64> {
+        self.number("maxmemory").filter(|limit| *limit != 0)
+    }
+
+    /// The memory that counts against `maxmemory`.
+    #[must_use]
+    pub fn counted_memory(&self) -> u64 {
+        let bytes = |name| self.number(name).unwrap_or(0);
+        bytes("used_memory").saturating_sub(bytes("mem_not_counted_for_evict"))
+    }
+
+    /// Whether the server is within a hundredth of `maxmemory` and may not evict.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.text("maxmemory_policy") == "noeviction"
+            && self.memory_limit().is_some_and(|limit| self.counted_memory() >= limit - limit / 100)
+    }
+}
+
+/// The value of `name` in a line such as `ip=10.0.0.1,port=6379`.
+fn part<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    line.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
+}

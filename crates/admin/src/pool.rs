@@ -1,0 +1,165 @@
+//! One connection for each node, opened on demand and again after a failure. It must never know what is asked.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use larder_cluster::layout::Address;
+use larder_protocol::response::Value;
+
+use crate::connection::{Access, Cause, Connection, Error};
+
+/// At most so many nodes are asked at the same time.
+const THREADS_MAX: usize = 32;
+
+/// Connections to the nodes of one cluster.
+pub struct Pool {
+    dialer: Dialer,
+    connections: BTreeMap<Address, Connection>,
+    /// The nodes that answered the last survey. The next one starts from them if its seed is gone.
+    pub(crate) members: Vec<Address>,
+}
+
+/// What is needed to open a connection.
+struct Dialer {
+    access: Access,
+    timeout: Duration,
+    /// Tried where the password of `access` is refused.
+    second_password: Option<String>,
+    /// Given to every connection with CLIENT SETNAME.
+    name: Option<String>,
+    /// Tried where the address that a node announces cannot be reached.
+    alternatives: BTreeMap<Address, Address>,
+}
+
+impl Pool {
+    /// A pool without connections. `timeout` bounds each silence of a node.
+    #[must_use]
+    pub fn new(access: Access, timeout: Duration) -> Pool {
+        let alternatives = BTreeMap::new();
+        let dialer = Dialer { access, timeout, second_password: None, name: None, alternatives };
+        Pool { dialer, connections: BTreeMap::new(), members: Vec::new() }
+    }
+
+    /// How it logs in.
+    #[must_use]
+    pub fn access(&self) -> &Access {
+        &self.dialer.access
+    }
+
+    /// Sets a password to try on nodes that refuse the first one.
+    pub fn set_second_password(&mut self, password: String) {
+        self.dialer.second_password = Some(password);
+    }
+
+    /// Sets the client name of all connections. Open connections are closed, because they have another name.
+    pub fn set_name(&mut self, name: Option<String>) {
+        self.dialer.name = name;
+        self.connections.clear();
+    }
+
+    /// Sets another way to reach the node at `address`.
+    pub(crate) fn set_alternative(&mut self, address: Address, alternative: Address) {
+        if address != alternative {
+            self.dialer.alternatives.insert(address, alternative);
+        }
+    }
+
+    /// Closes the connections to all but these nodes.
+    pub fn retain(&mut self, is_kept: impl Fn(&Address) -> bool) {
+        self.connections.retain(|address, _| is_kept(address));
+    }
+
+    /// The connection to a node.
+    ///
+    /// # Errors
+    /// There is none, and none can be opened.
+    pub fn connection(&mut self, address: &Address) -> Result<&mut Connection, Error> {
+        let connection = self.dialer.reuse(address, self.connections.remove(address))?;
+        Ok(self.connections.entry(address.clone()).or_insert(connection))
+    }
+
+    /// Sends one command to a node and returns its reply.
+    ///
+    /// # Errors
+    /// The connection fails, or the reply is an error.
+    pub fn call<W: AsRef<[u8]>>(&mut self, address: &Address, words: &[W]) -> Result<Value, Error> {
+        self.connection(address)?.call(words)
+    }
+
+    /// Sends one command to a node and returns its reply as text.
+    ///
+    /// # Errors
+    /// The connection fails, or the reply is an error or not text.
+    pub fn text<W: AsRef<[u8]>>(
+        &mut self,
+        address: &Address,
+        words: &[W],
+    ) -> Result<String, Error> {
+        self.connection(address)?.text(words)
+    }
+
+    /// Runs `ask` on the connections to many nodes at once. The results are in the order of `addresses`.
+    pub fn each<T: Send>(
+        &mut self,
+        addresses: &[Address],
+        ask: impl Fn(&mut Connection) -> Result<T, Error> + Sync,
+    ) -> Vec<Result<T, Error>> {
+        let unasked = |address: &Address| Error { address: address.clone(), cause: Cause::Closed };
+        let mut jobs: Vec<_> = addresses
+            .iter()
+            .map(|address| (address, self.connections.remove(address), Err(unasked(address))))
+            .collect();
+        let (dialer, ask) = (&self.dialer, &ask);
+        std::thread::scope(|scope| {
+            for part in jobs.chunks_mut(addresses.len().div_ceil(THREADS_MAX).max(1)) {
+                scope.spawn(move || {
+                    for (address, connection, result) in part {
+                        let opened = dialer.reuse(address, connection.take());
+                        *result = opened.and_then(|opened| ask(connection.insert(opened)));
+                    }
+                });
+            }
+        });
+        let results = jobs.into_iter().map(|(address, connection, result)| {
+            self.connections.extend(connection.map(|connection| (address.clone(), connection)));
+            result
+        });
+        results.collect()
+    }
+}
+
+impl Dialer {
+    fn reuse(&self, address: &Address, old: Option<Connection>) -> Result<Connection, Error> {
+        if let Some(mut connection) = old
+            && !connection.is_stale()
+        {
+            connection.set_timeout(self.timeout);
+            return Ok(connection);
+        }
+        let mut connection = match (self.log_in(address), self.alternatives.get(address)) {
+            (Err(error), Some(alternative)) if error.reply().is_none() => {
+                self.log_in(alternative).map_err(|_| error)?
+            }
+            (result, _) => result?,
+        };
+        if let Some(name) = &self.name {
+            connection.call(&["CLIENT", "SETNAME", name])?;
+        }
+        Ok(connection)
+    }
+
+    fn log_in(&self, address: &Address) -> Result<Connection, Error> {
+        let first = Connection::open(address, &self.access, self.timeout);
+        let Some(password) = &self.second_password else { return first };
+        // Without a password, only a command shows whether the node wants one.
+        match first
+            .and_then(|mut connection| connection.call(&["INFO", "cluster"]).map(|_| connection))
+        {
+            Err(error) if error.is_login() => {
+                let access = Access { password: Some(password.clone()), ..self.access.clone() };
+                Connection::open(address, &access, self.timeout)
+            }
+            result => result,
+        }
+    }
+}

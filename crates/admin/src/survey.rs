@@ -1,0 +1,79 @@
+//! The state of a whole cluster at one moment: its layout, and what each node said. It must never know connections.
+
+use std::collections::BTreeMap;
+
+use larder_cluster::NodeId;
+use larder_cluster::bus::flags;
+use larder_cluster::layout::Layout;
+use larder_cluster::nodes_conf::NodeLine;
+
+use crate::info::Info;
+use crate::replies::Migration;
+
+/// A cluster, or a standalone primary with its replicas. It serialises as the output of `larder cluster status --json`.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// Nodes, roles, slots and open moves. The nodes are sorted by address.
+    pub layout: Layout,
+    /// What each node of the layout said.
+    pub states: BTreeMap<NodeId, NodeState>,
+    /// The node that named the others.
+    pub seed: NodeId,
+}
+
+/// What one node said about itself and the cluster.
+#[derive(Clone, Debug, Default)]
+pub struct NodeState {
+    /// The default sections of INFO; `None` if the node did not answer.
+    pub info: Option<Info>,
+    /// Why it did not answer.
+    pub error: Option<String>,
+    /// Its reply to CLUSTER NODES.
+    pub view: Vec<NodeLine>,
+    /// Whether it reports `cluster_state:ok`.
+    pub is_serving: bool,
+    /// Whether it has CLUSTER MIGRATESLOTS.
+    pub moves_whole_slots: bool,
+    /// Its atomic slot migrations, running and ended.
+    pub migrations: Vec<Migration>,
+}
+
+impl Survey {
+    /// What a node said.
+    #[must_use]
+    pub fn state(&self, id: NodeId) -> Option<&NodeState> {
+        self.states.get(&id)
+    }
+
+    /// The INFO of a node that answered.
+    #[must_use]
+    pub fn info(&self, id: NodeId) -> Option<&Info> {
+        self.state(id)?.info.as_ref()
+    }
+
+    /// How many bytes of its primary's stream a replica lacks; `None` unless both answered and share a history.
+    #[must_use]
+    pub fn lag(&self, id: NodeId) -> Option<u64> {
+        let (replica, primary) = (self.info(id)?, self.info(self.layout.node(id)?.primary()?)?);
+        if replica.text("master_replid") != primary.text("master_replid") {
+            return None;
+        }
+        // They were not asked at the same instant, so the replica may be ahead.
+        let applied = replica.number("slave_repl_offset")?;
+        Some(primary.number("master_repl_offset")?.saturating_sub(applied))
+    }
+}
+
+impl NodeState {
+    /// The node's own line of CLUSTER NODES.
+    #[must_use]
+    pub fn myself(&self) -> Option<&NodeLine> {
+        self.view.iter().find(|line| line.flags & flags::MYSELF != 0)
+    }
+
+    /// What it knows of another node, once their handshake is complete.
+    #[must_use]
+    pub fn line(&self, id: NodeId) -> Option<&NodeLine> {
+        self.view.iter().find(|line| line.id == id && line.flags & flags::HANDSHAKE == 0)
+    }
+}

@@ -1,0 +1,243 @@
+//! What an operator should know about a layout, as typed findings and as plain sentences. It must never know where they are
+//! shown.
+
+use super::{Domain, Health, Layout, Loss, Node, OpenMove, Share, ranges_text};
+use crate::{NodeId, SlotSet};
+
+/// The state of a cluster in a word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    /// All slots are served, and the cluster would survive the loss of any node, machine or zone.
+    Healthy,
+    /// All slots are served, but something needs attention.
+    AtRisk,
+    /// Some slots are not served.
+    Down,
+}
+
+/// One fact about a cluster that deserves a sentence.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// No node owns these slots.
+    Unassigned(SlotSet),
+    /// Too few primaries answer to serve or to elect.
+    NoMajority(Share),
+    /// This primary does not serve its slots.
+    ShardDown(NodeId),
+    /// The cluster would not survive this loss.
+    Loss(Loss),
+    /// This node has no slots and does not answer.
+    NodeDown(NodeId),
+    /// This node could not be inspected.
+    NodeUnknown(NodeId),
+    /// This node refuses writes for lack of memory.
+    Full(NodeId),
+    /// These nodes name other owners for some slots.
+    Disagreement(Vec<NodeId>),
+    /// Slots are moving, or a move was interrupted.
+    OpenMove(OpenMove),
+    /// This replica is not in sync with its primary.
+    Syncing(NodeId),
+    /// This primary has no slots.
+    Idle(NodeId),
+}
+
+impl Layout {
+    /// All findings, the worst first.
+    #[must_use]
+    pub fn findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if !self.is_standalone {
+            let (unassigned, voters) = (self.unassigned(), self.reachable_voters());
+            if !unassigned.is_empty() {
+                findings.push(Finding::Unassigned(unassigned));
+            }
+            if voters.of > 0 && voters.held <= voters.of / 2 {
+                findings.push(Finding::NoMajority(voters));
+            }
+        }
+        findings.extend(self.nodes.iter().filter_map(Finding::of_node));
+        findings.extend(self.losses().into_iter().map(Finding::Loss));
+        let disagreeing = self.nodes.iter().filter(|node| node.disagrees);
+        let disagreeing: Vec<NodeId> = disagreeing.map(|node| node.id).collect();
+        if !disagreeing.is_empty() {
+            findings.push(Finding::Disagreement(disagreeing));
+        }
+        findings.extend(self.moves.iter().cloned().map(Finding::OpenMove));
+        findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict()));
+        findings
+    }
+
+    /// The verdict of the worst finding.
+    #[must_use]
+    pub fn verdict(&self) -> Verdict {
+        self.findings().first().map_or(Verdict::Healthy, Finding::verdict)
+    }
+
+    fn names(&self, ids: &[NodeId]) -> String {
+        ids.iter().map(|id| self.name(*id)).collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl Verdict {
+    /// `healthy`, `at risk` or `down`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Verdict::Healthy => "healthy",
+            Verdict::AtRisk => "at risk",
+            Verdict::Down => "down",
+        }
+    }
+
+    /// The exit code of `larder cluster status`.
+    #[must_use]
+    pub fn exit_code(self) -> u8 {
+        match self {
+            Verdict::Healthy => 0,
+            Verdict::AtRisk => 1,
+            Verdict::Down => 2,
+        }
+    }
+}
+
+impl Finding {
+    fn of_node(node: &Node) -> Option<Finding> {
+        let finding = match node.health {
+            Health::Unready | Health::Suspected | Health::Failed if node.owns_slots() => {
+                Finding::ShardDown
+            }
+            Health::Suspected | Health::Failed => Finding::NodeDown,
+            Health::Unknown => Finding::NodeUnknown,
+            Health::Up if node.is_full && node.owns_slots() => Finding::Full,
+            Health::Up | Health::Unready if node.is_primary() && node.slots.is_empty() => {
+                Finding::Idle
+            }
+            Health::Unready => Finding::Syncing,
+            Health::Up => return None,
+        };
+        Some(finding(node.id))
+    }
+
+    /// What the finding means for the cluster. `Healthy` marks a mere notice.
+    #[must_use]
+    pub fn verdict(&self) -> Verdict {
+        match self {
+            Finding::Unassigned(_) | Finding::NoMajority(_) | Finding::ShardDown(_) => {
+                Verdict::Down
+            }
+            Finding::OpenMove(OpenMove { is_atomic: true, .. })
+            | Finding::Syncing(_)
+            | Finding::Idle(_) => Verdict::Healthy,
+            Finding::Loss(_)
+            | Finding::NodeDown(_)
+            | Finding::NodeUnknown(_)
+            | Finding::Full(_)
+            | Finding::Disagreement(_)
+            | Finding::OpenMove(_) => Verdict::AtRisk,
+        }
+    }
+
+    /// A stable name for JSON and for the labels of metrics.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Finding::Unassigned(_) => "unassigned_slots",
+            Finding::NoMajority(_) => "no_majority",
+            Finding::ShardDown(_) => "shard_down",
+            Finding::Loss(Loss { domain: Domain::Node(_), .. }) => "node_loss",
+            Finding::Loss(Loss { domain: Domain::Machine(_), .. }) => "machine_loss",
+            Finding::Loss(Loss { domain: Domain::Zone(_), .. }) => "zone_loss",
+            Finding::NodeDown(_) => "node_down",
+            Finding::NodeUnknown(_) => "node_unknown",
+            Finding::Full(_) => "node_full",
+            Finding::Disagreement(_) => "disagreement",
+            Finding::OpenMove(_) => "open_move",
+            Finding::Syncing(_) => "replica_syncing",
+            Finding::Idle(_) => "idle_primary",
+        }
+    }
+
+    /// The finding in plain words. `layout` provides the addresses of the nodes.
+    #[must_use]
+    pub fn sentence(&self, layout: &Layout) -> String {
+        let name = |id: &NodeId| layout.name(*id);
+        match self {
+            Finding::Unassigned(slots) => format!("No node owns {}.", slots_text(slots)),
+            Finding::NoMajority(Share { held, of }) => {
+                format!("No majority of the primaries answers: {held} of {of}.")
+            }
+            Finding::ShardDown(id) => shard_down(layout, *id),
+            Finding::Loss(loss) => loss.sentence(layout),
+            Finding::NodeDown(id) => format!("Node {} does not answer.", name(id)),
+            Finding::NodeUnknown(id) => format!("Node {} could not be inspected.", name(id)),
+            Finding::Full(id) => {
+                format!("Primary {} has reached maxmemory and refuses writes.", name(id))
+            }
+            Finding::Disagreement(ids) => {
+                format!("Some slots have other owners in the view of {}.", layout.names(ids))
+            }
+            Finding::OpenMove(OpenMove { slots, from, to, is_atomic }) => {
+                let what = format!(
+                    "The move of {} from {} to {}",
+                    slots_text(slots),
+                    name(from),
+                    name(to)
+                );
+                match is_atomic {
+                    true => format!("{what} is running."),
+                    false => format!("{what} is open; `larder cluster fix` completes it."),
+                }
+            }
+            Finding::Syncing(id) => {
+                format!("Replica {} is not in sync with its primary.", name(id))
+            }
+            Finding::Idle(id) => format!("Primary {} has no slots.", name(id)),
+        }
+    }
+}
+
+fn slots_text(slots: &SlotSet) -> String {
+    format!("{} {}", if slots.len() == 1 { "slot" } else { "slots" }, ranges_text(slots))
+}
+
+fn shard_down(layout: &Layout, id: NodeId) -> String {
+    let node = layout.node(id);
+    let state = match node.is_some_and(|node| node.health == Health::Unready) {
+        true => "is loading or refuses requests",
+        false => "does not answer",
+    };
+    match node.filter(|_| !layout.is_standalone) {
+        Some(node) => {
+            format!("Primary {} of {} {state}.", layout.name(id), slots_text(&node.slots))
+        }
+        None => format!("Primary {} {state}.", layout.name(id)),
+    }
+}
+
+impl Loss {
+    fn sentence(&self, layout: &Layout) -> String {
+        let (lost, is_node) = match &self.domain {
+            Domain::Node(id) => (format!("node {}", layout.name(*id)), true),
+            Domain::Machine(host) => (format!("machine {host}"), false),
+            Domain::Zone(zone) => (format!("zone {zone}"), false),
+        };
+        let majority = self.majority.map(|Share { held, of }| match (is_node, of) {
+            (_, 1) => "no other primary could vote for a failover".to_owned(),
+            (true, _) => format!("no majority of the {of} primaries would be left"),
+            (false, _) => format!("it holds {held} of the {of} primaries"),
+        });
+        let shards = match (self.shards.as_slice(), is_node) {
+            ([], _) => None,
+            (_, true) => Some("no replica is ready to take over its shard".to_owned()),
+            ([one], false) => {
+                Some(format!("it holds every usable copy of the shard of {}", layout.name(*one)))
+            }
+            (all, false) => {
+                Some(format!("it holds every usable copy of the shards of {}", layout.names(all)))
+            }
+        };
+        let reasons: Vec<String> = majority.into_iter().chain(shards).collect();
+        format!("The cluster would not survive the loss of {lost}: {}.", reasons.join(", and "))
+    }
+}

@@ -1,0 +1,250 @@
+//! A plain description of a cluster, and what follows from it: whether the cluster is down, and which losses it would not
+//! survive. The tools, the status page, the metrics and the balancer all get their findings here. It must never know where
+//! the description comes from.
+
+mod address;
+mod findings;
+mod losses;
+#[cfg(test)]
+mod tests;
+
+use std::net::IpAddr;
+
+pub use address::{Address, BadAddress};
+pub use findings::{Finding, Verdict};
+pub use losses::{Domain, Loss, Share};
+
+use crate::{NodeId, SlotSet};
+
+/// A running `larder cluster` command keeps a connection to every node whose name starts like this. Other commands and the
+/// balancer stay out of its way.
+pub const TOOL_NAME_PREFIX: &str = "larder-cluster:";
+
+/// The nodes of a cluster, or a standalone primary and its replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Layout {
+    /// All nodes, in any order.
+    pub nodes: Vec<Node>,
+    /// Slots that are on their way to another shard.
+    pub moves: Vec<OpenMove>,
+    /// The servers are not in cluster mode. They promise no failover, so losses are not assessed.
+    pub is_standalone: bool,
+}
+
+/// One node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Node {
+    /// Its node ID, or the run ID of a standalone server.
+    pub id: NodeId,
+    /// Where clients reach it.
+    pub address: Address,
+    /// Its availability zone, if it has one.
+    pub zone: Option<String>,
+    /// Its machine; `None` if it counts as a machine of its own ([`machine_of`]).
+    pub machine: Option<String>,
+    /// Primary or replica.
+    pub role: Role,
+    /// The slots that it owns.
+    pub slots: SlotSet,
+    /// Whether it works.
+    pub health: Health,
+    /// False with `cluster-replica-no-failover yes`.
+    pub may_fail_over: bool,
+    /// It is at `maxmemory` and evicts nothing, so it refuses writes.
+    pub is_full: bool,
+    /// Its own table of slot owners differs from this layout.
+    pub disagrees: bool,
+}
+
+/// What a node does in its shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It accepts writes for its slots, if it has any.
+    Primary,
+    /// It replicates this node.
+    Replica(NodeId),
+}
+
+/// Whether a node works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Health {
+    /// It serves; a replica is in sync with its primary.
+    Up,
+    /// It answers, but is loading, syncing or refusing requests.
+    Unready,
+    /// It could not be inspected, but the other nodes consider it up.
+    Unknown,
+    /// It does not answer, and the cluster has not agreed on that yet.
+    Suspected,
+    /// The cluster has agreed that it has failed.
+    Failed,
+}
+
+/// A slot migration that has begun and not ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OpenMove {
+    /// The slots that move.
+    pub slots: SlotSet,
+    /// The source.
+    pub from: NodeId,
+    /// The target.
+    pub to: NodeId,
+    /// An atomic migration ends by itself. One that goes key by key needs a tool to drive it.
+    pub is_atomic: bool,
+}
+
+impl Layout {
+    /// A cluster of these nodes without open moves.
+    #[must_use]
+    pub fn new(nodes: Vec<Node>) -> Layout {
+        Layout { nodes, ..Layout::default() }
+    }
+
+    /// The node with this ID.
+    #[must_use]
+    pub fn node(&self, id: NodeId) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
+    /// The node with this ID, to change it.
+    pub fn node_mut(&mut self, id: NodeId) -> Option<&mut Node> {
+        self.nodes.iter_mut().find(|node| node.id == id)
+    }
+
+    /// The primaries that own slots: one for each shard.
+    pub fn owners(&self) -> impl Iterator<Item = &Node> + Clone {
+        self.nodes.iter().filter(|node| node.owns_slots())
+    }
+
+    /// The replicas of a primary, whatever their health.
+    pub fn replicas_of(&self, primary: NodeId) -> impl Iterator<Item = &Node> + Clone {
+        self.nodes.iter().filter(move |node| node.role == Role::Replica(primary))
+    }
+
+    /// The slots that no node owns.
+    #[must_use]
+    pub fn unassigned(&self) -> SlotSet {
+        self.owners().fold(SlotSet::all(), |rest, node| rest.difference(&node.slots))
+    }
+
+    /// How messages name a node: by its address, or by its ID if it has no address.
+    #[must_use]
+    pub fn name(&self, id: NodeId) -> String {
+        let address = self.node(id).map(|node| &node.address).filter(|address| address.is_known());
+        address.map_or_else(|| id.to_string(), Address::to_string)
+    }
+
+    /// Makes a replica the primary of its shard, as a failover does. Any other node is left as it is.
+    pub fn fail_over(&mut self, replica: NodeId) {
+        let Some(old) = self.node(replica).and_then(Node::primary) else { return };
+        let slots = self.node_mut(old).map(|node| std::mem::take(&mut node.slots));
+        for node in &mut self.nodes {
+            if node.id == replica {
+                node.role = Role::Primary;
+                node.slots = slots.clone().unwrap_or_default();
+            } else if node.id == old || node.role == Role::Replica(old) {
+                node.role = Role::Replica(replica);
+            }
+        }
+    }
+
+    /// Makes a node without slots a replica of `primary`.
+    pub fn set_primary(&mut self, id: NodeId, primary: NodeId) {
+        if let Some(node) = self.node_mut(id) {
+            node.role = Role::Replica(primary);
+        }
+    }
+}
+
+impl Node {
+    /// A healthy primary without slots or a zone.
+    #[must_use]
+    pub fn new(id: NodeId, address: Address) -> Node {
+        Node {
+            id,
+            machine: machine_of(&address.host),
+            address,
+            zone: None,
+            role: Role::Primary,
+            slots: SlotSet::new(),
+            health: Health::Up,
+            may_fail_over: true,
+            is_full: false,
+            disagrees: false,
+        }
+    }
+
+    /// The node that it replicates.
+    #[must_use]
+    pub fn primary(&self) -> Option<NodeId> {
+        match self.role {
+            Role::Primary => None,
+            Role::Replica(primary) => Some(primary),
+        }
+    }
+
+    /// Whether it is a primary, with or without slots.
+    #[must_use]
+    pub fn is_primary(&self) -> bool {
+        self.role == Role::Primary
+    }
+
+    /// Whether it is the primary of a shard with slots. Only these nodes vote in a failover.
+    #[must_use]
+    pub fn owns_slots(&self) -> bool {
+        self.is_primary() && !self.slots.is_empty()
+    }
+}
+
+impl Health {
+    /// One word for tables and JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Health::Up => "up",
+            Health::Unready => "unready",
+            Health::Unknown => "unknown",
+            Health::Suspected => "suspected",
+            Health::Failed => "failed",
+        }
+    }
+
+    /// Whether the node does not answer.
+    #[must_use]
+    pub fn is_down(self) -> bool {
+        matches!(self, Health::Suspected | Health::Failed)
+    }
+
+    /// Whether the node does its job, as far as is known.
+    #[must_use]
+    pub fn is_working(self) -> bool {
+        matches!(self, Health::Up | Health::Unknown)
+    }
+}
+
+/// The machine of a node is its host. Nodes on `localhost` form a trial cluster in which each stands for a machine of its
+/// own, so they have none.
+#[must_use]
+pub fn machine_of(host: &str) -> Option<String> {
+    (!["", "localhost", "127.0.0.1", "::1"].contains(&host)).then(|| host.to_owned())
+}
+
+fn is_loopback(host: &str) -> bool {
+    host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+/// Slots as people read them, such as `0-99, 200`. A long list is cut short.
+#[must_use]
+pub fn ranges_text(slots: &SlotSet) -> String {
+    const SHOWN: usize = 4;
+    let text = |range: std::ops::RangeInclusive<u16>| match range.into_inner() {
+        (first, last) if first == last => first.to_string(),
+        (first, last) => format!("{first}-{last}"),
+    };
+    let shown = slots.ranges().take(SHOWN).map(text).collect::<Vec<_>>().join(", ");
+    match slots.ranges().skip(SHOWN).count() {
+        0 => shown,
+        1 => format!("{shown} and 1 more range"),
+        more => format!("{shown} and {more} more ranges"),
+    }
+}
