@@ -228,6 +228,16 @@ config! {
     cluster_allow_replica_migration: bool = "cluster-allow-replica-migration",
     /// Replicas that a primary keeps.
     cluster_migration_barrier: u32 = "cluster-migration-barrier",
+    /// TCP port that forwards instead of redirecting; 0 = none.
+    forward_port: u16 = "forward-port",
+    /// The same with TLS.
+    forward_tls_port: u16 = "forward-tls-port",
+    /// Milliseconds that a forwarded request waits for an owner; 0 = twice the node timeout.
+    forward_timeout: u64 = "forward-timeout",
+    /// A forwarded MULTI without WATCH may be split by slot.
+    forward_split_transactions: bool = "forward-split-transactions",
+    /// A forwarded RENAME may cross slots.
+    forward_rename_across_slots: bool = "forward-rename-across-slots",
     /// Reads are served while the cluster is down.
     cluster_allow_reads_when_down: bool = "cluster-allow-reads-when-down",
     /// Shard channels are served while the cluster is down.

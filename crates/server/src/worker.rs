@@ -34,6 +34,7 @@ use crate::control::table;
 use crate::dispatch::recorder::CommandRecorder;
 use crate::dispatch::runner::ControlTable;
 use crate::node::client_slots::{self, WorkerState};
+use crate::node::listening::BoundListener;
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::Address;
 use crate::server::Server;
@@ -382,7 +383,9 @@ impl Worker {
         // A bounded number a turn, so that a storm of connections leaves room for commands.
         for _ in 0..256 {
             // It may have been closed by CONFIG SET.
-            let Some(listener) = listeners.find(number) else { return };
+            let Some(BoundListener { listener, service, .. }) = listeners.find(number) else {
+                return;
+            };
             let stream = match listener.accept() {
                 Ok(stream) => stream,
                 Err(AcceptError::WouldBlock) => return,
@@ -405,7 +408,7 @@ impl Worker {
                     return;
                 }
             };
-            let Some(admitted) = self.server.admit(&stream) else { continue };
+            let Some(admitted) = self.server.admit(&stream, *service) else { continue };
             self.accepting.next_worker =
                 (self.accepting.next_worker + 1) % self.server.spread.width();
             self.server.post(self.accepting.next_worker, WorkerMessage::Accepted(stream, admitted));

@@ -4,6 +4,7 @@
 mod advanced;
 mod clients;
 mod cluster;
+mod forwarding;
 mod keydb;
 mod memory;
 mod network;
@@ -214,6 +215,7 @@ pub static THEMES: &[(&str, &[Row])] = &[
     ("Persistence", persistence::ROWS),
     ("Replication", replication::ROWS),
     ("Cluster", cluster::ROWS),
+    ("Forwarding", forwarding::ROWS),
     ("Options of Redis 8", redis8::ROWS),
     ("Options of KeyDB", keydb::ROWS),
 ];

@@ -1,4 +1,4 @@
-//! RESP on a client's connection: how far a request is decoded, and the words for a request that did not run.
+//! The protocol of a client's connection: how far a request is decoded, and RESP's words for a request that did not run.
 
 use larder_commands::CommandError;
 use larder_protocol::reply::Reply;
@@ -7,7 +7,53 @@ use larder_protocol::request::RequestParser;
 use super::rejection::{Redirect, Rejection};
 use super::session::{Remote, Session};
 
-/// The decoder's state between two reads.
+/// The protocol that a connection speaks, with the state of its decoder.
+pub enum Codec {
+    /// RESP2, RESP3 and inline commands.
+    Resp(RespCodec),
+}
+
+impl Codec {
+    /// The decoder of a connection that speaks RESP.
+    #[inline]
+    pub fn resp(&mut self) -> &mut RespCodec {
+        match self {
+            Codec::Resp(codec) => codec,
+        }
+    }
+
+    /// Bytes that the first request of the input still lacks, at least.
+    pub fn wanted(&self) -> usize {
+        match self {
+            Codec::Resp(codec) => codec.wanted,
+        }
+    }
+
+    /// Whether the beginning of a request is held here, and not in the input.
+    pub fn is_mid_request(&self) -> bool {
+        match self {
+            Codec::Resp(codec) => codec.split.is_some(),
+        }
+    }
+
+    /// Bytes of memory that the decoder holds.
+    pub fn memory(&self) -> usize {
+        match self {
+            Codec::Resp(RespCodec { parser, split, .. }) => {
+                parser.memory() + split.as_ref().map_or(0, |split| split.bytes.capacity())
+            }
+        }
+    }
+
+    /// Appends the reply to a forwarded request, which is one whole RESP reply, in this connection's protocol.
+    pub fn write_forwarded(&mut self, reply: &[u8], out: &mut Vec<u8>) {
+        match self {
+            Codec::Resp(_) => out.extend_from_slice(reply),
+        }
+    }
+}
+
+/// The RESP decoder's state between two reads.
 #[derive(Default)]
 pub struct RespCodec {
     /// How far the first request of the input is parsed.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use larder_base::time::Millis;
 use larder_net::{Interest, Stream};
 
-use super::codec::RespCodec;
+use super::codec::{Codec, RespCodec};
 use super::input::Input;
 use super::reply_budget::{Share, Unread};
 use super::session::{Remote, Session};
@@ -23,8 +23,8 @@ pub struct Client {
 pub struct Connection {
     /// The socket.
     pub stream: Stream,
-    /// How far the first request in `input` is decoded.
-    pub codec: RespCodec,
+    /// The protocol, and how far the first request in `input` is decoded.
+    pub codec: Codec,
     /// Bytes received and not yet consumed.
     pub input: Input,
     /// Whether the peer still sends and reads.
@@ -84,6 +84,15 @@ pub enum Hold {
 /// Takes a connection over that leaves its worker for threads of its own: a replica, or a node that brings slots.
 pub type Departure = Box<dyn FnOnce(Client) + Send + Sync>;
 
+/// What a listener offers to its clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Service {
+    /// RESP. In a cluster, a request for another node's keys is redirected.
+    Resp,
+    /// RESP. In a cluster, such a request is forwarded.
+    Forwarding,
+}
+
 /// A connection that may stay.
 #[derive(Clone, Copy, Debug)]
 pub struct Admitted {
@@ -91,6 +100,8 @@ pub struct Admitted {
     pub id: u64,
     /// It has yet to show the password, and is counted as one of those.
     pub unauthenticated: bool,
+    /// What its listener offers.
+    pub service: Service,
 }
 
 impl Client {
@@ -136,7 +147,7 @@ impl Connection {
     fn new(stream: Stream) -> Connection {
         Connection {
             stream,
-            codec: RespCodec::default(),
+            codec: Codec::Resp(RespCodec::default()),
             input: Input::default(),
             peer: PeerState::Present,
             interest: Interest::Arrivals,

@@ -37,6 +37,8 @@ pub struct Session {
     pub id: u64,
     /// Where the requests come from.
     pub remote: Remote,
+    /// How the session takes part in forwarding.
+    pub via: Via,
     /// The user, and how far the client has authenticated.
     pub login: Login,
     /// Selected database.
@@ -86,6 +88,17 @@ pub struct Remote {
     pub address: PeerAddr,
     /// The client came over TLS.
     pub is_tls: bool,
+}
+
+/// How a session takes part in forwarding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Via {
+    /// Not at all. In a cluster, the client follows redirects itself.
+    Direct,
+    /// The client sees the cluster as one server, and its requests are forwarded.
+    Forwarding,
+    /// The session is another node's link, and carries the requests that this node forwards.
+    Link,
 }
 
 /// The identity of a session.
@@ -251,6 +264,7 @@ impl Session {
         Session {
             id,
             remote,
+            via: Via::Direct,
             login: Login {
                 user: None,
                 is_limited: false,

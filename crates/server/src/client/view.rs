@@ -44,11 +44,9 @@ impl ClientView<'_> {
     /// Bytes that the client holds, its buffers included.
     pub fn memory(&self) -> usize {
         let session = self.session;
-        let of_connection = self.connection.map_or(0, |Connection { input, codec, .. }| {
-            input.capacity()
-                + codec.split.as_ref().map_or(0, |split| split.bytes.capacity())
-                + codec.parser.memory()
-        });
+        let of_connection = self
+            .connection
+            .map_or(0, |Connection { input, codec, .. }| input.capacity() + codec.memory());
         size_of::<Client>()
             + of_connection
             + session.out.capacity()
@@ -126,7 +124,7 @@ impl ClientView<'_> {
             session.watches.keys.len(),
             self.input_len(),
             connection.map_or(0, |connection| connection.input.capacity() - connection.input.len()),
-            connection.map_or(0, |connection| connection.codec.parser.memory()),
+            connection.map_or(0, |connection| connection.codec.memory()),
             session.multi.as_ref().map_or(0, |multi| multi.bytes),
             session.out.capacity(),
             session.unsent(),

@@ -13,8 +13,8 @@ use crate::dispatch::gates::LOADING;
 use crate::dispatch::runner::Call;
 use crate::durability::aof_files::{self, reason_of};
 use crate::durability::leftovers;
-use crate::node::certificates;
 use crate::node::worker_messages::WorkerMessage;
+use crate::node::{certificates, listening};
 use crate::observe;
 use crate::server::{Server, acl_file};
 use crate::system::descriptors;
@@ -215,7 +215,7 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
     let old = server.config();
     check_here(server, &fresh, &names)?;
     let of_tls = names.iter().find(|name| name.starts_with("tls-"));
-    let of_listeners = names.iter().find(|name| ["port", "bind"].contains(name));
+    let of_listeners = names.iter().find(|name| listening::OPTIONS.contains(name));
     let mut seen = server.certificates.hold();
     let stamps = certificates::stamps(&fresh);
     let tls = match of_tls.or(of_listeners) {
@@ -233,15 +233,14 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
         return Err(refuse(name, reason.to_owned()));
     }
     server.configure(fresh);
-    let moved = names.iter().find(|name| ["port", "bind", "tls-port"].contains(name));
-    if let Some(name) = moved {
+    if let Some(name) = of_listeners {
         let fresh = server.config();
         if server.listeners.reopen(&old, &fresh, tls.as_ref()).is_err() {
             server.configure((*old).clone());
             let _ = server.oom_score.apply(&old);
             let reason = match *name {
-                "port" | "tls-port" => "Unable to listen on this port. Check server logs.",
-                _ => "Failed to bind to specified addresses.",
+                "bind" => "Failed to bind to specified addresses.",
+                _ => "Unable to listen on this port. Check server logs.",
             };
             server.post(0, WorkerMessage::BoundListeners);
             return Err(refuse(name, reason.to_owned()));

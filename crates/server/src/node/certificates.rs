@@ -9,7 +9,7 @@ use larder_net::tls::ciphers::is_obsolete_version;
 use larder_net::{ClientCertificates, KeyFile, SessionLimits, TlsConfig, TlsFiles};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
-use super::listening::BoundListeners;
+use super::listening::{BoundListeners, has_tls_port};
 use crate::config::{Config, TlsAuthClients};
 use crate::system::log::{notice, warning};
 
@@ -101,7 +101,7 @@ impl Certificates {
 }
 
 fn is_wanted(config: &Config) -> bool {
-    config.tls_port != 0 || config.tls_replication || config.tls_cluster
+    has_tls_port(config) || config.tls_replication || config.tls_cluster
 }
 
 fn paths(config: &Config) -> Vec<PathBuf> {

@@ -1,5 +1,5 @@
 //! The listening sockets of a running server: opened at the start, and opened anew when CONFIG SET changes `bind` or
-//! `port`. It must never know who connects.
+//! a port. It must never know who connects.
 
 use std::io;
 use std::path::Path;
@@ -7,17 +7,21 @@ use std::path::Path;
 use larder_net::{Listener, TlsConfig};
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::client::connection::Service;
 use crate::config::Config;
 use crate::system::log::warning;
+
+/// The options whose change makes CONFIG SET open the TCP sockets again.
+pub const OPTIONS: &[&str] = &["bind", "port", "tls-port", "forward-port", "forward-tls-port"];
 
 /// How clients reach a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerKind {
-    /// `port`.
+    /// Plain TCP.
     Tcp,
-    /// `tls-port`.
+    /// TCP with TLS.
     Tls,
-    /// `unixsocket`.
+    /// A unix socket.
     Unix,
 }
 
@@ -43,6 +47,8 @@ pub struct BoundListener {
     pub listener: Listener,
     /// How clients reach it.
     pub kind: ListenerKind,
+    /// What it offers them.
+    pub service: Service,
 }
 
 /// All of them. Whoever drops a socket takes it out of the event loop by that alone: there is no second
@@ -69,7 +75,12 @@ impl BoundListeners {
             let (path_of, mode) = (Path::new(path), config.unixsocketperm);
             let listener = Listener::unix(path_of, mode, group, config.tcp_backlog)
                 .map_err(|error| format!("Could not listen on the unix socket {path}: {error}"))?;
-            add(&mut inner, format!("the unix socket {path}"), listener, ListenerKind::Unix);
+            add(
+                &mut inner,
+                format!("the unix socket {path}"),
+                listener,
+                (ListenerKind::Unix, Service::Resp),
+            );
         }
         if inner.0.is_empty() {
             return Err("Nothing to listen on: set port, tls-port, bind or unixsocket".to_owned());
@@ -96,7 +107,7 @@ impl BoundListeners {
         // The old ones first: an address and "all addresses" exclude each other.
         inner.0.retain(|bound| !bound.kind.follows_bind());
         let result = open_tcp(&mut inner, config, tls).and_then(|()| {
-            let wanted = (config.port != 0 || config.tls_port != 0) && !config.bind.is_empty();
+            let wanted = ports(config).next().is_some() && !config.bind.is_empty();
             let listens = !wanted || inner.0.iter().any(|bound| bound.kind.follows_bind());
             listens.then_some(()).ok_or_else(|| "None of the addresses can be had".to_owned())
         });
@@ -139,8 +150,8 @@ impl ListenersGuard<'_> {
     }
 
     /// The one of this number, if it is still open.
-    pub fn find(&self, number: u64) -> Option<&Listener> {
-        self.0.0.iter().find(|bound| bound.number == number).map(|bound| &bound.listener)
+    pub fn find(&self, number: u64) -> Option<&BoundListener> {
+        self.0.0.iter().find(|bound| bound.number == number)
     }
 }
 
@@ -148,11 +159,27 @@ fn add(
     inner: &mut (Vec<BoundListener>, u64),
     place: String,
     listener: Listener,
-    kind: ListenerKind,
+    (kind, service): (ListenerKind, Service),
 ) {
     let (listeners, next) = inner;
-    listeners.push(BoundListener { number: *next, place, watched: false, listener, kind });
+    listeners.push(BoundListener { number: *next, place, watched: false, listener, kind, service });
     *next += 1;
+}
+
+/// The TCP ports that the configuration asks for, each with its service and whether it uses TLS.
+fn ports(config: &Config) -> impl Iterator<Item = (u16, Service, bool)> {
+    let all = [
+        (config.port, Service::Resp, false),
+        (config.tls_port, Service::Resp, true),
+        (config.forward_port, Service::Forwarding, false),
+        (config.forward_tls_port, Service::Forwarding, true),
+    ];
+    all.into_iter().filter(|(port, ..)| *port != 0)
+}
+
+/// Whether some port needs certificates.
+pub fn has_tls_port(config: &Config) -> bool {
+    ports(config).any(|(.., is_tls)| is_tls)
 }
 
 fn open_tcp(
@@ -160,20 +187,19 @@ fn open_tcp(
     config: &Config,
     tls: Option<&TlsConfig>,
 ) -> Result<(), String> {
-    if config.port != 0 {
-        open_port(inner, config, config.port, None)?;
+    for (port, service, is_tls) in ports(config) {
+        if !is_tls || tls.is_some() {
+            open_port(inner, config, (port, service), tls.filter(|_| is_tls))?;
+        }
     }
-    match tls.filter(|_| config.tls_port != 0) {
-        Some(tls) => open_port(inner, config, config.tls_port, Some(tls)),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 /// Listens on a port of every address of `bind`.
 fn open_port(
     inner: &mut (Vec<BoundListener>, u64),
     config: &Config,
-    port: u16,
+    (port, service): (u16, Service),
     tls: Option<&TlsConfig>,
 ) -> Result<(), String> {
     let (kind, suffix) =
@@ -188,7 +214,7 @@ fn open_port(
                 if let Some(tls) = tls {
                     listener.set_tls(tls.clone());
                 }
-                add(inner, format!("{host} port {port}{suffix}"), listener, kind);
+                add(inner, format!("{host} port {port}{suffix}"), listener, (kind, service));
             }
             // An address that this machine lacks may be missing; a taken port may not.
             Err(error) if optional && error.kind() != io::ErrorKind::AddrInUse => {}

@@ -8,8 +8,8 @@ use larder_engine::registry::{Entry, RegisteredCommand};
 use larder_engine::request::may_write;
 use larder_net::Stream;
 
-use crate::client::connection::{Admitted, Client};
-use crate::client::session::Session;
+use crate::client::connection::{Admitted, Client, Service};
+use crate::client::session::{Session, Via};
 use crate::node::functions::FunctionRegistry;
 use crate::node::script_flags::declares_writes;
 use crate::server::Server;
@@ -50,7 +50,7 @@ impl Server {
     }
 
     /// Whether a connection may stay: answers and drops it if not.
-    pub fn admit(&self, stream: &Stream) -> Option<Admitted> {
+    pub fn admit(&self, stream: &Stream, service: Service) -> Option<Admitted> {
         let config = self.config();
         let unauthenticated = self.protected.load(Ordering::Relaxed);
         let refusal: Option<&[u8]> = if self.connected.open.load(Ordering::Acquire)
@@ -81,17 +81,21 @@ impl Server {
         self.reports.note_admitted();
         // Counted here, not where it is given a slot: a burst is admitted before the first of it has a client slot.
         self.connected.unauthenticated.fetch_add(usize::from(unauthenticated), Ordering::Relaxed);
-        Some(Admitted { id: self.next_client.fetch_add(1, Ordering::Relaxed), unauthenticated })
+        let id = self.next_client.fetch_add(1, Ordering::Relaxed);
+        Some(Admitted { id, unauthenticated, service })
     }
 
     /// The client of a connection that may stay.
     pub fn client_of(&self, stream: Stream, admitted: Admitted, now: Millis) -> Client {
-        let Admitted { id, unauthenticated } = admitted;
+        let Admitted { id, unauthenticated, service } = admitted;
         stream.set_keepalive(self.config().tcp_keepalive);
         // No password may be asked for any more since it was let in.
         let known = !unauthenticated || !self.protected.load(Ordering::Acquire);
         let mut client = Client::new(stream, id, known, now);
         client.session.log_in(self.users.default_user());
+        if service != Service::Resp && self.cluster.is_on() {
+            client.session.via = Via::Forwarding;
+        }
         client.connection.unauthenticated = unauthenticated;
         client.connection.shows_certificate = client.connection.stream.is_tls();
         client

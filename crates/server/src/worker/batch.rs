@@ -268,7 +268,7 @@ impl Batch {
                     let waits = client.connection.behind || client.session.waiting.is_some();
                     let len = client.connection.input.len();
                     let ahead =
-                        if waits { len / 2 } else { client.connection.codec.wanted.min(len * 7) };
+                        if waits { len / 2 } else { client.connection.codec.wanted().min(len * 7) };
                     client.connection.input.reserve(ahead.max(count));
                 }
                 client.connection.input.add(self.arena.get(bytes).unwrap_or(&[]));
@@ -313,14 +313,14 @@ impl Batch {
             wanted: 0,
             source,
             own,
-            split: client.connection.codec.split.take(),
+            split: client.connection.codec.resp().split.take(),
             long: None,
             inline: None,
         };
-        let mut parser = std::mem::take(&mut client.connection.codec.parser);
+        let mut parser = std::mem::take(&mut client.connection.codec.resp().parser);
         self.parse_piece(server, client, &mut parser, &mut piece);
         piece.requests.end = self.requests.len();
-        client.connection.codec.parser = parser;
+        client.connection.codec.resp().parser = parser;
         self.pieces.push(piece);
     }
 
@@ -563,11 +563,11 @@ impl Batch {
     pub fn give_back(&mut self, piece: usize, client: &mut Client, used: usize) {
         client.connection.batched = false;
         let Some(piece) = self.pieces.get_mut(piece) else { return };
-        client.connection.codec.wanted = piece.wanted;
+        client.connection.codec.resp().wanted = piece.wanted;
         if piece.split.is_some() && !piece.requests.is_empty() {
             return Self::give_long_back(piece, &self.requests, &self.ranges, client, used);
         }
-        client.connection.codec.split = piece.split.take();
+        client.connection.codec.resp().split = piece.split.take();
         let mut own = std::mem::take(&mut piece.own);
         match &piece.source {
             Source::Own if used < own.len() => {
@@ -590,13 +590,13 @@ impl Batch {
                 }
             }
         }
-        if client.connection.codec.wanted >= LONG_MIN
-            && client.connection.codec.split.is_none()
-            && let Some((len, args)) = client.connection.codec.parser.detach()
+        if client.connection.codec.resp().wanted >= LONG_MIN
+            && client.connection.codec.resp().split.is_none()
+            && let Some((len, args)) = client.connection.codec.resp().parser.detach()
         {
             let mut bytes = std::mem::take(&mut client.connection.input).into_bytes();
             client.connection.input = bytes.split_off(len).into();
-            client.connection.codec.split = Some(Box::new(SplitRequest { bytes, args }));
+            client.connection.codec.resp().split = Some(Box::new(SplitRequest { bytes, args }));
         }
     }
 
@@ -625,8 +625,8 @@ impl Batch {
         let parsed = requests.get(piece.requests.start);
         let args = parsed.and_then(|parsed| ranges.get(parsed.first..parsed.first + parsed.count));
         let at = piece.split.as_ref().map_or(0, |split| split.args);
-        client.connection.codec.parser.reattach(args.unwrap_or(&[]), at);
-        client.connection.codec.split = piece.split.take();
+        client.connection.codec.resp().parser.reattach(args.unwrap_or(&[]), at);
+        client.connection.codec.resp().split = piece.split.take();
     }
 
     /// Forgets everything: it has run.

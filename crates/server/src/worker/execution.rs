@@ -70,7 +70,7 @@ impl Worker {
             // What follows is parsed again later.
             more = true;
             used = batch.end_of(requests.start..done);
-            client.connection.codec.parser = RequestParser::default();
+            client.connection.codec.resp().parser = RequestParser::default();
         } else if let Some(error) = failure {
             Reply::new(&mut client.session.out, client.session.version)
                 .error_bytes(&error.reply_text());

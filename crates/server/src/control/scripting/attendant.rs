@@ -99,7 +99,7 @@ impl Attendant {
     fn accept(&mut self, server: &Server, to: Option<usize>) {
         for bound in server.listeners.all().iter_mut() {
             while let Ok(stream) = bound.listener.accept() {
-                let Some(admitted) = server.admit(&stream) else { continue };
+                let Some(admitted) = server.admit(&stream, bound.service) else { continue };
                 match to {
                     Some(worker) => server.post(worker, WorkerMessage::Accepted(stream, admitted)),
                     None => self.arrived.push(server.client_of(stream, admitted, now())),
@@ -172,7 +172,7 @@ impl Counter<'_> {
             || client.connection.awaiting_commit;
         let has_sent = client.connection.pending
             || client.connection.behind
-            || client.connection.codec.split.is_some();
+            || client.connection.codec.is_mid_request();
         let ends = client.session.is_gone()
             || client.session.is_closing()
             || client.connection.is_peer_gone()
@@ -232,7 +232,7 @@ impl Counter<'_> {
             ..RequestLimits::default()
         };
         let mut parser = RequestParser::default();
-        client.connection.codec.parser = RequestParser::default();
+        client.connection.codec.resp().parser = RequestParser::default();
         let mut places: Vec<ArgRange> = Vec::new();
         while !client.session.is_closing() {
             let (used, text): (usize, &[u8]) =
