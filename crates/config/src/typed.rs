@@ -104,6 +104,10 @@ config! {
     unixsocketperm: u32 = "unixsocketperm",
     /// Group that owns it; empty = as the system decides.
     unixsocketgroup: String = "unixsocketgroup",
+    /// TCP port for metrics, probes and the status page; 0 = none.
+    http_port: u16 = "http-port",
+    /// Patterns of further names that the HTTP port accepts in the Host header, separated by spaces.
+    http_allowed_hosts: String = "http-allowed-hosts",
     /// Most clients at one time.
     maxclients: u32 = "maxclients",
     /// Bytes; 0 = no limit.

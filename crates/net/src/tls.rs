@@ -21,7 +21,7 @@ use rustls::{AlertDescription, ClientConnection, Connection, ServerConnection};
 use crate::outcome::{ReadOutcome, WriteOutcome};
 use crate::socket;
 
-pub use certificate::{CertificateExpiry, CertificateField};
+pub use certificate::{CertificateExpiry, CertificateField, names as certificate_names};
 pub use files::{ClientCertificates, Expiries, KeyFile, TlsConfig, TlsFiles};
 pub use sessions::SessionLimits;
 

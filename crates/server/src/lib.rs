@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod control;
 pub mod dispatch;
 pub mod durability;
+mod http;
 pub mod node;
 pub mod observe;
 pub mod replication;

@@ -92,6 +92,7 @@ fn run(
     server.restrictions.set(Restriction::Loading, true);
     lifecycle::prepare(&*server);
     let signalled = watch_signals()?;
+    crate::http::start(&server)?;
     notice(&format!("PID: {} - Server initialized", std::process::id()));
     if background {
         daemon::tell_starter();

@@ -17,4 +17,9 @@ pub struct ExtraPort {
 }
 
 /// All of them, in the order in which they are printed.
-pub const EXTRA_PORTS: &[ExtraPort] = &[];
+pub const EXTRA_PORTS: &[ExtraPort] = &[ExtraPort {
+    option: "http-port",
+    value: |config| config.http_port,
+    default: 8000,
+    announce: |address| format!("Metrics: http://{address}/metrics"),
+}];

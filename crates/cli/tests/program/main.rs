@@ -17,6 +17,7 @@ mod evictions;
 mod failover;
 mod first_steps;
 mod harness;
+mod http;
 mod manual;
 mod metrics;
 mod migrate;

@@ -51,6 +51,19 @@ pub(super) static ROWS: &[Row] = &[
         "Group that owns the Unix socket: its number, or its name in /etc/group.",
     )
     .immutable(),
+    Row::new(
+        "http-port",
+        Kind::Integer(0, 65535),
+        "0",
+        "TCP port for Prometheus metrics, health probes and the status page; 0 = none.",
+    )
+    .immutable(),
+    Row::new(
+        "http-allowed-hosts",
+        Kind::Text,
+        "",
+        "Further names of this node that http-port accepts in the Host header without a password: patterns, separated by spaces, in one string.",
+    ),
     Row::new("maxclients", Kind::Integer(1, 4_294_967_295), "10000", "Most clients at one time."),
     Row::new(
         "bind-source-addr",

@@ -171,8 +171,11 @@ impl TlsConfig {
         &self.0.expiries
     }
 
-    /// For clients that connect.
-    pub(super) fn clients(&self) -> io::Result<Arc<ServerConfig>> {
+    /// The configuration for clients that connect.
+    ///
+    /// # Errors
+    /// These certificates are only for outgoing connections.
+    pub fn clients(&self) -> io::Result<Arc<ServerConfig>> {
         known(self.0.clients.as_ref())
     }
 

@@ -204,18 +204,28 @@ fn open_port(
 ) -> Result<(), String> {
     let (kind, suffix) =
         if tls.is_some() { (ListenerKind::Tls, " (TLS)") } else { (ListenerKind::Tcp, "") };
+    for (place, mut listener) in bind_port(config, port)? {
+        if let Some(tls) = tls {
+            listener.set_tls(tls.clone());
+        }
+        add(inner, format!("{place}{suffix}"), listener, (kind, service));
+    }
+    Ok(())
+}
+
+/// Opens a socket for a port on every address of `bind`, each with its description for the log.
+///
+/// # Errors
+/// The address that could not be opened, and why.
+pub fn bind_port(config: &Config, port: u16) -> Result<Vec<(String, Listener)>, String> {
+    let mut listeners = Vec::new();
     for host in &config.bind {
         let (optional, host) = match host.strip_prefix('-') {
             Some(host) => (true, host),
             None => (false, host.as_str()),
         };
         match Listener::tcp(host, port, config.tcp_backlog) {
-            Ok(mut listener) => {
-                if let Some(tls) = tls {
-                    listener.set_tls(tls.clone());
-                }
-                add(inner, format!("{host} port {port}{suffix}"), listener, (kind, service));
-            }
+            Ok(listener) => listeners.push((format!("{host} port {port}"), listener)),
             // An address that this machine lacks may be missing; a taken port may not.
             Err(error) if optional && error.kind() != io::ErrorKind::AddrInUse => {}
             // Packaged files name `::1` also where the kernel has no IPv6.
@@ -225,7 +235,7 @@ fn open_port(
             Err(error) => return Err(format!("Could not listen on {host} port {port}: {error}")),
         }
     }
-    Ok(())
+    Ok(listeners)
 }
 
 /// The kernel shortens longer queues without a word.

@@ -433,7 +433,8 @@ pub const STATS: &[Metric] = &[
     turns::CYCLES_PER_SECOND,
     turns::DURATION_OF_ONE,
     Metric::counter("acl_access_denied_auth", Number, "Wrong passwords.", |s| {
-        Count(s.stats.refused_passwords)
+        let over_http = s.server.users.log.refused_http_logins.load(Ordering::Relaxed);
+        Count(s.stats.refused_passwords + over_http)
     }),
     Metric::counter("acl_access_denied_cmd", Number, "Commands that a user may not run.", |s| {
         Count(s.server.users.log.count("command"))

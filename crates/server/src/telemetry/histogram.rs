@@ -58,28 +58,31 @@ impl Histogram {
         0
     }
 
+    /// The sum of all calls, taking each at the upper end of its counter.
+    pub fn approximate_sum(&self) -> f64 {
+        self.counts.iter().enumerate().map(|(at, count)| upper(at) as f64 * *count as f64).sum()
+    }
+
+    /// Every power of two from 1 on, with the calls that stayed below it but not below the one before. The last has no limit.
+    pub fn doublings(&self) -> impl Iterator<Item = (Option<u64>, u64)> {
+        let mut counters = self.counts.iter().enumerate().peekable();
+        (0..=TOP + 1).map(move |power| {
+            let limit = (power <= TOP).then_some(1u64 << power);
+            let is_below = |(at, _): &(usize, &u64)| limit.is_none_or(|limit| upper(*at) < limit);
+            let below = std::iter::from_fn(|| counters.next_if(is_below));
+            (limit, below.map(|(_, count)| count).sum())
+        })
+    }
+
     /// For each power of two from 1 on that adds some: it, and how many calls took less microseconds.
     pub fn by_doubling(&self) -> Vec<(u64, u64)> {
-        let total = self.total();
-        let (mut rows, mut seen) = (Vec::new(), 0);
-        for power in 0..=TOP + 1 {
-            let limit = 1u64 << power;
-            let below: u64 = self
-                .counts
-                .iter()
-                .enumerate()
-                .filter(|(at, _)| upper(*at) < limit || power == TOP + 1)
-                .map(|(_, count)| *count)
-                .sum();
-            if below > seen {
-                rows.push((limit, below));
-                seen = below;
-            }
-            if seen == total {
-                break;
-            }
-        }
-        rows
+        let mut seen = 0;
+        let used = self.doublings().filter(|(_, count)| *count > 0);
+        let rows = used.map(|(limit, count)| {
+            seen += count;
+            (limit.unwrap_or(1 << (TOP + 1)), seen)
+        });
+        rows.collect()
     }
 }
 

@@ -19,14 +19,7 @@ pub fn log_in_by_certificate(server: &Server, client: &mut Client) {
         TlsUser::Uri => CertificateField::Uri,
     };
     let Some(names) = client.connection.stream.certificate_names(field) else { return };
-    let users = server.users.all();
-    let known = names
-        .iter()
-        .filter_map(|name| users.find(name.as_bytes()))
-        .find(|user| user.is_enabled())
-        .cloned();
-    drop(users);
-    match known {
+    match server.users.first_enabled(&names) {
         Some(user) => {
             client.session.login.authenticated = true;
             client.session.log_in(user);

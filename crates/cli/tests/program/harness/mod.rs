@@ -3,6 +3,7 @@
 
 pub mod follower;
 pub mod nodes;
+pub mod web;
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -50,6 +50,8 @@ pub struct AclLog {
     next_id: AtomicI64,
     /// How often each of [`REASONS`] was one.
     counts: [AtomicU64; REASONS.len()],
+    /// Wrong passwords on the HTTP port, which no worker sees.
+    pub refused_http_logins: AtomicU64,
 }
 
 /// What INFO counts; wrong passwords each worker counts itself.
@@ -100,6 +102,7 @@ impl AclLog {
     /// CONFIG RESETSTAT.
     pub fn reset_counts(&self) {
         self.counts.iter().for_each(|count| count.store(0, Ordering::Relaxed));
+        self.refused_http_logins.store(0, Ordering::Relaxed);
     }
 
     /// Forgets all entries.

@@ -46,6 +46,13 @@ impl Accounts {
         self.users.read().find(name).filter(|user| user.admits(&digest)).cloned()
     }
 
+    /// The first user with one of these names who may log in.
+    pub fn first_enabled(&self, names: &[String]) -> Option<Arc<User>> {
+        let users = self.users.read();
+        let mut named = names.iter().filter_map(|name| users.find(name.as_bytes()));
+        named.find(|user| user.is_enabled()).cloned()
+    }
+
     pub(crate) fn set(&self, users: Arc<Users>) {
         *self.users.write() = users;
     }

@@ -1,0 +1,82 @@
+//! All that the HTTP port needs from the server.
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+
+use crate::metrics::Sample;
+
+/// The server. These methods run on the thread that answers probes, so none of them may wait for a worker.
+pub trait Host: Send + Sync + 'static {
+    /// The value of the option `bind`. The sockets are opened again when it changes.
+    fn bind(&self) -> Vec<String>;
+
+    /// Opens the listening sockets.
+    ///
+    /// # Errors
+    /// The address that could not be opened, and why.
+    fn listen(&self) -> Result<Vec<TcpListener>, String>;
+
+    /// The rules for connections and requests that are in force now.
+    fn policy(&self) -> Policy;
+
+    /// Whether the configuration gives the node this host name or IP address, which is in lower case.
+    fn is_named(&self, name: &str) -> bool;
+
+    /// The user who makes a request; `None` if the login fails.
+    fn log_in(&self, login: &Login<'_>) -> Option<Box<dyn Viewer>>;
+
+    /// Whether clients should be sent to this node.
+    ///
+    /// # Errors
+    /// The reason, for anybody to read.
+    fn readiness(&self) -> Result<(), &'static str>;
+
+    /// Writes a warning to the log.
+    fn warn(&self, text: &str);
+}
+
+/// The server as one user may see it. These methods may wait briefly for workers.
+pub trait Viewer: Send + Sync {
+    /// Whether the user is logged in although the request proved nothing.
+    fn is_unproven(&self) -> bool;
+
+    /// Whether the user may run a command, given with its subcommand.
+    fn may_run(&self, command: &[&str]) -> bool;
+
+    /// The current value of every metric that the user may read.
+    fn samples(&self) -> Vec<Sample>;
+}
+
+/// The rules that the HTTP port shares with the client ports.
+pub struct Policy {
+    /// The certificates for HTTPS, if the server offers TLS to clients.
+    pub tls: Option<Arc<ServerConfig>>,
+    /// Whether clients may connect without TLS.
+    pub allows_plain: bool,
+    /// Whether the default user needs a password.
+    pub needs_password: bool,
+    /// The option `protected-mode`.
+    pub protected_mode: bool,
+}
+
+/// What a request offers as proof of its user.
+pub struct Login<'r> {
+    /// The contents of the Authorization header.
+    pub credentials: Option<&'r Credentials>,
+    /// The client's certificate, which the handshake has verified.
+    pub certificate: Option<&'r CertificateDer<'static>>,
+    /// The client's address.
+    pub peer: SocketAddr,
+}
+
+/// A user name and a password.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credentials {
+    /// The name; `default` if the request left it empty.
+    pub user: Vec<u8>,
+    /// The password.
+    pub password: Vec<u8>,
+}

@@ -1,0 +1,137 @@
+//! The paths of the HTTP port and their responses. Nothing here changes the server.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode};
+use tokio::sync::Semaphore;
+
+use crate::access::{self, Origin, Refusal};
+use crate::host::Host;
+use crate::metrics;
+
+type Response = hyper::Response<Full<Bytes>>;
+
+/// Requests of one kind that read the server at the same time. The others wait.
+const READERS_MAX: usize = 2;
+
+/// Headers of every response. The page may load its own files and nothing else, and no string can become markup.
+const HEADERS: [(&str, &str); 5] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+         base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "no-referrer"),
+    ("cache-control", "no-store"),
+];
+
+/// What all connections share.
+pub struct Site {
+    /// The server.
+    pub host: Arc<dyn Host>,
+    scrapes: Arc<Semaphore>,
+}
+
+impl Site {
+    /// The site of a server.
+    pub fn new(host: Arc<dyn Host>) -> Site {
+        Site { host, scrapes: Arc::new(Semaphore::new(READERS_MAX)) }
+    }
+
+    /// Answers a request. Its body is never read.
+    pub async fn answer(&self, origin: &Origin, request: &Parts) -> Response {
+        let mut response = self.route(origin, request).await.unwrap_or_else(refuse);
+        for (name, value) in HEADERS {
+            set(&mut response, HeaderName::from_static(name), value);
+        }
+        response
+    }
+
+    async fn route(&self, origin: &Origin, request: &Parts) -> Result<Response, Refusal> {
+        if request.method != Method::GET && request.method != Method::HEAD {
+            let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "This port is read-only.");
+            set(&mut response, header::ALLOW, "GET, HEAD");
+            return Ok(response);
+        }
+        let path = request.uri.path();
+        if let "/healthz" | "/readyz" = path {
+            access::admit_probe(&*self.host, origin, &request.headers)?;
+            let readiness = if path == "/readyz" { self.host.readiness() } else { Ok(()) };
+            return Ok(match readiness {
+                Ok(()) => text(StatusCode::OK, "ok"),
+                Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
+            });
+        }
+        let admitted = access::admit(&*self.host, origin, &request.headers)?;
+        admitted.require("INFO")?;
+        Ok(match path {
+            "/metrics" => {
+                let scrape = move || metrics::encode(admitted.viewer.samples()).ok();
+                read(&self.scrapes, metrics::CONTENT_TYPE, scrape).await
+            }
+            _ => text(StatusCode::NOT_FOUND, "Not found. Try /, /metrics, /healthz or /readyz."),
+        })
+    }
+}
+
+/// Runs work that may block on a helper thread, so that probes are answered meanwhile.
+async fn read(
+    readers: &Arc<Semaphore>,
+    content_type: &'static str,
+    work: impl FnOnce() -> Option<String> + Send + 'static,
+) -> Response {
+    // The thread holds the permit, because the work goes on when the client disconnects.
+    let permit = Arc::clone(readers).acquire_owned().await;
+    let work = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        work()
+    });
+    match work.await {
+        Ok(Some(body)) => respond(StatusCode::OK, content_type, body.into()),
+        Ok(None) | Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "Reading the server failed."),
+    }
+}
+
+fn refuse(refusal: Refusal) -> Response {
+    let reason = match refusal {
+        Refusal::NeedsLogin => {
+            let reason =
+                "Log in as a user who may run INFO. With requirepass, the user is 'default'.";
+            let mut response = text(StatusCode::UNAUTHORIZED, reason);
+            let challenge = "Basic realm=\"Larder\", charset=\"UTF-8\"";
+            set(&mut response, header::WWW_AUTHENTICATE, challenge);
+            return response;
+        }
+        Refusal::ProtectedMode => {
+            "Larder is running in protected mode: no password is set, so only connections from this machine \
+             are accepted. Set requirepass, or protected-mode no."
+        }
+        Refusal::NeedsTls => "This server accepts clients only over TLS. Use https://.",
+        Refusal::ForeignHost => {
+            "The Host header does not name this node. Set a password, or add the name to http-allowed-hosts."
+        }
+        Refusal::NeedsRight(command) => &format!("This user has no permission to run {command}."),
+    };
+    text(StatusCode::FORBIDDEN, reason)
+}
+
+fn text(status: StatusCode, line: &str) -> Response {
+    respond(status, "text/plain; charset=utf-8", format!("{line}\n").into())
+}
+
+fn respond(status: StatusCode, content_type: &'static str, body: Bytes) -> Response {
+    let mut response = Response::new(Full::new(body));
+    *response.status_mut() = status;
+    set(&mut response, header::CONTENT_TYPE, content_type);
+    response
+}
+
+fn set(response: &mut Response, name: HeaderName, value: &'static str) {
+    response.headers_mut().insert(name, HeaderValue::from_static(value));
+}

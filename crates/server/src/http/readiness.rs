@@ -1,0 +1,53 @@
+//! The answer of /readyz. An orchestrator sends clients only to ready nodes, and restarts the next node only when the last
+//! one is ready again.
+
+use larder_base::Slot;
+use larder_cluster::routing::{ClusterState, DownReason, Role, RoutingTable};
+use larder_engine::restrictions::Restriction;
+
+use crate::replication::primary::LinkState;
+use crate::server::Server;
+
+/// Whether the node is ready, or why not.
+pub fn of(server: &Server) -> Result<(), &'static str> {
+    if server.is_stopping() || server.shutdown.is_underway() {
+        return Err("The server is shutting down.");
+    }
+    if server.restrictions.has(Restriction::Loading) {
+        return Err("The server is loading its data.");
+    }
+    let table = server.cluster.table();
+    let link = {
+        let state = server.replication.state();
+        state.primary.is_some().then_some(state.link)
+    };
+    // The routing table names a new primary a moment before the link to it exists.
+    let is_replica = link.is_some() || table.role != Role::Primary;
+    if is_replica && link != Some(LinkState::Connected) {
+        return Err("This replica is not in sync with its primary.");
+    }
+    match table.state {
+        ClusterState::Down(reason) if server.cluster.is_on() && !is_uncreated(&table) => {
+            Err(explain(reason))
+        }
+        ClusterState::Down(_) | ClusterState::Ok => Ok(()),
+    }
+}
+
+/// Whether the cluster has no slots yet. Its nodes are ready, because an orchestrator starts the remaining nodes only then.
+fn is_uncreated(table: &RoutingTable) -> bool {
+    let mut slots = (0..).map_while(Slot::new);
+    // A table without this node has not been read from nodes.conf yet.
+    table.myself().is_some() && slots.all(|slot| table.owner(slot).is_none())
+}
+
+fn explain(reason: DownReason) -> &'static str {
+    match reason {
+        DownReason::Starting | DownReason::StoodStill => {
+            "This node waits to hear from the other nodes."
+        }
+        DownReason::SlotsUncovered => "The cluster is down: some slots have no working primary.",
+        DownReason::Minority => "This node cannot reach a majority of the primaries.",
+        DownReason::LostData => "This node has lost data, and waits for a replica to take over.",
+    }
+}

@@ -1,0 +1,74 @@
+//! Hands every row of `observe` to the HTTP port, with the figures of CLUSTER INFO and the slow log.
+
+use larder_cluster::membership::{self, Query};
+use larder_http::metrics::{Sample, Unit, Value};
+
+use super::readiness;
+use crate::observe::metric::{self, Kind, Labels};
+use crate::observe::sections::SECTIONS;
+use crate::observe::snapshot::Snapshot;
+use crate::server::Server;
+
+/// All samples for a user who may run INFO. `may_run` tells which other commands the user may run.
+pub fn all(server: &Server, may_run: &dyn Fn(&[&str]) -> bool) -> Vec<Sample> {
+    let snapshot = Snapshot::take(server);
+    let mut samples = Vec::new();
+    for group in SECTIONS.iter().flat_map(|section| section.read(&snapshot)) {
+        samples.extend(group.samples.into_iter().filter_map(|one| convert(one, &group.labels)));
+    }
+    let is_ready = Value::Gauge(readiness::of(server).is_ok().into());
+    samples.push(plain("ready", "Whether /readyz reports the node as ready.", is_ready));
+    let started = Value::Gauge((server.started.0 / 1000) as f64);
+    samples.push(plain("start_time_seconds", "The Unix time of the server's start.", started));
+    if may_run(&["SLOWLOG", "LEN"]) {
+        let [slow, ..] = &server.logs;
+        let length = Value::Gauge(slow.len() as f64);
+        samples.push(plain("slowlog_length", "Entries in the slow log.", length));
+    }
+    if may_run(&["CLUSTER", "INFO"])
+        && let Ok(membership::Value::Verbatim(text)) = server.cluster.query(&Query::Info)
+    {
+        samples.extend(text.lines().filter_map(cluster_field));
+    }
+    samples
+}
+
+fn plain(name: &str, help: &str, value: Value) -> Sample {
+    let (name, help) = (name.to_owned(), help.to_owned());
+    Sample { name, help, unit: Unit::Plain, labels: Labels::new(), value }
+}
+
+fn cluster_field(line: &str) -> Option<Sample> {
+    let (name, text) = line.split_once(':')?;
+    let counts = name.starts_with("cluster_stats_") || name.starts_with("total_");
+    let value = match text.parse() {
+        Ok(count) if counts => Value::Counter(count),
+        Ok(number) => Value::Gauge(number),
+        Err(_) => Value::Word(text.to_owned()),
+    };
+    Some(plain(name, &format!("The field {name} of CLUSTER INFO."), value))
+}
+
+fn convert(sample: metric::Sample, labels: &Labels) -> Option<Sample> {
+    let metric = sample.metric;
+    let value = match sample.value {
+        metric::Value::Word(word) => Value::Word(word.to_owned()),
+        metric::Value::Text(text) => Value::Text(text),
+        metric::Value::Distribution(histogram) => {
+            let buckets = histogram
+                .doublings()
+                .map(|(limit, count)| (limit.map_or(f64::INFINITY, |limit| limit as f64), count));
+            Value::Histogram { sum: histogram.approximate_sum(), buckets: buckets.collect() }
+        }
+        value if metric.kind == Kind::Counter => Value::Counter(value.number()?),
+        value => Value::Gauge(value.number()?),
+    };
+    let unit = match metric.unit {
+        Some(metric::Unit::Bytes) => Unit::Bytes,
+        Some(metric::Unit::Seconds) => Unit::Seconds,
+        Some(metric::Unit::Milliseconds) => Unit::Milliseconds,
+        Some(metric::Unit::Microseconds) => Unit::Microseconds,
+        _ => Unit::Plain,
+    };
+    Some(Sample { unit, labels: labels.clone(), ..plain(metric.name, metric.help, value) })
+}
