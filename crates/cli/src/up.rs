@@ -1,5 +1,5 @@
 //! `larder up`: a whole cluster on this machine, started by one command. Each node is a server process of its own in a folder of its
-//! own; this process starts them, says what happens to them, and stops them. It never connects to them as a client, so no server
+//! own; this process starts them, restarts those that exit, and stops them. It never connects to them as a client, so no server
 //! option can lock it out: nodes report over a private socket and are stopped by a signal.
 
 mod arguments;
@@ -9,6 +9,7 @@ mod layout;
 mod network;
 mod options;
 mod process;
+mod restarts;
 mod watch;
 
 use std::collections::BTreeSet;
@@ -39,6 +40,7 @@ pub fn run(mut wanted: Arguments, for_nodes: Vec<String>) -> Result<(), String> 
     let mut nodes = Vec::new();
     let served = serve(&mut nodes, &layout, wanted, &options, &ended);
     let stopped = process::stop_all(&mut nodes);
+    process::remove_configs(&nodes);
     served.and(stopped)
 }
 
@@ -56,7 +58,10 @@ fn prepare(wanted: &Arguments, options: &mut Options) -> Result<Layout, String> 
         Some(zone) => zone.clone(),
         None => format!("zone-{}", number % wanted.zones.unwrap_or(3) + 1),
     };
-    let layout = Layout::new(&shape, &options.network, zone)?;
+    let mut layout = Layout::new(&shape, &options.network, zone)?;
+    if let (Some(stored), None, None) = (&stored, wanted.zones, &options.zone) {
+        stored.keep_zones(&mut layout);
+    }
     let note = if stored.is_some() { ", with the data that is there" } else { "" };
     match stored {
         Some(stored) => stored.update_addresses(options)?,
@@ -105,7 +110,7 @@ fn serve(
             wanted.folder.display(),
         ));
         supervisor.ready();
-        watch::tell_changes(nodes, ended);
+        watch::supervise(nodes, options, !wanted.no_restart, ended);
     }
     supervisor.stopping();
     say("Stopping all nodes");

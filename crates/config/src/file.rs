@@ -272,6 +272,11 @@ impl RawConfig {
         self.take_option(words, number)
     }
 
+    /// The lines of all sources as the text of one file, with includes resolved. It may hold passwords.
+    pub fn text(&self) -> String {
+        self.lines.iter().map(|line| format!("{}\n", line.text)).collect()
+    }
+
     /// The arguments of the program that are not for everybody to see.
     pub fn secret_arguments(&self) -> Vec<&str> {
         let typed = self.lines.iter().filter(|line| line.source == COMMAND_LINE);

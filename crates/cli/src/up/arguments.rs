@@ -31,6 +31,9 @@ pub struct Arguments {
     /// Encrypt all connections, with certificates that are created in FOLDER/tls
     #[arg(long)]
     pub tls: bool,
+    /// Leave a node down after it has exited
+    #[arg(long)]
+    pub no_restart: bool,
     /// Arguments for `larder server`.
     #[arg(skip)]
     pub options: Vec<String>,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{ErrorKind, Write};
+use std::path::Path;
 
 use larder_cluster::NodeId;
 use larder_cluster::bus::flags;
@@ -43,12 +44,17 @@ impl Stored {
         }
         // A primary that was replaced while it was down still has the ID of its shard.
         let mut shards: BTreeMap<NodeId, u16> = BTreeMap::new();
-        for node in files.iter().filter_map(|(_, conf)| myself(conf)) {
+        let (removed, members): (Vec<_>, Vec<_>) =
+            files.iter().map(|(_, conf)| conf).partition(|conf| stands_alone(conf));
+        for node in members.into_iter().filter_map(myself) {
             *shards.entry(node.extra.shard_id.or(node.primary).unwrap_or(node.id)).or_default() +=
                 1;
         }
-        let shape = Shape { nodes_by_shard: shards.into_values().collect() };
-        let (nodes, shards) = (shape.nodes(), shape.shards());
+        let shape = Shape {
+            nodes_by_shard: shards.into_values().collect(),
+            removed: removed.iter().map(|_| 1).sum(),
+        };
+        let (nodes, shards) = (shape.members(), shape.shards());
         if wanted.shards.is_some_and(|wanted| wanted != shards)
             || wanted.replicas.is_some_and(|wanted| shards.checked_mul(wanted + 1) != Some(nodes))
         {
@@ -58,6 +64,15 @@ impl Stored {
             ));
         }
         Ok(Some(Stored { shape, files }))
+    }
+
+    /// Gives each node the zone that it had. The numbering of a new cluster would give other zones once its shape has changed.
+    pub fn keep_zones(&self, layout: &mut Layout) {
+        for (node, (_, conf)) in layout.nodes.iter_mut().zip(&self.files) {
+            if let Some(own) = myself(conf).filter(|own| !own.extra.zone.is_empty()) {
+                node.zone.clone_from(&own.extra.zone);
+            }
+        }
     }
 
     /// Gives the nodes each other's addresses of this start. After a change of `bind` or of the bus ports, no node could
@@ -134,6 +149,17 @@ fn open(options: &Options, ports: Ports) -> Result<(ConfFile, NodesConf), String
     let conf = NodesConf::parse(&text.unwrap_or_default())
         .map_err(|error| format!("{}: {error}", path.display()))?;
     Ok((file, conf.ok_or_else(missing)?))
+}
+
+/// Whether a cluster configuration file is that of a node which was removed from its cluster.
+pub fn is_removed(nodes_conf: &Path) -> bool {
+    let text = fs::read_to_string(nodes_conf).unwrap_or_default();
+    NodesConf::parse(&text).ok().flatten().is_some_and(|conf| stands_alone(&conf))
+}
+
+/// CLUSTER RESET leaves a node without peers and without slots.
+fn stands_alone(conf: &NodesConf) -> bool {
+    matches!(conf.nodes.as_slice(), [own] if own.slots.is_empty())
 }
 
 fn myself(conf: &NodesConf) -> Option<&NodeLine> {

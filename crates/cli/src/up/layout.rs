@@ -13,25 +13,31 @@ use super::network::{Network, Ports};
 #[derive(Clone)]
 pub struct Shape {
     pub nodes_by_shard: Vec<u16>,
+    /// Nodes of the folder that were removed from the cluster.
+    pub removed: u16,
 }
 
 impl Shape {
     pub fn new(shards: u16, replicas: u16) -> Shape {
-        Shape { nodes_by_shard: vec![replicas + 1; usize::from(shards)] }
+        Shape { nodes_by_shard: vec![replicas + 1; usize::from(shards)], removed: 0 }
     }
 
     pub fn shards(&self) -> u16 {
         self.nodes_by_shard.iter().map(|_| 1).sum()
     }
 
-    pub fn nodes(&self) -> u16 {
+    pub fn members(&self) -> u16 {
         self.nodes_by_shard.iter().sum()
+    }
+
+    pub fn nodes(&self) -> u16 {
+        self.members() + self.removed
     }
 }
 
 impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (shards, replicas) = (self.shards(), self.nodes() - self.shards());
+        let (shards, replicas) = (self.shards(), self.members() - self.shards());
         let (replicas, how) =
             match self.nodes_by_shard.iter().min() == self.nodes_by_shard.iter().max() {
                 true => (replicas / shards.max(1), "each"),
@@ -84,7 +90,7 @@ impl Layout {
         let seed =
             getrandom::u64().map_err(|error| format!("The system gives no randomness: {error}"))?;
         let mut rng = Rng::new(seed);
-        let shards = shape.shards();
+        let shards = shape.shards().max(1);
         let mut nodes: Vec<Node> = Vec::new();
         for number in 0..shape.nodes() {
             let (shard, round) = (number % shards, number / shards);

@@ -111,13 +111,15 @@ impl Options {
         Ok(())
     }
 
-    /// The defaults as a configuration file. Nodes read it from their standard input, where `ps` does not show it.
-    pub fn defaults_text(&self) -> String {
-        self.defaults.iter().map(|(name, value)| format!("{name} {}\n", quote(value))).collect()
+    /// The whole configuration of the node with this index, as a file. `ps` would show arguments to everybody.
+    pub fn file_text(&self, index: u16, zone: &str) -> Result<String, String> {
+        let arguments = [words(&self.defaults), self.arguments(index, zone)?].concat();
+        let raw = RawConfig::from_arguments(&arguments).map_err(|error| describe(&error))?;
+        Ok(format!("# Written by larder up for this run only.\n{}", raw.text()))
     }
 
     /// The command-line options of the node with this index.
-    pub fn arguments(&self, index: u16, zone: &str) -> Result<Vec<String>, String> {
+    fn arguments(&self, index: u16, zone: &str) -> Result<Vec<String>, String> {
         let (config, ports) = (&self.config, self.network.ports(index)?);
         let own_file = |path: &str| own_file(path, ports);
         // All nodes stop together, so none can wait for a replica or hand its slots over.

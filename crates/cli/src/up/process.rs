@@ -1,10 +1,11 @@
 //! The processes of the nodes: starting them, receiving their reports, and stopping them. A node is never killed, because
 //! that would lose the data that it has not saved.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
-use std::net::{Shutdown, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 use larder_server::startup::launcher::{self, Report};
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::folder;
 use super::layout::Node;
 use super::options::Options;
 
@@ -25,13 +27,16 @@ const RETRY: Duration = Duration::from_secs(3);
 /// The process of a node.
 pub struct Process {
     pub address: SocketAddr,
+    /// Its plain port and its TLS port.
+    pub ports: [u16; 2],
     pub zone: String,
     /// Its latest report; `None` while it loads its data.
     pub report: Option<Report>,
     /// The file that it logs to.
     pub log: PathBuf,
-    /// The file with its standard output and error.
-    output: PathBuf,
+    /// Whether it was outside the cluster when it last started or exited.
+    pub is_removed: bool,
+    launch: Launch,
     child: Child,
     has_exited: bool,
     reports: BufReader<UnixStream>,
@@ -39,23 +44,54 @@ pub struct Process {
     line: String,
 }
 
+/// What each start of a node needs.
+struct Launch {
+    /// Found once: after an upgrade has replaced the file, the system calls our own program deleted.
+    program: PathBuf,
+    /// Its configuration. CONFIG REWRITE changes this file, so such a change survives a restart of the node.
+    config: PathBuf,
+    /// The text that `config` began with.
+    config_text: String,
+    nodes_conf: PathBuf,
+    /// The file with its standard output and error.
+    output: PathBuf,
+}
+
 impl Process {
     pub fn start(index: u16, node: &Node, options: &Options) -> Result<Process, String> {
-        let arguments = options.arguments(index, &node.zone)?;
-        let output = options.node_folder(node.ports).join("log");
-        let (child, socket) = spawn(&arguments, &options.defaults_text(), &output)
-            .map_err(|error| format!("Can't start the node of {}: {error}", output.display()))?;
+        let home = options.node_folder(node.ports);
+        let failed = |error| format!("Can't start the node of {}: {error}", home.display());
+        let launch = Launch {
+            program: std::env::current_exe().map_err(failed)?,
+            config: home.join("running.conf"),
+            config_text: options.file_text(index, &node.zone)?,
+            nodes_conf: options.nodes_conf(node.ports),
+            output: home.join("log"),
+        };
+        let is_removed = folder::is_removed(&launch.nodes_conf);
+        let (child, socket) =
+            launch.write_config().and_then(|()| launch.spawn()).map_err(failed)?;
         Ok(Process {
             address: SocketAddr::new(options.network.host, node.ports.name()),
+            ports: [node.ports.plain, node.ports.tls],
             zone: node.zone.clone(),
             report: None,
             log: options.log(node.ports),
-            output,
+            is_removed,
+            launch,
             child,
             has_exited: false,
             reports: BufReader::new(socket),
             line: String::new(),
         })
+    }
+
+    /// Starts it again after it has exited.
+    pub fn restart(&mut self) -> io::Result<()> {
+        let (child, socket) = self.launch.spawn()?;
+        (self.child, self.reports) = (child, BufReader::new(socket));
+        (self.has_exited, self.report, self.line) = (false, None, String::new());
+        Ok(())
     }
 
     pub fn is_running(&self) -> bool {
@@ -72,12 +108,13 @@ impl Process {
         }
         let status = self.child.try_wait().ok()??;
         self.has_exited = true;
+        self.is_removed = folder::is_removed(&self.launch.nodes_conf);
         Some(status)
     }
 
     /// The last line that it printed, which has the reason if it could not start.
     pub fn last_words(&self) -> String {
-        tail(&self.output).lines().next_back().unwrap_or_default().to_owned()
+        tail(&self.launch.output).lines().next_back().unwrap_or_default().to_owned()
     }
 
     /// Its latest warning that contains this text.
@@ -96,23 +133,45 @@ impl Process {
     }
 }
 
-fn spawn(arguments: &[String], defaults: &str, output: &Path) -> io::Result<(Child, UnixStream)> {
-    let output = OpenOptions::new().create(true).append(true).open(output)?;
-    let (mut socket, theirs) = UnixStream::pair()?;
-    socket.set_nonblocking(true)?;
-    socket.write_all(defaults.as_bytes())?;
-    socket.shutdown(Shutdown::Write)?;
-    let child = Command::new(std::env::current_exe()?)
-        .args(["server", "-"])
-        .args(arguments)
-        .env(launcher::VARIABLE, "1")
-        .stdin(OwnedFd::from(theirs))
-        .stdout(output.try_clone()?)
-        .stderr(output)
-        // Ctrl-C is for this process, which stops the nodes.
-        .process_group(0)
-        .spawn()?;
-    Ok((child, socket))
+impl Launch {
+    fn write_config(&self) -> io::Result<()> {
+        // A file that an earlier run has left may have other permissions.
+        let _ = fs::remove_file(&self.config);
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&self.config)?;
+        file.write_all(self.config_text.as_bytes())
+    }
+
+    fn spawn(&self) -> io::Result<(Child, UnixStream)> {
+        let output = OpenOptions::new().create(true).append(true).open(&self.output)?;
+        let (socket, theirs) = UnixStream::pair()?;
+        socket.set_nonblocking(true)?;
+        let child = Command::new(&self.program)
+            .arg("server")
+            .arg(&self.config)
+            .env(launcher::VARIABLE, "1")
+            .stdin(OwnedFd::from(theirs))
+            .stdout(output.try_clone()?)
+            .stderr(output)
+            // Ctrl-C is for this process, which stops the nodes.
+            .process_group(0)
+            .spawn()?;
+        Ok((child, socket))
+    }
+}
+
+/// Deletes the configuration files of stopped nodes, because they may hold passwords.
+pub fn remove_configs(nodes: &[Process]) {
+    let mut was_rewritten = false;
+    for Launch { config, config_text, .. } in nodes.iter().map(|node| &node.launch) {
+        was_rewritten |= fs::read_to_string(config).is_ok_and(|text| text != *config_text);
+        let _ = fs::remove_file(config);
+    }
+    if was_rewritten {
+        say(
+            "The configuration was changed during this run. To keep a change, give it to the next larder up as an option.",
+        );
+    }
 }
 
 /// Asks all nodes to save and exit, and waits for as long as that takes.

@@ -1,5 +1,6 @@
-//! Shows what happens to the nodes of a cluster: which are ready, which exit, and which take over. It changes nothing.
+//! Watches the nodes of a cluster: shows which are ready, which exit and which take over, and restarts those that have exited.
 
+use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -7,12 +8,17 @@ use larder_server::startup::launcher::{Report, Role};
 
 use super::options::Options;
 use super::process::{Process, say, way};
+use super::restarts::Restarts;
 
 const LOOK: Duration = Duration::from_millis(50);
 /// How long the nodes may take to serve once all have loaded their data, besides the time of an election.
 const AGREEMENT_MAX: Duration = Duration::from_secs(30);
 /// How long a cluster that serves waits for its replicas before it is called ready.
 const SYNC_MAX: Duration = Duration::from_secs(5);
+
+/// The bounds on how long the restart of a primary waits for its replica to take over.
+const FAILOVER_WAIT_MIN: Duration = Duration::from_secs(10);
+const FAILOVER_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Waits until all nodes serve, or until `ended` is set.
 ///
@@ -32,7 +38,9 @@ pub fn until_ready(
                 return Err(format!("{address} ended at its start ({}): {reason}", way(status)));
             }
         }
-        let is_down = |node: &&Process| !node.report.as_ref().is_some_and(|report| report.serves);
+        let is_down = |node: &&Process| {
+            !node.report.as_ref().is_some_and(|report| report.serves || node.is_removed)
+        };
         if let Some(node) = nodes.iter().find(is_down) {
             if nodes.iter().all(|node| node.report.is_some())
                 && loaded.get_or_insert_with(Instant::now).elapsed()
@@ -56,6 +64,7 @@ pub fn until_ready(
 pub fn show(nodes: &[Process], options: &Options) {
     for node in nodes {
         let role = match role(node) {
+            _ if node.is_removed => "removed from the cluster".to_owned(),
             Some(Role::Primary { slots }) if slots.is_empty() => "primary without slots".to_owned(),
             Some(Role::Primary { slots }) => format!("primary, slots {slots}"),
             Some(Role::Replica { primary_port, in_sync }) => {
@@ -77,31 +86,118 @@ pub fn show(nodes: &[Process], options: &Options) {
     }
 }
 
-/// Shows which nodes exit and which take over, until `ended` is set or no node is left.
-pub fn tell_changes(nodes: &mut [Process], ended: &AtomicBool) {
+/// What is known of one node between two looks.
+struct Watched {
+    restarts: Restarts,
+    /// Whether its last exit was a shutdown.
+    was_orderly: bool,
+    /// Whether to say so once it replicates.
+    awaits_sync: bool,
+}
+
+/// Shows which nodes exit and which take over, and restarts nodes if `restart` is set. Returns when `ended` is set, or when all
+/// nodes have shut down.
+pub fn supervise(nodes: &mut [Process], options: &Options, restart: bool, ended: &AtomicBool) {
+    let failover = Duration::from_millis(options.config.cluster_node_timeout).saturating_mul(4);
+    let failover = failover.clamp(FAILOVER_WAIT_MIN, FAILOVER_WAIT_MAX);
+    let watch = |node: &Process| Watched {
+        restarts: Restarts::new(Instant::now()),
+        was_orderly: false,
+        awaits_sync: lags(node),
+    };
+    let mut watched: Vec<Watched> = nodes.iter().map(watch).collect();
     let mut lost = None;
-    let mut was_warned: Vec<bool> = nodes.iter().map(lags).collect();
-    while !ended.load(Ordering::Acquire) && nodes.iter().any(Process::is_running) {
-        std::thread::sleep(LOOK);
-        for (node, was_warned) in nodes.iter_mut().zip(&mut was_warned) {
+    while !ended.load(Ordering::Acquire) {
+        let followed: Vec<u16> = nodes.iter().filter_map(followed_port).collect();
+        for (node, watched) in nodes.iter_mut().zip(&mut watched) {
             let before = role(node).cloned();
             if let Some(status) = node.poll() {
-                lost = lost.or(Some(Instant::now()));
-                say(&format!("{} died ({})", node.address, way(status)));
+                if has_slots(node) && !status.success() {
+                    lost = lost.or(Some(Instant::now()));
+                }
+                tell_exit(node, status, watched, restart.then_some(failover));
             }
-            match role(node).filter(|role| before.as_ref() != Some(role)) {
-                Some(Role::Primary { slots }) if !slots.is_empty() => {
-                    let after = lost.take().map_or(String::new(), |since: Instant| {
-                        format!(" after {:.1} s", since.elapsed().as_secs_f64())
-                    });
-                    say(&format!("{} has the slots {slots} now{after}", node.address));
+            if before.as_ref() != role(node) {
+                tell_role(node, watched, before.is_none(), &mut lost);
+            }
+            // A primary that is back before its replica has noticed would only delay the failover.
+            let awaits_failover =
+                has_slots(node) && followed.iter().any(|port| node.ports.contains(port));
+            if watched.restarts.take_due(Instant::now(), awaits_failover) {
+                watched.awaits_sync = true;
+                if let Err(error) = node.restart() {
+                    let delay = watched.restarts.plan(Instant::now(), false, failover).as_secs();
+                    say(&format!(
+                        "Can't restart {}: {error}; next attempt in {delay} s",
+                        node.address
+                    ));
                 }
-                Some(Role::Replica { in_sync: true, .. }) if std::mem::take(was_warned) => {
-                    say(&format!("{} is in sync now", node.address));
-                }
-                _ => {}
             }
         }
+        let is_dead = |it: &Watched| it.restarts.is_planned() && !it.was_orderly;
+        if !nodes.iter().any(Process::is_running) && !watched.iter().any(is_dead) {
+            return;
+        }
+        std::thread::sleep(LOOK);
+    }
+}
+
+/// Plans the restart of a node that has exited, if `failover` says how long it may wait for its replica.
+fn tell_exit(
+    node: &Process,
+    status: ExitStatus,
+    watched: &mut Watched,
+    failover: Option<Duration>,
+) {
+    watched.was_orderly = status.success();
+    let what = match (status.code(), &node.report) {
+        (Some(0), _) => "has shut down".to_owned(),
+        (Some(_), None) => format!("ended at its start ({}): {}", way(status), node.last_words()),
+        _ => format!("died ({})", way(status)),
+    };
+    let next = match failover {
+        _ if node.is_removed => "; it was removed from the cluster, and stays down".to_owned(),
+        None => String::new(),
+        Some(failover) => {
+            let delay = watched.restarts.plan(Instant::now(), status.success(), failover);
+            let or_later = if has_slots(node) { ", or after the failover" } else { "" };
+            format!("; it restarts in {} s{or_later}", delay.as_secs())
+        }
+    };
+    say(&format!("{} {what}{next}", node.address));
+}
+
+/// `lost` is when a primary died whose slots no other node has taken yet.
+fn tell_role(node: &Process, watched: &mut Watched, is_back: bool, lost: &mut Option<Instant>) {
+    let address = node.address;
+    if is_back {
+        // Its files may still say that it is a primary, until its peers correct that.
+        say(&format!("{address} is running again"));
+        lost.take_if(|_| has_slots(node));
+    }
+    match role(node) {
+        Some(Role::Primary { slots }) if !slots.is_empty() && !is_back => {
+            let after = lost.take().map(|since| since.elapsed().as_secs_f64());
+            let after = after.map_or(String::new(), |seconds| format!(" after {seconds:.1} s"));
+            say(&format!("{address} has the slots {slots} now{after}"));
+        }
+        Some(Role::Replica { in_sync: true, primary_port }) if watched.awaits_sync => {
+            watched.awaits_sync = false;
+            say(&format!("{address} is in sync now, as a replica of {primary_port}"));
+        }
+        _ => {}
+    }
+}
+
+fn has_slots(node: &Process) -> bool {
+    matches!(role(node), Some(Role::Primary { slots }) if !slots.is_empty())
+}
+
+/// The port of the primary that a running replica replicates from.
+fn followed_port(node: &Process) -> Option<u16> {
+    match role(node).filter(|_| node.is_running())? {
+        Role::Replica { primary_port, .. } => Some(*primary_port),
+        Role::Primary { .. } => None,
     }
 }
 

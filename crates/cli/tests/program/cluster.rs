@@ -79,6 +79,11 @@ fn a_cluster_goes_on_when_a_node_is_killed_and_keeps_its_data() {
         let log = fs::read_to_string(folder.path("log")).unwrap();
         log.contains(&format!("127.0.0.1:{owner} died (signal 9)")) && log.contains("has the slots")
     });
+    until("the killed node is a replica", || {
+        fs::read_to_string(folder.path("log"))
+            .unwrap()
+            .contains(&format!(":{owner} is in sync now"))
+    });
     up.end();
     let up = Up::start(&folder, port, &[]);
     assert_eq!(ask(port, "GET key").1, "value");

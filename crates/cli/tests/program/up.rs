@@ -262,3 +262,47 @@ fn a_node_that_is_paused_or_cannot_save_is_not_killed() {
     assert_eq!(up.cli("get key"), "kept");
     up.stop();
 }
+
+#[test]
+fn a_node_restarts_after_a_kill_or_a_shutdown_with_its_rewritten_configuration() {
+    let (folder, port) = (Folder::new("up-restart"), free_ports(2));
+    let up = Up::start(&folder, &format!("--port {port} {ONE_SHARD} --maxmemory 100mb"));
+    up.wait_for_replica();
+    let replica = port + 1;
+    assert_eq!(Client::to(replica).ask("CONFIG SET maxmemory 0"), ["OK"]);
+    assert_eq!(Client::to(replica).ask("CONFIG REWRITE"), ["OK"]);
+    let is_back =
+        |times| up.output().matches(&format!(":{replica} is in sync now")).count() == times;
+    assert!(Command::new("kill").args(["-KILL", &process_of(replica)]).status().unwrap().success());
+    until("it is back after the kill", || is_back(1));
+    assert_eq!(Client::to(replica).ask("SHUTDOWN"), ["closed"]);
+    until("it is back after the shutdown", || is_back(2));
+    assert_eq!(Client::to(replica).ask("CONFIG GET maxmemory"), ["maxmemory", "0"]);
+    let output = up.stop();
+    for part in ["died (signal 9); it restarts", "has shut down; it restarts", "was changed during"]
+    {
+        assert!(output.contains(part), "{output}");
+    }
+    assert!(!folder.path(&format!("larder-cluster/{replica}/running.conf")).exists());
+}
+
+#[test]
+fn a_removed_node_stays_down_and_does_not_hinder_the_next_start() {
+    let (folder, port) = (Folder::new("up-removed"), free_ports(2));
+    let up = Up::start(&folder, &format!("--port {port} {ONE_SHARD}"));
+    up.wait_for_replica();
+    let id = Client::to(port + 1).ask("CLUSTER MYID").remove(0);
+    assert_eq!(Client::to(port + 1).ask("CLUSTER RESET HARD"), ["OK"]);
+    assert_eq!(Client::to(port).ask(&format!("CLUSTER FORGET {id}")), ["OK"]);
+    assert_eq!(Client::to(port + 1).ask("SHUTDOWN"), ["closed"]);
+    until("it is left alone", || in_log(&folder, "removed from the cluster, and stays down"));
+    // The shutdown of the last node ends the run.
+    assert_eq!(Client::to(port).ask("SHUTDOWN"), ["closed"]);
+    assert_eq!(up.exited().0, Some(0));
+
+    let up = Up::start(&folder, &format!("--port {port} --shards 1 --replicas 0 --no-restart"));
+    assert!(up.output().contains("zone-2  removed from the cluster"), "{}", up.output());
+    assert!(Command::new("kill").args(["-KILL", &process_of(port)]).status().unwrap().success());
+    until("no restart is planned", || in_log(&folder, "died (signal 9)\n"));
+    up.stop();
+}
