@@ -5,7 +5,11 @@ use std::path::Path;
 use larder_server::config::meant;
 
 /// The commands of the program, and what other programs call the same.
-const COMMANDS: [(&str, &str); 15] = [
+const COMMANDS: &[(&str, &str)] = &[
+    ("cli", "cli"),
+    ("client", "cli"),
+    ("shell", "cli"),
+    ("top", "top"),
     ("up", "up"),
     ("cluster", "up"),
     ("server", "server"),

@@ -3,23 +3,13 @@
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 
+use larder_admin::{Access, Cause, Error};
 use larder_net::{KeyFile, TlsConfig};
 use larder_server::system::arguments::blot_out;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 /// The environment variables that may hold the password. The first one that is set counts.
 const PASSWORD_VARIABLES: [&str; 2] = ["LARDER_PASSWORD", "REDISCLI_AUTH"];
-
-/// How servers are reached, and as which user; the password is never shown.
-#[derive(Default, Clone)]
-pub struct Access {
-    /// `None`: the default user.
-    pub user: Option<String>,
-    /// `None`: no AUTH is sent.
-    pub password: Option<String>,
-    /// `None`: connections are not encrypted.
-    pub tls: Option<TlsConfig>,
-}
 
 // No doc comment: clap would show it as the description of each subcommand that includes the group.
 #[derive(clap::Args, Clone, Default)]
@@ -102,6 +92,18 @@ impl Login {
             (None, _) => return Err("--key and --key-pass need --cert".to_owned()),
         };
         TlsConfig::to_connect(trusted, shown.as_ref()).map(Some)
+    }
+}
+
+/// The login option that may cure an error, as the end of its message; empty if there is none.
+pub fn hint(error: &Error, access: &Access) -> &'static str {
+    match &error.cause {
+        _ if error.has_code("NOAUTH") => "; set LARDER_PASSWORD to the password, or give --askpass",
+        Cause::Io(error) if error.to_string().contains("wants a certificate") => {
+            "; see --cert and --key"
+        }
+        Cause::Closed if access.tls.is_none() => "; is it a port for TLS? Then add --tls",
+        _ => "",
     }
 }
 

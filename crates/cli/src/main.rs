@@ -4,12 +4,12 @@
 mod alloc;
 mod broken;
 mod check;
+mod cli;
 mod commands;
 mod container;
 mod hints;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 mod hosts;
-mod link;
 mod login;
 mod manual;
 #[cfg(target_os = "linux")]

@@ -40,14 +40,14 @@ pub fn run(Arguments { folder, hosts }: &Arguments) -> Result<(), String> {
     println!(
         "Made an authority and certificates in {place}; they hold for {CERTIFICATE_DAYS} days.\n\n    \
          larder server --tls-port 6380 --tls-cert-file {place}/server.crt --tls-key-file {place}/server.key --tls-ca-cert-file {place}/ca.crt\n    \
-         redis-cli -p 6380 {}\n\n\
+         larder cli -p 6380 {}\n\n\
          Whoever has {place}/ca.key can make more of them: keep it to yourself.",
         client_options(folder)
     );
     Ok(())
 }
 
-/// What redis-cli needs to connect.
+/// What `larder cli` and redis-cli need to connect.
 pub fn client_options(folder: &Path) -> String {
     let place = folder.display();
     format!("--tls --cacert {place}/ca.crt --cert {place}/client.crt --key {place}/client.key")

@@ -7,18 +7,24 @@ mod screen;
 mod table;
 mod terminal;
 
-use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use larder_admin::{Address, Cause, Error, Info, Pool};
+
 use fleet::Fleet;
 use terminal::{Event, Terminal};
 
-use crate::login::Login;
+use crate::login::{self, Login};
+use crate::up;
 
 /// Between two looks.
 const PERIOD: Duration = Duration::from_secs(1);
+/// A server that is silent for longer counts as down.
+const TIMEOUT: Duration = Duration::from_secs(1);
+const DEFAULT_PORT: u16 = 6379;
 /// The width of a table that is written into a file or a pipe.
 const PLAIN_WIDTH: usize = 200;
 
@@ -28,12 +34,12 @@ const PLAIN_WIDTH: usize = 200;
     after_help = "The screen is renewed each second; q or Ctrl-C ends it. Without a terminal it prints one table."
 )]
 pub struct Arguments {
-    /// The host of any node
-    #[arg(short, long, default_value = "127.0.0.1")]
-    host: String,
-    /// The port of that node
-    #[arg(short, long, default_value_t = 6379, value_parser = clap::value_parser!(u16).range(1..))]
-    port: u16,
+    /// The host of any node [default: 127.0.0.1]
+    #[arg(short, long)]
+    host: Option<String>,
+    /// The port of that node [default: 6379, or else that of larder up]
+    #[arg(short, long, value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
     /// Print help
     #[arg(long, action = clap::ArgAction::Help)]
     help: Option<bool>,
@@ -43,24 +49,49 @@ pub struct Arguments {
 
 /// Runs until the user ends it.
 pub fn run(Arguments { host, port, login, .. }: &Arguments) -> Result<(), String> {
-    let access = login.access()?;
-    let seed = fleet::resolve(host, *port)
-        .map_err(|error| format!("Can't find the host '{host}': {error}"))?;
-    watch(Fleet::new(seed, access), seed)
+    let mut pool = Pool::new(login.access()?, TIMEOUT);
+    let mut ports = vec![port.unwrap_or(DEFAULT_PORT)];
+    if host.is_none() && port.is_none() {
+        ports.extend(up::ports_in(Path::new(up::DEFAULT_FOLDER)));
+    }
+    let host = host.as_deref().unwrap_or("127.0.0.1");
+    let candidates: Vec<Address> = ports.iter().map(|port| Address::new(host, *port)).collect();
+    let seed = find(&mut pool, &candidates).map_err(|error| match (&error.cause, &*candidates) {
+        (Cause::Refused, [first, second, ..]) => format!(
+            "No server runs at {first}, and the cluster of larder up at {second} is down. Name another server with -h and -p."
+        ),
+        _ => format!("Can't watch the server at {error}{}", login::hint(&error, pool.access())),
+    })?;
+    watch(Fleet::new(pool, seed))
 }
 
-fn watch(mut fleet: Fleet, seed: SocketAddr) -> Result<(), String> {
-    fleet.refresh();
-    if fleet.nodes.values().all(|node| node.last().is_none()) {
-        let reason = fleet.nodes.values().find_map(|node| node.error.clone()).unwrap_or_default();
-        let hint = match reason.as_str() {
-            reason if reason.starts_with("NOAUTH") => "; set REDISCLI_AUTH to the password",
-            reason if reason.contains("wants a certificate") => "; see --cert and --key",
-            fleet::CLOSED if !fleet.is_encrypted() => "; is it a port for TLS? Then add --tls",
-            _ => "",
-        };
-        return Err(format!("Can't watch the server at {seed}: {reason}{hint}"));
+/// The first candidate that answers. A later one wins if it is the same process in cluster mode: the first is then its
+/// forwarding port, which hides the cluster.
+fn find(pool: &mut Pool, candidates: &[Address]) -> Result<Address, Error> {
+    let answers = pool.each(candidates, |connection| Ok(Info::parse(&connection.text(&["INFO"])?)));
+    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    for (address, answer) in candidates.iter().zip(answers) {
+        match answer {
+            Ok(info) => found.push((address, info)),
+            Err(error) => errors.push(error),
+        }
     }
+    if let Some((first, own)) = found.first() {
+        let is_member = |info: &Info| {
+            info.text("cluster_enabled") == "1" && info.text("run_id") == own.text("run_id")
+        };
+        return Ok(found
+            .iter()
+            .find(|(_, info)| is_member(info))
+            .map_or(*first, |(it, _)| *it)
+            .clone());
+    }
+    let telling = errors.into_iter().min_by_key(|error| matches!(error.cause, Cause::Refused));
+    Err(telling.unwrap_or(Error { address: Address::new("", 0), cause: Cause::Refused }))
+}
+
+fn watch(mut fleet: Fleet) -> Result<(), String> {
+    fleet.refresh();
     let ended = Arc::new(AtomicBool::new(false));
     for signal in
         [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM, signal_hook::consts::SIGHUP]

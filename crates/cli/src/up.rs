@@ -21,8 +21,9 @@ use std::time::Instant;
 use larder_server::config::TlsAuthClients;
 use larder_server::system::supervisor::Supervisor;
 
-pub use arguments::{Arguments, split as split_arguments};
+pub use arguments::{Arguments, DEFAULT_FOLDER, split as split_arguments};
 use folder::Stored;
+pub use folder::ports_in;
 use layout::{Layout, Shape, plural};
 use options::Options;
 pub use process::end_with_parent;
@@ -117,15 +118,15 @@ fn serve(
     Ok(())
 }
 
-/// The redis-cli command that connects to the first node. It holds no password.
+/// The command that connects to the first node. It holds no password.
 fn client_command(wanted: &Arguments, options: &Options) -> Result<String, String> {
     let (config, ports) = (&options.config, options.network.ports(0)?);
-    let mut words = vec!["redis-cli".to_owned()];
+    let mut words = vec!["larder cli".to_owned()];
     if ports.plain == 0 && options.makes_certificates {
         words.push(tls_init::client_options(&wanted.folder.join("tls")));
     } else if ports.plain == 0 {
         words.push(match (&config.tls_ca_cert_file, &config.tls_ca_cert_dir) {
-            (None, Some(folder)) => format!("--tls --cacertdir {folder}"),
+            (None, Some(folder)) => format!("--tls --cacert {folder}"),
             (file, _) => {
                 format!("--tls --cacert {}", file.as_ref().unwrap_or(&config.tls_cert_file))
             }
@@ -143,7 +144,7 @@ fn client_command(wanted: &Arguments, options: &Options) -> Result<String, Strin
     if options.network.host != Ipv4Addr::LOCALHOST {
         words.push(format!("-h {}", options.network.host));
     }
-    words.push(format!("-c -p {}", ports.name()));
+    words.push(format!("-p {}", ports.name()));
     Ok(words.join(" "))
 }
 

@@ -60,8 +60,14 @@ impl Server {
     }
 
     /// Runs `larder up`, whose first node listens on `port`, and returns at once. Dropping it stops the nodes as
-    /// Ctrl-C does.
-    pub fn launch_cluster(command: Command, port: u16) -> io::Result<Server> {
+    /// Ctrl-C does. Its further ports are off unless the command names them, because their defaults may belong to other tests.
+    pub fn launch_cluster(mut command: Command, port: u16) -> io::Result<Server> {
+        const FURTHER_PORTS: &[&str] = &["--http-port"];
+        for option in FURTHER_PORTS {
+            if command.get_args().all(|given| given != *option) {
+                command.args([option, "0"]);
+            }
+        }
         let mut server = Server::launch(command, port)?;
         server.supervises = true;
         Ok(server)

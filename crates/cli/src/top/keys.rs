@@ -1,11 +1,7 @@
 //! Big and hot keys of one server, found by looking at some keys each time: a whole pass over the keyspace takes as long as it
 //! takes, and costs the server little at any moment.
 
-use std::io;
-
-use larder_protocol::response::Value;
-
-use crate::link::Link;
+use larder_admin::{Connection, Error, Value};
 
 /// Keys looked at each time, about: what SCAN is asked for.
 const STEP: &str = "100";
@@ -37,7 +33,7 @@ impl KeySampler {
     ///
     /// # Errors
     /// The connection fails.
-    pub fn step(&mut self, link: &mut Link, counts_accesses: bool) -> io::Result<()> {
+    pub fn step(&mut self, link: &mut Connection, counts_accesses: bool) -> Result<(), Error> {
         let cursor = if self.cursor.is_empty() { b"0".to_vec() } else { self.cursor.clone() };
         let scan = vec![b"SCAN".to_vec(), cursor, b"COUNT".to_vec(), STEP.into()];
         let reply = link.pipeline(&[scan])?.pop();

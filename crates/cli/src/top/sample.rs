@@ -1,17 +1,20 @@
 //! What one server says about itself at one moment, and what two such moments say together: rates, latencies, hit ratio.
 //! It must never know connections or the screen.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::LazyLock;
 use std::time::Instant;
 
-use larder_protocol::response::Value;
+use larder_admin::{Info, Value};
 use larder_server::control;
 
 /// Commands that `larder top` sends itself, and what a replication link sends: their latency is not that of clients.
 const NOT_CLIENTS: &[&str] = &[
     "auth",
+    "cluster|getslotmigrations",
+    "cluster|info",
     "cluster|nodes",
+    "cluster|shards",
     "info",
     "latency|histogram",
     "memory|usage",
@@ -29,56 +32,6 @@ static REPEATED: LazyLock<HashSet<String>> = LazyLock::new(|| {
     let others = ["multi", "exec", "publish", "spublish"].map(str::to_owned);
     writes.map(|(name, _)| name).chain(others).collect()
 });
-
-/// The fields of INFO.
-#[derive(Debug, Default, Clone)]
-pub struct Info(HashMap<String, String>);
-
-impl Info {
-    /// Reads the reply of INFO.
-    pub fn parse(text: &str) -> Info {
-        let fields = text.lines().filter_map(|line| line.split_once(':'));
-        Info(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
-    }
-
-    /// A field as text; empty if it is not there.
-    pub fn text(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", String::as_str)
-    }
-
-    /// A field as a number, if it is one.
-    pub fn number(&self, name: &str) -> Option<u64> {
-        self.text(name).parse().ok()
-    }
-
-    /// The number of keys in all databases.
-    pub fn keys(&self) -> u64 {
-        let databases = self.0.iter().filter(|(name, _)| {
-            name.strip_prefix("db").is_some_and(|rest| rest.parse::<u32>().is_ok())
-        });
-        let keys = databases.filter_map(|(_, value)| {
-            value.strip_prefix("keys=")?.split(',').next()?.parse::<u64>().ok()
-        });
-        keys.sum()
-    }
-
-    /// Whether it repeats what a primary does.
-    pub fn is_replica(&self) -> bool {
-        self.text("role") == "slave"
-    }
-
-    /// Hosts and ports of the replicas that a primary knows.
-    pub fn replicas(&self) -> Vec<(String, u16)> {
-        let lines = (0..).map_while(|number| self.0.get(&format!("slave{number}")));
-        let field = |line: &str, name: &str| {
-            line.split(',')
-                .find_map(|part| part.strip_prefix(name)?.strip_prefix('=').map(str::to_owned))
-        };
-        lines
-            .filter_map(|line| Some((field(line, "ip")?, field(line, "port")?.parse().ok()?)))
-            .collect()
-    }
-}
 
 /// One moment of a server.
 #[derive(Debug, Clone)]
@@ -238,14 +191,5 @@ mod tests {
         let reply = Value::Array(names.map(command).concat());
         assert_eq!(latencies(&reply, false), Some([(1, 6)].into()));
         assert_eq!(latencies(&reply, true), Some([(1, 3)].into()));
-    }
-
-    #[test]
-    fn info_names_keys_and_replicas() {
-        let info = Info::parse(
-            "role:master\r\nslave0:ip=10.0.0.2,port=7001,state=online,offset=5,lag=0\r\n\
-             db0:keys=5,expires=0,avg_ttl=0\r\ndb12:keys=7,expires=1,avg_ttl=9\r\n",
-        );
-        assert_eq!((info.keys(), info.replicas()), (12, vec![("10.0.0.2".to_owned(), 7001)]));
     }
 }

@@ -1,15 +1,16 @@
 //! What `larder top` shows, as lines: a summary, a table of the servers, big and hot keys, and what is wrong. It asks nobody.
 
-use std::net::SocketAddr;
+use larder_admin::{Info, Survey};
+use larder_cluster::layout::Verdict;
 
 use super::fleet::{Fleet, Node};
 use super::keys::{Ranked, rank};
-use super::sample::Info;
 use super::table::{Column, Line, Style, lines, render};
 
 /// Keys shown of each kind.
 const KEYS: usize = 5;
-const SLOTS: u64 = 16_384;
+/// Lines shown of findings, and of errors.
+const PROBLEMS: usize = 5;
 /// Longer names of zones are cut.
 const ZONE_MAX: usize = 16;
 
@@ -49,7 +50,8 @@ fn summary(fleet: &Fleet) -> Line {
     let memory = sum(&|node| Some(node.last()?.info.number("used_memory")? as f64));
     let keys =
         sum(&|node| node.is_primary().then(|| node.last().map(|it| it.info.keys() as f64))?);
-    let kind = if fleet.slots.is_some() { "cluster of " } else { "" };
+    let cluster = fleet.survey.as_ref().map(|survey| &survey.layout).filter(|it| !it.is_standalone);
+    let kind = if cluster.is_some() { "cluster of " } else { "" };
     let plural = if servers == 1 { "" } else { "s" };
     let mut line = vec![
         (Style::Bold, "larder top".to_owned()),
@@ -63,8 +65,13 @@ fn summary(fleet: &Fleet) -> Line {
             ),
         ),
     ];
-    if let Some(missing) = fleet.slots.map(|slots| SLOTS - slots).filter(|missing| *missing > 0) {
-        line.push((Style::Alarm, format!("  {missing} slots without a primary")));
+    let verdict =
+        if living.is_empty() { Some(Verdict::Down) } else { cluster.map(|it| it.verdict()) };
+    // Directly after the title, so that a narrow screen shows it.
+    match verdict {
+        Some(Verdict::Healthy) => line.insert(1, (Style::Plain, "  healthy".to_owned())),
+        Some(bad) => line.insert(1, (Style::Alarm, format!("  {}", bad.name().to_uppercase()))),
+        None => {}
     }
     line
 }
@@ -79,14 +86,19 @@ fn columns(fleet: &Fleet) -> Vec<Column> {
     let field = |name: &'static str, show: fn(f64) -> String| {
         column(&move |_, info| plain(show(info.number(name)? as f64)))
     };
-    let addresses = fleet.nodes.keys().map(|address| (Style::Plain, address.to_string()));
+    let addresses =
+        fleet.nodes.keys().map(|address| (Style::Plain, printable(address.to_string().as_bytes())));
     let traffic =
         |name: &'static str| column(&move |_, info| plain(count(info.text(name).parse().ok()?)));
     vec![
         Column::text("NODE", 0, addresses.collect()),
         Column::text("ROLE", 0, fleet.nodes.values().map(role).collect()),
         Column::text("ZONE", 5, column(&|_, info| plain(zone(info)?))),
-        Column::text("PRIMARY", 7, column(&|_, info| plain(primary(info)?))),
+        Column::text(
+            "PRIMARY",
+            7,
+            column(&|_, info| plain(printable(info.primary()?.to_string().as_bytes()))),
+        ),
         Column::number("CMD/S", 0, column(&|node, _| plain(count(node.activity().commands?)))),
         Column::number("P50", 3, column(&|node, _| plain(time(node.activity().p50?)))),
         Column::number("P99", 1, column(&|node, _| plain(time(node.activity().p99?)))),
@@ -94,7 +106,7 @@ fn columns(fleet: &Fleet) -> Vec<Column> {
         Column::number("LIMIT", 6, column(&|_, info| Some(limit(info)))),
         Column::number("KEYS", 6, column(&|_, info| plain(count(info.keys() as f64)))),
         Column::number("HITS", 2, column(&|node, _| plain(percent(node.activity().hits?)))),
-        Column::number("LAG", 2, column(&|_, info| lag(fleet, info))),
+        Column::number("LAG", 2, column(&lag)),
         Column::number("CLIENTS", 4, field("connected_clients", count)),
         Column::number("BLOCKED", 8, field("blocked_clients", count)),
         Column::number("EVICTED", 7, field("evicted_keys", count)),
@@ -123,15 +135,6 @@ fn zone(info: &Info) -> Option<String> {
     (!zone.is_empty()).then(|| zone.chars().take(ZONE_MAX).collect())
 }
 
-fn primary(info: &Info) -> Option<String> {
-    let port: u16 = info.text("master_port").parse().ok()?;
-    let host = printable(info.text("master_host").as_bytes());
-    Some(match host.parse() {
-        Ok(ip) => SocketAddr::new(ip, port).to_string(),
-        Err(_) => format!("{host}:{port}"),
-    })
-}
-
 fn limit(info: &Info) -> Cell {
     let Some(limit) = info.number("maxmemory").filter(|limit| *limit > 0) else {
         return (Style::Dim, "none".to_owned());
@@ -143,10 +146,10 @@ fn limit(info: &Info) -> Cell {
 }
 
 /// Of a replica only.
-fn lag(fleet: &Fleet, info: &Info) -> Option<Cell> {
+fn lag(node: &Node, info: &Info) -> Option<Cell> {
     match info.text("master_link_status") {
         "" => None,
-        "up" => Some((Style::Plain, bytes(fleet.lag(info)? as f64))),
+        "up" => Some((Style::Plain, bytes(node.lag? as f64))),
         _ => Some((Style::Alarm, "broken".to_owned())),
     }
 }
@@ -186,12 +189,22 @@ fn keys(fleet: &Fleet, width: usize) -> Vec<Line> {
     lines
 }
 
+/// The findings about a cluster, worst first, and why servers do not answer.
 fn wrong(fleet: &Fleet) -> Vec<Line> {
+    let line = |style, text: String| vec![(style, printable(text.as_bytes()))];
+    let mut lines = Vec::new();
+    if let Some(Survey { layout, .. }) = fleet.survey.as_ref().filter(|it| !it.layout.is_standalone)
+    {
+        lines.extend(layout.findings().iter().take(PROBLEMS).map(|finding| {
+            let style =
+                if finding.verdict() == Verdict::Healthy { Style::Dim } else { Style::Alarm };
+            line(style, finding.sentence(layout))
+        }));
+    }
     let errors = fleet.nodes.iter().filter_map(|(address, node)| {
-        let error = printable(node.error.as_ref()?.as_bytes());
-        Some(vec![(Style::Alarm, format!("{address}: {error}"))])
+        Some(line(Style::Alarm, format!("{address}: {}", node.error.as_ref()?)))
     });
-    let mut lines: Vec<Line> = errors.take(5).collect();
+    lines.extend(errors.take(PROBLEMS));
     if !lines.is_empty() {
         lines.insert(0, Line::new());
     }

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::value_parser;
 
+pub const DEFAULT_FOLDER: &str = "larder-cluster";
+
 #[derive(clap::Args, Debug)]
 #[command(override_usage = "larder up [CONFIG-FILE] [OPTIONS] [--SERVER-OPTION VALUE ...]")]
 #[command(
@@ -26,7 +28,7 @@ pub struct Arguments {
     #[arg(long)]
     pub port: Option<u16>,
     /// The folder that keeps the data for the next start
-    #[arg(long = "dir", default_value = "larder-cluster")]
+    #[arg(long = "dir", default_value = DEFAULT_FOLDER)]
     pub folder: PathBuf,
     /// Encrypt all connections, with certificates that are created in FOLDER/tls
     #[arg(long)]

@@ -15,7 +15,7 @@ use larder_server::cluster::conf_file::ConfFile;
 use super::arguments::Arguments;
 use super::layout::{self, Layout, Shape};
 use super::network::Ports;
-use super::options::Options;
+use super::options::{FIRST_PORT, Options};
 
 /// The cluster that a folder holds.
 pub struct Stored {
@@ -27,7 +27,7 @@ pub struct Stored {
 impl Stored {
     /// Reads the folder; `None` if it has no nodes. The cluster must be the one that is asked for.
     pub fn read(wanted: &Arguments, options: &Options) -> Result<Option<Stored>, String> {
-        let found = node_ports(options)?;
+        let found = node_ports(&options.folder)?;
         let Some(first) = found.first() else { return Ok(None) };
         let (folder, count) = (wanted.folder.display(), found.len());
         let mut files = Vec::new();
@@ -117,10 +117,15 @@ pub fn create(layout: &Layout, options: &Options) -> Result<(), String> {
     Ok(())
 }
 
+/// The ports of the cluster in a folder, or else the first port of a new cluster.
+pub fn ports_in(folder: &Path) -> Vec<u16> {
+    node_ports(folder).ok().filter(|ports| !ports.is_empty()).unwrap_or(vec![FIRST_PORT])
+}
+
 /// The ports of the nodes that have a folder, ascending.
-fn node_ports(options: &Options) -> Result<Vec<u16>, String> {
-    let failed = |error| format!("Can't use the folder {}: {error}", options.folder.display());
-    let entries = match fs::read_dir(&options.folder) {
+fn node_ports(folder: &Path) -> Result<Vec<u16>, String> {
+    let failed = |error| format!("Can't use the folder {}: {error}", folder.display());
+    let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(failed)?,
     };

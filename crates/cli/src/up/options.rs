@@ -3,7 +3,6 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use larder_server::config::split::quote;
 use larder_server::config::{Config, LoadError, RawConfig, meant};
 use larder_server::control::table::catalog;
 use larder_server::node::certificates;
@@ -16,7 +15,7 @@ use super::extra_ports::EXTRA_PORTS;
 use super::network::{Network, Ports};
 use crate::tls_init;
 
-const FIRST_PORT: u16 = 7000;
+pub const FIRST_PORT: u16 = 7000;
 
 /// Names of options with their values.
 type Settings = Vec<(&'static str, String)>;

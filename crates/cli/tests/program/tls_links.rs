@@ -158,8 +158,8 @@ fn one_command_starts_an_encrypted_cluster_and_redis_joins_it() {
 
     // The line that it shows works as it stands.
     let shown = fs::read_to_string(folder.path("log")).unwrap();
-    let line = shown.lines().find_map(|line| line.trim().strip_prefix("redis-cli ")).unwrap();
-    let said = run("redis-cli", &line.split(' ').collect::<Vec<_>>());
+    let line = shown.lines().find_map(|line| line.trim().strip_prefix("larder ")).unwrap();
+    let said = run(PROGRAM, &line.split(' ').collect::<Vec<_>>());
     assert!(self::text(&said).ends_with("OK"), "{}", self::text(&said));
     let files = Folder(data.join("tls"));
     for number in 0..100 {

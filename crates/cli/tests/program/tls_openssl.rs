@@ -42,7 +42,7 @@ fn version_1() -> Folder {
 fn a_cluster_and_larder_top_use_them() {
     for folder in [self_signed(), version_1()] {
         let port = free_ports(2);
-        // The client certificate is the one that redis-cli gets, which cannot be given a pass phrase.
+        // The client certificate is the one that the printed command gets, without a pass phrase.
         let options = format!(
             "--shards 1 --port {port} --tls --tls-ca-cert-file ca.crt --tls-cert-file both.pem --tls-key-file both.pem \
              --tls-key-file-pass word --tls-client-cert-file own.crt --tls-client-key-file own.key \

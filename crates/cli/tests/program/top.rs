@@ -3,6 +3,7 @@
 
 use std::process::{Command, Stdio};
 
+use crate::harness::nodes::join;
 use crate::harness::{Folder, PROGRAM, Server, run, until};
 use larder_testing::{free_port, free_ports};
 
@@ -88,9 +89,21 @@ fn an_encrypted_cluster_is_found_from_one_node() {
     until("all are seen", || {
         top(&args, None).is_ok_and(|table| {
             table.contains("cluster of 3 servers")
-                && !table.contains("without a primary")
+                && table.contains("AT RISK")
                 && (first..first + 3).all(|port| table.contains(&format!("127.0.0.1:{port}")))
-                && table.matches(" primary ").count() == 3
+                && table.matches(" primary  ").count() == 3
+        })
+    });
+}
+
+#[test]
+fn a_cluster_that_has_lost_a_shard_is_called_down() {
+    let (folder, port) = (Folder::new("top-down"), free_ports(2));
+    let mut nodes = join(&folder, port, 2);
+    drop(nodes.pop());
+    until("it is shown", || {
+        top(&["-p", &port.to_string()], None).is_ok_and(|table| {
+            table.contains("DOWN") && table.contains(&format!("{}: connection refused", port + 1))
         })
     });
 }

@@ -39,13 +39,13 @@ impl Up<'_> {
         fs::read_to_string(self.folder.path("log")).unwrap()
     }
 
-    /// Runs a command with the redis-cli line that `larder up` has shown, and with the password if that asks for one.
+    /// Runs a command with the `larder cli` line that `larder up` has shown, and with the password if that asks for one.
     pub fn cli(&self, command: &str) -> String {
         let output = self.output();
-        let line = output.lines().find_map(|line| line.trim().strip_prefix("redis-cli ")).unwrap();
+        let line = output.lines().find_map(|line| line.trim().strip_prefix("larder ")).unwrap();
         let line = line.replace("set hello world", command).replace("NAME", "app");
-        let line = line.replace("--askpass", &format!("--no-auth-warning -a {SECRET}"));
-        let mut cli = Command::new("redis-cli");
+        let line = line.replace("--askpass", &format!("-a {SECRET}"));
+        let mut cli = Command::new(PROGRAM);
         let said = cli.args(line.split(' ')).current_dir(&self.folder.0).output().unwrap();
         String::from_utf8([said.stdout, said.stderr].concat()).unwrap().trim().to_owned()
     }

@@ -1,0 +1,300 @@
+//! A client's session across the nodes of a cluster. It follows redirects, and gives each new connection the login, database and
+//! protocol of the old ones. It prints nothing, and never repeats a command that may have run.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use larder_admin::{Access, Address, Cause, Connection, Error, Value};
+
+/// For connecting and sending, unless the user has set a timeout.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The time between two looks at the interrupt flag, and before a retry after TRYAGAIN.
+const STEP: Duration = Duration::from_millis(100);
+const REDIRECTS_MAX: usize = 16;
+
+/// Why a command ended without its reply.
+pub enum Stop {
+    Server(Error),
+    Interrupted,
+    Output(io::Error),
+    Unsupported(&'static str),
+}
+
+impl fmt::Display for Stop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Stop::Server(error) => error.fmt(f),
+            Stop::Interrupted => f.write_str("Interrupted"),
+            Stop::Output(error) => write!(f, "Can't write the reply: {error}"),
+            Stop::Unsupported(reason) => f.write_str(reason),
+        }
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Stop {
+        Stop::Server(error)
+    }
+}
+
+type Show<'s> = dyn FnMut(&Value) -> io::Result<()> + 's;
+
+/// The connections and what they have in common.
+pub struct Session {
+    /// The node that gets the next command.
+    pub address: Address,
+    /// Set by a signal, to stop waiting.
+    pub interrupted: Arc<AtomicBool>,
+    access: Access,
+    timeout: Option<Duration>,
+    follows_redirects: bool,
+    connections: BTreeMap<Address, Connection>,
+    /// The commands that a new connection repeats, the latest of each kind.
+    setup: Vec<Vec<Vec<u8>>>,
+    /// The number of commands since MULTI.
+    queued: Option<usize>,
+    is_watching: bool,
+}
+
+impl Session {
+    pub fn new(
+        address: Address,
+        access: Access,
+        timeout: Option<Duration>,
+        follows_redirects: bool,
+    ) -> Session {
+        Session {
+            address,
+            interrupted: Arc::default(),
+            access,
+            timeout,
+            follows_redirects,
+            connections: BTreeMap::new(),
+            setup: Vec::new(),
+            queued: None,
+            is_watching: false,
+        }
+    }
+
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// Whether MULTI or WATCH binds the session to its connection.
+    pub fn is_in_transaction(&self) -> bool {
+        self.queued.is_some() || self.is_watching
+    }
+
+    /// The selected database, unless that is 0.
+    pub fn db(&self) -> Option<String> {
+        let select = self.setup.iter().find(|words| word(words, 0) == "SELECT")?;
+        Some(word(select, 1)).filter(|db| db != "0")
+    }
+
+    /// Makes new connections begin with this command.
+    pub fn remember(&mut self, words: &[Vec<u8>]) {
+        let kind = |words: &[Vec<u8>]| word(words, 0).replace("READWRITE", "READONLY");
+        self.setup.retain(|earlier| kind(earlier) != kind(words));
+        // The login must come first.
+        let at = if kind(words) == "AUTH" { 0 } else { self.setup.len() };
+        self.setup.insert(at, words.to_vec());
+        self.connections.retain(|address, _| *address == self.address);
+    }
+
+    /// Connects to the current node, unless that has happened.
+    pub fn connect(&mut self) -> Result<(), Stop> {
+        Ok(self.connection(&self.address.clone()).map(drop)?)
+    }
+
+    /// Sends a command, and shows its reply. After SUBSCRIBE or MONITOR it shows messages until something stops it.
+    pub fn run(&mut self, words: &[Vec<u8>], show: &mut Show<'_>) -> Result<(), Stop> {
+        match (word(words, 0).as_str(), word(words, 1).as_str()) {
+            ("SYNC" | "PSYNC", _) => {
+                return Err(Stop::Unsupported(
+                    "larder cli is no replica; larder cluster backup fetches snapshots",
+                ));
+            }
+            ("CLIENT", "REPLY") if word(words, 2) != "ON" => {
+                return Err(Stop::Unsupported(
+                    "larder cli waits for each reply, so replies must stay on",
+                ));
+            }
+            _ => {}
+        }
+        let result = self.converse(words, show);
+        if result.is_err() {
+            // A late reply would be taken for that of the next command.
+            self.connections.clear();
+            (self.queued, self.is_watching) = (None, false);
+        }
+        match result {
+            Err(Stop::Server(Error { cause: Cause::Closed, .. }))
+                if word(words, 0) == "SHUTDOWN" =>
+            {
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    fn converse(&mut self, words: &[Vec<u8>], show: &mut Show<'_>) -> Result<(), Stop> {
+        let (target, reply) = self.route(words, show)?;
+        show(&reply).map_err(Stop::Output)?;
+        let was_queued = self.queued.is_some();
+        self.note(words, &reply);
+        if reply.is_error() || was_queued {
+            return Ok(());
+        }
+        let further = match word(words, 0).as_str() {
+            "SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE" | "MONITOR" => usize::MAX,
+            "UNSUBSCRIBE" | "PUNSUBSCRIBE" | "SUNSUBSCRIBE" => words.len().saturating_sub(2),
+            _ => 0,
+        };
+        (0..further).try_for_each(|_| show(&self.receive(&target, None)?).map_err(Stop::Output))
+    }
+
+    /// Returns the node that has answered, and its reply.
+    fn route(&mut self, words: &[Vec<u8>], show: &mut Show<'_>) -> Result<(Address, Value), Stop> {
+        let (mut target, mut is_asking) = (self.address.clone(), false);
+        let mut redirects = 0;
+        loop {
+            // The server may have closed an idle connection. A transaction must not go on in a new one.
+            if !self.is_in_transaction()
+                && self.connections.get_mut(&target).is_some_and(Connection::is_stale)
+            {
+                self.connections.remove(&target);
+            }
+            if is_asking {
+                self.connection(&target)?.call(&["ASKING"])?;
+            }
+            self.connection(&target)?.send(words)?;
+            let mut reply = self.receive(&target, self.timeout)?;
+            while matches!(reply, Value::Push(_)) && !word(words, 0).ends_with("SUBSCRIBE") {
+                show(&reply).map_err(Stop::Output)?;
+                reply = self.receive(&target, self.timeout)?;
+            }
+            redirects += 1;
+            let may_follow =
+                self.follows_redirects && redirects <= REDIRECTS_MAX && !self.is_watching;
+            match (Redirect::of(&reply, &target).filter(|_| may_follow), self.queued) {
+                (Some(Redirect::Moved(owner)), None) => self.address = owner,
+                // Nothing is queued yet, so the whole transaction can move.
+                (Some(Redirect::Moved(owner)), Some(0)) if word(words, 0) != "EXEC" => {
+                    self.connection(&target)?.call(&["DISCARD"])?;
+                    self.connections.remove(&owner);
+                    self.connection(&owner)?.call(&["MULTI"])?;
+                    self.address = owner;
+                }
+                (Some(Redirect::Ask(importer)), None) if word(words, 0) != "WATCH" => {
+                    (target, is_asking) = (importer, true);
+                    continue;
+                }
+                (Some(Redirect::Again), None) => std::thread::sleep(STEP),
+                _ => return Ok((target, reply)),
+            }
+            (target, is_asking) = (self.address.clone(), false);
+        }
+    }
+
+    /// Keeps track of the state that a command has given the connection.
+    fn note(&mut self, words: &[Vec<u8>], reply: &Value) {
+        match (word(words, 0).as_str(), &mut self.queued) {
+            ("EXEC" | "DISCARD", Some(_)) => (self.queued, self.is_watching) = (None, false),
+            ("RESET", _) if !reply.is_error() => {
+                (self.queued, self.is_watching) = (None, false);
+                self.setup.clear();
+                self.connections.retain(|address, _| *address == self.address);
+            }
+            // A command that was refused counts too, because it makes EXEC fail.
+            (_, Some(count)) => *count += 1,
+            _ if reply.is_error() => {}
+            ("MULTI", _) => self.queued = Some(0),
+            ("WATCH", _) => self.is_watching = true,
+            ("UNWATCH", _) => self.is_watching = false,
+            ("AUTH" | "SELECT" | "READONLY" | "READWRITE", _) => self.remember(words),
+            ("HELLO", _) if words.len() > 1 => self.remember(words),
+            ("CLIENT", _) if word(words, 1) == "SETNAME" => self.remember(words),
+            _ => {}
+        }
+    }
+
+    fn connection(&mut self, address: &Address) -> Result<&mut Connection, Error> {
+        let timeout = self.timeout.unwrap_or(TIMEOUT);
+        let connection = match self.connections.entry(address.clone()) {
+            Entry::Occupied(open) => open.into_mut(),
+            Entry::Vacant(place) => {
+                let mut connection = Connection::open(address, &self.access, timeout)?;
+                self.setup.iter().try_for_each(|words| connection.call(words).map(drop))?;
+                place.insert(connection)
+            }
+        };
+        connection.set_timeout(timeout);
+        Ok(connection)
+    }
+
+    fn receive(&mut self, address: &Address, timeout: Option<Duration>) -> Result<Value, Stop> {
+        let (begun, interrupted) = (Instant::now(), Arc::clone(&self.interrupted));
+        let connection = self.connection(address)?;
+        connection.set_timeout(STEP);
+        while !interrupted.swap(false, Ordering::AcqRel) {
+            match connection.receive() {
+                Err(Error { cause: Cause::TimedOut, .. })
+                    if timeout.is_none_or(|it| begun.elapsed() < it) => {}
+                result => return Ok(result?),
+            }
+        }
+        Err(Stop::Interrupted)
+    }
+}
+
+/// A word of a command in upper case; empty if it is missing or too long for a keyword.
+pub fn word(words: &[Vec<u8>], at: usize) -> String {
+    let word = words.get(at).filter(|word| word.len() <= 64);
+    word.map(|word| String::from_utf8_lossy(word).to_ascii_uppercase()).unwrap_or_default()
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Redirect {
+    Moved(Address),
+    Ask(Address),
+    Again,
+}
+
+impl Redirect {
+    fn of(reply: &Value, asked: &Address) -> Option<Redirect> {
+        let Value::Error(text) = reply else { return None };
+        let address = |text: &str| {
+            let (host, port) = text.rsplit_once(':')?;
+            let host = if host.is_empty() { &asked.host } else { host.trim_matches(['[', ']']) };
+            Some(Address::new(host, port.parse().ok()?)).filter(|_| host != "?")
+        };
+        match str::from_utf8(text).ok()?.split(' ').collect::<Vec<_>>().as_slice() {
+            ["MOVED" | "REDIRECT", .., place] => address(place).map(Redirect::Moved),
+            ["ASK", _, place] => address(place).map(Redirect::Ask),
+            ["TRYAGAIN", ..] => Some(Redirect::Again),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn redirects_are_read_in_all_their_forms() {
+        let read = |text: &str| Redirect::of(&Value::Error(text.into()), &Address::new("asked", 1));
+        assert_eq!(read("MOVED 5 ::1:7001"), Some(Redirect::Moved(Address::new("::1", 7001))));
+        assert_eq!(read("ASK 5 :7001"), Some(Redirect::Ask(Address::new("asked", 7001))));
+        assert_eq!(read("REDIRECT a.b:2"), Some(Redirect::Moved(Address::new("a.b", 2))));
+        assert_eq!(read("TRYAGAIN Multiple keys"), Some(Redirect::Again));
+        assert_eq!(
+            [read("MOVED 5 ?:7001"), read("MOVED"), read("ERR MOVED 5 a:1")],
+            [None, None, None]
+        );
+    }
+}
