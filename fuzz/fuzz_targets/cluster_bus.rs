@@ -56,6 +56,8 @@ fn messages() -> Vec<Vec<u8>> {
             hostname: "one.example".to_owned(),
             forgotten: vec![(id(third), 60)],
             shard_id: Some(id(PEER)),
+            upkeep: Some(bus::UpkeepNotice { seeks_shard: true, ..Default::default() }),
+            removed: vec![id(third)],
             ..Extensions::default()
         },
     };
@@ -68,8 +70,12 @@ fn messages() -> Vec<Vec<u8>> {
         Body::ManualFailover,
         Body::Publish { channel: b"news".to_vec(), message: vec![0; 9], sharded: true },
     ];
-    let frame = |body| bus::encode(&Message { header: header.clone(), body }, ExtensionSet::All);
-    bodies.into_iter().map(frame).collect()
+    let frame = |body| bus::encode(&Message { header: header.clone(), body }, ExtensionSet::Larder);
+    let mut frames: Vec<Vec<u8>> = bodies.into_iter().map(frame).collect();
+    // The first choice also holds a handshake with a seed.
+    let proof = bus::Introduction::Proof { nonce: [1; 32], tag: [2; 32] };
+    frames[0].extend([bus::Introduction::Hello.encode(), proof.encode()].concat());
+    frames
 }
 
 /// The messages that `which` names by its bits, with some bytes changed: a place and a value for each. No fuzzer guesses a header.
@@ -107,7 +113,9 @@ fn drive(bytes: &[u8], size: usize) {
          vars currentEpoch 2 lastVoteEpoch 0\n"
     );
     let start = Start { nodes_conf: Some(nodes_conf), seed: 1, ..Start::default() };
-    let Ok(mut core) = Core::new(Settings::default(), start, Millis(0)) else { return };
+    let mut settings = Settings::default();
+    settings.upkeep.secret = bus::ClusterSecret::new("secret");
+    let Ok(mut core) = Core::new(settings, start, Millis(0)) else { return };
     let link = LinkId::Inbound(1);
     let local = IpAddr::V4(Ipv4Addr::LOCALHOST);
     core.handle(Millis(1), Event::Accepted { link, peer: local, local });
@@ -134,7 +142,7 @@ fuzz_target!(|input: &[u8]| {
         assert_eq!(frames(&bytes, usize::from(*size) + 1, sender), whole);
         for frame in whole.0 {
             if let Ok(Decoded::Full(message)) = bus::decode(&frame) {
-                let again = bus::encode(&message, ExtensionSet::All);
+                let again = bus::encode(&message, ExtensionSet::Larder);
                 assert_eq!(bus::decode(&again), Ok(Decoded::Full(message)));
             }
         }

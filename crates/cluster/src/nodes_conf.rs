@@ -17,6 +17,8 @@
 //! | `importComplete NAME` | all data of that import is here |
 //! | `syncedHistory ID` | the replication ID under which this replica was last in sync with its primary |
 //! | `departed SLOTS` | slots that have left the shard, and whose keys are to be deleted |
+//! | `leftCluster 1` | this node was reset, and does not join its seeds |
+//! | `removedNodes ID,ID...` | nodes that an operator has removed |
 
 use std::fmt::Write as _;
 
@@ -49,6 +51,10 @@ pub struct NodesConf {
     pub departed: SlotSet,
     /// On a replica: the replication ID under which it was last in sync with its primary; all zeros before the first sync.
     pub synced_history: Option<ReplicationId>,
+    /// This node was reset, and has not been added to a cluster since.
+    pub left_cluster: bool,
+    /// Nodes that an operator has removed, oldest first.
+    pub removed_nodes: Vec<NodeId>,
     /// Variables that this version does not know. They are not kept.
     pub skipped: Vec<String>,
 }
@@ -179,6 +185,11 @@ impl NodesConf {
                 self.complete_imports.push(name);
             } else if name == "departed" {
                 self.departed = parse_slots(value).ok_or("a bad list of slots")?;
+            } else if name == "leftCluster" {
+                self.left_cluster = number()? != 0;
+            } else if name == "removedNodes" {
+                let ids = value.split(',').map(|id| NodeId::parse(id.as_bytes()));
+                self.removed_nodes = ids.collect::<Option<_>>().ok_or("a bad list of nodes")?;
             } else if name == "nodeFields" {
                 let mut parts = value.split(',');
                 let id = parts.next().and_then(|id| NodeId::parse(id.as_bytes()));
@@ -227,6 +238,13 @@ impl NodesConf {
         }
         if !self.departed.is_empty() {
             let _ = write!(text, " departed {}", render_slots(&self.departed));
+        }
+        if self.left_cluster {
+            text.push_str(" leftCluster 1");
+        }
+        if !self.removed_nodes.is_empty() {
+            let ids: Vec<&str> = self.removed_nodes.iter().map(NodeId::as_str).collect();
+            let _ = write!(text, " removedNodes {}", ids.join(","));
         }
         text.push('\n');
         text

@@ -331,7 +331,13 @@ impl RawConfig {
                 return Err(last.unwrap_or(line).fault(reason.into_owned()));
             }
         }
-        Ok(config.settle())
+        let config = config.settle();
+        if let Some((name, reason)) = config.conflict()
+            && let Some(line) = self.lines.iter().rfind(|line| line.names(name))
+        {
+            return Err(line.fault(reason.to_owned()));
+        }
+        Ok(config)
     }
 
     /// Hands each line `user` to `take`: the name and the rules.

@@ -9,6 +9,7 @@ pub mod meant;
 pub mod options;
 pub mod reference;
 pub mod rewrite;
+pub mod seeds;
 pub mod split;
 pub mod text;
 mod typed;

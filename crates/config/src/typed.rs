@@ -242,6 +242,14 @@ config! {
     forward_split_transactions: bool = "forward-split-transactions",
     /// A forwarded RENAME may cross slots.
     forward_rename_across_slots: bool = "forward-rename-across-slots",
+    /// The cluster cures risks of losing a zone or machine by itself.
+    cluster_balance: bool = "cluster-balance",
+    /// Milliseconds of calm before each step of that.
+    cluster_balance_delay: u64 = "cluster-balance-delay",
+    /// Where other nodes are found; [`Seed::parse`](crate::seeds::Seed::parse) reads each word.
+    cluster_seeds: Vec<String> = "cluster-seeds",
+    /// What a node and its seeds prove to each other.
+    cluster_secret: Secret = "cluster-secret",
     /// Reads are served while the cluster is down.
     cluster_allow_reads_when_down: bool = "cluster-allow-reads-when-down",
     /// Shard channels are served while the cluster is down.
@@ -497,7 +505,18 @@ impl Config {
         let config = Config::from_values(values, renamed).ok_or_else(|| {
             SetError::Unknown("a field of another type than its option".to_owned())
         })?;
+        if let Some((name, reason)) = config.conflict() {
+            return Err(SetError::Refused(name.to_owned(), reason.into()));
+        }
         Ok((config, changed))
+    }
+
+    /// An option whose value the other options do not allow, and the reason.
+    pub(super) fn conflict(&self) -> Option<(&'static str, &'static str)> {
+        (!self.cluster_seeds.is_empty() && self.cluster_secret.is_empty()).then_some((
+            "cluster-seeds",
+            "cluster-seeds needs a cluster-secret, so that only your own nodes join. Set the same secret on all nodes",
+        ))
     }
 
     /// The same configuration with another primary, as REPLICAOF sets it.
@@ -653,8 +672,10 @@ impl Config {
             return (Vec::new(), true);
         }
         let is_default = *value == default_of(row);
-        let absent =
-            matches!(row.kind, Kind::Text | Kind::Announced(_) | Kind::Secret | Kind::ReplicaOf);
+        let absent = matches!(
+            row.kind,
+            Kind::Text | Kind::Announced(_) | Kind::Secret | Kind::Seeds | Kind::ReplicaOf
+        );
         if absent && row.default.is_empty() && is_default {
             return (Vec::new(), true);
         }

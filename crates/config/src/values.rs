@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::options::{Announced, Kind};
-use crate::machine;
+use crate::{machine, seeds};
 
 /// Why a value was refused, as CONFIG SET says it after the dash.
 pub type Reason = Cow<'static, str>;
@@ -363,6 +363,7 @@ pub(super) fn parse(kind: Kind, base: &Value, words: &[&str]) -> Result<Value, R
         Kind::Words(names) => parse_words(names, words),
         Kind::Save => parse_save(base, words),
         Kind::Bind => parse_bind(words),
+        Kind::Seeds => seeds::parse_list(words).map(Value::Bind).map_err(Reason::from),
         Kind::OutputLimits => parse_output_limits(base, words),
         Kind::OomScores => parse_oom_scores(words),
         Kind::Percentiles => parse_percentiles(words),

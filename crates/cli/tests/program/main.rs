@@ -43,6 +43,7 @@ mod tls_links;
 mod tls_openssl;
 mod top;
 mod up;
+mod upkeep;
 mod users;
 mod waits;
 mod whole_slots;

@@ -3,6 +3,7 @@
 use thiserror::Error;
 
 use super::extensions::Extensions;
+use super::introduction::{INTRODUCTION_VERSION, Introduction};
 use super::{
     Address, Body, Decoded, GOSSIP_BYTES, Gossip, Header, Kind, LIGHT, LIGHT_HEADER_BYTES, Message,
     SIGNATURE, VERSION,
@@ -27,8 +28,10 @@ fn read(frame: &[u8]) -> Option<Decoded> {
     if signature != SIGNATURE || len != frame.len() {
         return None;
     }
-    if bytes.u16()? != VERSION {
-        return Some(Decoded::OtherVersion);
+    match bytes.u16()? {
+        VERSION => {}
+        INTRODUCTION_VERSION => return Introduction::decode(frame).map(Decoded::Introduction),
+        _ => return Some(Decoded::OtherVersion),
     }
     let port = bytes.u16()?;
     let kind = bytes.u16()?;

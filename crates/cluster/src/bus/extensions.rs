@@ -3,6 +3,7 @@
 //!
 //! Type 4 is a client address in Valkey and a cluster secret in Redis 8. The payload tells them apart; the secret is ignored.
 
+use super::upkeep::UpkeepNotice;
 use super::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, is_name};
 use crate::node_id::NodeId;
 
@@ -15,6 +16,9 @@ const CLIENT_IPV6: u16 = 5;
 const CLIENT_PORT: u16 = 6;
 const CLIENT_TLS_PORT: u16 = 7;
 const ZONE: u16 = 8;
+/// Larder's own types begin here, far from those of Redis and Valkey.
+const UPKEEP: u16 = 0x4C00;
+const REMOVED: u16 = 0x4C01;
 
 /// Length of an extension without its payload.
 const HEAD_BYTES: usize = 8;
@@ -40,6 +44,10 @@ pub struct Extensions {
     pub forgotten: Vec<(NodeId, u64)>,
     /// Id of the sender's shard.
     pub shard_id: Option<NodeId>,
+    /// The sender's part in balancing and in the replacement of lost nodes.
+    pub upkeep: Option<UpkeepNotice>,
+    /// The forgotten nodes that an operator has removed.
+    pub removed: Vec<NodeId>,
 }
 
 /// Which extensions a peer understands. Every version ignores others, but some log a warning for each.
@@ -54,6 +62,8 @@ pub enum ExtensionSet {
     ClientAddresses,
     /// Also client ports and zones: Valkey 9.
     All,
+    /// Also Larder's own extensions.
+    Larder,
 }
 
 impl Extensions {
@@ -80,6 +90,12 @@ impl Extensions {
         }
         if let Some(id) = self.shard_id {
             add(ExtensionSet::Shards, SHARD_ID, id.as_bytes());
+        }
+        if let Some(notice) = self.upkeep {
+            add(ExtensionSet::Larder, UPKEEP, &notice.encode());
+        }
+        for id in &self.removed {
+            add(ExtensionSet::Larder, REMOVED, id.as_bytes());
         }
         count
     }
@@ -112,6 +128,8 @@ impl Extensions {
             ZONE => self.zone = text(payload, NAME_BYTES_MAX),
             FORGOTTEN => self.forgotten.extend(forgotten(payload)),
             SHARD_ID => self.shard_id = payload.get(..NodeId::LEN).and_then(NodeId::parse),
+            UPKEEP => self.upkeep = UpkeepNotice::decode(payload),
+            REMOVED => self.removed.extend(payload.get(..NodeId::LEN).and_then(NodeId::parse)),
             _ => {}
         }
     }

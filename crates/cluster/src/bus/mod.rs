@@ -7,12 +7,16 @@
 mod decode;
 mod encode;
 mod extensions;
+mod introduction;
 mod reader;
+mod upkeep;
 
 pub use decode::{Malformed, decode};
 pub use encode::{encode, encode_light_publish};
 pub use extensions::{ExtensionSet, Extensions};
+pub use introduction::{ClusterSecret, Identity, Introduction, Nonces, Token};
 pub use reader::{BadStream, FrameReader, SenderState};
+pub use upkeep::UpkeepNotice;
 
 use std::fmt;
 
@@ -346,6 +350,8 @@ pub enum Decoded {
     Full(Message),
     /// A body with a light header: its sender is the node at the other end of the link.
     Light(Body),
+    /// A step of the handshake with a seed.
+    Introduction(Introduction),
     /// Another version of the protocol, to be ignored.
     OtherVersion,
 }

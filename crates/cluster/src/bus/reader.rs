@@ -2,6 +2,7 @@
 
 use thiserror::Error;
 
+use super::introduction::INTRODUCTION_VERSION;
 use super::{
     CONTROL_FRAME_BYTES_MAX, GOSSIP_BYTES, HEADER_BYTES, Kind, LIGHT, LIGHT_HEADER_BYTES,
     PUBLISH_FRAME_BYTES_MAX, SIGNATURE, UNKNOWN_SENDER_BYTES_MAX, VERSION,
@@ -107,7 +108,7 @@ fn framing(start: &[u8; LIGHT_HEADER_BYTES], sender: SenderState) -> Result<Fram
     let kind = Kind::from_number(number & !LIGHT).filter(|_| version_known);
     let heartbeat = !light && matches!(kind, Some(Kind::Ping | Kind::Pong | Kind::Meet));
     let votes = matches!(kind, Some(Kind::VoteRequest | Kind::Vote | Kind::ManualFailover));
-    let short = !light && votes;
+    let short = (!light && votes) || u16::from_be_bytes([v0, v1]) == INTRODUCTION_VERSION;
     let gossip = usize::from(u16::from_be_bytes([c0, c1])) * GOSSIP_BYTES;
     let min = match (light, heartbeat) {
         (true, _) => LIGHT_HEADER_BYTES,

@@ -48,6 +48,14 @@ fn heartbeat() -> Body {
         zone: "zone-a".to_owned(),
         forgotten: vec![(id(8), 60)],
         shard_id: Some(id(9)),
+        upkeep: Some(UpkeepNotice {
+            balances: true,
+            busy: false,
+            seeks_shard: true,
+            barrier: Some(300),
+            invites: Some(id(10)),
+        }),
+        removed: vec![id(8)],
     };
     Body::Heartbeat { kind: Kind::Meet, gossip: gossip.collect(), extensions }
 }
@@ -70,7 +78,7 @@ fn bodies() -> Vec<Body> {
 fn every_message_is_read_back() {
     for body in bodies() {
         let message = Message { header: header(), body };
-        let frame = encode(&message, ExtensionSet::All);
+        let frame = encode(&message, ExtensionSet::Larder);
         assert_eq!(decode(&frame), Ok(Decoded::Full(message)));
         for cut in [1, 8, 100] {
             assert_eq!(decode(&frame[..frame.len() - cut]), Err(Malformed));
@@ -101,7 +109,7 @@ fn a_light_message_is_read_back() {
 fn the_secret_of_redis_8_is_no_address() {
     let empty = Extensions::default();
     let body = Body::Heartbeat { kind: Kind::Ping, gossip: Vec::new(), extensions: empty };
-    let mut frame = encode(&Message { header: header(), body: body.clone() }, ExtensionSet::All);
+    let mut frame = encode(&Message { header: header(), body: body.clone() }, ExtensionSet::Larder);
     frame.extend([0, 0, 0, 48, 0, 4, 0, 0]);
     frame.extend([b'x'; 40]);
     let len = u32::try_from(frame.len()).unwrap();
@@ -116,7 +124,7 @@ fn an_unknown_sender_is_read_only_as_far_as_it_sends_heartbeats() {
         let mut reader = FrameReader::default();
         let (mut read, mut held) = (0, 0);
         for body in bodies() {
-            let frame = encode(&Message { header: header(), body }, ExtensionSet::All);
+            let frame = encode(&Message { header: header(), body }, ExtensionSet::Larder);
             for piece in frame.chunks(1000) {
                 reader.push(piece.to_vec());
                 read += usize::from(reader.next(sender).unwrap().is_some());
@@ -125,7 +133,7 @@ fn an_unknown_sender_is_read_only_as_far_as_it_sends_heartbeats() {
         }
         (read, held)
     };
-    let heartbeat = encode(&Message { header: header(), body: heartbeat() }, ExtensionSet::All);
+    let heartbeat = encode(&Message { header: header(), body: heartbeat() }, ExtensionSet::Larder);
     let (read, held) = frames(SenderState::Unknown);
     assert_eq!(read, 4, "a heartbeat and three frames of a header alone");
     assert!(held < heartbeat.len());
@@ -149,7 +157,7 @@ proptest! {
     fn any_split_gives_the_same_frames(cuts in proptest::collection::vec(1usize..5000, 1..20)) {
         let frames: Vec<Vec<u8>> = bodies()
             .into_iter()
-            .map(|body| encode(&Message { header: header(), body }, ExtensionSet::All))
+            .map(|body| encode(&Message { header: header(), body }, ExtensionSet::Larder))
             .collect();
         let stream = frames.concat();
         let (mut reader, mut read, mut rest) = (FrameReader::default(), Vec::new(), &stream[..]);
@@ -168,10 +176,10 @@ proptest! {
 
     #[test]
     fn damaged_frames_never_panic(at in 0usize..3000, byte: u8, which in 0usize..9) {
-        let mut frame = encode(&Message { header: header(), body: bodies().swap_remove(which) }, ExtensionSet::All);
+        let mut frame = encode(&Message { header: header(), body: bodies().swap_remove(which) }, ExtensionSet::Larder);
         if let Some(damaged) = frame.get_mut(at) { *damaged = byte; }
         if let Ok(Decoded::Full(message)) = decode(&frame) {
-            let again = encode(&message, ExtensionSet::All);
+            let again = encode(&message, ExtensionSet::Larder);
             prop_assert_eq!(decode(&again), Ok(Decoded::Full(message)));
         }
     }

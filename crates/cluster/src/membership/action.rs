@@ -30,6 +30,8 @@ pub enum Action {
         /// Its bus port.
         port: u16,
     },
+    /// Look up the name of a seed, and answer with [`Event::Resolved`](super::Event::Resolved) if that succeeds.
+    Resolve(String),
     /// Close a link and drop what was not sent. Nothing more is expected from it.
     Close(LinkId),
     /// Send a frame on a link. Put it into the link's [`SendQueue`](super::SendQueue).

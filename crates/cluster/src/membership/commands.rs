@@ -138,8 +138,10 @@ impl Core {
     fn forget_node(&mut self, id: &str) -> Reply {
         let Some(node) = self.members.find(id) else {
             // Another node was told first, and has passed it on.
-            let gone = NodeId::parse(id.as_bytes()).is_some_and(|id| self.is_forgotten(id));
-            return if gone { ok() } else { fail(format!("Unknown node {id}")) };
+            let gone = NodeId::parse(id.as_bytes()).filter(|id| self.is_forgotten(*id));
+            let Some(gone) = gone else { return fail(format!("Unknown node {id}")) };
+            self.note_removed(gone);
+            return ok();
         };
         let me = &self.members.me;
         if node.key == me.key {
@@ -148,9 +150,9 @@ impl Core {
         if me.primary() == Some(node.key) {
             return fail("Can't forget my master!");
         }
-        let key = node.key;
-        let ms = i64::try_from(self.settings.forget_ms).unwrap_or(i64::MAX);
-        self.forget(key, ms);
+        let (key, id) = (node.key, node.id);
+        self.forget(key, self.ban_ms());
+        self.note_removed(id);
         self.save_unsynced();
         ok()
     }
@@ -184,6 +186,7 @@ impl Core {
             self.remove_node(key);
         }
         self.close_unknown_links();
+        self.leave_cluster();
         if hard {
             self.forget_identity();
         }

@@ -20,6 +20,7 @@ use super::output::Output;
 use super::settings::Settings;
 use super::state::Availability;
 use super::stats::Stats;
+use super::upkeep_state::Upkeep;
 use crate::bus::Address;
 use crate::node_id::NodeId;
 use crate::nodes_conf::{ConfError, NodesConf};
@@ -34,6 +35,8 @@ pub struct Start {
     pub data: DataReport,
     /// Random bits. All choices of the core follow from them.
     pub seed: u64,
+    /// Further random bits for nonces. Messages reveal `seed`, so it cannot serve for those.
+    pub nonce_key: [u8; 32],
 }
 
 /// Slots that a node took for its own since it started alone with keys of them. It may be a replica that has lost its nodes.conf.
@@ -92,6 +95,7 @@ pub struct Core {
     pub(super) told_suspicions: Option<Millis>,
     /// Primaries without replicas, and since when.
     pub(super) orphans: BTreeMap<NodeKey, Millis>,
+    pub(super) upkeep: Upkeep,
 }
 
 impl Core {
@@ -135,6 +139,7 @@ impl Core {
             untold_suspicions: false,
             told_suspicions: None,
             orphans: BTreeMap::new(),
+            upkeep: Upkeep::new(start.nonce_key),
         };
         match conf {
             Some(conf) => core.restore(conf),
@@ -171,6 +176,7 @@ impl Core {
                 self.keep_leases(timeout);
                 self.announce_settings();
             }
+            Event::Resolved(host, addresses) => self.seed_resolved(&host, &addresses),
             Event::Connected(link) => self.link_connected(link),
             Event::Refused(link) => self.link_refused(link),
             Event::Closed(link) => self.link_closed(link),

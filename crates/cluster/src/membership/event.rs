@@ -26,6 +26,8 @@ pub enum Event {
     Tick,
     /// The options were changed (CONFIG SET).
     Configure(Box<Settings>),
+    /// The addresses of the name in an [`Action::Resolve`](super::Action::Resolve).
+    Resolved(String, Vec<IpAddr>),
     /// An outbound link was established.
     Connected(LinkId),
     /// An outbound link was refused: the peer's machine answers, and nobody listens on the port there.
@@ -133,6 +135,8 @@ pub struct DataReport {
     pub primary_last_heard: Option<Millis>,
     /// Whether writes are paused for a manual failover, so that `offset` does not grow any more.
     pub writes_paused: bool,
+    /// Whether a `larder cluster` command is connected.
+    pub operator_present: bool,
 }
 
 /// A subcommand of CLUSTER that changes something. Node ids are as the user typed them.

@@ -62,20 +62,22 @@ impl Core {
             let (port, other, bus) = (entry.port, entry.other_port, entry.bus_port);
             self.set_address(key, entry.ip, port, other, bus);
         }
+        self.follow_gossiped_address(key, entry);
     }
 
     /// Adds the nodes that only the sender knew. Its word counts, so no handshake is needed.
     fn learn_unknown_nodes(&mut self, gossip: &[&Gossip]) {
-        let now = self.now;
+        let (now, greets) = (self.now, self.is_returning());
         for entry in gossip {
             let usable = entry.flags & (flags::NOADDR | flags::HANDSHAKE) == 0
                 && !entry.ip.is_empty()
                 && entry.bus_port != 0;
-            if !usable || self.is_forgotten(entry.id) {
+            if !usable || self.is_forgotten(entry.id) || self.bans_again(entry) {
                 continue;
             }
             let Some(node) = self.members.add(entry.id, now) else { continue };
             node.host = entry.ip;
+            node.meet = greets;
             (node.port, node.other_port, node.bus_port) =
                 (entry.port, entry.other_port, entry.bus_port);
             // Only the role is taken over: whether it answers is seen here.
@@ -145,7 +147,7 @@ impl Core {
     pub(super) fn forget_on_request(&mut self, id: NodeId, secs: u64) {
         let Some(key) = self.members.key_of(id) else { return };
         let me = &self.members.me;
-        if key == me.key || me.primary() == Some(key) {
+        if key == me.key || me.primary() == Some(key) || self.is_readmitted(id) {
             return;
         }
         let ms = i64::try_from(secs.saturating_mul(1000)).unwrap_or(i64::MAX);

@@ -90,13 +90,15 @@ impl Core {
 
     /// A heartbeat for `to`, or for everybody.
     pub(super) fn heartbeat(&mut self, kind: Kind, to: Option<NodeKey>) -> Body {
-        let gossip = self.choose_gossip(to);
+        let is_new = kind == Kind::Meet && self.is_returning();
+        let gossip = if is_new { Vec::new() } else { self.choose_gossip(to) };
         let mut extensions = self.members.me.about.clone();
         extensions.shard_id = self.members.my_primary().and_then(|node| node.about.shard_id);
         let now = self.now;
         let left = |until: &Millis| u64::try_from(until.since(now) / 1000).unwrap_or(0);
         let forgotten = self.forgotten.iter().map(|(id, until)| (*id, left(until)));
         extensions.forgotten = forgotten.filter(|(_, secs)| *secs > 0).collect();
+        self.announce_upkeep(&mut extensions);
         Body::Heartbeat { kind, gossip, extensions }
     }
 

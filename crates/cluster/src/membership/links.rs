@@ -12,7 +12,9 @@ use super::action::{Action, Frame, Lane, LogLevel};
 use super::core::Core;
 use super::event::{Fault, LinkId};
 use super::node::{Node, NodeKey};
-use crate::bus::{self, Body, Decoded, ExtensionSet, FrameReader, Kind, Message, SenderState};
+use crate::bus::{
+    self, Body, Decoded, ExtensionSet, FrameReader, Introduction, Kind, Message, SenderState,
+};
 
 /// Most inbound links whose sender is not known. Each may hold a frame of a megabyte.
 const UNKNOWN_LINKS_MAX: usize = 256;
@@ -70,6 +72,14 @@ impl Links {
         self.unknown.iter().filter_map(|id| Some((*id, self.all.get(id)?)))
     }
 
+    /// Adds an outbound link to a seed, whose node is not known.
+    pub fn add_call(&mut self, now: Millis) -> LinkId {
+        self.last_outbound += 1;
+        let id = LinkId::Outbound(self.last_outbound);
+        self.add(id, None, now);
+        id
+    }
+
     fn add(&mut self, id: LinkId, node: Option<NodeKey>, now: Millis) -> &mut Link {
         if node.is_none() {
             self.unknown.insert(id);
@@ -110,7 +120,7 @@ impl Core {
     pub(super) fn link_connected(&mut self, id: LinkId) {
         let Some(link) = self.links.get_mut(id) else { return };
         link.established = true;
-        let Some(key) = link.node else { return };
+        let Some(key) = link.node else { return self.send_introduction(id, Introduction::Hello) };
         let greets = self.members.get(key).is_some_and(|node| node.meet);
         self.send_ping(key, if greets { Kind::Meet } else { Kind::Ping });
     }

@@ -24,6 +24,8 @@
 
 mod action;
 mod arriving;
+mod balance;
+mod balance_plan;
 mod candidacy;
 mod commands;
 mod core;
@@ -50,8 +52,11 @@ mod queries;
 mod query;
 mod receive;
 mod recovery;
+mod removal;
+mod replacement;
 mod replica_migration;
 mod restore;
+mod seeds;
 mod send_queue;
 mod settings;
 mod slot_exports;
@@ -59,6 +64,8 @@ mod slot_imports;
 mod state;
 mod stats;
 mod tick;
+mod upkeep;
+mod upkeep_state;
 
 pub use action::{Action, CommandError, Frame, Lane, Lasting, LogLevel};
 pub use core::{Core, Start};
@@ -69,7 +76,7 @@ pub use following::SyncRefusal;
 pub use query::{Asker, Query, Value};
 pub use recovery::NotReady;
 pub use send_queue::{CONTROL_BYTES_MAX, QueueFull, SendQueue};
-pub use settings::{EndpointType, Settings};
+pub use settings::{EndpointType, Seed, Settings, UpkeepSettings};
 
 /// Longest time between two ticks, in milliseconds.
 pub const TICK_MS: u64 = 100;

@@ -6,7 +6,7 @@ use larder_base::time::Millis;
 
 use super::event::LinkId;
 use super::settings::{EndpointType, Settings};
-use crate::bus::{Address, ExtensionSet, Extensions, flags, status};
+use crate::bus::{Address, ExtensionSet, Extensions, UpkeepNotice, flags, status};
 use crate::node_id::NodeId;
 use crate::routing::{Ports, RoutingNode};
 use crate::slot_set::SlotSet;
@@ -107,6 +107,10 @@ pub(super) struct Node {
     pub connect_from: Millis,
     /// Since when there is an outbound link but no inbound one.
     pub one_way_since: Option<Millis>,
+    /// What its last heartbeat announced for balancing and for the replacement of lost nodes.
+    pub upkeep: Option<UpkeepNotice>,
+    /// The address that it had before another node answered there.
+    pub former_host: Address,
 }
 
 impl Node {
@@ -147,6 +151,8 @@ impl Node {
             connect_from: now,
             inbound: None,
             one_way_since: None,
+            upkeep: None,
+            former_host: Address::default(),
             reports: Vec::new(),
             reporters: 0,
             reported_since: now,
@@ -266,7 +272,9 @@ impl Node {
 
     /// Which extensions it understands.
     pub const fn extension_set(&self) -> ExtensionSet {
-        if self.peer_flags & flags::LIGHT_MODULE != 0 {
+        if self.reports(status::PRESENT) {
+            ExtensionSet::Larder
+        } else if self.peer_flags & flags::LIGHT_MODULE != 0 {
             ExtensionSet::All
         } else if self.peer_flags & flags::LIGHT_PUBLISH != 0 {
             ExtensionSet::ClientAddresses

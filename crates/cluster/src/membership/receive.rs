@@ -14,13 +14,16 @@ const UNCONFIRMED_MAX: usize = 1000;
 
 impl Core {
     pub(super) fn receive(&mut self, link: LinkId, decoded: Decoded) {
+        if self.take_introduction(link, &decoded) {
+            return;
+        }
         if let Decoded::Light(body) | Decoded::Full(Message { body, .. }) = &decoded
             && self.loses(link, body)
         {
             return;
         }
         match decoded {
-            Decoded::OtherVersion => {}
+            Decoded::OtherVersion | Decoded::Introduction(_) => {}
             // The reader lets a light frame pass only where the node at the other end is a member.
             Decoded::Light(body) => {
                 if let Some(key) = self.links.get(link).and_then(|link| link.node) {
@@ -246,10 +249,12 @@ impl Core {
             return;
         }
         // A forgotten node that still knows others greets by itself. One that knows nobody was reset, and a user sends it.
-        if !gossip.is_empty() && self.is_forgotten(header.sender) {
+        if !gossip.is_empty()
+            && (self.is_forgotten(header.sender) || self.is_removed(header.sender))
+        {
             return;
         }
-        self.forgotten.remove(&header.sender);
+        self.lift_ban(header.sender);
         let host = self.peer_host(link, header);
         let greeted = self.members.others().filter(|node| node.handshake && !node.meet).count();
         if !host.is_empty() && greeted < UNCONFIRMED_MAX && !self.is_greeting(host, header.bus_port)
@@ -307,7 +312,8 @@ impl Core {
         node.role =
             if header.replica_of.is_some() { NodeRole::Replica(None) } else { NodeRole::Primary };
         node.other_port = header.other_port;
-        self.forgotten.remove(&header.sender);
+        self.lift_ban(header.sender);
+        self.enter_cluster();
         self.heard_from(key);
         self.header_received(key, header);
         self.node_joined();
@@ -319,7 +325,7 @@ impl Core {
     fn address_lost(&mut self, key: NodeKey) {
         let Some(node) = self.members.get_mut(key) else { return };
         node.no_address = true;
-        node.host = Address::default();
+        node.former_host = std::mem::take(&mut node.host);
         let (id, link, last) = (node.id, node.outbound, node.data_received);
         let alone =
             node.inbound.is_none() || last.is_none_or(|last| self.since(last) > self.timeout() / 2);
@@ -406,6 +412,7 @@ impl Core {
         for (id, secs) in std::mem::take(&mut about.forgotten) {
             self.forget_on_request(id, secs);
         }
+        self.learn_upkeep(key, &mut about);
         if self.members.me.primary() == Some(key) && self.members.me.about.shard_id.is_none() {
             self.members.me.about.shard_id = about.shard_id;
         }

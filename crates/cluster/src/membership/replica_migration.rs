@@ -1,8 +1,10 @@
-//! A spare replica moves to a primary that has lost all of its own.
+//! A spare replica moves to a primary that has lost all of its own. Among nodes of this version, zones and machines decide which
+//! replica moves. Other servers choose by their own rule, and all replicas must agree, so a mixed cluster keeps to that rule.
 
 use std::collections::BTreeMap;
 
 use super::action::LogLevel;
+use super::balance_plan;
 use super::core::Core;
 use super::node::{Node, NodeKey};
 use crate::routing::ClusterState;
@@ -24,8 +26,7 @@ impl Core {
         counts
     }
 
-    /// Notes since when primaries are without replicas, and moves there if this is the replica that can best be spared: of the
-    /// primaries with the most replicas, the one with the smallest id.
+    /// Notes since when primaries are without replicas, and moves there if this is the replica that can best be spared.
     pub(super) fn consider_migration(&mut self) {
         let Some(primary) = self.members.me.primary() else { return self.orphans.clear() };
         let orphans = self.members.orphans().iter().filter(|key| **key != primary);
@@ -41,17 +42,28 @@ impl Core {
         }
         let barrier = usize::try_from(self.settings.migration_barrier).unwrap_or(usize::MAX);
         let siblings = self.members.replicas_of(primary).filter(|node| node.is_ok()).count();
-        if siblings <= barrier.max(1) || !self.is_most_dispensable(siblings) {
+        if siblings <= barrier.max(1) || !self.is_review_due() {
             return;
         }
-        let mut waiting = self.orphans.iter();
-        let target = waiting.find(|(_, since)| self.since(**since) > ORPHANED_MS_MIN);
-        let Some(node) = target.and_then(|(key, _)| self.members.get(*key)) else { return };
+        let waited = self.orphans.iter().filter(|(_, since)| self.since(**since) > ORPHANED_MS_MIN);
+        let target =
+            waited.filter_map(|(key, _)| self.members.get(*key)).min_by_key(|node| node.id);
+        let Some(node) = target.filter(|node| self.is_chosen_for(node, siblings)) else { return };
         let (key, id) = (node.key, node.id);
         self.log(LogLevel::Warning, format!("Migrating to orphaned master {id}"));
         self.follow(key);
     }
 
+    fn is_chosen_for(&self, orphan: &Node, siblings: usize) -> bool {
+        let mut replicas = self.members.others().filter(|node| node.is_replica() && node.is_ok());
+        if !replicas.all(|node| node.upkeep.is_some()) {
+            return self.is_most_dispensable(siblings);
+        }
+        let chosen = balance_plan::replica_for(&self.layout(), &self.barriers(), orphan.id);
+        chosen == Some(self.members.me.id)
+    }
+
+    /// The rule of Redis: among the replicas of the primaries that have the most, the one with the smallest ID.
     fn is_most_dispensable(&self, siblings: usize) -> bool {
         let replicas = self.working_replicas();
         let most = replicas.values().copied().max().unwrap_or(0).max(siblings);

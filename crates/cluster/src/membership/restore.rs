@@ -38,6 +38,8 @@ impl Core {
             complete_imports: complete.map(|import| import.about.name).collect(),
             departed: self.departed.slots.clone(),
             synced_history: self.following.history.filter(|_| self.members.me.is_replica()),
+            left_cluster: self.upkeep.removals.has_left,
+            removed_nodes: self.upkeep.removals.removed.iter().copied().collect(),
             skipped: Vec::new(),
         }
     }
@@ -115,6 +117,8 @@ impl Core {
             false => Import { about, stage: Stage::Arriving },
         };
         self.imports = conf.imports.into_iter().take(IMPORTS_MAX).map(import).collect();
+        self.upkeep.removals.has_left = conf.left_cluster;
+        self.upkeep.removals.removed = conf.removed_nodes.into();
         self.departed.slots = conf.departed;
         self.departed.grown = Some(self.now);
         if self.members.others().next().is_none() {
@@ -231,8 +235,8 @@ fn about(line: &NodeLine) -> Extensions {
         client_port: extra.client_port,
         client_tls_port: extra.client_tls_port,
         zone: extra.zone,
-        forgotten: Vec::new(),
         shard_id: extra.shard_id,
+        ..Extensions::default()
     }
 }
 

@@ -1,5 +1,7 @@
 //! The options of a cluster node, as the core needs them. Names and defaults are those of redis.conf.
 
+use crate::bus::ClusterSecret;
+
 /// What clients are told as the address of a node (`cluster-preferred-endpoint-type`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EndpointType {
@@ -65,6 +67,36 @@ pub struct Settings {
     pub forget_ms: u64,
     /// Whether lines of the levels verbose and debug are written: in a large cluster they come by the thousands.
     pub log_details: bool,
+    /// What the cluster does by itself.
+    pub upkeep: UpkeepSettings,
+}
+
+/// The options for balancing and for seeds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UpkeepSettings {
+    /// `cluster-balance`.
+    pub balance: bool,
+    /// `cluster-balance-delay`, in milliseconds.
+    pub balance_delay_ms: u64,
+    /// `cluster-seeds`.
+    pub seeds: Vec<Seed>,
+    /// `cluster-secret`.
+    pub secret: Option<ClusterSecret>,
+}
+
+/// A place where other nodes may be found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seed {
+    /// An IP address, or a name that may stand for many.
+    pub host: String,
+    /// The bus port there.
+    pub bus_port: u16,
+}
+
+impl Default for UpkeepSettings {
+    fn default() -> Self {
+        UpkeepSettings { balance: true, balance_delay_ms: 30_000, seeds: Vec::new(), secret: None }
+    }
 }
 
 impl Default for Settings {
@@ -95,6 +127,7 @@ impl Default for Settings {
             manual_failover_timeout_ms: 5_000,
             forget_ms: 60_000,
             log_details: false,
+            upkeep: UpkeepSettings::default(),
         }
     }
 }

@@ -49,6 +49,7 @@ impl Core {
         self.pursue_election();
         self.take_abandoned_slots();
         self.consider_migration();
+        self.tick_upkeep();
     }
 
     fn members_of<'a>(&'a self, keys: &'a [NodeKey]) -> impl Iterator<Item = &'a Node> {

@@ -18,4 +18,5 @@ mod replication;
 mod restarts;
 mod scenarios;
 mod stories;
+mod upkeep;
 mod world;

@@ -61,6 +61,8 @@ pub struct SimNode {
     /// is gone for good then, a user decides (CLUSTER FAILOVER TAKEOVER), as with Redis, since the data may be old.
     pub last_heard: Option<Millis>,
     pub paused_until: Option<i64>,
+    /// A `larder cluster` command is connected.
+    pub operator_present: bool,
     /// Until when the whole process stands still.
     pub frozen_until: i64,
     /// The other end of each link.
@@ -94,6 +96,7 @@ impl SimNode {
             connect_from: 0,
             last_heard: None,
             paused_until: None,
+            operator_present: false,
             frozen_until: 0,
             peers: HashMap::default(),
             next_inbound: 0,
@@ -115,7 +118,9 @@ impl SimNode {
         self.frozen_until = 0;
         (self.written, self.connect_from) = (false, 0);
         self.loaded = Some(self.data.position());
-        let start = Start { nodes_conf: self.disk.clone(), data: self.report(now), seed };
+        let nonce_key = std::array::from_fn(|at| seed.to_be_bytes()[at % 8]);
+        let start =
+            Start { nodes_conf: self.disk.clone(), data: self.report(now), seed, nonce_key };
         let core = Core::new(self.settings.clone(), start, self.clock(now));
         let core = core.expect("the node has written its nodes.conf itself");
         if core.routing().role == Role::Primary {
@@ -139,6 +144,7 @@ impl SimNode {
             primary_link_up: self.link_up,
             primary_last_heard: self.last_heard,
             writes_paused: self.paused_until.is_some_and(|until| now < until),
+            operator_present: self.operator_present,
         }
     }
 

@@ -12,7 +12,7 @@ impl World {
         if !self.nodes[node].is_up(self.now) {
             return;
         }
-        let source = self.nodes[node].follows.as_deref().map(|host| self.node_at(host));
+        let source = self.nodes[node].follows.as_deref().and_then(|host| self.node_at(host));
         let Some(source) = source.filter(|source| *source != node) else { return };
         let reachable = self.nodes[source].is_up(self.now)
             && self.passes(node, source)

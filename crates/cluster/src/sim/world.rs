@@ -319,10 +319,10 @@ impl World {
     }
 
     /// The node that has an address.
-    pub fn node_at(&self, host: &str) -> usize {
+    pub fn node_at(&self, host: &str) -> Option<usize> {
         let address = SimNode::at(host).expect("an address of the simulation");
         let mut candidates = std::iter::once(address).chain(0..self.nodes.len());
-        candidates.find(|node| self.nodes[*node].address == address).expect("a node")
+        candidates.find(|node| self.nodes.get(*node).is_some_and(|node| node.address == address))
     }
 
     fn execute(&mut self, node: usize) {
@@ -349,13 +349,8 @@ impl World {
         let clock = self.nodes[node].clock(self.now);
         match action {
             Action::Persist { text, .. } => self.nodes[node].disk = Some(text),
-            Action::Connect { link, host, .. } => {
-                self.connects += 1;
-                let from = End { node, life: self.nodes[node].life, link };
-                let to = self.node_at(&host);
-                let delay = 1 + self.rng.below(self.weather.delay_ms_max).cast_signed();
-                self.at(delay, Happening::Connect { from, to });
-            }
+            Action::Connect { link, host, .. } => self.begin_connect(node, link, &host),
+            Action::Resolve(name) => self.resolve(node, name),
             Action::Close(link) => {
                 if let Some(to) = self.nodes[node].peers.remove(&link) {
                     self.at(1, Happening::Close { to, refused: false });
@@ -363,7 +358,7 @@ impl World {
             }
             Action::Send { link, frame } => self.send(node, link, &frame.bytes),
             Action::Follow { host, .. } => {
-                let primary = self.node_at(&host);
+                let primary = self.node_at(&host).unwrap_or(node);
                 self.nodes[node].connect_from = 0;
                 self.nodes[node].shard = self.nodes[primary].shard;
                 self.nodes[node].follows = Some(host);
@@ -409,6 +404,28 @@ impl World {
                     self.refused.push(error.0);
                 }
             }
+        }
+    }
+
+    fn begin_connect(&mut self, node: usize, link: LinkId, host: &str) {
+        self.connects += 1;
+        let from = End { node, life: self.nodes[node].life, link };
+        let Some(to) = self.node_at(host) else {
+            // Nothing answers there, so the attempt hangs.
+            self.nodes[node].peers.insert(link, from);
+            return self.at(5000, Happening::Close { to: from, refused: false });
+        };
+        let delay = 1 + self.rng.below(self.weather.delay_ms_max).cast_signed();
+        self.at(delay, Happening::Connect { from, to });
+    }
+
+    /// Every name stands for all nodes that run.
+    fn resolve(&mut self, node: usize, name: String) {
+        let running = self.nodes.iter().filter(|node| node.core.is_some());
+        let addresses = running.map(|node| SimNode::host(node.address).parse().unwrap()).collect();
+        let now = self.nodes[node].clock(self.now);
+        if let Some(core) = &mut self.nodes[node].core {
+            core.handle(now, Event::Resolved(name, addresses));
         }
     }
 

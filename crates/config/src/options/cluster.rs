@@ -75,6 +75,30 @@ pub(super) static ROWS: &[Row] = &[
         "Replicas move to primaries that have none.",
     ),
     Row::new("cluster-migration-barrier", Kind::Integer(0, INT), "1", "Replicas a primary keeps."),
+    Row::new(
+        "cluster-balance",
+        Kind::Bool,
+        "yes",
+        "Fails over or moves a spare replica when the cluster would not survive the loss of a zone or machine.",
+    ),
+    Row::new(
+        "cluster-balance-delay",
+        Kind::Integer(0, INT),
+        "30000",
+        "Milliseconds without a change in the cluster before each step of balancing.",
+    ),
+    Row::new(
+        "cluster-seeds",
+        Kind::Seeds,
+        "",
+        "Hosts at which this node looks for its cluster; a name may stand for many. Needs cluster-secret.",
+    ),
+    Row::new(
+        "cluster-secret",
+        Kind::Secret,
+        "",
+        "Secret that a node and its seeds prove to each other. It is never sent.",
+    ),
     Row::new("cluster-allow-reads-when-down", Kind::Bool, "no", "Reads while the cluster is down."),
     Row::new(
         "cluster-allow-pubsubshard-when-down",

@@ -50,6 +50,8 @@ pub enum Kind {
     Save,
     /// Addresses to listen on.
     Bind,
+    /// Hosts of other cluster nodes, each with optional ports.
+    Seeds,
     /// Three numbers for a class of clients.
     OutputLimits,
     /// Three numbers from -2000 to 2000.
@@ -184,6 +186,7 @@ impl Row {
             Kind::Words(_)
             | Kind::Save
             | Kind::Bind
+            | Kind::Seeds
             | Kind::OutputLimits
             | Kind::OomScores
             | Kind::Percentiles

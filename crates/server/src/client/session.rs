@@ -145,6 +145,8 @@ pub struct Modes {
     pub asking: bool,
     /// MONITOR.
     pub monitor: bool,
+    /// The client is a running `larder cluster` command. The cluster counts the copies of this pointer.
+    pub operator: Option<Arc<()>>,
 }
 
 /// What a session is to replication.

@@ -111,10 +111,8 @@ pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
             .register(listener, Token(token), Interest::Read)
             .map_err(|error| format!("Cannot watch the cluster bus: {error}"))?;
     }
-    let seed =
-        getrandom::u64().map_err(|error| format!("The system gives no randomness: {error}"))?;
     let cluster = server.cluster();
-    let start = Start { nodes_conf: text, data: report(&**server), seed };
+    let start = Start { nodes_conf: text, data: report(&**server), ..random_start()? };
     let core = Core::new(settings(&config), start, cluster.clock()).map_err(|error| {
         format!(
             "Unrecoverable error: corrupted cluster config file {}: {error}",
@@ -149,6 +147,13 @@ pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
     thread.spawn(move || bus.run()).map_err(|error| format!("No thread for the cluster: {error}"))
 }
 
+fn random_start() -> Result<Start, String> {
+    let mut nonce_key = [0; 32];
+    let seed = getrandom::fill(&mut nonce_key).and_then(|()| getrandom::u64());
+    let seed = seed.map_err(|error| format!("The system gives no randomness: {error}"))?;
+    Ok(Start { seed, nonce_key, ..Start::default() })
+}
+
 impl Bus {
     fn run(mut self) {
         let (mut happened, mut requests) = (Vec::new(), Vec::new());
@@ -170,7 +175,7 @@ impl Bus {
             for request in requests.drain(..) {
                 self.take(request);
             }
-            for attempt in self.resolver.take_resolved() {
+            for attempt in self.resolver.take_resolved(&mut self.events) {
                 self.connect(attempt);
             }
             for event in happened.drain(..) {
@@ -351,6 +356,7 @@ impl Bus {
                     self.connect(attempt);
                 }
             }
+            Action::Resolve(name) => self.resolver.resolve_seed(name),
             Action::Close(link) => self.close(link),
             Action::Send { link, frame } => self.send(link, frame),
             Action::Follow { host, port, .. } => follow(&*server, Primary { host, port }),

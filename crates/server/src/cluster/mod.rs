@@ -9,8 +9,10 @@
 //! - [`judge`]: where a blocked client is to go when its slot has moved;
 //! - [`slot_export`], [`slot_import`]: slots that move whole, with [`slot_jobs`], the list of them, and [`slot_stream`] and
 //!   [`slot_words`], what is said;
+//! - [`shard_functions`]: a new shard gets the functions with its first slots;
 //! - [`slots`]: what happens to data and clients when slots leave;
 //! - [`handover`]: a replica takes over before this node ends;
+//! - [`operators`]: balancing waits while an operator's command is connected;
 //! - [`conf_file`]: nodes.conf on disk.
 
 pub mod bus;
@@ -23,11 +25,13 @@ pub mod judge;
 pub mod link;
 pub mod migrate;
 pub mod moves;
+pub mod operators;
 pub mod outbox;
 pub mod peer;
 pub mod reporting;
 mod resolver;
 pub mod settings;
+pub mod shard_functions;
 pub mod slot_export;
 pub mod slot_import;
 pub mod slot_jobs;
@@ -57,6 +61,7 @@ use rustix::time::{ClockId, clock_gettime};
 use self::connections::Connections;
 use self::in_flight::InFlight;
 use self::link::LINK_BYTES;
+use self::operators::Operators;
 use self::outbox::{Outbox, Published};
 use self::slot_jobs::SlotJobs;
 use crate::blocking::Waiter;
@@ -102,6 +107,8 @@ pub struct Cluster {
     pub in_flight: InFlight,
     /// Slots that move whole.
     pub slot_jobs: SlotJobs,
+    /// The connections of running `larder cluster` commands.
+    pub operators: Operators,
     /// Bytes that wait to be sent, by link, where there are any.
     backlogs: Mutex<BTreeMap<LinkId, usize>>,
     /// How many connections there are.
@@ -131,6 +138,7 @@ impl Cluster {
             migrations: Connections::default(),
             in_flight: InFlight::default(),
             slot_jobs: SlotJobs::default(),
+            operators: Operators::default(),
             backlogs: Mutex::default(),
             links: AtomicUsize::new(0),
             awaits_replicas: AtomicBool::new(false),

@@ -4,10 +4,12 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use larder_cluster::routing::RoutingNode;
 use larder_net::{ReadOutcome, Stream, TlsConfig, Until, WriteOutcome};
 use larder_protocol::encode::encode_command;
 use larder_protocol::response::{self, Value};
 
+use crate::node::Node;
 use crate::system::log::warning;
 
 /// User and password.
@@ -67,6 +69,25 @@ impl Peer {
         };
         let (host, input) = (host.to_owned(), Vec::new());
         Ok(Peer { stream, host, port, auth, selected: None, timeout, input })
+    }
+
+    /// Connects to another node of the cluster as a replica would: with `masteruser`, `masterauth` and `tls-replication`.
+    ///
+    /// # Errors
+    /// As [`Peer::connect`].
+    pub fn to_member(
+        server: &Node,
+        node: &RoutingNode,
+        timeout: Duration,
+    ) -> Result<Peer, PeerError> {
+        let config = server.config();
+        let password = config.primaryauth.reveal();
+        let auth = (!password.is_empty()).then(|| {
+            (config.primaryuser.clone().map(String::into_bytes), password.as_bytes().to_vec())
+        });
+        let tls = server.certificates.current().filter(|_| config.tls_replication);
+        let port = node.ports.choose(config.tls_replication);
+        Peer::connect(&node.host, port, auth, tls.as_ref(), timeout)
     }
 
     /// Whether it goes there, with this password.

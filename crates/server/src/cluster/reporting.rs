@@ -117,6 +117,7 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         primary_last_heard: (is_replica && heard != 0)
             .then(|| Millis(cluster.clock().0.saturating_sub(silent_ms))),
         writes_paused: cluster.pauses_writes(now()),
+        operator_present: cluster.operators.any(),
     }
 }
 

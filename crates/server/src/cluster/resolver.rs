@@ -1,4 +1,4 @@
-//! Finds the addresses of bus peers that announce a host name. A lookup can block for seconds, so it runs in a thread of its own.
+//! Finds the addresses of seeds, and of bus peers that announce a host name. A lookup can block for seconds, so it runs in a thread of its own.
 //! Nothing is cached: a restarted peer often has a new address under the same name.
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -58,6 +58,8 @@ type Lookup = (String, io::Result<Vec<IpAddr>>);
 /// The links that wait for a lookup. The bus thread owns it.
 pub struct Resolver {
     waiting: HashMap<LinkId, (String, u16)>,
+    /// The names of seeds that wait for a lookup.
+    seeds: HashSet<String>,
     running: HashSet<String>,
     finished: Arc<Mailbox<Lookup>>,
     warned: Option<Instant>,
@@ -67,7 +69,8 @@ impl Resolver {
     /// `waker` wakes the bus thread when a lookup has finished.
     pub fn new(waker: Waker) -> Resolver {
         let finished = Arc::new(Mailbox::new(waker));
-        Resolver { waiting: HashMap::new(), running: HashSet::new(), finished, warned: None }
+        let (seeds, running) = Default::default();
+        Resolver { waiting: HashMap::new(), seeds, running, finished, warned: None }
     }
 
     /// Returns the attempt at once if `host` is an IP address. For a name, [`Resolver::take_resolved`] returns it later.
@@ -80,13 +83,20 @@ impl Resolver {
         None
     }
 
+    /// Looks up the name of a seed. [`Resolver::take_resolved`] reports its addresses.
+    pub fn resolve_seed(&mut self, name: String) {
+        self.seeds.insert(name);
+        self.start_lookups();
+    }
+
     /// Forgets a link that was closed while it waited.
     pub fn cancel(&mut self, link: LinkId) {
         self.waiting.remove(&link);
     }
 
-    /// The attempts whose lookups have finished. A failed lookup gives an attempt without addresses.
-    pub fn take_resolved(&mut self) -> Vec<Attempt> {
+    /// The attempts whose lookups have finished. A failed lookup gives an attempt without addresses. The addresses of seeds
+    /// are added to `events`.
+    pub fn take_resolved(&mut self, events: &mut Vec<Event>) -> Vec<Attempt> {
         let (mut lookups, mut attempts) = (Vec::new(), Vec::new());
         self.finished.drain(&mut lookups);
         for (name, result) in lookups {
@@ -95,6 +105,9 @@ impl Resolver {
                 self.warn(&name, &error);
                 Vec::new()
             });
+            if self.seeds.remove(&name) {
+                events.push(Event::Resolved(name.clone(), addresses.clone()));
+            }
             let links = self.waiting.extract_if(|_, (host, _)| *host == name);
             attempts.extend(links.map(|(link, (_, port))| Attempt::new(link, &addresses, port)));
             self.start_lookups();
@@ -103,7 +116,7 @@ impl Resolver {
     }
 
     fn start_lookups(&mut self) {
-        for (host, _) in self.waiting.values() {
+        for host in self.waiting.values().map(|(host, _)| host).chain(&self.seeds) {
             if self.running.len() >= LOOKUPS_MAX || !self.running.insert(host.clone()) {
                 continue;
             }
@@ -124,8 +137,12 @@ impl Resolver {
     fn warn(&mut self, name: &str, error: &io::Error) {
         if self.warned.is_none_or(|at| at.elapsed() > WARN_EVERY) {
             self.warned = Some(Instant::now());
+            let (what, option) = match self.seeds.contains(name) {
+                true => ("a seed", "cluster-seeds"),
+                false => ("the address of a cluster node", "cluster-announce-ip on that node"),
+            };
             warning(&format!(
-                "Cannot resolve {name}, the address of a cluster node: {error}. Check cluster-announce-ip on that node. Further failures are not logged for a minute."
+                "Cannot resolve {name}, {what}: {error}. Check {option}. Further failures are not logged for a minute."
             ));
         }
     }

@@ -1,6 +1,7 @@
 //! The part of the configuration that the membership state machine reads.
 
-use larder_cluster::membership::Settings;
+use larder_cluster::bus::ClusterSecret;
+use larder_cluster::membership::{Seed, Settings, UpkeepSettings};
 
 use crate::config::{self, Config, EndpointType};
 
@@ -37,6 +38,23 @@ pub fn settings(config: &Config) -> Settings {
         manual_failover_timeout_ms: config.cluster_manual_failover_timeout,
         forget_ms: config.cluster_blacklist_ttl.saturating_mul(1000),
         log_details: matches!(config.loglevel, config::LogLevel::Debug | config::LogLevel::Verbose),
+        upkeep: upkeep(config),
+    }
+}
+
+fn upkeep(config: &Config) -> UpkeepSettings {
+    let own_port = port(config).unwrap_or(0);
+    // The configuration holds only seeds that can be parsed.
+    let seeds = config.cluster_seeds.iter().filter_map(|word| config::seeds::Seed::parse(word));
+    let seed = |seed: config::seeds::Seed<'_>| Seed {
+        host: seed.host.to_owned(),
+        bus_port: seed.bus_port.unwrap_or(own_port),
+    };
+    UpkeepSettings {
+        balance: config.cluster_balance,
+        balance_delay_ms: config.cluster_balance_delay,
+        seeds: seeds.map(seed).collect(),
+        secret: ClusterSecret::new(config.cluster_secret.reveal()),
     }
 }
 

@@ -23,7 +23,7 @@ use super::peer::{Peer, PeerError};
 use super::slot_jobs::{SlotJob, Stage};
 use super::slot_stream::{Garbled, Requests, Selection, Unfit};
 use super::slot_words::word;
-use super::slots;
+use super::{shard_functions, slots};
 use crate::durability::cut::{Cut, cut};
 use crate::durability::journal::{OutOfReach, Reader};
 use crate::durability::{aof_base, rdb_file};
@@ -196,6 +196,8 @@ struct Export<'s> {
     /// The target takes the slots only after this node has released them.
     awaits_release: bool,
     lag: Lag,
+    /// The revision of the functions when they were last offered to the target.
+    functions: Option<u64>,
 }
 
 impl<'s> Export<'s> {
@@ -205,11 +207,6 @@ impl<'s> Export<'s> {
             return End::failed("The target node is not known any more");
         };
         let (host, port) = (node.host.clone(), node.ports.choose(config.tls_replication));
-        let password = config.primaryauth.reveal();
-        let auth = (!password.is_empty()).then(|| {
-            (config.primaryuser.clone().map(String::into_bytes), password.as_bytes().to_vec())
-        });
-        let tls = server.certificates.current().filter(|_| config.tls_replication);
         let failed = |error: PeerError| {
             End::Failed(match error {
                 PeerError::Connect | PeerError::Exchange(_) => {
@@ -218,7 +215,7 @@ impl<'s> Export<'s> {
                 PeerError::Refused(reason) => format!("Failed to AUTH to target node: {reason}"),
             })
         };
-        let mut peer = Peer::connect(&host, port, auth, tls.as_ref(), PATIENCE).map_err(failed)?;
+        let mut peer = Peer::to_member(server, node, PATIENCE).map_err(failed)?;
         job.enter(Stage::SendingEstablish);
         let (_, refusal) = peer.restore("0", vec![Some(establish(&job.about))]).map_err(failed)?;
         if let Some(reason) = refusal {
@@ -236,16 +233,26 @@ impl<'s> Export<'s> {
             pause_ends: None,
             awaits_release: false,
             lag: Lag::default(),
+            functions: None,
         })
     }
 
     fn run(&mut self) -> Result<(), End> {
         // The target is silent until it has heard this.
         self.send(&word("ACK"))?;
+        self.share_functions();
         let reader = self.send_snapshot()?;
         self.send(&word("SNAPSHOT-EOF"))?;
         self.job.enter(Stage::Replicating);
         self.follow(&reader)
+    }
+
+    /// Gives a new shard the functions, and again if they have changed during the move.
+    fn share_functions(&mut self) {
+        let revision = self.server.functions.revision();
+        if self.functions.replace(revision) != Some(revision) {
+            shard_functions::copy_if_missed(&**self.server, self.job.target);
+        }
     }
 
     /// Sends the keys as they are at one moment; a reader of what happens since.
@@ -304,6 +311,7 @@ impl<'s> Export<'s> {
                         job.about.name
                     ));
                     paused_at = Some(self.hold_writes());
+                    self.share_functions();
                     job.enter(Stage::Paused);
                 }
                 Stage::Paused => {

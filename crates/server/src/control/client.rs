@@ -239,6 +239,7 @@ fn client(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
                 return Err(BAD_NAME);
             }
             call.session.name = args.at(2).to_vec();
+            super::operator::review(call.runner.server, call.session);
             call.reply().ok();
         }
         "setinfo" => set_info(call, args)?,

@@ -130,10 +130,12 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
     let Some(entry) = server.registry.find(args.at(0)) else { return Ok(()) };
     // The thread of the bus answers, once all that it changed is on disk.
     let waiter = super::waiter(call, entry, args, None);
-    server.cluster.send(match change {
-        Change::SetSlot(slot, change) => Request::SetSlot(slot, change, patience, waiter),
-        change => Request::Command(change, waiter),
-    });
+    match change {
+        Change::SetSlot(slot, change) => {
+            crate::cluster::shard_functions::set_slot(server, slot, change, patience, waiter);
+        }
+        change => server.cluster.send(Request::Command(change, waiter)),
+    }
     Ok(())
 }
 

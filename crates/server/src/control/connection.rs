@@ -5,6 +5,7 @@ use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
 
+use super::operator;
 use crate::client::session::ReplyMode;
 use crate::dispatch::rights;
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -129,6 +130,7 @@ fn authenticate(
     if let Some(user) = server.users.log_in(user, password) {
         call.session.login.authenticated = true;
         call.session.log_in(user);
+        operator::review(server, call.session);
         return Ok(());
     }
     rights::note_wrong_password(server, call.client(), command, user, now);
@@ -222,6 +224,7 @@ fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     }
     if let Some(name) = name {
         call.session.name = name;
+        operator::review(call.runner.server, call.session);
     }
     call.session.version = version;
     let id = call.session.id;
@@ -290,6 +293,7 @@ fn reset(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     session.db = DbIndex(0);
     session.version = Version::Resp2;
     session.name.clear();
+    session.modes.operator = None;
     session.modes.reply_mode = ReplyMode::On;
     session.modes.no_touch = false;
     session.modes.no_evict = false;

@@ -15,6 +15,7 @@ pub mod memory;
 mod migrate;
 mod modules;
 pub mod observe;
+mod operator;
 pub mod persistence;
 pub mod pubsub;
 pub mod replication;

@@ -1,0 +1,187 @@
+//! A node that has lost its files returns under a new ID and joins through its seeds. It becomes a replica where one is missing,
+//! and its old identity is forgotten.
+//!
+//! The new node cannot choose its shard, because nobody gossips about the name or the shard of a failed node. Instead every
+//! primary pairs the new nodes with the vacant places in the same way, and invites the one that falls to its own shard.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::action::LogLevel;
+use super::core::Core;
+use super::node::{Health, Node, NodeKey};
+use super::upkeep_state::Replacement;
+use crate::bus::{Kind, status};
+
+/// A node that is recognised by neither name nor address replaces only one that failed before it joined, or within so many
+/// node timeouts after. A spare that has waited for weeks must not replace the next node that restarts.
+const FAILURE_TIMEOUTS: i64 = 3;
+
+/// The evidence that a new node is a lost one, weakest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Likeness {
+    None,
+    Zone,
+    Address,
+    Name,
+}
+
+impl Core {
+    pub(super) fn review_replacement(&mut self) {
+        if self.members.me.is_voter() {
+            self.pursue_replacement();
+        } else {
+            self.upkeep.replacement = None;
+            self.accept_invitation();
+        }
+    }
+
+    fn accept_invitation(&mut self) {
+        if !self.seeks_shard() || self.is_busy() {
+            return;
+        }
+        let me = Some(self.members.me.id);
+        let invites = |node: &&Node| node.upkeep.is_some_and(|notice| notice.invites == me);
+        let mut primaries = self.members.by_id().filter(|node| node.is_voter() && node.is_ok());
+        let Some((key, title)) = primaries.find(invites).map(|node| (node.key, node.title()))
+        else {
+            return;
+        };
+        drop(primaries);
+        let line = format!("The shard of {title} is missing a replica. This node becomes one.");
+        self.log(LogLevel::Notice, line);
+        self.follow(key);
+        self.broadcast_pong();
+    }
+
+    fn pursue_replacement(&mut self) {
+        let me = Some(self.members.me.key);
+        let before = self.upkeep.replacement;
+        let newcomer = before.and_then(|one| self.members.get(one.newcomer));
+        if let Some(newcomer) = newcomer.filter(|node| node.primary() == me && node.is_ok()) {
+            // The failed node may only be down, and then has data that the new one lacks so far.
+            let lost = before.and_then(|one| self.members.get(one.lost?));
+            if newcomer.reports(status::REPLICATING) {
+                let titles = lost.map(|lost| (lost.key, lost.title(), newcomer.title()));
+                self.upkeep.replacement = None;
+                if let Some((key, old, new)) = titles {
+                    self.forget_replaced(key, &old, &new);
+                }
+            }
+            return;
+        }
+        let may_invite = !self.is_busy() && !self.is_cut_off();
+        let next = may_invite.then(|| self.choose_replacement()).flatten();
+        self.upkeep.replacement = next;
+        for changed in [before, next].into_iter().flatten().filter(|_| before != next) {
+            self.send_ping(changed.newcomer, Kind::Ping);
+        }
+    }
+
+    fn forget_replaced(&mut self, key: NodeKey, old: &str, new: &str) {
+        if self.members.get(key).is_some_and(is_vacated) {
+            let line = format!("Forgetting the failed node {old}: {new} has replaced it.");
+            self.log(LogLevel::Notice, line);
+            self.forget(key, self.ban_ms());
+            self.save_unsynced();
+            self.broadcast_pong();
+        }
+    }
+
+    /// The new node that falls to this primary's shard.
+    fn choose_replacement(&self) -> Option<Replacement> {
+        let is_new = |node: &&Node| {
+            node.upkeep.is_some_and(|notice| notice.seeks_shard && !notice.busy)
+                && node.is_primary()
+                && node.is_ok()
+        };
+        // This runs twice a second, and nearly always finds nothing.
+        self.members.others().find(is_new)?;
+        let mut newcomers: Vec<&Node> = self.members.by_id().filter(is_new).collect();
+        let mut taken = BTreeSet::new();
+        for (new, old) in self.likely_pairs(&newcomers) {
+            if taken.contains(&new.key) || !taken.insert(old.key) {
+                continue;
+            }
+            taken.insert(new.key);
+            // If the old identity has not failed yet, or still owns slots, the new node waits for that.
+            if is_vacated(old) && self.was_in_own_shard(old) {
+                return Some(Replacement { newcomer: new.key, lost: Some(old.key) });
+            }
+        }
+        newcomers.retain(|node| !taken.contains(&node.key));
+        let turn = self.short_shards().iter().position(|key| *key == self.members.me.key)?;
+        Some(Replacement { newcomer: newcomers.get(turn)?.key, lost: None })
+    }
+
+    /// All pairs of a new node and a node that it may replace, the most likely first.
+    fn likely_pairs<'a>(&'a self, newcomers: &[&'a Node]) -> Vec<(&'a Node, &'a Node)> {
+        let is_gone =
+            |node: &&Node| !node.handshake && (!node.is_ok() || !self.is_in_contact(node));
+        let mut pairs = Vec::new();
+        for old in self.members.others().filter(is_gone) {
+            let others = newcomers.iter().filter(|new| new.key != old.key);
+            pairs.extend(others.filter_map(|new| Some((self.likeness(new, old)?, *new, old))));
+        }
+        pairs.sort_by_key(|(likeness, new, old)| {
+            (Reverse(*likeness), new.port != old.port, new.id, old.id)
+        });
+        pairs.into_iter().map(|(_, new, old)| (new, old)).collect()
+    }
+
+    /// Returns `None` if `new` must not replace `old`.
+    fn likeness(&self, new: &Node, old: &Node) -> Option<Likeness> {
+        let compare =
+            |one: &str, other: &str| (!one.is_empty() && !other.is_empty()).then(|| one == other);
+        let same_host = compare(&new.about.hostname, &old.about.hostname);
+        let by_host = same_host.map(|same| same && new.port == old.port);
+        if let Some(same) = compare(&new.about.nodename, &old.about.nodename).or(by_host) {
+            return same.then_some(Likeness::Name);
+        }
+        let old_host = if old.no_address { old.former_host } else { old.host };
+        if (new.host, new.bus_port) == (old_host, old.bus_port) {
+            return Some(Likeness::Address);
+        }
+        let latest = new.created.saturating_add(self.timeout().saturating_mul(FAILURE_TIMEOUTS));
+        let is_in_time = matches!(old.health, Health::Failed(at) if at <= latest);
+        let same_zone = compare(&new.about.zone, &old.about.zone) == Some(true);
+        let likeness = if same_zone { Likeness::Zone } else { Likeness::None };
+        (is_in_time && self.shard_primary(old).is_some()).then_some(likeness)
+    }
+
+    /// The primary with slots of the shard that a node belongs or belonged to.
+    fn shard_primary(&self, node: &Node) -> Option<&Node> {
+        let voters = || self.members.all().filter(|other| other.is_voter());
+        let shard = node.about.shard_id;
+        let followed = voters().find(|voter| node.primary() == Some(voter.key));
+        followed.or_else(|| voters().find(|voter| shard.is_some() && voter.about.shard_id == shard))
+    }
+
+    fn was_in_own_shard(&self, node: &Node) -> bool {
+        self.shard_primary(node).is_some_and(|primary| primary.key == self.members.me.key)
+    }
+
+    /// The primaries that have fewer members in their shard than the median, ascending by ID. A failed member counts, because
+    /// it may return.
+    fn short_shards(&self) -> Vec<NodeKey> {
+        let voters = || self.members.by_id().filter(|node| node.is_voter());
+        let mut sizes: BTreeMap<NodeKey, usize> = voters().map(|node| (node.key, 0)).collect();
+        for node in self.members.all().filter(|node| !node.is_voter()) {
+            let former = || node.is_failed().then(|| self.shard_primary(node)).flatten();
+            let primary = node.primary().filter(|key| sizes.contains_key(key));
+            let primary = primary.or_else(|| former().map(|primary| primary.key));
+            if let Some(size) = primary.and_then(|key| sizes.get_mut(&key)) {
+                *size += 1;
+            }
+        }
+        let mut sorted: Vec<&usize> = sizes.values().collect();
+        sorted.sort_unstable();
+        let median = sorted.get(sorted.len() / 2).copied();
+        voters().map(|node| node.key).filter(|key| sizes.get(key) < median).collect()
+    }
+}
+
+/// Whether a node has failed, and no slot depends on its return.
+fn is_vacated(node: &Node) -> bool {
+    node.is_failed() && node.slots.is_empty()
+}
