@@ -1,8 +1,9 @@
 """A cache-aside application on a real database, with an unmodified redis-py.
 
 A SQLite database of real places answers page requests ("show me this city") with several queries. Reader processes
-ask Larder first, and keep the hottest pages in their own memory; on a miss they read the database and store the page
-with a TTL. An updater changes cities in the database, deletes their pages and tells all readers over pub/sub.
+ask Larder first, and keep the hottest pages in their own memory; on a miss one of them gets a token from CACHE.GET,
+reads the database and stores the page with CACHE.SET. An updater changes cities in the database, deletes their pages
+and tells all readers over pub/sub.
 
 Every page carries the version of its row, so that a stale read is seen and counted: one that returns a version older
 than an update that was acknowledged before the read began. From Larder there may be none; from a reader's own memory
@@ -26,8 +27,8 @@ import redis
 
 CHANNEL = "cities:changed"
 LOCAL_PAGES_MAX = 256
-TTL_SECONDS = (20, 30)
-FENCE_SECONDS = 60
+TTL_SECONDS = 30
+LOCAL_SECONDS = 20
 # A message that is this late counts as lost: generous, for a busy machine.
 LATE_MS_MAX = 2000
 
@@ -132,10 +133,6 @@ def page_key(city):
     return f"city:{{{city}}}"
 
 
-def fence_key(city):
-    return f"fence:{{{city}}}"
-
-
 class Pages:
     """A reader's way to pages: its own memory, then Larder, then the database."""
 
@@ -165,33 +162,34 @@ class Pages:
         if page is not None and time.monotonic() < expires:
             self.counts["local"] += 1
             return page, "local"
-        stored = self.larder.get(page_key(city))
-        if stored is not None:
+        state = b"busy"
+        while state == b"busy":
+            state, stored, token = self.larder.execute_command("CACHE.GET", page_key(city), "WAIT", 2000)
+        if token:
+            page, source = self.read_through(city, token), "database"
+        else:
             self.counts["larder"] += 1
             page, source = json.loads(stored), "larder"
-        else:
-            page, source = self.read_through(city), "database"
         with self.lock:
             # A change that was heard meanwhile may be newer than what was read.
             if heard == self.changes_heard:
                 if len(self.local) >= LOCAL_PAGES_MAX:
                     self.local.pop(next(iter(self.local)))
-                self.local[city] = (page, time.monotonic() + TTL_SECONDS[0])
+                self.local[city] = (page, time.monotonic() + LOCAL_SECONDS)
         return page, source
 
-    def read_through(self, city):
-        """Reads the database and stores the page, unless the city changes meanwhile: the updater moves the fence,
-        and a transaction that watches it stores nothing then."""
+    def read_through(self, city: int, token: bytes) -> dict:
+        """Reads the database and stores the page. If the city changes meanwhile, the updater's DEL ends the lease and
+        nothing is stored."""
         self.counts["database"] += 1
-        with self.larder.pipeline() as pipe:
-            pipe.watch(fence_key(city))
+        try:
             page = read_page(self.db, city)
-            pipe.multi()
-            pipe.set(page_key(city), json.dumps(page), ex=random.randint(*TTL_SECONDS))
-            try:
-                pipe.execute()
-            except redis.WatchError:
-                self.counts["not stored"] += 1
+        except sqlite3.Error:
+            self.larder.execute_command("CACHE.RELEASE", page_key(city), token)
+            raise
+        options = ("TTL", TTL_SECONDS * 1000, "JITTER", 30, "TOKEN", token)
+        if not self.larder.execute_command("CACHE.SET", page_key(city), json.dumps(page), *options):
+            self.counts["not stored"] += 1
         return page
 
     def close(self):
@@ -206,11 +204,9 @@ def update(larder, db, city, population):
         db.execute("UPDATE city SET population = ?, version = version + 1 WHERE id = ?", (population, city))
     (version,) = db.execute("SELECT version FROM city WHERE id = ?", (city,)).fetchone()
     with larder.pipeline(transaction=True) as pipe:
-        pipe.incr(fence_key(city))
-        pipe.expire(fence_key(city), FENCE_SECONDS)
         pipe.delete(page_key(city))
         pipe.publish(CHANNEL, city)
-        _, _, _, heard = pipe.execute()
+        _, heard = pipe.execute()
     return version, heard
 
 
@@ -314,13 +310,12 @@ def describe(title, parts, seconds):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--port", type=int, default=6379, help="where Larder (or any Redis) listens")
+    parser.add_argument("--port", type=int, default=6379, help="where Larder listens")
     parser.add_argument("--database", default="cities.sqlite", help="is made anew")
     parser.add_argument("--readers", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=10.0, help="of each of the two phases")
     parser.add_argument("--updates", type=float, default=50.0, help="updates a second")
     parser.add_argument("--exponent", type=float, default=1.0, help="of the Zipf distribution")
-    parser.add_argument("--name", default="Larder", help="what the server is called in the output")
     options = parser.parse_args()
 
     for suffix in ("", "-wal", "-shm"):
@@ -340,21 +335,21 @@ def main():
 
     options.cached = True
     parts, (updates, unheard) = run_phase(options, ids, acked, acked_at)
-    reads = describe(f"with {options.name}", parts, options.seconds)
+    reads = describe("with Larder", parts, options.seconds)
     counts, late, stale = total(parts, 1), total(parts, 2), total(parts, 3)
     late_ms = max(part[4] for part in parts)
     asked, late_asked = counts["larder"] + counts["database"], late["larder"] + late["database"]
-    print(f"hit ratio of {options.name} {counts['larder'] / max(asked, 1):.1%}, second half "
+    print(f"hit ratio of Larder {counts['larder'] / max(asked, 1):.1%}, second half "
           f"{late['larder'] / max(late_asked, 1):.1%}; {counts['local']:,} reads from the readers' own memory")
     print(f"database reads saved {1 - counts['database'] / max(reads, 1):.1%} "
           f"({counts['database']:,} made for {reads:,} pages, {counts['not stored']} not stored: the city changed)")
     print(f"{updates:,} updates, {unheard} not sent to every reader; stale reads: {stale['larder']} from "
-          f"{options.name}, {stale['database']} from the database, {stale['local']} from own memory "
+          f"Larder, {stale['database']} from the database, {stale['local']} from own memory "
           f"(at most {late_ms:.1f} ms after the update)")
 
     pages = sum(1 for _ in larder.scan_iter("city:*", count=1000))
     volatile = all(larder.ttl(key) > 0 for key in itertools.islice(larder.scan_iter("city:*"), 100))
-    print(f"{pages:,} pages in {options.name}, all with a TTL")
+    print(f"{pages:,} pages in Larder, all with a TTL")
     wrong = []
     if before:
         wrong.append(f"{before} keys were there before")

@@ -31,6 +31,10 @@ pub struct Context<'a> {
     /// Bytes of output above which the connection is closed without sending them: who writes very much may
     /// stop there. `usize::MAX` = none.
     pub reply_max: usize,
+    /// Memory is full, and nothing can be evicted. Only a command that is admitted all the same needs to know.
+    pub lacks_memory: bool,
+    /// What the CACHE commands did.
+    pub cache_counts: CacheCounts,
 }
 
 impl Context<'_> {
@@ -46,6 +50,19 @@ impl Context<'_> {
         }
         Ok(())
     }
+}
+
+/// What the CACHE commands did, for the server's metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CacheCounts {
+    /// Callers that got a value, or learned that there is none, and no token.
+    pub loads_saved: u32,
+    /// Tokens handed out.
+    pub loads: u32,
+    /// Callers that had to wait.
+    pub waits: u32,
+    /// Values that were not stored because their lease had ended.
+    pub refused_writes: u32,
 }
 
 /// How a handler ended.
@@ -72,4 +89,7 @@ pub struct Wait {
     /// The consumer group for which it waits. The command is run again when its key goes, too, and ends with an error then.
     /// Where one consumer of a group gets nothing from a key, no other does.
     pub group: Option<Vec<u8>>,
+    /// When the key changes or goes, or the time is over, the request starts over as if the client had sent it again. A
+    /// command that may create its key needs that, because it must pass routing, pauses and the memory limit again.
+    pub starts_over: bool,
 }

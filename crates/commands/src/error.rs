@@ -30,6 +30,9 @@ impl CommandError {
     /// The result of an addition does not fit.
     pub const OVERFLOW: CommandError =
         CommandError::text("ERR increment or decrement would overflow");
+    /// Memory is short, and the command would take more.
+    pub const OUT_OF_MEMORY: CommandError =
+        CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");
 
     /// A fixed text.
     pub const fn text(text: &'static str) -> CommandError {

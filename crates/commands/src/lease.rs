@@ -6,13 +6,14 @@ use larder_base::time::Millis;
 use larder_store::{Deadline, EventClass, Text};
 
 use crate::args::Args;
+use crate::cache_entry::{Head, LEASE_AT, LOADING, VERSION_AT};
 use crate::context::{Context, Outcome};
 use crate::deadline::Clock;
 use crate::error::CommandError;
 use crate::string::store;
 use crate::table::{Command, Flags, Group, KeySpec};
 
-const ENTRY: &[KeySpec] = &[KeySpec::one(1, "RW access update")];
+pub(crate) const ENTRY: &[KeySpec] = &[KeySpec::one(1, "RW access update")];
 const GROW_FAST: Flags = Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST);
 
 /// The commands on leases. They are Larder's own, and `since` is its version.
@@ -50,16 +51,6 @@ pub const COMMANDS: &[Command] = &[
     },
 ];
 
-const MAGIC: &[u8] = b"L\x01";
-/// Bytes of a head.
-const HEAD: usize = 56;
-/// Where the lease stands: its token, and then its end.
-const LEASE_AT: usize = 4;
-const VERSION_AT: usize = 20;
-const FRESH_AT: usize = 36;
-/// The kind of an entry that has no value yet.
-const LOADING: u8 = 2;
-
 const NO_ENTRY: CommandError = CommandError::text("ERR value is not an entry of a cache");
 const NO_TOKEN: CommandError = CommandError::text("ERR a token has 8 bytes, and a lease 16");
 
@@ -70,29 +61,6 @@ enum Done {
     No = 0,
     /// The key holds something else than an entry.
     Foreign = -1,
-}
-
-/// The head of an entry, as far as it matters here.
-struct Head {
-    kind: u8,
-    token: u64,
-    lease_until: u64,
-    version: u64,
-    fresh_until: u64,
-}
-
-impl Head {
-    fn read(entry: &[u8]) -> Option<Head> {
-        let head = entry.get(..HEAD).filter(|head| head.starts_with(MAGIC))?;
-        let word = |at: usize| head.get(at..)?.first_chunk().copied().map(u64::from_be_bytes);
-        Some(Head {
-            kind: *head.get(MAGIC.len())?,
-            token: word(LEASE_AT)?,
-            lease_until: word(LEASE_AT + 8)?,
-            version: word(VERSION_AT)?,
-            fresh_until: word(FRESH_AT)?,
-        })
-    }
 }
 
 /// What a key holds.
@@ -120,12 +88,12 @@ fn answer(ctx: &mut Context<'_>, done: Done) -> Outcome {
 }
 
 /// Writes a lease in place, and lets the key live until `when` at least.
-fn write_lease(
+pub(crate) fn write_lease(
     ctx: &mut Context<'_>,
     key: &[u8],
     lease: &[u8],
     when: Millis,
-) -> Result<Done, CommandError> {
+) -> Result<(), CommandError> {
     ctx.keys.edit_string(key, |entry| {
         if let Some(place) = entry.get_mut(LEASE_AT..VERSION_AT) {
             place.copy_from_slice(lease);
@@ -140,7 +108,14 @@ fn write_lease(
             ctx.effects.replicate_as(&[b"PEXPIREAT", key, when.get().to_string().as_bytes()]);
         }
     }
-    Ok(Done::Yes)
+    Ok(())
+}
+
+/// Deletes an entry that holds nothing but a lease.
+pub(crate) fn remove_entry(ctx: &mut Context<'_>, key: &[u8]) {
+    ctx.keys.remove(key);
+    ctx.keys.signal(key, EventClass::Generic, "del");
+    ctx.effects.replicate_as(&[b"DEL", key]);
 }
 
 fn take(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
@@ -157,7 +132,8 @@ fn take(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
             Done::Yes
         }
         Found::Entry(head) if head.lease_until <= now && head.fresh_until == seen => {
-            write_lease(ctx, key, lease, when)?
+            write_lease(ctx, key, lease, when)?;
+            Done::Yes
         }
         Found::Entry(_) => Done::No,
     };
@@ -210,13 +186,11 @@ fn renew(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
         Found::Foreign => Done::Foreign,
         Found::Entry(head) if head.token == holder => {
             if millis == 0 && head.kind == LOADING {
-                ctx.keys.remove(key);
-                ctx.keys.signal(key, EventClass::Generic, "del");
-                ctx.effects.replicate_as(&[b"DEL", key]);
-                Done::Yes
+                remove_entry(ctx, key);
             } else {
-                write_lease(ctx, key, lease, when)?
+                write_lease(ctx, key, lease, when)?;
             }
+            Done::Yes
         }
         Found::Nothing | Found::Entry(_) => Done::No,
     };

@@ -6,6 +6,8 @@ mod access;
 pub mod args;
 pub mod bitfield;
 pub mod bitmap;
+pub mod cache;
+mod cache_entry;
 pub mod context;
 mod deadline;
 pub mod digest;
@@ -36,7 +38,7 @@ mod testing;
 
 pub use access::access;
 pub use args::Args;
-pub use context::{Context, Outcome, Wait};
+pub use context::{CacheCounts, Context, Outcome, Wait};
 pub use dump::{dump_record, with_item_restore};
 pub use effects::{Effects, deletion};
 pub use error::CommandError;
@@ -47,6 +49,7 @@ pub fn families() -> impl Iterator<Item = &'static Command> {
     let families: &[&'static [Command]] = &[
         bitfield::COMMANDS,
         bitmap::COMMANDS,
+        cache::COMMANDS,
         dump::COMMANDS,
         expire::COMMANDS,
         generic::COMMANDS,

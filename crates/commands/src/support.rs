@@ -119,7 +119,14 @@ pub(crate) fn wait(
 ) -> Outcome {
     if ctx.may_block {
         let keys = keys.collect();
-        return Outcome::Wait(Wait { keys, wants, timeout_ms, args: None, group: None });
+        return Outcome::Wait(Wait {
+            keys,
+            wants,
+            timeout_ms,
+            args: None,
+            group: None,
+            starts_over: false,
+        });
     }
     ctx.reply.null_array();
     Outcome::Done

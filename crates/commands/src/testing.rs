@@ -102,6 +102,8 @@ impl CommandHarness {
             ready: self.ready.as_deref(),
             reserved: &[],
             reply_max: usize::MAX,
+            lacks_memory: false,
+            cache_counts: crate::CacheCounts::default(),
         };
         let result = handler(&mut context, view);
         let changes = context.keys.tally.dirty - context.keys.tally.expired;

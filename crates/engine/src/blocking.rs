@@ -51,6 +51,8 @@ pub struct Waiter {
     pub keys: Vec<Vec<u8>>,
     /// Of a consumer of a stream: its group, see [`larder_commands::Wait::group`].
     pub group: Option<Vec<u8>>,
+    /// See [`larder_commands::Wait::starts_over`]. Its worker is told so by an empty answer.
+    pub starts_over: bool,
 }
 
 impl Waiter {
@@ -182,6 +184,15 @@ impl Engine {
         ready.clear();
     }
 
+    /// Ends the wait of a request that starts over, unless somebody else has ended it.
+    pub fn start_over(&self, waiter: &Arc<Waiter>) {
+        debug_assert!(waiter.starts_over, "an empty answer would be no reply");
+        if waiter.end() {
+            self.blocked.remove(waiter);
+            self.host.answer(waiter, Vec::new());
+        }
+    }
+
     /// Serves those who wait for a key, as long as there is anything: thousands may wait for the next element.
     fn serve_key(
         &self,
@@ -195,7 +206,8 @@ impl Engine {
         if !self.is_there(db, key, now, counts, ready) {
             // Consumers hear that their stream is gone; all others wait for the next one.
             for waiter in self.blocked.waiters(db, key) {
-                if waiter.group.is_some() && self.serve(&waiter, key, now, counts, rng, ready) {
+                let hears = waiter.group.is_some() || waiter.starts_over;
+                if hears && self.serve(&waiter, key, now, counts, rng, ready) {
                     self.blocked.remove(&waiter);
                 }
             }
@@ -263,6 +275,10 @@ impl Engine {
         rng: &mut Rng,
         ready: &mut Vec<Ready>,
     ) -> bool {
+        if waiter.starts_over {
+            self.start_over(waiter);
+            return true;
+        }
         let slices: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
         let args = Args::new(&slices);
         let (entry, db, version) = (waiter.entry, waiter.db, waiter.version);

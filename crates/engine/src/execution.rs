@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
-use larder_commands::{Command, CommandError, Context, Effects, Flags, Outcome, Run};
+use larder_commands::{CacheCounts, Command, CommandError, Context, Effects, Flags, Outcome, Run};
 use larder_protocol::reply::Reply;
 use larder_store::keyspace::Located;
 use larder_store::{DbIndex, ExpiryMode, View};
@@ -51,11 +51,14 @@ pub struct Caller {
     pub tracker: Option<Arc<Tracker>>,
     /// The length of output at which its connection is closed, so that a handler can stop writing there.
     pub reply_max: usize,
+    /// Memory was full when its request was admitted.
+    pub lacks_memory: bool,
 }
 
 impl Caller {
     /// No client.
-    pub const NONE: Caller = Caller { id: 0, tracker: None, reply_max: usize::MAX };
+    pub const NONE: Caller =
+        Caller { id: 0, tracker: None, reply_max: usize::MAX, lacks_memory: false };
 }
 
 /// Commands that run under one set of slot locks: [`begin`](Self::begin), [`call`](Self::call) for each command, and
@@ -101,6 +104,8 @@ impl<'e, 'a> Execution<'e, 'a> {
                     &[]
                 },
                 reply_max: caller.reply_max,
+                lacks_memory: caller.lacks_memory,
+                cache_counts: CacheCounts::default(),
             },
             origin,
             caller,
@@ -210,6 +215,9 @@ impl<'e, 'a> Execution<'e, 'a> {
             unit.record(keys.db());
         }
         counts.count(&keys.tally);
+        if self.context.cache_counts != CacheCounts::default() {
+            counts.count_cache(std::mem::take(&mut self.context.cache_counts));
+        }
         reporting::publish_changes(self.engine, keys, self.caller.id, ready);
     }
 }

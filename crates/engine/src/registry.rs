@@ -25,7 +25,7 @@ pub struct RegisteredCommand {
     pub runs_scripts: bool,
     /// What it does with its first key.
     pub access: Access,
-    /// GET, which may be answered on the fast path.
+    /// GET or CACHE.GET, which may be answered on the fast path.
     pub has_fast_path: bool,
     /// EXEC, which is judged by what it would run.
     pub is_exec: bool,
@@ -107,7 +107,7 @@ impl Registry {
             one_key,
             runs_scripts: command.group == Group::Scripting && !command.keys.is_empty(),
             access: command.keys.first().map(KeySpec::access).unwrap_or_default(),
-            has_fast_path: command.name == "get",
+            has_fast_path: matches!(command.name, "get" | "cache.get"),
             is_exec: command.name == "exec",
             collection,
             number,

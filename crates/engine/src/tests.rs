@@ -100,6 +100,7 @@ impl Stage {
                 serving: Mutex::default(),
                 keys,
                 group: wait.group,
+                starts_over: wait.starts_over,
             }));
         }
         execution.commit(tally, ready);

@@ -24,7 +24,14 @@ static STRAY: Command = Command {
 fn stray(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     if args.is(3, "WAIT") && ctx.ready.is_none() && ctx.may_block {
         let (keys, wants) = (vec![1], Kind::String);
-        return Ok(Outcome::Wait(Wait { keys, wants, timeout_ms: None, args: None, group: None }));
+        return Ok(Outcome::Wait(Wait {
+            keys,
+            wants,
+            timeout_ms: None,
+            args: None,
+            group: None,
+            starts_over: false,
+        }));
     }
     for key in [args.at(2), args.at(1)] {
         ctx.keys.set_string(key, b"x", Deadline::None);

@@ -12,6 +12,7 @@ pub mod placement;
 mod reading;
 mod reporting;
 mod stand_in;
+mod starting_over;
 mod sweeping;
 mod timers;
 mod writing;
@@ -461,6 +462,9 @@ impl Worker {
             }
             WorkerMessage::Deliver(token, message, first) => {
                 self.deliver(state, token, &message, first)
+            }
+            WorkerMessage::Served(token, _, Some(waiter)) if waiter.starts_over => {
+                self.start_over(state, token, &waiter);
             }
             WorkerMessage::Served(token, bytes, waiter) => {
                 self.on_served(state, token, &bytes, waiter)

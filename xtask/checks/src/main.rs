@@ -28,6 +28,7 @@ fn main() -> Result<()> {
         }
         "aof-matrix" => check::aof_matrix::run(args),
         "bad-input" => check::bad_input::run(args),
+        "caching" => check::caching::run(args),
         "cities" => check::cities::run(args),
         "clients" => check::clients::run(args),
         "crash" => check::crash::run(args),

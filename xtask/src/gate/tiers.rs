@@ -92,6 +92,7 @@ pub const CI: Tier = Tier {
                 Cargo("SERVER=SUBJECT test --workspace --test servers"),
             ],
         ),
+        step("caching", &[PythonPackages, Node], &[Check("caching --expiries 10")]),
         step("cities", &[PythonPackages], &[Check("cities --seconds 3")]),
     ],
 };
@@ -134,6 +135,7 @@ pub const LONG: Tier = Tier {
         step("flips", &[], &[Check("flips")]),
         step("endure", &[], &[Check("endure")]),
         step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
+        step("caching", &[PythonPackages, Node], &[Check("caching")]),
         step("bus-interop", &[REDIS_70], &[Cargo("test --workspace --test interop -- --ignored")]),
         step(
             "client-crate",

@@ -10,6 +10,7 @@
 
 mod addresses;
 mod beside;
+mod cache_waits;
 mod cli;
 mod cluster;
 mod cluster_scripts;

@@ -17,6 +17,8 @@ const JSON: u8 = 0;
 const RAW: u8 = 1;
 /// The hash of the codec's name, then what the codec wrote.
 const CUSTOM: u8 = 2;
+/// What a program in any language stored with CACHE.SET. It is read in the format that this cache writes.
+const UNTYPED: u8 = 3;
 
 /// The error of a [`Codec`].
 pub type CodecError = Box<dyn StdError + Send + Sync>;
@@ -70,6 +72,10 @@ impl<V: Cached> Encoding<V> {
                 let own = bytes.strip_prefix(&name_hash(codec.name()).to_be_bytes());
                 codec.decode(own.ok_or("it was written by a codec of another name")?)
             }
+            UNTYPED => match &self.0 {
+                Some(codec) => codec.decode(bytes),
+                None => from_bytes(bytes).map_or_else(|| self.decode(JSON, bytes), Ok),
+            },
             _ => Err(format!("its format {format} is not known to this version").into()),
         }
     }
@@ -176,6 +182,7 @@ mod tests {
         assert_eq!(Encoding(None).encode(&bytes).unwrap(), (RAW, bytes.clone()));
         assert_eq!(through(&bytes.clone().into_boxed_slice()).unwrap()[..], bytes);
         assert!(Encoding::<String>(None).decode(RAW, b"\"text\"").is_err());
+        assert_eq!(Encoding::<String>(None).decode(UNTYPED, b"\"text\"").unwrap(), "text");
     }
 
     #[test]
@@ -188,7 +195,7 @@ mod tests {
             let read = Encoding::<Vec<u8>>(None).decode(format, &bytes).ok();
             match format {
                 JSON => assert_eq!(read, serde_json::from_slice(&bytes).ok()),
-                RAW => assert_eq!(read, Some(bytes)),
+                RAW | UNTYPED => assert_eq!(read, Some(bytes)),
                 _ => assert_eq!(read, None),
             }
         }

@@ -6,7 +6,7 @@ use larder_script::{
 };
 use proptest::prelude::*;
 
-use super::{FRESH_AT, HEAD, LEASE_AT, LOADING, MAGIC, VERSION_AT};
+use crate::cache_entry::{FRESH_AT, HEAD, LEASE_AT, LOADING, MAGIC, VERSION_AT};
 use crate::testing::CommandHarness;
 
 const START: u64 = 1_700_000_000_000;

@@ -259,6 +259,7 @@ fn wait(
         timeout_ms: Some(ms).filter(|ms| *ms > 0),
         args: resolved,
         group: reading.reader.map(|(group, _)| group.to_vec()),
+        starts_over: false,
     })
 }
 

@@ -61,6 +61,7 @@ fn waiter(
         serving: parking_lot::Mutex::default(),
         keys: Vec::new(),
         group: None,
+        starts_over: false,
     });
     call.session.waiting = Some(Arc::clone(&waiter));
     waiter

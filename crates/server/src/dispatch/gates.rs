@@ -30,8 +30,7 @@ const NOT_SAVED: CommandError = CommandError::text(
      the Redis logs for details about the RDB error.",
 );
 /// Memory is short, and the command would take more.
-pub const OUT_OF_MEMORY: CommandError =
-    CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");
+pub const OUT_OF_MEMORY: CommandError = CommandError::OUT_OF_MEMORY;
 
 /// The restrictions under which some requests are refused.
 const REFUSING: [Restriction; 7] = [

@@ -339,6 +339,7 @@ pub fn caller(server: &Server, session: &Session) -> Caller {
         id: session.id,
         tracker: session.caches().cloned(),
         reply_max: server.reply_max(session),
+        lacks_memory: session.running.lacks_memory,
     }
 }
 
@@ -386,6 +387,7 @@ fn waiter(
         unheard: AtomicBool::new(false),
         keys,
         group: wait.group.clone(),
+        starts_over: wait.starts_over,
     })
 }
 

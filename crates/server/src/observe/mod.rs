@@ -3,6 +3,7 @@
 //! Workers count in their own states. `collect` copies those figures into `reports`, and a `snapshot` sums the reports.
 //! The rows that `sections` lists turn a snapshot into samples (`metric`), and `info` is one way to print them.
 
+mod caching;
 pub mod collect;
 pub mod info;
 pub mod lists;

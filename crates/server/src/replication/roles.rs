@@ -191,7 +191,10 @@ fn dismiss_waiting(server: &dyn ReplicationHost, others: &mut Others<'_>) {
             let flags = waiter.entry.command.flags;
             flags.has(Flags::BLOCKING) && !stays(client, flags)
         };
-        if let Some(waiter) =
+        if let Some(waiter) = client.session.waiting.as_ref().filter(|it| it.starts_over) {
+            // It is redirected like a new request.
+            server.start_over(waiter);
+        } else if let Some(waiter) =
             client.session.waiting.as_ref().filter(waits).filter(|waiter| waiter.end())
         {
             server.blocked.remove(waiter);

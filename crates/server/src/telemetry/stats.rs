@@ -1,5 +1,6 @@
 //! Counters of one worker: plain numbers, written by its owner alone and summed when somebody asks.
 
+use larder_commands::CacheCounts;
 use larder_engine::counts::Counts;
 use larder_store::view::Tally;
 
@@ -40,6 +41,10 @@ counters! {
     evicted: "Keys evicted to make room.",
     expired_members: "Members of collections that were found due.",
     sweep_usec: "Microseconds spent on looking for expired keys.",
+    cache_loads: "Tokens that CACHE.GET handed out.",
+    cache_loads_saved: "CACHE.GET calls that were answered from an entry without a token.",
+    cache_waits: "CACHE.GET calls that waited.",
+    cache_refused_writes: "CACHE.SET calls whose lease had ended.",
     dirty: "Modifications of keys.",
     errors: "Error replies.",
     refused_passwords: "AUTH and HELLO AUTH with a wrong password.",
@@ -61,6 +66,13 @@ impl Counts for Stats {
         self.expired_members += tally.expired_members;
         self.evicted += tally.evicted;
         self.dirty += tally.dirty;
+    }
+
+    fn count_cache(&mut self, counts: CacheCounts) {
+        self.cache_loads += u64::from(counts.loads);
+        self.cache_loads_saved += u64::from(counts.loads_saved);
+        self.cache_waits += u64::from(counts.waits);
+        self.cache_refused_writes += u64::from(counts.refused_writes);
     }
 }
 

@@ -471,11 +471,13 @@ impl Batch {
         self.requests.get(requests).and_then(<[Parsed]>::last).map_or(0, |last| last.end)
     }
 
-    /// Whether a request is a GET with its key, and nothing else.
+    /// Whether a request is a GET or a CACHE.GET with a valid number of arguments.
     #[inline]
     pub fn is_get(&self, request: usize) -> bool {
         self.requests.get(request).is_some_and(|parsed| {
-            parsed.count == 2 && parsed.entry.is_some_and(|entry| entry.has_fast_path)
+            parsed
+                .entry
+                .is_some_and(|entry| entry.has_fast_path && entry.command.fits(parsed.count))
         })
     }
 

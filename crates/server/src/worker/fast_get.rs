@@ -1,7 +1,7 @@
-//! GETs of strings that are there, which is most of what a cache is asked: answered in a few steps, where nothing is going on
+//! GETs of strings that are there and hits of CACHE.GET, which is most of what a cache is asked: answered in a few steps, where nothing is going on
 //! that would make more of them. All others go the way of every command, in `dispatch`.
 
-use larder_commands::string;
+use larder_commands::{Flags, cache, string};
 use larder_engine::restrictions::Restriction::{Loading, Monitored, Paused, Stale};
 use larder_protocol::reply::{Reply, Version};
 use larder_store::Text;
@@ -52,9 +52,20 @@ impl Worker {
             }
             let start = client.session.out.len();
             let mut reply = Reply::new(&mut client.session.out, client.session.version);
-            let see = |text: Text<'_>| string::answer(&mut reply, text);
+            let is_cache_get = entry.command.flags.has(Flags::WRITE);
+            let see = |text: Text<'_>| {
+                if is_cache_get {
+                    // A replica refuses it, as it does every command that may write.
+                    let is_primary = !server.keyspace.is_passive();
+                    return is_primary && cache::answer_hit(&mut reply, args, text, self.now);
+                }
+                string::answer(&mut reply, text);
+                true
+            };
             let place = (client.session.db, at);
-            server.keyspace.try_fast_get(&server.settings, place, args.at(1), self.now, see)?;
+            if !server.keyspace.try_fast_get(&server.settings, place, args.at(1), self.now, see)? {
+                return None;
+            }
             if server.durability.gate.is_closing() {
                 server.durability.gate.depend(
                     &mut client.session.delivery.depends,
@@ -67,6 +78,7 @@ impl Worker {
             self.clock = ended;
             let WorkerState { stats, commands, .. } = &mut **state;
             stats.hits += 1;
+            stats.cache_loads_saved += u64::from(is_cache_get);
             let reply = client.session.out.get(start..).unwrap_or(&[]);
             CommandRecorder { server, stats, commands, now: self.now }.enter(
                 &client.session,

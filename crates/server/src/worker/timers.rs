@@ -84,6 +84,10 @@ impl Worker {
             if !client.session.waiting.as_ref().is_some_and(is_due) {
                 continue;
             }
+            if let Some(waiter) = client.session.waiting.as_ref().filter(|it| it.starts_over) {
+                self.server.start_over(waiter);
+                continue;
+            }
             // A thread that ended the wait before has sent a message.
             if let Some(waiter) = client.session.waiting.take_if(|waiter| waiter.end()) {
                 self.server.blocked.remove(&waiter);

@@ -3,37 +3,20 @@
 
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use crate::foreign;
 use crate::process::Server;
 
-/// Runs it; what is neither `--subject` nor `--peer` goes to the application.
+/// Runs it; all arguments but `--subject` go to the application.
 pub fn run(args: &[String]) -> Result<()> {
-    let (mut servers, mut more) =
-        (vec![("Larder".to_owned(), foreign::subject(args)?)], Vec::new());
-    let mut words = args.iter();
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--subject" => {
-                words.next();
-            }
-            "--peer" => {
-                let peer = words.next().context("--peer wants a program")?;
-                servers.push((peer.clone(), peer.clone()));
-            }
-            other => more.push(other.to_owned()),
-        }
+    let mut more = args.to_vec();
+    if let Some(at) = more.iter().position(|word| word == "--subject") {
+        more.drain(at..more.len().min(at + 2));
     }
-    let folder = foreign::root().join("examples/cities");
-    let python = foreign::python(foreign::CITIES)?;
-    for (name, program) in servers {
-        let server = Server::start(&program)?;
-        let mut application = Command::new(&python);
-        application.arg(folder.join("cities.py")).args(["--name", &name, "--port"]);
-        application.arg(server.port.to_string()).arg("--database");
-        application.arg(foreign::root().join("target/cities/cities.sqlite")).args(&more);
-        foreign::run(&mut application)?;
-    }
-    Ok(())
+    let mut application = Command::new(foreign::python(foreign::CITIES)?);
+    let server = Server::start(&foreign::subject(args)?)?;
+    application.arg(foreign::root().join("examples/cities/cities.py"));
+    application.arg("--port").arg(server.port.to_string()).arg("--database");
+    foreign::run(application.arg(foreign::root().join("target/cities/cities.sqlite")).args(&more))
 }

@@ -2,6 +2,7 @@
 
 pub mod aof_matrix;
 pub mod bad_input;
+pub mod caching;
 pub mod cities;
 pub mod clients;
 pub mod conformance;

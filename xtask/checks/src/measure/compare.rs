@@ -29,6 +29,8 @@ struct Options {
     subject: String,
     peer: String,
     workloads: Vec<Workload>,
+    /// What the peer runs instead, to compare two commands.
+    peer_workload: Option<Workload>,
     pipelines: Vec<usize>,
     connections: usize,
     runs: usize,
@@ -48,6 +50,7 @@ fn options(args: &[String]) -> Result<Options> {
         subject: foreign::measured(args)?,
         peer: "redis-server".to_owned(),
         workloads: workloads(DEFAULT)?,
+        peer_workload: None,
         pipelines: vec![1, 16, 64],
         connections: 50,
         runs: 5,
@@ -75,6 +78,7 @@ fn options(args: &[String]) -> Result<Options> {
             "--subject" => {}
             "--peer" => options.peer.clone_from(value),
             "--workloads" => options.workloads = workloads(value)?,
+            "--peer-workload" => options.peer_workload = workloads(value)?.pop(),
             "--pipelines" => {
                 options.pipelines = value.split(',').map(str::parse).collect::<Result<_, _>>()?;
             }
@@ -184,7 +188,10 @@ fn start(options: &Options) -> Result<[Server; 2]> {
     }
     let servers = [ours, peer];
     for server in &servers {
-        preload(server, options.keys)?;
+        preload(server, options.keys, "SET key: VALUE")?;
+    }
+    if options.workloads.iter().any(|workload| workload.name == "cache-get") {
+        preload(&servers[0], options.keys, "CACHE.SET ent: VALUE TTL 86400000")?;
     }
     Ok(servers)
 }
@@ -199,7 +206,8 @@ fn pin(pid: u32, cores: &str) -> Result<()> {
     if status.success() { Ok(()) } else { bail!("cannot bind {pid} to core {cores}") }
 }
 
-fn preload(server: &Server, keys: u64) -> Result<()> {
+/// Sends a request once for each key. Its word that ends in a colon gets the key's number.
+fn preload(server: &Server, keys: u64, request: &str) -> Result<()> {
     let mut client = server.connect()?;
     // A node of a cluster gets all slots, and redis-server serves them after two seconds. Others refuse.
     if !matches!(client.call(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?, Value::Error(_)) {
@@ -208,9 +216,13 @@ fn preload(server: &Server, keys: u64) -> Result<()> {
     let mut number = 0;
     while number < keys {
         let until = (number + 1_000).min(keys);
-        let key = |number| format!("key:{number:012}").into_bytes();
-        let batch: Vec<Vec<Vec<u8>>> =
-            (number..until).map(|at| vec![b"SET".to_vec(), key(at), vec![b'x'; 32]]).collect();
+        let word = |word: &str, number: u64| match word {
+            "VALUE" => vec![b'x'; 32],
+            _ if word.ends_with(':') => format!("{word}{number:012}").into_bytes(),
+            _ => word.into(),
+        };
+        let words = |number| request.split(' ').map(|text| word(text, number)).collect();
+        let batch: Vec<Vec<Vec<u8>>> = (number..until).map(words).collect();
         client.send_all(&batch)?;
         for _ in &batch {
             // With a key missing the generator would wait for ever for the lines of its value.
@@ -230,21 +242,22 @@ fn compare(
     workload: Workload,
     depth: usize,
 ) -> Result<()> {
-    let mut pipeline = Pipeline::new(workload, depth, options.keys);
+    let mut pipelines = [workload, options.peer_workload.unwrap_or(workload)]
+        .map(|workload| Pipeline::new(workload, depth, options.keys));
     let mut rng = Rng::new(7);
     // Beside one worker a core is free for a generator that never sleeps.
     let spin = options.workers == 1;
     let connect = |server: &Server| Lanes::connect(server.port, options.connections, spin);
     let mut lanes = [connect(&servers[0])?, connect(&servers[1])?];
-    for lanes in &mut lanes {
-        lanes.drive(&mut pipeline, &mut rng, SLICE, &mut Vec::new())?;
+    for (lanes, pipeline) in lanes.iter_mut().zip(&mut pipelines) {
+        lanes.drive(pipeline, &mut rng, SLICE, &mut Vec::new())?;
     }
     let mut runs: [Vec<Figures>; 2] = Default::default();
     for _ in 0..options.runs {
         let mut totals = [Total::default(), Total::default()];
         for _ in 0..slices(options.seconds) {
-            for ((server, lanes), total) in servers.iter().zip(&mut lanes).zip(&mut totals) {
-                total.slice(server, lanes, &mut pipeline, &mut rng)?;
+            for (side, total) in totals.iter_mut().enumerate() {
+                total.slice(&servers[side], &mut lanes[side], &mut pipelines[side], &mut rng)?;
             }
         }
         for (runs, total) in runs.iter_mut().zip(totals) {

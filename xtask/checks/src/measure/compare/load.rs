@@ -36,6 +36,7 @@ pub const WORKLOADS: &[Workload] = &[
     workload("mget10", 21),
     workload("hot-get", 2),
     workload("hot-set", 1),
+    workload("cache-get", 6),
     workload("miss", 1),
     workload("ping", 1),
 ];
@@ -67,6 +68,7 @@ impl Pipeline {
         let (words, bounds): (Vec<&str>, Vec<u64>) = match workload.name {
             "get" => (vec!["GET", key], vec![keys]),
             "set" => (vec!["SET", key, &value], vec![keys]),
+            "cache-get" => (vec!["CACHE.GET", "ent:000#########", "WAIT", "2000"], vec![keys]),
             "miss" => (vec!["GET", "non:000#########"], vec![keys]),
             "hot-get" => (vec!["GET", "key:000000000000"], vec![]),
             "hot-set" => (vec!["SET", "key:000000000000", &value], vec![]),

@@ -1,0 +1,279 @@
+//! CACHE.GET, CACHE.SET and CACHE.RELEASE: cache-aside for any client, on the entries and leases of `larder-client`.
+//!
+//! The lease is stored in the entry. Whatever deletes or replaces the key therefore ends the lease, and the value of a
+//! load that began earlier is refused.
+
+mod body;
+mod options;
+
+use larder_base::rng::Rng;
+use larder_base::time::Millis;
+use larder_protocol::reply::Reply;
+use larder_store::{Deadline, Kind, Text};
+
+use self::options::{GetOptions, SetOptions, Token};
+use crate::args::Args;
+use crate::cache_entry::{ABSENT, CHUNKED, HEAD, Head, LOADING, NEVER, TOMBSTONE, VALUE};
+use crate::context::{Context, Outcome, Wait};
+use crate::error::CommandError;
+use crate::lease::{ENTRY, remove_entry, write_lease};
+use crate::string::store;
+use crate::table::{Command, Flags, Group};
+
+/// The commands. They are Larder's own, and `since` is its version.
+pub const COMMANDS: &[Command] = &[
+    Command {
+        name: "cache.get",
+        arity: -2,
+        // Hits are served when memory is full, so the handler itself refuses to add a key then.
+        flags: Flags::WRITE.or(Flags::BLOCKING),
+        keys: ENTRY,
+        since: "0.1.0",
+        summary: "Returns a cached value with its state, and gives one caller the token to load it.",
+        usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds]",
+        ..Command::data(Group::String, get)
+    },
+    Command {
+        name: "cache.release",
+        arity: 3,
+        flags: Flags::WRITE.or(Flags::FAST),
+        keys: ENTRY,
+        since: "0.1.0",
+        summary: "Gives up a lease after a failed load.",
+        usage: "key token",
+        ..Command::data(Group::String, release)
+    },
+    Command {
+        name: "cache.set",
+        arity: -3,
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+        keys: ENTRY,
+        since: "0.1.0",
+        summary: "Caches a value, unless the lease under which it was loaded has ended.",
+        usage: "key value TTL milliseconds [TOKEN token] [STALE milliseconds] [JITTER percent] [ABSENT]",
+        ..Command::data(Group::String, set)
+    },
+];
+
+const NOT_AN_ENTRY: CommandError = CommandError::text(
+    "ERR the key holds a plain string, not a cache entry: read it with GET, or delete it",
+);
+const TAGGED: CommandError = CommandError::text(
+    "ERR the entry has tags, which the server cannot check: read it with larder-client",
+);
+const IN_CHUNKS: CommandError = CommandError::text(
+    "ERR the entry is stored in chunks under other keys: read it with larder-client",
+);
+const UNREADABLE: CommandError = CommandError::text(
+    "ERR the entry is damaged, too large or in an unknown format: delete it to have it loaded again",
+);
+
+fn count(counter: &mut u32) {
+    *counter = counter.saturating_add(1);
+}
+
+/// The server's clock as entries hold it.
+fn unsigned(now: Millis) -> u64 {
+    now.get().max(0).cast_unsigned()
+}
+
+fn moment(millis: u64) -> Millis {
+    Millis(millis.min(NEVER).cast_signed())
+}
+
+/// The head and the body of an entry.
+fn parts(text: Text<'_>) -> Result<(Head, &[u8]), CommandError> {
+    let Text::Bytes(entry) = text else { return Err(NOT_AN_ENTRY) };
+    Head::read(entry).zip(entry.get(HEAD..)).ok_or(NOT_AN_ENTRY)
+}
+
+/// The head of the entry at a key, without counting a hit or a miss.
+fn head_at(ctx: &mut Context<'_>, key: &[u8]) -> Result<Option<Head>, CommandError> {
+    let Some(record) = ctx.keys.record(key) else { return Ok(None) };
+    let (head, _) = parts(record.text_value().ok_or(CommandError::WRONG_TYPE)?)?;
+    Ok(Some(head))
+}
+
+impl Head {
+    /// Whether there is something to answer: a value, or the knowledge that there is none.
+    #[inline]
+    fn is_servable(&self, now: u64) -> Result<bool, CommandError> {
+        match self.kind {
+            _ if self.tags != 0 => Err(TAGGED),
+            VALUE | ABSENT => Ok(now < self.until),
+            LOADING | TOMBSTONE => Ok(false),
+            CHUNKED => Err(IN_CHUNKS),
+            _ => Err(UNREADABLE),
+        }
+    }
+
+    fn is_leased(&self, now: u64) -> bool {
+        now < self.lease_until
+    }
+
+    fn is_leased_to(&self, token: Token, now: u64) -> bool {
+        self.token == token.0 && self.is_leased(now)
+    }
+
+    /// Whether this caller should load a new value. Before the value is stale, that follows XFetch (Vattani, Chierichetti
+    /// and Lowenstein, 2015): the longer a load takes, the earlier. Among very many callers one always draws a large
+    /// number, so none refreshes before the last quarter of the TTL.
+    #[inline]
+    fn wants_refresh(&self, now: u64, rng: &mut Rng) -> bool {
+        let left = self.fresh_until.saturating_sub(now);
+        if self.is_leased(now) || left > self.fresh_until.saturating_sub(self.stored) / 4 {
+            return false;
+        }
+        let early_by = -(1.0 - rng.unit_f64()).ln() * f64::from(self.load_ms);
+        u32::try_from(left).is_ok_and(|left| f64::from(left) <= early_by)
+    }
+}
+
+/// Writes the state and the value of a servable entry. The token follows.
+#[inline]
+fn begin_answer(
+    reply: &mut Reply<'_>,
+    (head, body): (Head, &[u8]),
+    now: u64,
+    limit: usize,
+) -> Result<(), CommandError> {
+    if head.kind == ABSENT {
+        begin_without_value(reply, b"absent");
+        return Ok(());
+    }
+    let value = body::value(head.packing, body, limit).ok_or(UNREADABLE)?;
+    reply.raw(if now < head.fresh_until {
+        b"*3\r\n$3\r\nhit\r\n"
+    } else {
+        b"*3\r\n$5\r\nstale\r\n"
+    });
+    reply.bulk(&value);
+    Ok(())
+}
+
+fn begin_without_value(reply: &mut Reply<'_>, state: &[u8]) {
+    reply.array(3);
+    reply.bulk(state);
+    reply.null();
+}
+
+/// Answers a CACHE.GET if that changes nothing and the value is not compressed. Otherwise it writes nothing and returns false.
+#[inline]
+pub fn answer_hit(reply: &mut Reply<'_>, args: Args<'_>, text: Text<'_>, now: Millis) -> bool {
+    let now = unsigned(now);
+    let Ok((head, body)) = parts(text) else { return false };
+    let left = head.fresh_until.saturating_sub(now);
+    let is_answered = left > head.fresh_until.saturating_sub(head.stored) / 4
+        && head.is_servable(now) == Ok(true)
+        && GetOptions::parse(args, now).is_ok()
+        // No compressed value is within a limit of 0.
+        && begin_answer(reply, (head, body), now, 0).is_ok();
+    if is_answered {
+        reply.null();
+    }
+    is_answered
+}
+
+fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    let (key, now) = (args.at(1), unsigned(ctx.keys.now()));
+    let options = GetOptions::parse(args, now)?;
+    let entry = ctx.keys.read_string(key)?.map(parts).transpose()?;
+    let head = entry.map(|(head, _)| head);
+    match entry {
+        Some(entry @ (head, _)) if head.is_servable(now)? => {
+            begin_answer(&mut ctx.reply, entry, now, ctx.settings.text_max)?;
+            if !head.wants_refresh(now, ctx.rng) {
+                count(&mut ctx.cache_counts.loads_saved);
+                ctx.reply.null();
+                return Ok(Outcome::Done);
+            }
+        }
+        Some((head, _)) if head.is_leased(now) => return Ok(wait(ctx, args, &options, &head)),
+        None if ctx.lacks_memory => return Err(CommandError::OUT_OF_MEMORY),
+        _ => begin_without_value(&mut ctx.reply, b"miss"),
+    }
+    let (token, lease_until) = (Token::draw(ctx.rng, now), now + options.lease_ms);
+    if head.is_some() {
+        let lease = [token.0.to_be_bytes(), lease_until.to_be_bytes()];
+        write_lease(ctx, key, lease.as_flattened(), moment(lease_until))?;
+    } else {
+        let (token, stored, until) = (token.0, now, NEVER);
+        let head = Head { kind: LOADING, token, lease_until, stored, until, ..Head::default() };
+        store(ctx, key, &head.with_body(b""), Deadline::At(moment(lease_until)));
+    }
+    count(&mut ctx.cache_counts.loads);
+    ctx.reply.bulk(token.text().as_bytes());
+    Ok(Outcome::Done)
+}
+
+/// Another caller is loading. This one looks again when the key changes, or the lease or its own patience ends.
+fn wait(ctx: &mut Context<'_>, args: Args<'_>, options: &GetOptions, head: &Head) -> Outcome {
+    let now = unsigned(ctx.keys.now());
+    if !ctx.may_block || options.wait_until <= now {
+        begin_without_value(&mut ctx.reply, b"busy");
+        ctx.reply.null();
+        return Outcome::Done;
+    }
+    if !options.is_repeated {
+        count(&mut ctx.cache_counts.waits);
+    }
+    Outcome::Wait(Wait {
+        keys: vec![1],
+        wants: Kind::String,
+        timeout_ms: Some(options.wait_until.min(head.lease_until) - now),
+        args: Some(options.repeated(args)),
+        group: None,
+        starts_over: true,
+    })
+}
+
+fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    let (key, now) = (args.at(1), unsigned(ctx.keys.now()));
+    let options = SetOptions::parse(args)?;
+    let old = head_at(ctx, key)?;
+    if options.token.is_some_and(|token| !old.is_some_and(|old| old.is_leased_to(token, now))) {
+        count(&mut ctx.cache_counts.refused_writes);
+        ctx.reply.integer(0);
+        return Ok(Outcome::Done);
+    }
+    let (kind, value) = if options.absent { (ABSENT, &b""[..]) } else { (VALUE, args.at(2)) };
+    if HEAD + value.len() > ctx.settings.text_max {
+        return Err(CommandError::text(
+            "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
+        ));
+    }
+    let jitter = ctx.rng.below(options.ttl_ms * options.jitter_percent / 100 + 1);
+    let fresh_until = now + (options.ttl_ms - jitter).max(1);
+    let head = Head {
+        kind,
+        packing: body::UNTYPED << 4,
+        // As for LEASE.SET, a value without a version is as new as the one that it replaces.
+        version: old.map_or(0, |old| old.version),
+        stored: now,
+        fresh_until,
+        load_ms: match options.token {
+            Some(token) => token.age_ms(now).max(1),
+            None => old.map_or(0, |old| old.load_ms),
+        },
+        until: fresh_until + options.stale_ms,
+        ..Head::default()
+    };
+    store(ctx, key, &head.with_body(value), Deadline::At(moment(head.until)));
+    ctx.reply.integer(1);
+    Ok(Outcome::Done)
+}
+
+fn release(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    let (key, token, now) = (args.at(1), Token::parse(args.at(2))?, ctx.keys.now());
+    let held = head_at(ctx, key)?.filter(|head| head.is_leased_to(token, unsigned(now)));
+    match held {
+        Some(Head { kind: LOADING, .. }) => remove_entry(ctx, key),
+        Some(_) => write_lease(ctx, key, &[0; 16], now)?,
+        None => {}
+    }
+    ctx.reply.integer(i64::from(held.is_some()));
+    Ok(Outcome::Done)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,132 @@
+//! The options of the CACHE commands, and their tokens.
+
+use larder_base::rng::Rng;
+
+use crate::args::Args;
+use crate::error::CommandError;
+
+const LEASE_DEFAULT_MS: u64 = 10_000;
+/// A token holds enough of the clock to time a load of this length.
+const LEASE_MAX_MS: u64 = 3_600_000;
+const WAIT_MAX_MS: u64 = 3_600_000;
+/// A century, which the six bytes of an entry's end can hold.
+const LIFETIME_MAX_MS: u64 = 100 * 365 * 86_400_000;
+
+/// The options of CACHE.GET.
+pub(super) struct GetOptions {
+    pub(super) lease_ms: u64,
+    /// The moment at which the caller stops waiting.
+    pub(super) wait_until: u64,
+    /// The caller has waited before, and the server sends its request again.
+    pub(super) is_repeated: bool,
+}
+
+impl GetOptions {
+    #[inline]
+    pub(super) fn parse(args: Args<'_>, now: u64) -> Result<GetOptions, CommandError> {
+        let mut options =
+            GetOptions { lease_ms: LEASE_DEFAULT_MS, wait_until: 0, is_repeated: false };
+        for at in (2..args.len()).step_by(2) {
+            if args.is(at, "LEASE") {
+                options.lease_ms = number(args, at, "LEASE", 1, LEASE_MAX_MS)?;
+            } else if args.is(at, "WAIT") {
+                options.wait_until = now + number(args, at, "WAIT", 0, WAIT_MAX_MS)?;
+            } else if args.is(at, "WAITUNTIL") {
+                let moment = number(args, at, "WAITUNTIL", 0, i64::MAX.cast_unsigned())?;
+                (options.wait_until, options.is_repeated) = (moment.min(now + WAIT_MAX_MS), true);
+            } else {
+                return Err(CommandError::SYNTAX);
+            }
+        }
+        Ok(options)
+    }
+
+    /// The request that continues this one's wait.
+    pub(super) fn repeated(&self, args: Args<'_>) -> Vec<Vec<u8>> {
+        let (lease, until) = (self.lease_ms.to_string(), self.wait_until.to_string());
+        [args.at(0), args.at(1), b"LEASE", lease.as_bytes(), b"WAITUNTIL", until.as_bytes()]
+            .map(<[u8]>::to_vec)
+            .into()
+    }
+}
+
+/// The options of CACHE.SET.
+#[derive(Default)]
+pub(super) struct SetOptions {
+    pub(super) ttl_ms: u64,
+    pub(super) token: Option<Token>,
+    pub(super) stale_ms: u64,
+    pub(super) jitter_percent: u64,
+    pub(super) absent: bool,
+}
+
+impl SetOptions {
+    pub(super) fn parse(args: Args<'_>) -> Result<SetOptions, CommandError> {
+        let mut options = SetOptions::default();
+        let mut at = 3;
+        while at < args.len() {
+            if args.is(at, "ABSENT") {
+                options.absent = true;
+                at += 1;
+                continue;
+            }
+            if args.is(at, "TTL") {
+                options.ttl_ms = number(args, at, "TTL", 1, LIFETIME_MAX_MS)?;
+            } else if args.is(at, "STALE") {
+                options.stale_ms = number(args, at, "STALE", 0, LIFETIME_MAX_MS)?;
+            } else if args.is(at, "JITTER") {
+                options.jitter_percent = number(args, at, "JITTER", 0, 100)?;
+            } else if args.is(at, "TOKEN") {
+                options.token = Some(Token::parse(args.get(at + 1).ok_or(CommandError::SYNTAX)?)?);
+            } else {
+                return Err(CommandError::SYNTAX);
+            }
+            at += 2;
+        }
+        if options.ttl_ms == 0 {
+            return Err(CommandError::text("ERR CACHE.SET needs the option TTL milliseconds"));
+        }
+        Ok(options)
+    }
+}
+
+/// The value of the option at a position.
+#[inline]
+fn number(args: Args<'_>, at: usize, name: &str, min: u64, max: u64) -> Result<u64, CommandError> {
+    let text = args.get(at + 1).ok_or(CommandError::SYNTAX)?;
+    let value = larder_base::number::parse_u64(text).filter(|value| (min..=max).contains(value));
+    value.ok_or_else(|| {
+        CommandError::new(format!("ERR {name} must be an integer from {min} to {max}"))
+    })
+}
+
+/// The right to store a loaded value. It is random but for its low bits, which hold the time at which the lease began: the
+/// head of an entry has no other room for that, and early refresh needs to know how long a load takes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Token(pub(super) u64);
+
+impl Token {
+    const CLOCK_BITS: u64 = (1 << 22) - 1;
+
+    /// Never 0, which means no lease, nor all ones, with which `larder-client` marks a failed load.
+    pub(super) fn draw(rng: &mut Rng, now: u64) -> Token {
+        let random = rng.next_u64() >> 2 | 1 << 62;
+        Token(random & !Token::CLOCK_BITS | now & Token::CLOCK_BITS)
+    }
+
+    pub(super) fn age_ms(self, now: u64) -> u32 {
+        u32::try_from(now.wrapping_sub(self.0) & Token::CLOCK_BITS).unwrap_or(u32::MAX)
+    }
+
+    /// Tokens travel as text, since JavaScript's numbers have too few bits.
+    pub(super) fn text(self) -> String {
+        format!("{:016x}", self.0)
+    }
+
+    pub(super) fn parse(text: &[u8]) -> Result<Token, CommandError> {
+        let number = str::from_utf8(text).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
+        number
+            .map(Token)
+            .ok_or(CommandError::text("ERR invalid token: pass the one that CACHE.GET returned"))
+    }
+}

@@ -1,0 +1,187 @@
+//! The CACHE commands on a keyspace with a clock that is moved by hand.
+
+use super::*;
+use crate::testing::CommandHarness;
+
+const HIT: &str = "*3 $3 hit $1 v $-1";
+const BUSY: &str = "*3 $4 busy $-1 $-1";
+
+/// Runs a CACHE.GET that must have this state and a token.
+fn token_of(harness: &mut CommandHarness, request: &str, state: &str) -> String {
+    // The harness seeds each command alike, so tokens differ by their time.
+    harness.now.0 += 1;
+    let reply = harness.run(request);
+    let words: Vec<&str> = reply.split(' ').collect();
+    assert_eq!((words[2], words[words.len() - 2]), (state, "$16"), "{reply}");
+    words[words.len() - 1].to_owned()
+}
+
+fn put(harness: &mut CommandHarness, head: Head) {
+    assert_eq!(harness.raw(&[b"SET", b"k", &head.with_body(b"v")]), b"+OK\r\n");
+}
+
+#[test]
+fn one_caller_loads_and_the_others_get_its_value() {
+    let mut harness = CommandHarness::new();
+    let token = token_of(&mut harness, "CACHE.GET k LEASE 500", "miss");
+    assert!(harness.effects.starts_with("SET k L"), "{}", harness.effects);
+    harness.script(&[
+        ("PTTL k", ":500"),
+        ("CACHE.GET k", BUSY),
+        ("CACHE.GET k WAIT 100", "(waits)"),
+        (&format!("CACHE.SET k v TTL 1000 TOKEN {token}"), ":1"),
+        ("CACHE.GET k WAIT 100", HIT),
+        ("PTTL k", ":1000"),
+        (&format!("CACHE.SET k w TTL 1000 TOKEN {token}"), ":0"),
+        ("CACHE.GET k", HIT),
+    ]);
+    assert_eq!(harness.effects, "");
+}
+
+#[test]
+fn whatever_ends_the_lease_refuses_the_loaded_value() {
+    for ending in ["DEL k", "CACHE.SET k v TTL 9000", "PEXPIRE k 0", "time", "release"] {
+        for is_refresh in [false, true] {
+            let mut harness = CommandHarness::new();
+            if is_refresh {
+                harness.run("CACHE.SET k v TTL 1 STALE 9000");
+            }
+            let state = if is_refresh { "stale" } else { "miss" };
+            let token = token_of(&mut harness, "CACHE.GET k LEASE 500", state);
+            match ending {
+                "time" => harness.now.0 += 500,
+                "release" => assert_eq!(harness.run(&format!("CACHE.RELEASE k {token}")), ":1"),
+                command => drop(harness.run(command)),
+            }
+            for _ in 0..2 {
+                let set = format!("CACHE.SET k old TTL 1000 TOKEN {token}");
+                harness.script(&[(&set, ":0"), (&format!("CACHE.RELEASE k {token}"), ":0")]);
+                assert_eq!(harness.effects, "");
+                // Nor does the next caller's lease revive it.
+                harness.now.0 += 1;
+                assert!(!harness.run("CACHE.GET k").contains("old"), "{ending}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_stale_value_is_served_through_a_failed_load_until_its_end() {
+    let mut harness = CommandHarness::new();
+    harness.script(&[("CACHE.SET k v TTL 100 STALE 400", ":1"), ("PTTL k", ":500")]);
+    harness.now.0 += 99;
+    assert_eq!(harness.run("CACHE.GET k"), HIT);
+    let token = token_of(&mut harness, "CACHE.GET k", "stale");
+    assert!(harness.effects.starts_with("SETRANGE k 4 "), "{}", harness.effects);
+    harness.script(&[
+        ("CACHE.GET k WAIT 100", "*3 $5 stale $1 v $-1"),
+        (&format!("CACHE.RELEASE k {token}"), ":1"),
+    ]);
+    token_of(&mut harness, "CACHE.GET k LEASE 1000", "stale");
+    // The lease keeps the key alive, but not the value.
+    harness.now.0 += 399;
+    assert_eq!(harness.run("CACHE.GET k"), BUSY);
+    harness.now.0 += 601;
+    token_of(&mut harness, "CACHE.GET k", "miss");
+}
+
+#[test]
+fn absence_is_remembered() {
+    let mut harness = CommandHarness::new();
+    harness.script(&[
+        ("CACHE.SET k ignored ABSENT TTL 100 STALE 100", ":1"),
+        ("CACHE.GET k", "*3 $6 absent $-1 $-1"),
+    ]);
+    harness.now.0 += 100;
+    token_of(&mut harness, "CACHE.GET k", "absent");
+}
+
+#[test]
+fn a_slow_load_is_repeated_early_but_not_before_the_last_quarter() {
+    let mut harness = CommandHarness::new();
+    let token = token_of(&mut harness, "CACHE.GET k", "miss");
+    harness.now.0 += 200;
+    harness.run(&format!("CACHE.SET k v TTL 4000 TOKEN {token}"));
+    let entry = harness.raw(&[b"GET", b"k"]);
+    let head = Head::read(&entry[5..]).unwrap();
+    assert_eq!(head.load_ms, 200);
+    let mut rng = Rng::new(1);
+    let mut refreshes = |left: u64| {
+        (0..10_000).filter(|_| head.wants_refresh(head.fresh_until - left, &mut rng)).count()
+    };
+    assert_eq!((refreshes(1001), refreshes(0)), (0, 10_000));
+    // e^-5 and e^-1 of the callers.
+    assert!((30..110).contains(&refreshes(1000)));
+    assert!((3500..3900).contains(&refreshes(200)));
+    harness.now.0 += 3998;
+    token_of(&mut harness, "CACHE.GET k", "hit");
+    assert_eq!(harness.run("CACHE.GET k"), HIT);
+}
+
+#[test]
+fn jitter_shortens_the_ttl_by_up_to_its_share() {
+    let mut harness = CommandHarness::new();
+    harness.run("CACHE.SET k v TTL 100000 JITTER 10");
+    let ttl: u64 = harness.run("PTTL k")[1..].parse().unwrap();
+    assert!((90_000..100_000).contains(&ttl), "{ttl}");
+}
+
+#[test]
+fn a_tombstone_is_a_miss_and_keeps_its_version() {
+    let mut harness = CommandHarness::new();
+    put(&mut harness, Head { kind: TOMBSTONE, version: 7, until: NEVER, ..Head::default() });
+    let token = token_of(&mut harness, "CACHE.GET k", "miss");
+    harness.script(&[(&format!("CACHE.SET k v TTL 10 TOKEN {token}"), ":1")]);
+    assert_eq!(Head::read(&harness.raw(&[b"GET", b"k"])[5..]).unwrap().version, 7);
+}
+
+#[test]
+fn what_the_server_cannot_check_is_never_served() {
+    let fresh = Head { fresh_until: NEVER, until: NEVER, ..Head::default() };
+    for (head, error) in [
+        (Head { tags: 1, ..fresh }, TAGGED),
+        (Head { kind: CHUNKED, ..fresh }, IN_CHUNKS),
+        (Head { kind: 9, ..fresh }, UNREADABLE),
+        (Head { packing: 2, ..fresh }, UNREADABLE),
+    ] {
+        let mut harness = CommandHarness::new();
+        put(&mut harness, head);
+        let expected = [b"-", error.as_bytes(), b"\r\n"].concat();
+        assert_eq!(harness.raw(&[b"CACHE.GET", b"k"]), expected);
+        let (mut out, entry) = (Vec::new(), head.with_body(b"v"));
+        let mut reply = Reply::new(&mut out, harness.version);
+        let args = Args::new(&[b"CACHE.GET", b"k"]);
+        assert!(!answer_hit(&mut reply, args, Text::Bytes(&entry), harness.now));
+        assert_eq!(out, b"");
+    }
+}
+
+#[test]
+fn bad_input_is_refused_and_changes_nothing() {
+    let mut harness = CommandHarness::new();
+    harness.script(&[("SET text 12", "+OK"), ("SADD set a", ":1")]);
+    for (request, error) in [
+        ("CACHE.GET text", "-ERR the key holds a plain string"),
+        ("CACHE.SET text v TTL 1", "-ERR the key holds a plain string"),
+        ("CACHE.RELEASE text 1", "-ERR the key holds a plain string"),
+        ("CACHE.GET set", "-WRONGTYPE"),
+        ("CACHE.SET set v TTL 1", "-WRONGTYPE"),
+        ("CACHE.RELEASE set 1", "-WRONGTYPE"),
+        ("CACHE.GET k LEASE", "-ERR syntax error"),
+        ("CACHE.GET k TTL 1", "-ERR syntax error"),
+        ("CACHE.GET k LEASE 0", "-ERR LEASE must be an integer from 1 to 3600000"),
+        ("CACHE.GET k WAIT -1", "-ERR WAIT must be"),
+        ("CACHE.SET k v", "-ERR CACHE.SET needs the option TTL"),
+        ("CACHE.SET k v TTL 18446744073709551615", "-ERR TTL must be"),
+        ("CACHE.SET k v TTL 1 JITTER 101", "-ERR JITTER must be"),
+        ("CACHE.SET k v TTL 1 TOKEN", "-ERR syntax error"),
+        ("CACHE.SET k v TTL 1 TOKEN None", "-ERR invalid token"),
+        ("CACHE.SET k v TTL 1 TOKEN 0", ":0"),
+        ("CACHE.RELEASE k ", "-ERR invalid token"),
+    ] {
+        let reply = harness.run(request);
+        assert!(reply.starts_with(error), "{request}: {reply}");
+        assert_eq!(harness.effects, "");
+    }
+    harness.script(&[("EXISTS k", ":0"), ("GET text", "$2 12")]);
+}

@@ -1,0 +1,33 @@
+//! The counters of the CACHE commands.
+
+use crate::observe::metric::Metric;
+use crate::observe::metric::Unit::Number;
+use crate::observe::metric::Value::Count;
+
+/// They are part of `INFO stats`.
+pub const CACHING: &[Metric] = &[
+    Metric::counter(
+        "cache_loads",
+        Number,
+        "Tokens that CACHE.GET gave to a caller that is to load a value.",
+        |s| Count(s.stats.cache_loads),
+    ),
+    Metric::counter(
+        "cache_loads_saved",
+        Number,
+        "CACHE.GET calls that were answered from the cache without a load.",
+        |s| Count(s.stats.cache_loads_saved),
+    ),
+    Metric::counter(
+        "cache_waits",
+        Number,
+        "CACHE.GET calls that waited for another caller's load.",
+        |s| Count(s.stats.cache_waits),
+    ),
+    Metric::counter(
+        "cache_refused_writes",
+        Number,
+        "Values that CACHE.SET refused because their lease had ended.",
+        |s| Count(s.stats.cache_refused_writes),
+    ),
+];

@@ -1,0 +1,92 @@
+//! `cargo xtask caching`: the code of docs/caching.md as printed, alone, in a cluster, and in a crowd of 200 callers in
+//! Python, Node and Rust that share one key.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use larder_protocol::response::Value;
+
+use crate::cluster::Cluster;
+use crate::foreign::{self, root};
+use crate::process::{Client, Server, text_of};
+
+const TTL_MS: u64 = 200;
+/// No refresh begins before the last quarter of a TTL, of which jitter may take a tenth.
+const LOAD_GAP_MIN_MS: u64 = TTL_MS * 9 / 10 * 3 / 4;
+
+/// Runs all of it; `--expiries N` is the length of each crowd's run.
+pub fn run(args: &[String]) -> Result<()> {
+    let subject = foreign::subject(args)?;
+    let option = args.iter().skip_while(|arg| *arg != "--expiries").nth(1);
+    let expiries = option.map_or(Ok(50), |number| number.parse())?;
+    let (server, cluster) = (Server::start(&subject)?, Cluster::start(&subject, &[])?);
+    let node = cluster.nodes.first().context("a node")?;
+    for (port, mode) in [(server.port, "alone"), (node.port, "cluster")] {
+        foreign::run(python(port)?.arg(mode))?;
+        foreign::run(javascript(port)?.arg(mode))?;
+    }
+    drop(cluster);
+    crowd(&Server::start(&subject)?, 0, expiries)?;
+    crowd(&Server::start(&subject)?, 600_000, expiries)
+}
+
+fn python(port: u16) -> Result<Command> {
+    let mut command = Command::new(foreign::python(foreign::REDIS_PY)?);
+    command.arg(root().join("tests/clients/python/caching_guide.py"));
+    command.arg(root().join("docs/caching.md")).arg(port.to_string());
+    Ok(command)
+}
+
+fn javascript(port: u16) -> Result<Command> {
+    let mut command = Command::new("node");
+    command.arg(foreign::node_clients()?.join("caching_guide.mjs"));
+    command.arg(root().join("docs/caching.md")).arg(port.to_string());
+    Ok(command)
+}
+
+fn crowd(server: &Server, stale_ms: u64, expiries: u64) -> Result<()> {
+    let mut client = server.connect()?;
+    client.expect(&["CACHE.SET", "crowd:key", "0", "TTL", "1", "STALE", &stale_ms.to_string()])?;
+    let numbers = [TTL_MS, stale_ms, expiries].map(|number| number.to_string());
+    let mut rust = Command::new(foreign::built("debug/examples/crowd"));
+    rust.arg(server.port.to_string()).args(&numbers);
+    let mut programs = vec![rust];
+    for mut program in [python(server.port)?, python(server.port)?, javascript(server.port)?] {
+        program.arg("crowd").args(&numbers).stdout(std::process::Stdio::null());
+        programs.push(program);
+    }
+    std::thread::scope(|scope| {
+        let start = |program| scope.spawn(move || foreign::run(program));
+        let threads: Vec<_> = programs.iter_mut().map(start).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().ok().context("a panic")?)
+    })?;
+
+    let Value::Array(began) = client.expect(&["LRANGE", "began", "0", "-1"])? else {
+        anyhow::bail!("LRANGE answers no array");
+    };
+    let began = began.into_iter().map(|time| text_of(time).parse::<u64>());
+    let began = began.collect::<Result<Vec<_>, _>>()?;
+    let gap =
+        began.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).min().context("loads")?;
+    ensure!(gap >= LOAD_GAP_MIN_MS, "two loads for one expiry, {gap} ms apart");
+    let [loads, saved, waits, refused] =
+        ["cache_loads", "cache_loads_saved", "cache_waits", "cache_refused_writes"]
+            .map(|name| counter(&mut client, name));
+    let (waits, misses) = (waits?, counter(&mut client, "keyspace_misses")?);
+    ensure!(refused? == 0, "a loaded value was refused");
+    // A caller in any of the three languages waits only after it has found no value.
+    ensure!(stale_ms == 0 || waits + misses == 0, "{waits} waits and {misses} misses with STALE");
+    println!(
+        "200 callers, STALE {stale_ms}: {} loads ({} outside Rust), at least {gap} ms apart; {} loads saved, {waits} waits",
+        began.len(),
+        loads?,
+        saved?
+    );
+    Ok(())
+}
+
+fn counter(client: &mut Client, name: &str) -> Result<u64> {
+    let info = client.text(&["INFO", "stats"])?;
+    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    Ok(value.with_context(|| format!("{name} in INFO"))?.parse()?)
+}
