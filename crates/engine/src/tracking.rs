@@ -123,6 +123,13 @@ pub struct Tracker {
     pub broken: AtomicBool,
 }
 
+impl Tracker {
+    /// Passes on an invalidation from another node; `None` stands for all keys.
+    pub fn invalidate(&self, engine: &Engine, keys: Option<Vec<Box<[u8]>>>) {
+        self.reader.tell(engine, 0, &mut Broadcast::new(Message::Invalidate(keys)));
+    }
+}
+
 /// How much tracking remembers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Figures {

@@ -4,6 +4,7 @@
 pub mod codec;
 pub mod connection;
 pub mod depends;
+pub mod forwarding;
 pub mod input;
 pub mod names;
 pub mod rejection;

@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod control;
 pub mod dispatch;
 pub mod durability;
+pub mod forwarding;
 mod http;
 pub mod node;
 pub mod observe;

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use self::shutdown_state::Shutdown;
 use self::users::Accounts;
 use crate::client::reply_budget::Unread;
-use crate::client::session::Session;
+use crate::client::session::{Session, Via};
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::durability::host::Durability;
@@ -234,7 +234,11 @@ impl Server {
     #[inline]
     pub fn reply_max(&self, session: &Session) -> usize {
         let most = self.output_max.load(Ordering::Relaxed);
-        if most == usize::MAX || session.modes.monitor || session.subscription_count() > 0 {
+        if most == usize::MAX
+            || session.modes.monitor
+            || session.subscription_count() > 0
+            || session.via == Via::Link
+        {
             return usize::MAX;
         }
         most.saturating_add(session.delivery.sent)

@@ -6,6 +6,7 @@ mod batch;
 pub mod certificate;
 mod execution;
 mod fast_get;
+mod forwarding;
 mod gating;
 pub mod limits;
 pub mod placement;
@@ -34,6 +35,7 @@ use crate::client::connection::{Admitted, Client};
 use crate::control::table;
 use crate::dispatch::recorder::CommandRecorder;
 use crate::dispatch::runner::ControlTable;
+use crate::forwarding::Forwarder;
 use crate::node::client_slots::{self, WorkerState};
 use crate::node::listening::BoundListener;
 use crate::node::worker_messages::WorkerMessage;
@@ -71,6 +73,11 @@ impl Load {
             self.last = token;
             self.switches = self.switches.saturating_add(1);
         }
+    }
+
+    /// Looking instead of sleeping would cost a forwarded request its whole round trip, on both nodes.
+    fn note_forwarding(&mut self) {
+        self.switches = self.switches.saturating_add(1);
     }
 
     fn judge(&mut self) {
@@ -115,6 +122,8 @@ struct Queues {
     barred: Barred,
     /// Connections that wait at the commit gate.
     awaiting_commit: gating::AwaitingCommit,
+    /// The request that was just tried waits for its connection's pending replies.
+    is_last_behind_replies: bool,
 }
 
 /// What the first worker needs to accept connections.
@@ -155,8 +164,7 @@ pub struct Worker {
     /// Which share of the connections was looked at last for idle ones.
     share: usize,
     placement: placement::Placement,
-    /// It does not ask for the exclusive section before, for purposes of its own.
-    put_off: Option<Instant>,
+    forwarder: Forwarder,
     long_scripts: stand_in::LongScripts,
 }
 
@@ -165,6 +173,7 @@ impl Worker {
     pub fn new(server: Arc<Server>, number: usize, reactor: Reactor, seed: u64) -> Worker {
         clock::calibrate();
         Worker {
+            forwarder: Forwarder::new(&server, &reactor),
             server,
             number,
             controls: table::controls(),
@@ -192,7 +201,6 @@ impl Worker {
             heavy: 0,
             share: 0,
             placement: placement::Placement::default(),
-            put_off: None,
             long_scripts: stand_in::LongScripts::default(),
         }
     }
@@ -251,6 +259,9 @@ impl Worker {
             self.tell_waiting(&mut state);
             // Own messages (a publisher that listens itself) belong to this turn.
             self.take_messages(&mut state);
+            if !self.forwarder.is_idle() {
+                self.serve_links(&mut state);
+            }
             self.flush(&mut state);
             self.give_back();
             state.note_turn(Ticks::now().nanos_since(begun), commands);
@@ -339,7 +350,7 @@ impl Worker {
             }
         }
         let left = next_tick.saturating_duration_since(Instant::now());
-        let left = left.min(self.until_deadline());
+        let left = left.min(self.until_deadline()).min(self.forwarder.rest());
         self.reactor.poll(Wait::AtMost(left), events)?;
         if !events.is_empty() && self.load.missed < 64 {
             // Work came after all: one more try.
@@ -427,6 +438,7 @@ impl Worker {
             handle.hand_over(message, first);
         }
         if let Some(client) = state.client(token)
+            && !forwarding::is_relayed(&self.server, &client.session, message)
             && client.session.push_message(message)
         {
             self.limits.weigh(&self.server, client);
@@ -469,6 +481,7 @@ impl Worker {
             WorkerMessage::Served(token, bytes, waiter) => {
                 self.on_served(state, token, &bytes, waiter)
             }
+            WorkerMessage::Rerouted(token) => self.reroute(state, token),
             WorkerMessage::Moved(token) => self.take_over(state, token),
             WorkerMessage::Attended(client) => {
                 state.stats.connections += 1;
@@ -610,6 +623,9 @@ impl Worker {
         }
         if client.connection.awaiting_commit {
             self.server.durability.gate.unpark();
+        }
+        if client.connection.forwarding.has_links {
+            self.forwarder.forget(token);
         }
         if client.connection.accounted > 0 {
             self.server.clients_memory.fetch_sub(client.connection.accounted, Ordering::Relaxed);

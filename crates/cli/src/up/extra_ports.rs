@@ -17,9 +17,17 @@ pub struct ExtraPort {
 }
 
 /// All of them, in the order in which they are printed.
-pub const EXTRA_PORTS: &[ExtraPort] = &[ExtraPort {
-    option: "http-port",
-    value: |config| config.http_port,
-    default: 8000,
-    announce: |address| format!("Metrics: http://{address}/metrics"),
-}];
+pub const EXTRA_PORTS: &[ExtraPort] = &[
+    ExtraPort {
+        option: "forward-port",
+        value: |config| config.forward_port,
+        default: 6379,
+        announce: |address| format!("For clients without cluster support: redis://{address}"),
+    },
+    ExtraPort {
+        option: "http-port",
+        value: |config| config.http_port,
+        default: 8000,
+        announce: |address| format!("Metrics: http://{address}/metrics"),
+    },
+];

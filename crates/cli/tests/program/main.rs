@@ -18,6 +18,7 @@ mod ending;
 mod evictions;
 mod failover;
 mod first_steps;
+mod forwarding;
 mod harness;
 mod http;
 mod manual;

@@ -4,9 +4,11 @@
 use std::sync::Arc;
 
 use larder_base::time::Millis;
+use larder_forward::queue::Queue;
 use larder_net::{Interest, Stream};
 
 use super::codec::{Codec, RespCodec};
+use super::forwarding::Forwarding;
 use super::input::Input;
 use super::reply_budget::{Share, Unread};
 use super::session::{Remote, Session};
@@ -27,6 +29,10 @@ pub struct Connection {
     pub codec: Codec,
     /// Bytes received and not yet consumed.
     pub input: Input,
+    /// The replies that other nodes have yet to give, and the output that must follow them.
+    pub replies: Queue,
+    /// What else forwarding remembers.
+    pub forwarding: Forwarding,
     /// Whether the peer still sends and reads.
     pub peer: PeerState,
     /// What the reactor watches for.
@@ -79,6 +85,8 @@ pub enum Hold {
     Paused,
     /// A script does. The request runs even if the client leaves meanwhile.
     Barred,
+    /// The pending replies to earlier requests do. The request runs even if the client leaves meanwhile.
+    Replies,
 }
 
 /// Takes a connection over that leaves its worker for threads of its own: a replica, or a node that brings slots.
@@ -129,6 +137,7 @@ impl Client {
     /// Forgets what was to be sent.
     pub fn drop_output(&mut self) {
         self.session.out.clear();
+        self.connection.replies.note_output(0);
         (self.session.delivery.sent, self.session.delivery.heard) = (0, 0);
         self.connection.above_soft = None;
     }
@@ -149,6 +158,8 @@ impl Connection {
             stream,
             codec: Codec::Resp(RespCodec::default()),
             input: Input::default(),
+            replies: Queue::default(),
+            forwarding: Forwarding::default(),
             peer: PeerState::Present,
             interest: Interest::Arrivals,
             batched: false,
@@ -167,7 +178,7 @@ impl Connection {
         }
     }
 
-    /// Whether a pause or a script holds the next request back.
+    /// Whether anything holds the next request back.
     #[inline]
     pub fn is_held(&self) -> bool {
         self.hold != Hold::None

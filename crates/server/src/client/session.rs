@@ -124,6 +124,8 @@ pub struct Watches {
     pub keys: HashMap<(DbIndex, Box<[u8]>), bool>,
     /// Bytes of their names.
     pub bytes: usize,
+    /// Further keys are watched on another node.
+    pub is_remote: bool,
 }
 
 /// Independent switches that a client sets by commands.
@@ -368,7 +370,9 @@ impl Session {
     /// RESP2 a message that was on its way when it left the channel would pass for the reply to its next command.
     pub fn push_message(&mut self, message: &Message) -> bool {
         let [channels, patterns, shards] = &self.subscriptions;
-        let resp3 = self.version == Version::Resp3;
+        // A link tells pushes from replies by their first byte, whichever version its replies have.
+        let version = if self.via == Via::Link { Version::Resp3 } else { self.version };
+        let resp3 = version == Version::Resp3;
         let heard = match message {
             Message::Channel(channel, _) => channels.contains(channel),
             Message::Pattern(pattern, ..) => patterns.contains(pattern),
@@ -380,7 +384,7 @@ impl Session {
         };
         if heard {
             let before = self.out.len();
-            message.encode(&mut Reply::new(&mut self.out, self.version));
+            message.encode(&mut Reply::new(&mut self.out, version));
             self.delivery.heard += self.out.len() - before;
         }
         heard

@@ -7,7 +7,7 @@ use larder_base::time::Millis;
 use larder_net::Interest;
 use larder_protocol::reply::Version;
 
-use super::connection::{Client, Connection};
+use super::connection::{Client, Connection, Hold};
 use super::names::Names;
 use super::session::{FIRST_BUFFER, Role, Session};
 use crate::blocking::Waiter;
@@ -44,9 +44,10 @@ impl ClientView<'_> {
     /// Bytes that the client holds, its buffers included.
     pub fn memory(&self) -> usize {
         let session = self.session;
-        let of_connection = self
-            .connection
-            .map_or(0, |Connection { input, codec, .. }| input.capacity() + codec.memory());
+        let of_connection =
+            self.connection.map_or(0, |Connection { input, codec, replies, .. }| {
+                input.capacity() + codec.memory() + replies.memory()
+            });
         size_of::<Client>()
             + of_connection
             + session.out.capacity()
@@ -64,8 +65,10 @@ impl ClientView<'_> {
     pub fn is_blocked(&self) -> bool {
         let session = self.session;
         let waits = |waiter: &Arc<Waiter>| !waiter.ended.load(Ordering::Acquire);
-        session.waiting.as_ref().is_some_and(waits)
-            || self.connection.is_some_and(Connection::is_held)
+        let is_held = |connection: &Connection| {
+            matches!(connection.hold, Hold::Paused | Hold::Barred) || connection.replies.blocks()
+        };
+        session.waiting.as_ref().is_some_and(waits) || self.connection.is_some_and(is_held)
     }
 
     /// The letters of CLIENT LIST's `flags`.

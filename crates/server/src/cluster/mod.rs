@@ -29,7 +29,7 @@ pub mod operators;
 pub mod outbox;
 pub mod peer;
 pub mod reporting;
-mod resolver;
+pub mod resolver;
 pub mod settings;
 pub mod shard_functions;
 pub mod slot_export;
@@ -157,6 +157,11 @@ impl Cluster {
     pub fn is_open(&self, slot: u16) -> bool {
         let word = self.open.get(usize::from(slot) / 64);
         word.is_some_and(|word| word.load(Ordering::Relaxed) & (1 << (slot % 64)) != 0)
+    }
+
+    /// Whether that holds for all slots.
+    pub fn are_all_open(&self) -> bool {
+        self.open.iter().all(|word| word.load(Ordering::Relaxed) == u64::MAX)
     }
 
     /// Whether reads and writes may be answered at this moment of the system's clock. After a process pause or a partition

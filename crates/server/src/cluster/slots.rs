@@ -21,9 +21,10 @@ use crate::blocking::Waiter;
 use crate::client::codec;
 use crate::client::connection::Client;
 use crate::client::rejection::Rejection;
+use crate::client::session::Via;
 use crate::node::client_slots::Others;
 use crate::node::worker_messages::WorkerMessage;
-use crate::pubsub::Address;
+use crate::pubsub::{Address, Space};
 use crate::system::clock::now;
 use crate::system::log::warning;
 
@@ -190,9 +191,12 @@ fn unblock(server: &dyn ClusterHost, client: &Client, waiter: &Arc<Waiter>, reje
     let fault = codec::error_of(rejection, &client.session.remote);
     if waiter.end() {
         server.blocked.remove(waiter);
+        let address = waiter.address;
+        if client.session.via == Via::Forwarding {
+            return server.post(address.worker, WorkerMessage::Rerouted(address.token));
+        }
         let mut out = Vec::new();
         Reply::new(&mut out, client.session.version).error_bytes(fault.as_bytes());
-        let address = waiter.address;
         server.post(address.worker, WorkerMessage::Served(address.token, out, None));
     }
 }
@@ -209,6 +213,11 @@ fn end_shard_subscriptions(server: &dyn ClusterHost, states: &mut Others<'_>) {
         for Address { worker, token } in listeners {
             let client = states.get_mut(worker).and_then(|state| state.client(token));
             let Some(client) = client else { continue };
+            if client.session.via == Via::Forwarding {
+                // It stays subscribed, and its worker opens a link to the new owner.
+                server.pubsub.write().subscribe(Space::Shard, &channel, Address { worker, token });
+                continue;
+            }
             let [_, _, shards] = &mut client.session.subscriptions;
             shards.remove(&channel);
             let left = shards.len();

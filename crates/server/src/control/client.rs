@@ -84,6 +84,7 @@ const CLIENT: &[Command] = &[
         usage: "capability [capability ...]",
         ..SUB
     },
+    super::forwarding::ROW,
     Command {
         name: "getname",
         arity: 2,
@@ -242,6 +243,7 @@ fn client(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             super::operator::review(call.runner.server, call.session);
             call.reply().ok();
         }
+        "forwarding" => super::forwarding::begin(call, args)?,
         "setinfo" => set_info(call, args)?,
         "list" => list(call, args)?,
         "no-evict" => {

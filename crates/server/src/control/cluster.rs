@@ -46,7 +46,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             ..OWN
         },
         |call, _| {
-            if !call.runner.server.cluster.is_on() {
+            if !call.sees_cluster() {
                 return Err(DISABLED);
             }
             call.session.modes.asking = true;
@@ -69,7 +69,7 @@ pub const COMMANDS: &[ControlCommand] = &[
 ];
 
 fn reads_here(call: &mut Call<'_, '_, '_>, on: bool) -> Result<(), CommandError> {
-    if !call.session.modes.redirects && !call.runner.server.cluster.is_on() {
+    if !call.session.modes.redirects && !call.sees_cluster() {
         return Err(DISABLED);
     }
     call.session.modes.reads_here = on;
@@ -79,7 +79,7 @@ fn reads_here(call: &mut Call<'_, '_, '_>, on: bool) -> Result<(), CommandError>
 
 fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
-    if !server.cluster.is_on() {
+    if !call.sees_cluster() {
         return Err(DISABLED);
     }
     let name = super::named(args, rows::SUBCOMMANDS);

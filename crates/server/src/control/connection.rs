@@ -6,7 +6,7 @@ use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
 
 use super::operator;
-use crate::client::session::ReplyMode;
+use crate::client::session::{ReplyMode, Via};
 use crate::dispatch::rights;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::pubsub::{Address, Space};
@@ -228,8 +228,9 @@ fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     }
     call.session.version = version;
     let id = call.session.id;
-    let mode = if call.runner.server.cluster.is_on() { "cluster" } else { "standalone" };
-    let follows = call.runner.server.replication.is_replica();
+    let mode = if call.sees_cluster() { "cluster" } else { "standalone" };
+    let follows =
+        call.runner.server.replication.is_replica() && call.session.via != Via::Forwarding;
     let config = call.runner.server.config();
     let zone = &config.availability_zone;
     let mut reply = call.reply();

@@ -9,6 +9,7 @@ pub mod config;
 pub mod connection;
 pub mod debug;
 mod docs;
+mod forwarding;
 mod functions;
 pub mod latency;
 pub mod memory;

@@ -5,7 +5,7 @@ use larder_cluster::membership::NotReady;
 use larder_cluster::replication::{Answer, ReplicaState, SyncRequest};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
-use crate::client::session::Role;
+use crate::client::session::{Role, Via};
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::replication::failover_state::Wanted;
 use crate::replication::primary::{LinkState, Primary};
@@ -41,7 +41,8 @@ pub const COMMANDS: &[ControlCommand] = &[
         },
         |call, _| {
             let server = call.runner.server;
-            show::role(server, &mut call.reply());
+            let as_primary = call.session.via == Via::Forwarding;
+            show::role(server, &mut call.reply(), as_primary);
             Ok(())
         },
     ),
@@ -336,7 +337,11 @@ fn timeout_of(args: Args<'_>, at: usize) -> Result<i64, CommandError> {
 
 fn begin_wait(call: &mut Call<'_, '_, '_>, args: Args<'_>, wish: AckCondition, timeout: i64) {
     let server = call.runner.server;
-    let offset = call.session.replication.last_write_end;
+    // A forwarded write may have come over any link.
+    let offset = match call.session.via {
+        Via::Direct => call.session.replication.last_write_end,
+        Via::Forwarding | Via::Link => server.journal.end(),
+    };
     let got = waiting::measure(server, offset, wish);
     // In the exclusive section it is part of a transaction, which waits for nothing.
     let entry = server.registry.find(args.at(0)).filter(|_| call.others.is_none());

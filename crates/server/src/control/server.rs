@@ -7,6 +7,7 @@ use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_store::DbIndex;
 
 use super::config::config;
+use crate::client::session::Via;
 use crate::config::REDIS_VERSION;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::durability::save_state::SaveError;
@@ -262,7 +263,10 @@ fn shutdown(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
 }
 
 fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let text = info::text(&observe::snapshot(call), args);
+    let mut text = info::text(&observe::snapshot(call), args);
+    if call.session.via == Via::Forwarding {
+        text = larder_forward::info::as_lone_server(&text);
+    }
     call.reply().verbatim(text.as_bytes());
     Ok(())
 }

@@ -9,12 +9,12 @@ use larder_engine::registry::Entry;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Version;
 
-use super::outcome::Outcome;
+use super::outcome::{Outcome, Retry};
 use super::runner::CommandRunner;
 use super::{queue, rights, routing};
 use crate::client::codec;
 use crate::client::rejection::{Redirect, Rejection};
-use crate::client::session::{Multi, Session};
+use crate::client::session::{Multi, Session, Via};
 use crate::node::worker_messages::WorkerMessage;
 use crate::request::Request;
 use crate::server::Server;
@@ -55,6 +55,11 @@ impl CommandRunner<'_> {
         let verdict = routing::of_request(self.server, session, request, self.now, false)?;
         let (entry, args) = (request.entry, request.args);
         let flags = entry.command.flags;
+        if matches!(verdict, routing::Verdict::Forwarded | routing::Verdict::Deferred)
+            && !(session.multi.is_some() && flags.has(Flags::NO_MULTI))
+        {
+            return Ok(verdict);
+        }
         let sub = entry.command.subcommand(args).map(|(_, sub)| sub);
         if session.version == Version::Resp2
             && session.subscription_count() > 0
@@ -200,6 +205,12 @@ impl CommandRunner<'_> {
         args: Args<'_>,
         mut rejection: Rejection,
     ) -> Outcome {
+        // The slot was lost between two checks of the request.
+        let is_of_cluster =
+            !matches!(rejection, Rejection::Error(_) | Rejection::Elsewhere(Redirect::Primary(..)));
+        if session.via == Via::Forwarding && is_of_cluster {
+            return Outcome::Retry(Retry::Forward);
+        }
         let entry = self.server.registry.find(args.at(0));
         if let Some(entry) = entry
             && let Some(stats) = self.commands.get_mut(entry.number(args))

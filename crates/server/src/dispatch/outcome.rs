@@ -31,4 +31,6 @@ pub enum Retry {
     Barred,
     /// When the pause is over.
     Paused,
+    /// On another node: the session forwards, and this node does not serve the request.
+    Forward,
 }

@@ -8,6 +8,7 @@ use larder_engine::registry::Entry;
 use larder_store::DbIndex;
 use smallvec::SmallVec;
 
+use crate::client::session::Via;
 use crate::client::view::ClientView;
 use crate::request::Request;
 use crate::server::Server;
@@ -85,6 +86,10 @@ pub fn check_request(
 ) -> Result<(), CommandError> {
     match &client.session.login.user {
         Some(user) if client.session.login.is_limited => {
+            // A link follows redirects on behalf of a user who knows nothing of them.
+            if client.session.via == Via::Link && request.entry.command.name == "asking" {
+                return Ok(());
+            }
             let queued = client.session.multi.as_ref();
             let db = queued.and_then(|multi| multi.selected).unwrap_or(client.session.db);
             judge(user, request, db).map_err(|refusal| {

@@ -6,12 +6,13 @@ use larder_cluster::fence::{self, Access, Refusal, WhenDown};
 use larder_cluster::routing::{Role, RoutingTable};
 use larder_commands::Flags;
 use larder_engine::registry::Entry;
+use larder_forward::topology::is_one_shard;
 use larder_store::{DbIndex, ExpiryMode};
 use smallvec::SmallVec;
 
-use super::queue;
+use super::{forwarding, queue};
 use crate::client::rejection::{Redirect, Rejection, Unserved};
-use crate::client::session::Session;
+use crate::client::session::{Session, Via};
 use crate::cluster::judge::{DOWN, TRY_AGAIN, UNSERVED};
 use crate::request::Request;
 use crate::server::Server;
@@ -23,6 +24,10 @@ pub enum Verdict {
     Served,
     /// In the exclusive section: its slot is on the move, and which keys are still here must not change in between.
     Alone,
+    /// Not here: the session forwards it.
+    Forwarded,
+    /// It is part of a transaction that may be forwarded. The node that runs the transaction checks its own state.
+    Deferred,
 }
 
 /// Judges a request of a client; `alone`: it is in the exclusive section already.
@@ -47,7 +52,10 @@ pub fn of_request(
     {
         Verdict::Served
     } else {
-        look_closer(server, session, request, now, alone)?
+        match look_closer(server, session, request, now, alone)? {
+            verdict @ (Verdict::Forwarded | Verdict::Deferred) => return Ok(verdict),
+            verdict => verdict,
+        }
     };
     // Writes without keys run in any state. A FUNCTION LOAD at start-up must not keep a replica from restoring the shard's keys.
     if request.entry.command.flags.has(Flags::WRITE)
@@ -72,6 +80,11 @@ pub fn of_writing_script(server: &Server, key: &[u8]) -> Result<(), Rejection> {
         return Ok(());
     }
     Err(table.owner(slot).map_or(UNSERVED, |owner| Rejection::moved(slot, owner)))
+}
+
+/// Whether a session may use keys of several slots together here: it sees one server, and this node serves all slots.
+pub fn takes_any_keys(server: &Server, session: &Session) -> bool {
+    session.via != Via::Direct && server.cluster.are_all_open()
 }
 
 /// What a request, or a transaction as a whole, wants.
@@ -145,6 +158,12 @@ fn look_closer(
     now: Millis,
     alone: bool,
 ) -> Result<Verdict, Rejection> {
+    if session.via == Via::Forwarding && !alone {
+        return Ok(forwarding::of_request(server, session, (request.entry, request.args), now));
+    }
+    if takes_any_keys(server, session) && server.cluster.is_before_deadline(now) {
+        return Ok(Verdict::Served);
+    }
     let multi = session.multi.as_ref().filter(|_| request.entry.is_exec);
     let words = multi.map(queue::words_of).unwrap_or_default();
     let queued = queue::resolve(server, &words);
@@ -159,7 +178,8 @@ fn look_closer(
     let Some((slot, ..)) = wanted.slots.first().copied() else { return Ok(Verdict::Served) };
     let table = server.cluster.table_for(slot);
     let owner = table.owner(slot).ok_or(UNSERVED)?;
-    if wanted.slots.iter().any(|(other, ..)| *other != slot) {
+    let is_cross_slot = wanted.slots.iter().any(|(other, ..)| *other != slot);
+    if is_cross_slot && (session.via == Via::Direct || !is_one_shard(&table)) {
         return Err(CROSS_SLOT);
     }
     check_state(server, &table, &wanted, now)?;

@@ -14,7 +14,7 @@ use larder_store::{DbIndex, View};
 use super::outcome::Retry;
 use super::recorder::CommandRecorder;
 use crate::client::connection::{Connection, Departure};
-use crate::client::session::Session;
+use crate::client::session::{Session, Via};
 use crate::client::view::ClientView;
 use crate::durability::record::Transaction;
 use crate::node::client_slots::{ClientSlot, Others};
@@ -226,6 +226,11 @@ impl<'s, 'w, 'g> Call<'s, 'w, 'g> {
             postponed: None,
             retry: None,
         }
+    }
+
+    /// Whether the calling client sees a cluster. On a forwarding port it sees a lone server.
+    pub fn sees_cluster(&self) -> bool {
+        self.runner.server.cluster.is_on() && self.session.via != Via::Forwarding
     }
 
     /// The calling client.

@@ -55,6 +55,7 @@ impl CommandRunner<'_> {
             session.last_command.1 = sub.map_or("", |(_, sub)| sub.name);
         }
         let verdict = match self.admit(session, token, &request) {
+            Ok(routing::Verdict::Forwarded) => return Outcome::Retry(Retry::Forward),
             Ok(verdict) => verdict,
             Err(rejection) => return self.turn_away(session, args, rejection),
         };

@@ -21,7 +21,7 @@ pub fn run(
         if !sub.fits(args.len()) {
             return Err(CommandError::arity(&format!("{}|{}", command.name, sub.name)));
         }
-        let is_off = command.name == "cluster" && !call.runner.server.cluster.is_on();
+        let is_off = command.name == "cluster" && !call.sees_cluster();
         if sub.name == "help" && !is_off {
             help(call, command);
             return Ok(());

@@ -27,6 +27,8 @@ pub enum WorkerMessage {
     Deliver(u64, Arc<Message>, bool),
     /// The reply of a command that had waited, and who waited if it was a key that ended the wait.
     Served(u64, Vec<u8>, Option<Arc<Waiter>>),
+    /// The slot that this forwarding connection is blocked on is no longer served here.
+    Rerouted(u64),
     /// This connection came from another worker, or back from a long script.
     Moved(u64),
     /// A connection that was let in and served while a script held the worker up.
@@ -45,6 +47,7 @@ impl WorkerMessage {
         match self {
             Self::Deliver(token, ..)
             | Self::Served(token, ..)
+            | Self::Rerouted(token)
             | Self::Moved(token)
             | Self::Close(token)
             | Self::Overrun(token) => Some(*token),

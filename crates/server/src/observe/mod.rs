@@ -5,6 +5,7 @@
 
 mod caching;
 pub mod collect;
+mod forwarding;
 pub mod info;
 pub mod lists;
 pub mod memory;

@@ -2,7 +2,9 @@
 
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
-use crate::observe::{caching, lists, memory, metrics, persistence, replication, turns};
+use crate::observe::{
+    caching, forwarding, lists, memory, metrics, persistence, replication, turns,
+};
 
 /// When INFO prints a section that was not asked for by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +48,11 @@ pub const SECTIONS: &[Section] = &[
     section("Clients", Shown::Usually, &[&metrics::CLIENTS]),
     section("Memory", Shown::Usually, &[&memory::MEMORY]),
     section("Persistence", Shown::Usually, &[&persistence::PERSISTENCE]),
-    section("Stats", Shown::Usually, &[&metrics::STATS, &caching::CACHING]),
+    section(
+        "Stats",
+        Shown::Usually,
+        &[&metrics::STATS, &caching::CACHING, &forwarding::FORWARDING],
+    ),
     section(
         "Replication",
         Shown::Usually,

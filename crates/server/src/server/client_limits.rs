@@ -11,6 +11,7 @@ use parking_lot::MutexGuard;
 
 use super::Server;
 use crate::client::connection::Client;
+use crate::client::session::Via;
 use crate::config::values::{OutputLimit, OutputLimits};
 use crate::node::client_slots::WorkerState;
 use crate::pubsub::Address;
@@ -89,6 +90,10 @@ impl Limits {
         let OutputLimit { hard, soft, soft_seconds } = match client.session.kind() {
             "pubsub" => pubsub,
             _ if client.session.modes.monitor => replica,
+            // The node at the other end applies the limit to each of the link's clients.
+            _ if client.session.via == Via::Link && client.session.delivery.heard == 0 => {
+                return false;
+            }
             // It asks for its replies, and gets no more of them while it does not read. What others change it is told unasked.
             _ if client.session.delivery.heard > 0 && (normal.hard, normal.soft) == (0, 0) => {
                 used = used.min(client.session.delivery.heard);
@@ -179,6 +184,8 @@ impl Limits {
         self.idle_ms > 0
             && client.session.waiting.is_none()
             && !client.connection.is_held()
+            && client.connection.replies.is_empty()
+            && client.session.via != Via::Link
             && client.session.subscription_count() == 0
             && !client.session.modes.monitor
             && now.since(client.session.active) > self.idle_ms

@@ -56,7 +56,7 @@ pub(crate) fn forget(server: &Server, at: Address, session: &mut Session) {
 pub fn forget_watches(server: &Server, session: &mut Session) {
     let Some(flag) = session.watches.changed.take() else { return };
     let mut watch = server.watch.lock();
-    session.watches.bytes = 0;
+    (session.watches.bytes, session.watches.is_remote) = (0, false);
     for (db, key) in std::mem::take(&mut session.watches.keys).into_keys() {
         let name = by_slot::name(db, &key);
         if let Some(flags) = watch.get_mut(&name) {

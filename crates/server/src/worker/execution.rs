@@ -14,12 +14,24 @@ use super::batch::{Batch, Parsed};
 use super::{HEAVY_MAX, Worker, fast_get};
 use crate::client::codec;
 use crate::client::connection::{Client, Hold};
-use crate::client::session::Session;
+use crate::client::session::{Session, Via};
 use crate::control::scripting::attendant::answer_beside_script;
 use crate::dispatch::outcome::{Outcome, Retry};
 use crate::dispatch::runner::CommandRunner;
+use crate::forwarding::must_wait;
 use crate::node::client_slots::WorkerState;
 use crate::system::clock::Ticks;
+
+/// What became of a request that a worker tried to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ran {
+    /// It ran on this node or was refused. Its reply is in the session's output, unless it blocks.
+    Here,
+    /// It went to another node, and its reply is pending.
+    Forwarded,
+    /// It has not begun, and must be tried again in a later turn.
+    Held,
+}
 
 impl Worker {
     /// Runs everything that was parsed.
@@ -136,7 +148,7 @@ impl Worker {
             client = back;
             client.session.running.offered = None;
             self.note_weight(batch.weight(number, done));
-            if !ran {
+            if ran == Ran::Held {
                 held = true;
                 break;
             }
@@ -157,6 +169,7 @@ impl Worker {
         let waits = held && std::mem::take(&mut self.queues.barred.is_last);
         let hold = match (held, waits) {
             (false, _) => Hold::None,
+            _ if std::mem::take(&mut self.queues.is_last_behind_replies) => Hold::Replies,
             (true, false) => Hold::Paused,
             (true, true) => Hold::Barred,
         };
@@ -168,8 +181,17 @@ impl Worker {
             // What has arrived meanwhile was left in its socket.
             self.queues.unfinished.push((token, true));
         }
+        if before == Hold::Replies && hold != Hold::Replies {
+            let forwarding = &mut client.connection.forwarding;
+            if std::mem::take(&mut forwarding.is_unread) {
+                self.queues.unfinished.push((token, forwarding.peer_has_ended));
+            }
+        }
         if let Some(waiter) = &client.session.waiting {
             self.timers.start(waiter, token);
+        } else if hold == Hold::Replies {
+            // The forwarder has it looked at again when replies have come.
+            client.connection.pending = true;
         } else if held {
             client.connection.pending = true;
             if waits && self.long_scripts.is_empty() {
@@ -201,17 +223,23 @@ impl Worker {
         }
     }
 
-    /// Runs one request of a connection, which comes back; false if a pause holds it back, or somebody who holds its slots.
+    /// Runs one request of a connection, which comes back unless it was closed.
     #[inline]
-    fn run_one(
+    pub(super) fn run_one(
         &mut self,
         state: &mut MutexGuard<'_, WorkerState>,
         mut client: Box<Client>,
         token: u64,
         (parsed, batch): (&Parsed, &Batch),
         args: Args<'_>,
-    ) -> Option<(Box<Client>, bool)> {
-        let (before, begun) = (self.server.journal.end(), self.clock);
+    ) -> Option<(Box<Client>, Ran)> {
+        let pending = &client.connection.replies;
+        if !pending.is_empty() && must_wait(&self.server, pending, (parsed.entry, parsed.at), args)
+        {
+            return Some((client, self.hold_for_replies()));
+        }
+        let (before, begun, start) =
+            (self.server.journal.end(), self.clock, client.session.out.len());
         let outcome = if parsed.entry.is_some_and(|entry| entry.runs_scripts) {
             self.run_script(state, (&mut client, token), (parsed, batch), args)
         } else {
@@ -238,15 +266,20 @@ impl Worker {
         if let Some(retry) = answer(&mut client.session, outcome) {
             let ran;
             (client, ran) = self.retry(state, (client, token), (args, batch), retry, begun)?;
-            if !ran {
-                return Some((client, false));
+            if ran != Ran::Here {
+                return Some((client, ran));
             }
         }
+        if client.session.via == Via::Forwarding
+            && parsed.entry.is_some_and(|entry| entry.control.is_some())
+        {
+            self.mirror(&mut client, token, args, start);
+        }
         super::gating::note(&self.server, &mut client, parsed, args, before);
-        Some((client, true))
+        Some((client, Ran::Here))
     }
 
-    /// Handles a request that has not begun. The connection comes back; false if the request must wait for a later turn.
+    /// Handles a request that has not begun. The connection comes back unless it was closed.
     #[cold]
     fn retry(
         &mut self,
@@ -255,9 +288,9 @@ impl Worker {
         (args, batch): (Args<'_>, &Batch),
         retry: Retry,
         begun: Ticks,
-    ) -> Option<(Box<Client>, bool)> {
+    ) -> Option<(Box<Client>, Ran)> {
         let may_be_busy = match retry {
-            Retry::Paused | Retry::Reports => false,
+            Retry::Paused | Retry::Reports | Retry::Forward => false,
             // At the first try any command of another worker may have had the slot.
             Retry::Barred => client.connection.is_barred(),
             Retry::Exclusive => true,
@@ -272,23 +305,30 @@ impl Worker {
                 args,
             )
         {
-            return Some((client, true));
+            return Some((client, Ran::Here));
         }
         match retry {
             Retry::Exclusive => self.run_exclusive(state, client, token, (args, batch)),
-            Retry::Reports => self.run_with_reports(state, client, token, args),
-            Retry::Paused => Some((client, false)),
+            Retry::Reports => {
+                let (client, ran) = self.run_with_reports(state, client, token, args)?;
+                Some((client, if ran { Ran::Here } else { Ran::Held }))
+            }
+            Retry::Paused => Some((client, Ran::Held)),
+            Retry::Forward => {
+                let ran = self.forward(state, (&mut client, token), args);
+                Some((client, ran))
+            }
             Retry::Barred => {
                 self.queues.barred.is_last = true;
                 self.clock = Ticks::now();
                 self.queues.barred.took += Duration::from_nanos(self.clock.nanos_since(begun));
-                Some((client, false))
+                Some((client, Ran::Held))
             }
         }
     }
 
     /// Lets everybody leave their batch, runs one command, and goes on. Until its turn comes others run theirs, and see this
-    /// connection and what this worker has counted. The connection comes back; false if a pause began meanwhile, or a script holds another worker up.
+    /// connection and what this worker has counted. The request is held if a pause began meanwhile, or a script holds another worker up.
     #[cold]
     fn run_exclusive(
         &mut self,
@@ -296,9 +336,9 @@ impl Worker {
         client: Box<Client>,
         token: u64,
         (args, batch): (Args<'_>, &Batch),
-    ) -> Option<(Box<Client>, bool)> {
+    ) -> Option<(Box<Client>, Ran)> {
         let server = Arc::clone(&self.server);
-        let mut ran = true;
+        let mut retry = None;
         state.put_back(token, client);
         let begun = MutexGuard::unlocked(state, || {
             server.exclusively_if_soon(|others| {
@@ -329,12 +369,11 @@ impl Worker {
                 // The client that was told of its end must not see it do anything more.
                 if !client.session.is_closing() {
                     let outcome = runner.run_exclusive(&mut client.session, token, args, others);
-                    let retry = answer(&mut client.session, outcome);
+                    retry = answer(&mut client.session, outcome);
                     debug_assert!(
-                        matches!(retry, None | Some(Retry::Paused)),
+                        matches!(retry, None | Some(Retry::Paused | Retry::Forward)),
                         "no other thread holds a slot in the exclusive section"
                     );
-                    ran = retry.is_none();
                 }
                 let Some(own) = others.get_mut(self.number) else {
                     unreachable!("the exclusive section has every worker's state")
@@ -346,9 +385,14 @@ impl Worker {
         });
         if begun.is_none() {
             self.queues.barred.is_last = true;
-            ran = false;
         }
-        state.take(token).map(|client| (client, ran))
+        let mut client = state.take(token)?;
+        let ran = match retry {
+            Some(Retry::Forward) => self.forward(state, (&mut client, token), args),
+            None if begun.is_some() => Ran::Here,
+            _ => Ran::Held,
+        };
+        Some((client, ran))
     }
 }
 

@@ -24,6 +24,7 @@ pub(super) fn fast_path_allowed(server: &Server, client: &Client) -> bool {
     let own = client.session.login.authenticated
         && !client.session.login.is_limited
         && client.session.multi.is_none()
+        && client.connection.replies.is_empty()
         && client.session.tracker.is_none()
         && client.session.modes.reply_mode == ReplyMode::On
         && !client.session.modes.no_touch

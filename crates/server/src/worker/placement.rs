@@ -74,6 +74,8 @@ pub(super) struct Placement {
     moves: Vec<(u64, usize)>,
     /// Nanoseconds since the last beat in which the thread waited for the work of a stand-in.
     stood_in: u64,
+    /// The worker does not ask for the exclusive section before this moment, for purposes of its own.
+    pub(super) put_off: Option<Instant>,
 }
 
 impl Placement {
@@ -200,13 +202,13 @@ impl Worker {
 
     /// Whether the exclusive section, which this worker wants for itself, was not to be had a moment ago: each try holds its connections up.
     pub(super) fn is_put_off(&self) -> bool {
-        self.put_off.is_some_and(|until| Instant::now() < until)
+        self.placement.put_off.is_some_and(|until| Instant::now() < until)
     }
 
     /// Whether it was to be had.
     pub(super) fn note_exclusive(&mut self, was_free: bool) {
         const REST: Duration = Duration::from_millis(100);
-        self.put_off = (!was_free).then(|| Instant::now() + REST);
+        self.placement.put_off = (!was_free).then(|| Instant::now() + REST);
     }
 
     /// Moves what was planned, some of it at a time. The caller holds no state.
@@ -317,7 +319,9 @@ fn may_move(client: &Client) -> bool {
     let waits = client.session.waiting.is_some()
         || client.connection.is_held()
         || client.connection.awaiting_commit
-        || client.connection.behind;
+        || client.connection.behind
+        || !client.connection.replies.is_empty()
+        || client.connection.forwarding.has_links;
     let ends = client.session.is_gone()
         || client.session.is_closing()
         || client.connection.is_peer_gone()

@@ -8,15 +8,22 @@ use larder_net::{Event, Interest, ReadOutcome, Token};
 use parking_lot::MutexGuard;
 
 use super::{HEAVY_MAX, LISTENERS, Worker};
-use crate::client::connection::{Client, PeerState};
+use crate::client::connection::{Client, Hold, PeerState};
+use crate::client::session::Via;
+use crate::forwarding;
 use crate::node::client_slots::{self, WorkerState};
 
 impl Worker {
     pub(super) fn on_event(&mut self, state: &mut MutexGuard<'_, WorkerState>, event: Event) {
         let Token(token) = event.token;
         if token >= LISTENERS {
-            self.accept(token - LISTENERS);
-            return;
+            return match token >= forwarding::TOKENS {
+                true => self.on_link_event(state, event),
+                false => self.accept(token - LISTENERS),
+            };
+        }
+        if event.ended {
+            self.note_end(state, token);
         }
         if event.readable {
             self.load.note(token);
@@ -92,6 +99,9 @@ impl Worker {
                 client.session.active = self.now;
                 stats.bytes_in += count as u64;
                 stats.reads += 1;
+                if client.session.via == Via::Link {
+                    self.load.note_forwarding();
+                }
                 if self.limits.input_exceeded(client, len + count) {
                     stats.overfed += 1;
                     self.close(state, token);
@@ -119,6 +129,17 @@ impl Worker {
                     _ => self.queues.unfinished.push((token, true)),
                 }
             }
+            // Its forwarded requests are completed first. Then its end is read again.
+            outcome @ (ReadOutcome::Closed | ReadOutcome::Failed(_))
+                if !client.connection.replies.is_empty() =>
+            {
+                if matches!(outcome, ReadOutcome::Failed(_)) {
+                    client.connection.peer = PeerState::Gone;
+                } else if client.connection.peer == PeerState::Present {
+                    client.connection.peer = PeerState::Ended;
+                }
+                self.forwarder.touch(token);
+            }
             ReadOutcome::Closed | ReadOutcome::Failed(_) => self.close(state, token),
         }
     }
@@ -129,6 +150,10 @@ impl Worker {
         else {
             return;
         };
+        if client.connection.hold == Hold::Replies {
+            client.connection.forwarding.is_unread = true;
+            return;
+        }
         if client.connection.interest == Interest::End && ended {
             // The client left during a pause: its held-back commands are dropped.
             return self.close(state, token);

@@ -200,7 +200,7 @@ impl Worker {
         self.heavy = HEAVY_MAX;
         self.queues.first.append(&mut self.queues.again);
         self.queues.first.append(&mut self.queues.barred.tokens);
-        self.put_off = None;
+        self.placement.put_off = None;
         self.clock = Ticks::now();
     }
 

@@ -91,6 +91,7 @@ impl Worker {
         // The client that asked for the end hears of it by the end of the process: only then is the port free, and all on disk.
         if client.session.is_closing()
             && client.session.out.is_empty()
+            && client.connection.replies.is_empty()
             && !self.server.is_stopping()
         {
             self.close(state, token);
@@ -99,7 +100,7 @@ impl Worker {
 
     /// Sends as much as its socket takes; false if it must wait at the gate, or is closed.
     fn send(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) -> bool {
-        if self.must_wait(state, token) {
+        if !self.hold_back(state, token) || self.must_wait(state, token) {
             return false;
         }
         let WorkerState { clients, stats, .. } = &mut **state;
@@ -130,6 +131,7 @@ impl Worker {
         } else {
             self.keep_rest(client, token);
         }
+        client.connection.replies.note_output(client.session.out.len());
         true
     }
 

@@ -106,7 +106,7 @@ impl<'b> Cursor<'b> {
 
 fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
-    if !server.cluster.is_on() {
+    if !call.sees_cluster() {
         return Err(DISABLED);
     }
     let wanted = Wanted::read(args)?;

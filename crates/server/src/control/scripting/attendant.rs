@@ -169,6 +169,7 @@ impl Counter<'_> {
     fn serve(&self, client: &mut Client, token: u64) {
         let waits = client.session.waiting.is_some()
             || client.connection.is_held()
+            || !client.connection.replies.is_empty()
             || client.connection.awaiting_commit;
         let has_sent = client.connection.pending
             || client.connection.behind

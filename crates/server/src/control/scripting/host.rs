@@ -170,6 +170,8 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let mut memory = MemoryBudget::of(server);
         // Each argument counts with the framing that a reply would have: an empty one takes memory, too.
         memory.receive(what.1.from(3).iter().map(|argument| argument.len() + 6).sum());
+        let keeps_to_slot =
+            server.cluster.is_on() && !crosses && !routing::takes_any_keys(server, call.session);
         ScriptHost {
             call,
             locked,
@@ -177,7 +179,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             is_read_only: is_read_only || flags.has(ScriptFlags::NO_WRITES),
             is_short,
             slot: has_keys.then(|| server.keyspace.locate(declared).slot),
-            keeps_to_slot: server.cluster.is_on() && !crosses,
+            keeps_to_slot,
             has_written: false,
             memory,
             copies: Copies::All,

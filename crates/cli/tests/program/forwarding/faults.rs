@@ -1,0 +1,177 @@
+//! Slot moves, crashes, hanging owners and clients that do not read.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use larder_testing::checks_timing;
+
+use super::{Cluster, SLOT_OF_A, until};
+
+/// The long tier plays all rounds.
+fn rounds() -> u16 {
+    if checks_timing() { 20 } else { 4 }
+}
+
+/// Ends the load when the test leaves its scope, also by a panic.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn counters_stay_exact_and_in_order_through_slot_moves() {
+    let cluster = &Cluster::of_two("forward-moves", 1, &[]);
+    let ends = &AtomicBool::new(false);
+    let count = |entry: u16| {
+        let (mut client, mut n) = (cluster.connect(entry), 0);
+        let (x, y) = (format!("{{a}}x{entry}"), format!("{{a}}y{entry}"));
+        client.expect(&format!("MSET {x} 0 {y} 0"), "OK");
+        while !ends.load(Ordering::Relaxed) {
+            let (one, two, three) = (n + 1, n + 2, n + 3);
+            client.expect(
+                &format!("INCR {x}; INCR {y}; INCR {x}; MSET {x} {two} {y} {three}; GET {y}; MULTI; INCR {x}; EXEC"),
+                &format!("{one}; {one}; {two}; OK; {three}; OK; QUEUED; [{three}]"),
+            );
+            n = three;
+            thread::sleep(Duration::from_millis(1));
+        }
+        client.expect(&format!("MGET {x} {y}"), &format!("[{n} {n}]"));
+    };
+    thread::scope(|scope| {
+        let _stop = Stop(ends);
+        (0..3).for_each(|entry| drop(scope.spawn(move || count(entry))));
+        until("all count", || {
+            cluster.ask(1, &format!("CLUSTER COUNTKEYSINSLOT {SLOT_OF_A}")) == "6"
+        });
+        for round in 0..rounds() {
+            let (from, to) = if round % 2 == 0 { (1, 0) } else { (0, 1) };
+            match round % 4 {
+                0 | 3 => cluster.move_slot(SLOT_OF_A, from, to),
+                _ => move_key_by_key(cluster, from, to),
+            }
+        }
+    });
+}
+
+fn move_key_by_key(cluster: &Cluster, from: u16, to: u16) {
+    let set = |at: u16, state: &str, node: u16| {
+        let line = format!("CLUSTER SETSLOT {SLOT_OF_A} {state} {}", cluster.id(node));
+        until(&line, || cluster.ask(at, &line) == "OK");
+    };
+    set(to, "IMPORTING", from);
+    set(from, "MIGRATING", to);
+    for key in
+        cluster.ask(from, &format!("CLUSTER GETKEYSINSLOT {SLOT_OF_A} 100")).split_whitespace()
+    {
+        let line = format!("MIGRATE 127.0.0.1 {} {key} 0 60000", cluster.first + to);
+        assert_eq!(cluster.ask(from, &line), "OK");
+    }
+    set(to, "NODE", to);
+    set(from, "NODE", to);
+}
+
+/// With `appendfsync always` no acknowledged INCR is lost, so each reply must exceed the last one by 1, plus at most the INCRs
+/// that were not answered in between.
+#[test]
+fn a_crash_of_the_owner_doubles_no_write() {
+    let mut cluster =
+        Cluster::of_two("forward-crashes", 0, &["--appendonly", "yes", "--appendfsync", "always"]);
+    let (ends, last) = (&AtomicBool::new(false), &AtomicU64::new(0));
+    let mut owner = cluster.nodes.remove(1);
+    let cluster = &cluster;
+    thread::scope(|scope| {
+        let _stop = Stop(ends);
+        let writer = scope.spawn(|| {
+            let (mut client, mut unanswered) = (cluster.connect(0), 0);
+            while !ends.load(Ordering::Relaxed) {
+                for reply in client.ask("INCR a; INCR a; INCR a").split("; ") {
+                    if reply == "closed" {
+                        unanswered += 1;
+                        continue;
+                    }
+                    let value: u64 = reply.parse().unwrap_or_else(|_| panic!("{reply}"));
+                    let before = last.swap(value, Ordering::Relaxed);
+                    assert!((1..=1 + unanswered).contains(&(value - before)), "{before} {value}");
+                    unanswered = 0;
+                }
+                if unanswered > 0 {
+                    client = cluster.connect(0);
+                }
+            }
+        });
+        scope.spawn(|| {
+            let mut reader = cluster.connect(0);
+            while !ends.load(Ordering::Relaxed) {
+                reader.expect("GET d", "nil");
+                thread::sleep(Duration::from_millis(2));
+            }
+        });
+        for round in 0..=rounds() {
+            let before = last.load(Ordering::Relaxed);
+            until("writes go on", || {
+                last.load(Ordering::Relaxed) > before + 9 || writer.is_finished()
+            });
+            if round < rounds() {
+                owner.kill().unwrap();
+                owner.start_again().unwrap();
+            }
+        }
+    });
+}
+
+#[test]
+fn a_failover_delays_reads_and_closes_the_client_of_an_unanswered_write() {
+    let cluster = Cluster::of_two("forward-failover", 1, &[]);
+    let [mut reader, mut writer, mut other] = [0; 3].map(|entry| cluster.connect(entry));
+    writer.expect("SET a 1; SET b 2", "OK; OK");
+    until("the replica has it", || cluster.ask(2, "DBSIZE") == "1");
+    cluster.nodes[1].signal("-STOP");
+    reader.send("GET a; GET b");
+    writer.send("GET b; INCR a; GET b");
+    other.expect("GET b", "2");
+    assert_eq!(cluster.ask(2, "CLUSTER FAILOVER TAKEOVER"), "OK");
+    until("the replica serves", || {
+        cluster.ask(0, "GET a").ends_with(&(cluster.first + 2).to_string())
+    });
+    other.expect("GET a", "1");
+    cluster.nodes[1].signal("-KILL");
+    assert_eq!([reader.next(), reader.next()], ["1", "2"]);
+    assert_eq!([writer.next(), writer.next()], ["2", "closed"]);
+    other.expect("GET a", "1");
+    other.expect_in_last("INFO stats", "forward_unknown_outcomes:1\r\n");
+}
+
+#[test]
+fn a_hanging_owner_and_a_client_that_does_not_read_hold_nobody_else_up() {
+    let cluster = Cluster::of_two("forward-hangs", 0, &["--cluster-node-timeout", "60000"]);
+    let [mut deaf, mut client] = [0; 2].map(|entry| cluster.connect(entry));
+    client.expect("SETRANGE a 999999 x", "1000000");
+    deaf.send(&vec!["GET a"; 2000].join("; "));
+    let gets = || {
+        let stats = cluster.ask(1, "INFO commandstats");
+        let calls = stats.split_once("cmdstat_get:calls=").map_or("0,", |(_, rest)| rest);
+        calls.split_once(',').unwrap().0.parse::<u32>().unwrap()
+    };
+    until("it has more than its socket takes", || gets() > 20);
+    (1..100).for_each(|n| client.expect("INCR d", &n.to_string()));
+    assert!(gets() < 100, "its requests wait until it reads");
+    assert_eq!(deaf.next().len(), 1_000_000);
+    drop(deaf);
+
+    client.expect("GET d; CONFIG SET forward-timeout 300", "99; OK");
+    cluster.nodes[1].signal("-STOP");
+    client.expect(
+        "GET d; GET b",
+        "CLUSTERDOWN No node served the request within forward-timeout; nil",
+    );
+    // No link is ready, so the write is not sent and has a known outcome.
+    client.expect_in_last("INCR d", "CLUSTERDOWN");
+    cluster.nodes[1].signal("-CONT");
+    client.expect("CONFIG SET forward-timeout 60000; GET d", "OK; 99");
+    client.send("GET d; *1\r\n$x");
+    assert_eq!([client.next(), client.next()], ["99", "ERR Protocol error: invalid bulk length"]);
+}

@@ -1,0 +1,89 @@
+//! Users keep their rights on other nodes; links use TLS; members that know no forwarding.
+
+use larder_testing::{Peer, free_ports};
+
+use super::{Cluster, Folder, PROGRAM, Plain, Server, ask, until};
+use crate::harness::run;
+
+#[test]
+fn a_link_acts_as_its_clients_user_only_with_a_rule_of_its_own() {
+    let cluster =
+        Cluster::of_two("forward-users", 0, &["--masteruser", "link", "--masterauth", "secret"]);
+    for at in 0..2 {
+        cluster.ask(at, "ACL SETUSER link on >secret +@all ~none");
+        cluster.ask(at, "ACL SETUSER app on >pw ~a ~{a}* +get +set +eval");
+    }
+    cluster.ask(0, "ACL SETUSER lonely on >pw ~* +@all");
+    let mut client = cluster.connect(0);
+    client.expect_in_last("AUTH app pw; SET a 1", "masteruser needs +client|forwarding");
+    cluster.ask(0, "ACL SETUSER link +client|forwarding");
+    cluster.ask(1, "ACL SETUSER link -@all +client|forwarding");
+    until("the refusal is forgotten", || client.ask("SET a 1") == "OK");
+    client.expect("GET d", "NOPERM No permissions to access a key");
+    client.expect_in_last("EVAL \"return redis.call('GET', 'd')\" 1 a", "ACL failure in script");
+    client.expect("EVAL \"return redis.call('GET', KEYS[1])\" 1 a", "1");
+    // The user has no right to ASKING.
+    cluster.ask(0, &format!("CLUSTER SETSLOT 15495 IMPORTING {}", cluster.id(1)));
+    cluster.ask(1, &format!("CLUSTER SETSLOT 15495 MIGRATING {}", cluster.id(0)));
+    client.expect("SET {a}new 2; GET a; GET {a}new", "OK; 1; 2");
+    assert_eq!(cluster.ask(0, "CLUSTER COUNTKEYSINSLOT 15495"), "1");
+    client.expect_in_last("AUTH lonely pw; GET a", "User lonely does not exist");
+    client.expect_in_last("CLIENT FORWARDING default", "NOPERM");
+}
+
+#[test]
+fn links_use_tls_host_names_and_the_password() {
+    let (folder, first) = (Folder::new("forward-tls"), free_ports(6));
+    let path = |name: &str| folder.path(name).display().to_string();
+    assert!(run(&["tls-init", &path("")]).status.success());
+    let node = |at: u16| {
+        let line = format!(
+            "--port {} --tls-port {} --forward-port {} --tls-cluster yes --cluster-enabled yes --cluster-config-file {at}.conf \
+             --cluster-announce-ip localhost --requirepass pw",
+            first + at,
+            first + 2 + at,
+            first + 4 + at
+        );
+        let (dir, log) = (path(""), path("log"));
+        let (certificate, key, ca) = (path("server.crt"), path("server.key"), path("ca.crt"));
+        let mut args: Vec<&str> = line.split(' ').collect();
+        args.extend(["--dir", &dir, "--logfile", &log, "--save", "", "--tls-ca-cert-file", &ca]);
+        args.extend(["--tls-cert-file", &certificate, "--tls-key-file", &key]);
+        Server::start(PROGRAM, &args, first + at, None)
+    };
+    let _nodes = [0, 1].map(node);
+    let [mut one, mut two] = [first, first + 1].map(Plain::to);
+    one.expect("AUTH pw; CLUSTER ADDSLOTSRANGE 0 8191", "OK; OK");
+    two.expect("AUTH pw; CLUSTER ADDSLOTSRANGE 8192 16383", "OK; OK");
+    two.expect(&format!("CLUSTER MEET 127.0.0.1 {}", first + 2), "OK");
+    let mut client = Plain::to(first + 4);
+    client.expect("GET a; AUTH pw", "NOAUTH Authentication required.; OK");
+    client.expect("MSET a 1 b 2; SETRANGE a 3000000 x", "OK; 3000001");
+    assert_eq!(client.ask("GET a").len(), 3_000_001);
+    two.expect_in_last("CLIENT LIST", &format!("laddr=127.0.0.1:{}", first + 3));
+}
+
+#[test]
+fn valkey_serves_forwarded_requests_but_no_scripts_of_limited_users() {
+    let Some(valkey) = Peer::Valkey91.program() else { return };
+    let (folder, first) = (Folder::new("forward-valkey"), free_ports(3));
+    let node = |program: &str, port: u16, more: &str| {
+        let line =
+            format!("--port {port} --cluster-enabled yes --cluster-config-file {port}.conf {more}");
+        let dir = folder.0.display().to_string();
+        let args: Vec<&str> =
+            line.split_whitespace().chain(["--dir", &dir, "--save", ""]).collect();
+        Server::start(program, &args, port, None)
+    };
+    let _own = node(PROGRAM, first, &format!("--forward-port {}", first + 2));
+    let _other = node(&valkey, first + 1, "");
+    ask(first, "CLUSTER ADDSLOTSRANGE 0 8191");
+    ask(first + 1, "CLUSTER ADDSLOTSRANGE 8192 16383");
+    ask(first, &format!("CLUSTER MEET 127.0.0.1 {}", first + 1));
+    ask(first, "ACL SETUSER app on >pw ~a +@all");
+    let mut client = Plain::to(first + 2);
+    client.expect("MSET a 1 b 2; DBSIZE; EVAL \"return 1\" 1 a", "OK; 2; 1");
+    client.expect("SCAN 0; SCAN 8192", "[8192 [b]]; [0 [a]]");
+    client.expect("AUTH app pw; GET a; GET d", "OK; 1; NOPERM No permissions to access a key");
+    client.expect_in_last("EVAL \"return 1\" 1 a", "does not accept CLIENT FORWARDING");
+}

@@ -1,0 +1,212 @@
+//! Makes one reply of the replies to a request's parts.
+
+use larder_base::Slot;
+use larder_cluster::NodeId;
+use larder_protocol::Version;
+use smallvec::SmallVec;
+
+use crate::frame::{array, elements, error, integer, is_error};
+use crate::part::Part;
+use crate::refusal::Refusal;
+use crate::request::Merge;
+use crate::topology::Topology;
+use crate::{info, rename, scan};
+
+/// The parts of a request, and how their replies are joined.
+#[derive(Debug)]
+pub struct Plan {
+    /// Unless the plan runs alone, each part has a slot of its own, and they ascend by it.
+    pub(crate) parts: SmallVec<[Part; 1]>,
+    pub(crate) join: Join,
+    /// It begins when all earlier requests of its client are answered, and later ones wait for its reply.
+    pub is_alone: bool,
+}
+
+impl Plan {
+    /// A plan that runs alone.
+    pub fn alone(parts: impl IntoIterator<Item = Part>, join: Join) -> Plan {
+        Plan { parts: parts.into_iter().collect(), join, is_alone: true }
+    }
+}
+
+/// How the replies of a plan's parts become the client's reply.
+#[derive(Debug)]
+pub enum Join {
+    /// There is one part, and its reply is passed on.
+    Only,
+    /// The client gets no reply. The plan only delays what follows it.
+    Nothing,
+    /// The replies of several nodes, with a random number for [`Merge::AnyValue`].
+    All(Merge, u64),
+    /// The replies of a split request, with the position of each key's part.
+    Split(Merge, Vec<usize>),
+    /// The reply to keys of several slots from the only shard. If the cluster has grown meanwhile, this split plan follows.
+    OrElse(Box<Plan>),
+    /// The reply to EXEC after WATCH. A refusal aborts the transaction like a changed key.
+    Watched(Version),
+    /// The replies of a transaction that was split by slot.
+    Transaction(Vec<SplitCommand>),
+    /// The reply to SCAN, which began in this slot.
+    Scan(Slot),
+    /// One step of a RENAME across slots.
+    Rename(Box<rename::Rename>),
+    /// The keyspace sections of the other primaries.
+    Info {
+        /// The entry node's reply of INFO, into which they are summed.
+        own: Vec<u8>,
+        /// Whether its own keys count: it is a primary.
+        counts_own: bool,
+        /// The client's protocol version.
+        version: Version,
+    },
+}
+
+/// One command of a transaction that was split by slot.
+#[derive(Debug)]
+pub struct SplitCommand {
+    /// For each of its commands: the part, and the position in that part's transaction.
+    pub(crate) places: Vec<(usize, usize)>,
+    /// How their replies are joined, if the command itself was split.
+    pub(crate) split: Option<(Merge, Vec<usize>)>,
+}
+
+/// The result of a join.
+pub(crate) enum Joined {
+    /// The client's reply.
+    Reply(Vec<u8>),
+    /// The request has a further step.
+    Then(Plan),
+    /// The client gets nothing.
+    Nothing,
+}
+
+impl Join {
+    /// Joins the replies of all parts; that of a skipped part is empty. `node` gave the first one.
+    pub(crate) fn of(self, replies: &[&[u8]], node: Option<NodeId>, topology: &Topology) -> Joined {
+        let first = replies.first().copied().unwrap_or_default();
+        Joined::Reply(match self {
+            Join::Nothing => return Joined::Nothing,
+            Join::Rename(rename) => return rename.after(first),
+            Join::OrElse(split) if Refusal::of(first, false) == Some(Refusal::CrossSlot) => {
+                return Joined::Then(Plan { is_alone: true, ..*split });
+            }
+            Join::Watched(version) => match Refusal::of(first, false) {
+                Some(Refusal::Redirect { .. } | Refusal::Later) => null_array(version),
+                Some(Refusal::CrossSlot | Refusal::NoScript) | None => first.to_vec(),
+            },
+            Join::Only | Join::OrElse(_) => first.to_vec(),
+            Join::All(merge, random) => {
+                let given: Vec<&[u8]> =
+                    replies.iter().copied().filter(|one| !one.is_empty()).collect();
+                merged(merge, &given, random)
+            }
+            Join::Split(merge, order) => of_split(merge, &order, replies),
+            Join::Transaction(commands) => of_transaction(&commands, replies),
+            Join::Scan(slot) => match node.filter(|_| !is_error(first)) {
+                Some(node) => scan::reply(first, slot, node, topology).unwrap_or_else(unexpected),
+                None => first.to_vec(),
+            },
+            Join::Info { own, counts_own, version } => {
+                let mut counted = replies.to_vec();
+                counted.extend(counts_own.then_some(own.as_slice()));
+                info::with_keyspace(&own, &counted, version)
+            }
+        })
+    }
+}
+
+/// The reply to a transaction that a watched key has aborted.
+pub(crate) fn null_array(version: Version) -> Vec<u8> {
+    if version == Version::Resp3 { b"_\r\n".to_vec() } else { b"*-1\r\n".to_vec() }
+}
+
+/// The error for a reply that does not have its command's form.
+pub(crate) fn unexpected() -> Vec<u8> {
+    error("ERR Another node sent an unexpected reply to a forwarded request")
+}
+
+fn merged(merge: Merge, replies: &[&[u8]], random: u64) -> Vec<u8> {
+    let failed = replies.iter().find(|reply| is_error(reply));
+    let joined = match (merge, failed) {
+        (Merge::OneSucceeded, _) => {
+            // A node with an unkillable script has more to say than the idle ones.
+            let rank = |reply: &&&[u8]| (is_error(reply), reply.starts_with(b"-NOTBUSY"));
+            replies.iter().min_by_key(rank).map(|reply| reply.to_vec())
+        }
+        (_, Some(failed)) => Some(failed.to_vec()),
+        // Without other nodes, a setting is spread to none of them.
+        (Merge::AllSucceeded, None) => {
+            Some(replies.first().copied().unwrap_or(b"+OK\r\n").to_vec())
+        }
+        (Merge::Sum, None) => {
+            let add = |sum: i64, reply: &&[u8]| sum.checked_add(integer(reply)?);
+            replies.iter().try_fold(0, add).map(|sum| format!(":{sum}\r\n").into_bytes())
+        }
+        (Merge::Min, None) => {
+            least(replies).map(<[u8]>::to_vec).or_else(|| least_of_arrays(replies))
+        }
+        (Merge::Elements, None) => arrays(replies).map(|arrays| array(&arrays.concat())),
+        (Merge::AnyValue, None) => {
+            let is_value = |reply: &&&[u8]| !matches!(**reply, b"_\r\n" | b"$-1\r\n");
+            let values: Vec<_> = replies.iter().filter(is_value).collect();
+            let at =
+                random.checked_rem(values.len() as u64).and_then(|at| usize::try_from(at).ok());
+            at.and_then(|at| values.get(at).copied())
+                .or(replies.first())
+                .map(|reply| reply.to_vec())
+        }
+    };
+    joined.unwrap_or_else(unexpected)
+}
+
+fn arrays<'r>(replies: &[&'r [u8]]) -> Option<Vec<Vec<&'r [u8]>>> {
+    replies.iter().map(|reply| elements(reply)).collect()
+}
+
+fn least<'r>(replies: &[&'r [u8]]) -> Option<&'r [u8]> {
+    let values: Option<Vec<_>> =
+        replies.iter().map(|reply| Some((integer(reply)?, *reply))).collect();
+    Some(values?.into_iter().min()?.1)
+}
+
+fn least_of_arrays(replies: &[&[u8]]) -> Option<Vec<u8>> {
+    let arrays = arrays(replies)?;
+    let column = |at: usize| {
+        let values: Option<Vec<_>> = arrays.iter().map(|array| array.get(at).copied()).collect();
+        least(&values?)
+    };
+    let columns: Option<Vec<_>> = (0..arrays.first()?.len()).map(column).collect();
+    Some(array(&columns?))
+}
+
+fn of_split(merge: Merge, order: &[usize], replies: &[&[u8]]) -> Vec<u8> {
+    if merge != Merge::Elements || replies.iter().any(|reply| is_error(reply)) {
+        return merged(merge, replies, 0);
+    }
+    let in_order = arrays(replies).and_then(|arrays| {
+        let mut rests: Vec<_> = arrays.into_iter().map(Vec::into_iter).collect();
+        order.iter().map(|part| rests.get_mut(*part)?.next()).collect::<Option<Vec<_>>>()
+    });
+    in_order.map_or_else(unexpected, |values| array(&values))
+}
+
+/// If the transaction of one slot fails while others ran, each of its commands answers with that error.
+fn of_transaction(commands: &[SplitCommand], replies: &[&[u8]]) -> Vec<u8> {
+    if replies.iter().all(|reply| is_error(reply)) {
+        return merged(Merge::AllSucceeded, replies, 0);
+    }
+    let results: Vec<_> = replies.iter().map(|reply| elements(reply).ok_or(*reply)).collect();
+    let result = |(part, at): &(usize, usize)| match results.get(*part)? {
+        Ok(elements) => elements.get(*at).copied(),
+        Err(reply) => is_error(reply).then_some(*reply),
+    };
+    let reply = |command: &SplitCommand| {
+        let replies: Vec<&[u8]> = command.places.iter().map(result).collect::<Option<_>>()?;
+        match &command.split {
+            Some((merge, order)) => Some(of_split(*merge, order, &replies)),
+            None => Some(replies.first()?.to_vec()),
+        }
+    };
+    let all: Option<Vec<_>> = commands.iter().map(reply).collect();
+    all.map_or_else(unexpected, |all| array(&all))
+}

@@ -1,0 +1,23 @@
+//! Forwarding without I/O: how a node serves a client that sees the cluster as one server.
+//!
+//! [`request`] reads from a command's row where the command runs. [`plan`] turns a request into [`part`]s, one for each slot or
+//! node, and [`join`] makes one reply of their replies. A client's [`queue`] keeps the replies in order, and decides when a part
+//! is sent, repeated or given up. A [`link`] is the state of one connection to another node.
+//!
+//! The crate knows no sockets, clock or keys. The server's workers feed it bytes and time.
+
+pub mod frame;
+pub mod info;
+pub mod join;
+pub mod link;
+pub mod part;
+pub mod plan;
+pub mod queue;
+mod refusal;
+mod rename;
+pub mod request;
+pub mod scan;
+mod split;
+pub mod subscriptions;
+pub mod topology;
+pub mod transaction;

@@ -1,0 +1,391 @@
+//! The state of one connection to another node: its handshake, the bytes that wait to leave, and which reply belongs to which
+//! part. It knows no socket.
+
+use std::collections::VecDeque;
+
+use larder_base::time::Millis;
+use larder_cluster::NodeId;
+use larder_protocol::{Value, encode_command};
+
+use crate::frame::{self, Framer, Malformed, is_error};
+use crate::part::{Kind, Needs, Part};
+use crate::queue::Ticket;
+use crate::refusal::Refusal;
+use crate::scan;
+use crate::subscriptions::Subscriptions;
+
+/// A link with more unsent bytes takes no further parts.
+const UNSENT_BYTES_MAX: usize = 1 << 20;
+/// An empty buffer keeps this much room.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// The state that a link's session must have on the other node. Clients with equal profiles can share a link.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Profile {
+    /// The user that the link acts as; `None` keeps the link's own.
+    pub user: Option<Vec<u8>>,
+    /// The database.
+    pub db: u8,
+    /// RESP3 instead of RESP2.
+    pub is_resp3: bool,
+    /// CLIENT NO-TOUCH.
+    pub no_touch: bool,
+    /// The options of CLIENT TRACKING ON, if the client tracks keys.
+    pub tracking: Option<Vec<Vec<u8>>>,
+}
+
+/// How links log in.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Login {
+    /// The user.
+    pub user: Vec<u8>,
+    /// The password; empty if there is none.
+    pub password: Vec<u8>,
+}
+
+/// Why a link is of no more use.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LinkError {
+    /// The node sent something that is no reply to a request.
+    #[error("the node broke the protocol")]
+    Protocol,
+    /// The node refused the handshake. The text is an error for clients.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl From<Malformed> for LinkError {
+    fn from(_: Malformed) -> LinkError {
+        LinkError::Protocol
+    }
+}
+
+/// What arrived on a link.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Event<'b> {
+    /// The handshake is complete.
+    Ready,
+    /// The reply to a part of the client with this token.
+    Reply(u64, Ticket, &'b [u8]),
+    /// A push.
+    Push(&'b [u8]),
+}
+
+/// A command of the handshake.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Auth,
+    Hello,
+    /// `is_own_user`: the link is logged in as the wanted user already.
+    Forwarding {
+        is_own_user: bool,
+    },
+    /// In RESP2, only a node that knows CLIENT FORWARDING pushes invalidations.
+    Tracking {
+        is_resp3: bool,
+    },
+    Other,
+}
+
+/// Commands whose replies have yet to come.
+struct Flight {
+    /// The client and its part; `None` if the reply is dropped.
+    ticket: Option<(u64, Ticket)>,
+    replies_left: usize,
+    blocks: bool,
+}
+
+/// One connection to another node.
+pub struct Link {
+    node: NodeId,
+    handshake: VecDeque<Step>,
+    /// The node has accepted CLIENT FORWARDING.
+    forwards: bool,
+    has_slot_cursors: bool,
+    output: Vec<u8>,
+    sent: usize,
+    /// The beginning of a reply.
+    input: Vec<u8>,
+    framer: Framer,
+    flights: VecDeque<Flight>,
+    /// Why a queued command of the first flight's transaction was refused.
+    refusal: Option<Vec<u8>>,
+    /// When the node last sent something, or was first expected to.
+    active: Millis,
+    subscriptions: Subscriptions,
+}
+
+impl Link {
+    /// A new link, whose handshake waits to be sent.
+    pub fn new(node: NodeId, login: &Login, profile: &Profile, now: Millis) -> Link {
+        let (mut output, mut handshake) = (Vec::new(), VecDeque::new());
+        let mut add = |step, words: &[&[u8]]| {
+            handshake.push_back(step);
+            encode_command(&mut output, words);
+        };
+        if !login.password.is_empty() {
+            add(Step::Auth, &[b"AUTH", &login.user, &login.password]);
+        }
+        add(Step::Hello, &[b"HELLO", if profile.is_resp3 { b"3" } else { b"2" }]);
+        if let Some(user) = &profile.user {
+            add(
+                Step::Forwarding { is_own_user: *user == login.user },
+                &[b"CLIENT", b"FORWARDING", user],
+            );
+        }
+        if profile.db != 0 {
+            add(Step::Other, &[b"SELECT", profile.db.to_string().as_bytes()]);
+        }
+        if profile.no_touch {
+            add(Step::Other, &[b"CLIENT", b"NO-TOUCH", b"ON"]);
+        }
+        if let Some(options) = &profile.tracking {
+            let mut words: Vec<&[u8]> = vec![b"CLIENT", b"TRACKING", b"ON"];
+            words.extend(options.iter().map(Vec::as_slice));
+            add(Step::Tracking { is_resp3: profile.is_resp3 }, &words);
+        }
+        Link {
+            node,
+            handshake,
+            forwards: false,
+            has_slot_cursors: false,
+            output,
+            sent: 0,
+            input: Vec::new(),
+            framer: Framer::default(),
+            flights: VecDeque::new(),
+            refusal: None,
+            active: now,
+            subscriptions: Subscriptions::default(),
+        }
+    }
+
+    /// Whether the handshake is complete. No part is sent before, so a failed connection attempt leaves nothing in doubt.
+    pub fn is_ready(&self) -> bool {
+        self.handshake.is_empty()
+    }
+
+    /// Whether the link takes a further part now.
+    pub fn has_room(&self) -> bool {
+        self.is_ready() && self.unsent().len() < UNSENT_BYTES_MAX
+    }
+
+    /// Checks that the node of a ready link can run a part.
+    ///
+    /// # Errors
+    /// The error for the client.
+    pub fn check(&self, needs: Needs) -> Result<(), String> {
+        match needs {
+            Needs::Forwarding(reason) if !self.forwards => Err(self.lacks_forwarding(reason)),
+            Needs::SlotCursors if !self.has_slot_cursors => Err(format!(
+                "ERR SCAN cannot be forwarded to node {}, which is older than Redis 7.4. Scan each primary on its usual port",
+                self.node
+            )),
+            Needs::Nothing | Needs::Forwarding(_) | Needs::SlotCursors => Ok(()),
+        }
+    }
+
+    fn lacks_forwarding(&self, reason: &str) -> String {
+        format!(
+            "ERR Node {} does not accept CLIENT FORWARDING, which is needed {reason}. Use that node's usual port",
+            self.node
+        )
+    }
+
+    /// Queues a part of the client with this token; `asks` puts ASKING before it.
+    pub fn send(&mut self, ticket: (u64, Ticket), part: &Part, asks: bool, now: Millis) {
+        if let Some(caches) = part.caching {
+            let answer = if caches { "YES" } else { "NO" };
+            encode_command(&mut self.output, &["CLIENT", "CACHING", answer]);
+        }
+        if asks {
+            encode_command(&mut self.output, &["ASKING"]);
+        }
+        self.output.extend_from_slice(match &part.kind {
+            Kind::Scan { tag, restart } if *tag != scan::tag_of(self.node) => restart,
+            _ => &part.bytes,
+        });
+        let replies_left = usize::from(part.caching.is_some()) + usize::from(asks) + part.commands;
+        let blocks = part.kind == Kind::Blocking;
+        self.expect(Flight { ticket: Some(ticket), replies_left, blocks }, now);
+    }
+
+    /// Queues UNWATCH, and drops its reply.
+    pub fn unwatch(&mut self, now: Millis) {
+        encode_command(&mut self.output, &["UNWATCH"]);
+        self.expect(Flight { ticket: None, replies_left: 1, blocks: false }, now);
+    }
+
+    fn expect(&mut self, flight: Flight, now: Millis) {
+        if self.flights.is_empty() {
+            self.active = now;
+        }
+        self.flights.push_back(flight);
+    }
+
+    /// Changes the subscriptions of a RESP3 link, now or after its handshake. Returns whether they differed.
+    pub fn subscribe(&mut self, wanted: Subscriptions) -> bool {
+        if self.is_ready() {
+            self.subscriptions.change_to(&wanted, &mut self.output);
+        }
+        std::mem::replace(&mut self.subscriptions, wanted) != self.subscriptions
+    }
+
+    /// The bytes that wait to be sent.
+    pub fn unsent(&self) -> &[u8] {
+        self.output.get(self.sent..).unwrap_or_default()
+    }
+
+    /// So many of them have been sent.
+    pub fn note_sent(&mut self, count: usize) {
+        self.sent += count;
+        // The rest moves up only when that costs less than what was sent.
+        if self.sent > self.output.len() / 2 {
+            self.output.drain(..std::mem::take(&mut self.sent));
+        }
+        if self.output.is_empty() {
+            self.output.shrink_to(KEPT_BYTES_MAX);
+        }
+    }
+
+    /// For how many milliseconds the node has owed a reply without sending anything.
+    pub fn silent_for(&self, now: Millis) -> i64 {
+        let owes = !self.is_ready() || self.flights.front().is_some_and(|flight| !flight.blocks);
+        if owes { now.since(self.active) } else { 0 }
+    }
+
+    /// For how many milliseconds the link has had nothing to do.
+    pub fn idle_for(&self, now: Millis) -> i64 {
+        if self.flights.is_empty() && self.subscriptions.is_empty() {
+            now.since(self.active)
+        } else {
+            0
+        }
+    }
+
+    /// Ends the link, and returns the parts that were not answered. The node may have run any of them.
+    pub fn into_unanswered(self) -> impl Iterator<Item = (u64, Ticket)> {
+        self.flights.into_iter().filter_map(|flight| flight.ticket)
+    }
+
+    /// Takes bytes from the node, and reports what they complete.
+    ///
+    /// # Errors
+    /// The link must be closed.
+    pub fn receive(
+        &mut self,
+        bytes: &[u8],
+        now: Millis,
+        report: &mut dyn FnMut(Event<'_>),
+    ) -> Result<(), LinkError> {
+        self.active = now;
+        let mut input = std::mem::take(&mut self.input);
+        if input.is_empty() {
+            let used = self.take_replies(bytes, report)?;
+            input.extend_from_slice(bytes.get(used..).unwrap_or_default());
+        } else {
+            input.extend_from_slice(bytes);
+            let used = self.take_replies(&input, report)?;
+            if used > 0 {
+                input.drain(..used);
+                input.shrink_to(KEPT_BYTES_MAX);
+            }
+        }
+        self.input = input;
+        Ok(())
+    }
+
+    /// Returns the length of the whole replies in `input`.
+    fn take_replies(
+        &mut self,
+        input: &[u8],
+        report: &mut dyn FnMut(Event<'_>),
+    ) -> Result<usize, LinkError> {
+        let mut rest = input;
+        while let Some(len) = self.framer.next(rest)? {
+            let reply;
+            (reply, rest) = rest.split_at(len);
+            if reply.first() == Some(&b'>') {
+                report(Event::Push(reply));
+            } else if let Some(step) = self.handshake.pop_front() {
+                self.shake(step, reply).inspect_err(|_| self.handshake.push_front(step))?;
+                if self.is_ready() {
+                    Subscriptions::default().change_to(&self.subscriptions, &mut self.output);
+                    report(Event::Ready);
+                }
+            } else {
+                self.take_reply(reply, report)?;
+            }
+        }
+        Ok(input.len() - rest.len())
+    }
+
+    fn take_reply(
+        &mut self,
+        reply: &[u8],
+        report: &mut dyn FnMut(Event<'_>),
+    ) -> Result<(), LinkError> {
+        let flight = self.flights.front_mut().ok_or(LinkError::Protocol)?;
+        flight.replies_left -= 1;
+        if flight.replies_left > 0 {
+            if self.refusal.is_none() && Refusal::of(reply, false).is_some() {
+                self.refusal = Some(reply.to_vec());
+            }
+            return Ok(());
+        }
+        // Only EXECABORT proves that no command of the transaction ran.
+        let refusal = self.refusal.take().filter(|_| reply.starts_with(b"-EXECABORT "));
+        if let Some((token, ticket)) = self.flights.pop_front().and_then(|flight| flight.ticket) {
+            report(Event::Reply(token, ticket, refusal.as_deref().unwrap_or(reply)));
+        }
+        Ok(())
+    }
+
+    fn shake(&mut self, step: Step, reply: &[u8]) -> Result<(), LinkError> {
+        let cure = match step {
+            Step::Tracking { is_resp3: false } if !self.forwards => {
+                return Err(LinkError::Refused(self.lacks_forwarding("to track keys in RESP2")));
+            }
+            _ if !is_error(reply) => {
+                self.forwards |= matches!(step, Step::Forwarding { .. });
+                self.has_slot_cursors |= matches!(step, Step::Hello) && has_slot_cursors(reply);
+                return Ok(());
+            }
+            // As on a lone server, the client learns of the script and can kill it.
+            _ if reply.starts_with(b"-BUSY ") => return Err(LinkError::Refused(text_of(reply))),
+            // Redis, Valkey and older versions lack the command. The link then keeps its own user.
+            Step::Forwarding { .. } if reply.starts_with(b"-ERR ") => return Ok(()),
+            Step::Forwarding { is_own_user: true } => return Ok(()),
+            Step::Forwarding { .. } => {
+                "On every node, masteruser needs +client|forwarding and the client's user must exist"
+            }
+            Step::Auth | Step::Hello => "Check masteruser and masterauth",
+            Step::Tracking { .. } | Step::Other => "Give all nodes the same users and databases",
+        };
+        let (node, text) = (self.node, text_of(reply));
+        let text = text.trim_end_matches('.');
+        Err(LinkError::Refused(format!(
+            "ERR Node {node} refuses forwarded requests: {text}. {cure}"
+        )))
+    }
+}
+
+fn text_of(error: &[u8]) -> String {
+    let text = frame::string(error).or(error.get(1..)).unwrap_or_default();
+    String::from_utf8_lossy(text).trim_end().replace(['\r', '\n'], " ")
+}
+
+/// Redis has the slot in its SCAN cursors since 7.4, and Valkey since 8.
+fn has_slot_cursors(hello: &[u8]) -> bool {
+    let values = match larder_protocol::parse(hello) {
+        Ok(Some((Value::Array(values), _))) => values,
+        Ok(Some((Value::Map(pairs), _))) => {
+            pairs.into_iter().flat_map(<[Value; 2]>::from).collect()
+        }
+        _ => return false,
+    };
+    let mut texts = values.iter().map(Value::as_bytes);
+    let version = texts.find(|text| *text == Some(b"version")).and(texts.next()).flatten();
+    let version = String::from_utf8_lossy(version.unwrap_or_default());
+    version.split('.').map_while(|number| number.parse::<u32>().ok()).ge([7, 4])
+}

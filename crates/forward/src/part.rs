@@ -1,0 +1,181 @@
+//! A part: the commands that one node gets for a request, and what decides whether they may be repeated.
+
+use larder_base::Slot;
+use larder_cluster::NodeId;
+use larder_protocol::encode_command;
+use smallvec::SmallVec;
+
+use crate::request::Request;
+
+/// A larger request gets a private link. It would delay other clients, and its owner may close the connection because of it.
+const SHARED_BYTES_MAX: usize = 512 * 1024;
+
+/// The number of a link in its worker. It is never used again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LinkId(pub u64);
+
+/// Where a part goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// To the owner of a slot, whichever node that is when the part is sent.
+    Slot(Slot),
+    /// To one node. The part is skipped if that node cannot serve it.
+    Node(NodeId),
+    /// Over the link on which keys were watched. The part is never repeated.
+    Watched(Watched),
+}
+
+/// Where a client watches keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Watched {
+    /// The link.
+    pub link: LinkId,
+    /// Whether the node imports the slot, so that requests need ASKING.
+    pub asks: bool,
+}
+
+/// The kind of link that a part needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// The link that the worker's clients share.
+    Shared,
+    /// A link of the client's own.
+    Private,
+    /// A private link that does not act as the client's user, because a node that runs a slow script accepts only a login.
+    Urgent,
+    /// The private link that carries the client's subscriptions.
+    Subscriptions,
+}
+
+/// What a node must support to run a part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needs {
+    /// Nothing.
+    Nothing,
+    /// CLIENT FORWARDING, for this reason.
+    Forwarding(&'static str),
+    /// SCAN cursors that contain their slot.
+    SlotCursors,
+}
+
+/// What the reply of a part means beyond itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Plain,
+    /// It may come from a script.
+    Script,
+    /// It may take any time to come.
+    Blocking,
+    /// The link watches keys from now on.
+    Watch,
+    /// SCAN within a slot. The position is valid only on the node with this tag; any other gets `restart` instead.
+    Scan {
+        tag: u64,
+        restart: Box<[u8]>,
+    },
+}
+
+/// The commands that one node gets for a request.
+#[derive(Clone, Debug)]
+pub struct Part {
+    /// Where it goes.
+    pub target: Target,
+    /// Over which kind of link.
+    pub lane: Lane,
+    /// What the node must support.
+    pub needs: Needs,
+    pub(crate) kind: Kind,
+    /// The encoded commands. The queue later puts the reply here.
+    pub(crate) bytes: Vec<u8>,
+    /// The number of commands. The reply of the last one is the part's.
+    pub(crate) commands: usize,
+    /// CLIENT CACHING, to be sent before them.
+    pub(crate) caching: Option<bool>,
+    /// The part must not run twice.
+    pub(crate) writes: bool,
+    /// Hashes of its keys.
+    pub(crate) keys: SmallVec<[u32; 4]>,
+}
+
+impl Part {
+    /// A part without commands.
+    pub(crate) fn empty(target: Target) -> Part {
+        Part {
+            target,
+            lane: Lane::Shared,
+            needs: Needs::Nothing,
+            kind: Kind::Plain,
+            bytes: Vec::new(),
+            commands: 0,
+            caching: None,
+            writes: false,
+            keys: SmallVec::new(),
+        }
+    }
+
+    /// A part of one command that may run twice.
+    pub fn of_words(target: Target, words: &[&[u8]]) -> Part {
+        let mut part = Part::empty(target);
+        part.add_words(words);
+        part
+    }
+
+    /// The same part over another kind of link.
+    #[must_use]
+    pub fn on(self, lane: Lane) -> Part {
+        Part { lane, ..self }
+    }
+
+    /// A part that carries a whole request.
+    pub(crate) fn of_request(target: Target, request: &Request<'_>) -> Part {
+        let mut part = Part::empty(target);
+        part.add_request(request, request.args.all());
+        request.keys.iter().for_each(|(at, _)| part.add_key(request.args.at(*at)));
+        part
+    }
+
+    pub(crate) fn add_words(&mut self, words: &[&[u8]]) {
+        encode_command(&mut self.bytes, words);
+        self.commands += 1;
+        if self.bytes.len() > SHARED_BYTES_MAX {
+            self.lane = Lane::Private;
+        }
+    }
+
+    /// Adds `words`, which are `request` or a share of it.
+    pub(crate) fn add_request(&mut self, request: &Request<'_>, words: &[&[u8]]) {
+        self.add_words(words);
+        self.writes |= request.writes();
+        if request.runs_script() {
+            self.kind = Kind::Script;
+        }
+    }
+
+    pub(crate) fn add_key(&mut self, key: &[u8]) {
+        // FNV-1a. A collision only makes two requests wait for each other.
+        let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
+        self.keys.push(key.iter().fold(0x811c_9dc5, step));
+    }
+
+    /// The slot that it is for.
+    pub(crate) fn slot(&self) -> Option<Slot> {
+        match self.target {
+            Target::Slot(slot) => Some(slot),
+            Target::Node(_) | Target::Watched(_) => None,
+        }
+    }
+
+    /// Whether the order of two parts for one slot can be observed.
+    pub(crate) fn conflicts_with(&self, other: &Part) -> bool {
+        // Comparing long lists would take quadratic time.
+        const COMPARED_MAX: usize = 16;
+        let are_many = self.keys.len().min(other.keys.len()) > COMPARED_MAX;
+        (self.writes || other.writes)
+            && (are_many || self.keys.iter().any(|key| other.keys.contains(key)))
+    }
+
+    /// Whether a healthy node may refuse this part and run the next one for the same key: TRYAGAIN and NOSCRIPT do that.
+    pub(crate) fn is_refused_alone(&self) -> bool {
+        self.keys.len() > 1 || self.kind == Kind::Script
+    }
+}

@@ -1,0 +1,149 @@
+//! Turns a request that the entry node does not serve into parts for other nodes.
+
+use larder_base::Slot;
+use larder_commands::{CommandError, Flags};
+use larder_protocol::Version;
+use smallvec::smallvec;
+
+use crate::join::{Join, Plan};
+use crate::part::{Kind, Lane, Needs, Part, Target};
+use crate::request::{Merge, Request, Route};
+use crate::split::Split;
+use crate::topology::Topology;
+use crate::{rename, scan};
+
+/// The keys of an atomic request are in several slots.
+pub const CROSS_SLOT: CommandError = CommandError::text(
+    "CROSSSLOT Keys in request don't hash to the same slot. Give keys that are used together the same hash tag, \
+     as in {user:1}:name and {user:1}:cart",
+);
+
+pub(crate) const NO_SHARD: CommandError = CommandError::text("CLUSTERDOWN Hash slot not served");
+
+/// The options that give up atomicity.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// `forward-split-transactions`.
+    pub splits_transactions: bool,
+    /// `forward-rename-across-slots`.
+    pub renames_across_slots: bool,
+}
+
+/// The scripts that the entry node knows.
+pub trait Scripts {
+    /// The source of the script with this SHA-1 digest.
+    fn source(&self, digest: &[u8]) -> Option<Vec<u8>>;
+}
+
+/// Everything but the request that a plan depends on.
+pub struct Planner<'a> {
+    /// The shards.
+    pub topology: &'a Topology,
+    /// The options.
+    pub options: Options,
+    /// The known scripts.
+    pub scripts: &'a dyn Scripts,
+    /// The client's protocol version.
+    pub version: Version,
+    /// The client's user may not do everything.
+    pub is_limited: bool,
+    /// CLIENT CACHING for this request.
+    pub caching: Option<bool>,
+    /// A random number.
+    pub random: u64,
+}
+
+impl Planner<'_> {
+    /// The plan for a request outside a transaction.
+    ///
+    /// # Errors
+    /// The client's reply, if the request cannot be forwarded.
+    pub fn request(&self, request: &Request<'_>) -> Result<Plan, CommandError> {
+        let plan = match request.route() {
+            Route::Owner => self.of_keys(request, None)?,
+            Route::Split(merge) => self.of_keys(request, Some(merge))?,
+            Route::All { merge, replicas } => self.of_all(request, merge, replicas)?,
+            Route::Scan => scan::plan(request).ok_or(CommandError::text("ERR invalid cursor"))?,
+            Route::Entry | Route::Primary => {
+                Plan::alone([whole(self.topology.home.ok_or(NO_SHARD)?, request)], Join::Only)
+            }
+        };
+        Ok(self.finish(plan))
+    }
+
+    /// Adds what depends on the client.
+    pub(crate) fn finish(&self, mut plan: Plan) -> Plan {
+        for part in &mut plan.parts {
+            part.caching = self.caching;
+            if self.is_limited && part.kind == Kind::Script {
+                part.needs = Needs::Forwarding("to run a script with the rights of a limited user");
+            }
+        }
+        plan
+    }
+
+    fn of_keys(&self, request: &Request<'_>, merge: Option<Merge>) -> Result<Plan, CommandError> {
+        let Some(slot) = request.slots().next() else { unreachable!("the request has keys") };
+        if request.slots().all(|other| other == slot) {
+            let is_alone = !request.is_pipelined();
+            return Ok(Plan { parts: smallvec![whole(slot, request)], join: Join::Only, is_alone });
+        }
+        let split = merge.map(|merge| split(request, merge)).transpose()?;
+        if self.topology.is_one_shard {
+            let or_else = |split| Join::OrElse(Box::new(self.finish(split)));
+            return Ok(Plan::alone([whole(slot, request)], split.map_or(Join::Only, or_else)));
+        }
+        let renamed = || rename::plan(request).filter(|_| self.options.renames_across_slots);
+        split.or_else(renamed).ok_or(CROSS_SLOT)
+    }
+
+    /// Each shard is addressed by one of its slots, so that a part finds the new primary after a failover.
+    fn of_all(
+        &self,
+        request: &Request<'_>,
+        merge: Merge,
+        replicas: bool,
+    ) -> Result<Plan, CommandError> {
+        if self.topology.shards.is_empty() {
+            return Err(NO_SHARD);
+        }
+        let mut parts: Vec<Part> =
+            self.topology.shards.iter().map(|(_, slot)| whole(*slot, request)).collect();
+        if request.has(Flags::BLOCKING) {
+            for part in &mut parts {
+                part.needs = Needs::Forwarding("to wait for the writes of a shared link");
+                // A promoted replica cannot vouch for what its former primary had.
+                part.writes = true;
+            }
+        }
+        let others = self.topology.others.iter().filter(|_| replicas);
+        parts.extend(others.map(|node| Part::of_words(Target::Node(*node), request.args.all())));
+        Ok(Plan::alone(parts, Join::All(merge, self.random)))
+    }
+}
+
+/// The part that carries a request unchanged to the owner of a slot.
+fn whole(slot: Slot, request: &Request<'_>) -> Part {
+    let part = Part::of_request(Target::Slot(slot), request);
+    if request.blocks() {
+        Part { kind: Kind::Blocking, lane: Lane::Private, ..part }
+    } else if request.watches() {
+        Part { kind: Kind::Watch, lane: Lane::Private, ..part }
+    } else if request.has(Flags::ALLOW_BUSY) {
+        part.on(Lane::Urgent)
+    } else {
+        part
+    }
+}
+
+fn split(request: &Request<'_>, merge: Merge) -> Result<Plan, CommandError> {
+    let split = Split::of(request)?;
+    let parts = split.parts(request).collect();
+    Ok(Plan { parts, join: Join::Split(merge, split.order), is_alone: false })
+}
+
+/// The name of the command that takes a script's source, for the one that takes its digest.
+pub(crate) fn with_source(name: &[u8]) -> Option<&'static [u8]> {
+    let pairs: [(&[u8], &'static [u8]); 2] = [(b"EVALSHA", b"EVAL"), (b"EVALSHA_RO", b"EVAL_RO")];
+    pairs.into_iter().find(|(by_digest, _)| name.eq_ignore_ascii_case(by_digest)).map(|(_, to)| to)
+}

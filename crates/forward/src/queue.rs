@@ -1,0 +1,548 @@
+//! A client's pending replies, and the rules by which their parts are sent, repeated or given up.
+//!
+//! - Replies leave in the order of their requests, whichever node answers first.
+//! - Parts for one slot are under way on only one link at a time, so they run in order.
+//! - A refused part did not run. It is repeated until its deadline, unless a later part for the same key has run meanwhile.
+//! - A write that was sent and not answered is never repeated. The client is closed instead.
+//!
+//! Commands and messages write into the client's output as they always do. [`Queue::hold_back`] moves what they wrote behind the
+//! last pending reply, so the owner of the queue must call it before it sends any output.
+
+use std::collections::VecDeque;
+
+use larder_base::Slot;
+use larder_base::time::Millis;
+use larder_cluster::NodeId;
+use larder_protocol::{Value, encode_command};
+use smallvec::SmallVec;
+
+use crate::frame::{error, is_error};
+use crate::join::{Join, Joined, Plan};
+use crate::part::{Kind, LinkId, Part, Target, Watched};
+use crate::plan::{Scripts, with_source};
+use crate::refusal::Refusal;
+use crate::topology::Topology;
+
+/// A client that holds this many bytes here runs no further requests. The number of its requests under way is also chosen so that
+/// their replies take about this much.
+const BYTES_WANTED: usize = 4 << 20;
+/// The number of requests under way before any reply has shown its size, and at most.
+const WINDOW_FIRST: usize = 16;
+const WINDOW_MAX: usize = 256;
+/// The longest pause before a part is repeated.
+const PAUSE_MS_MAX: i64 = 100;
+/// A blocking command that is refused after this long had been waiting, and gets a new deadline.
+const BLOCKED_MS_MIN: i64 = 500;
+
+const TIMED_OUT: &str = "CLUSTERDOWN No node served the request within forward-timeout";
+
+/// Names one part of one pending reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    place: u64,
+    part: usize,
+}
+
+/// Where a part can go now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Choice {
+    /// Over this link, which is ready and leads to this node.
+    Link(LinkId, NodeId),
+    /// Nowhere yet: the link is being opened, or is full.
+    Later,
+    /// Nowhere: there is no such node, or it cannot be reached.
+    Unreachable,
+    /// The node cannot run it. The text is the client's error.
+    Refused(String),
+}
+
+/// The links that a client can use.
+pub trait Network {
+    /// Finds the link for a part, to `redirect` or else to its target, and begins to open it if necessary.
+    fn choose(&mut self, part: &Part, redirect: Option<NodeId>) -> Choice;
+
+    /// Queues the part on a link that was just chosen; `asks` puts ASKING before it.
+    fn send(&mut self, link: LinkId, ticket: Ticket, part: &Part, asks: bool);
+}
+
+/// What the entry node knows, for refusals that name a node or a script.
+pub trait Directory: Scripts {
+    /// The member of the cluster that clients reach at this address.
+    fn node_at(&self, host: &[u8], port: u16) -> Option<NodeId>;
+}
+
+/// What a reply did to its part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answered {
+    /// It is done, or was given up before.
+    Done,
+    /// It is done, and the link watches keys from now on.
+    Watches(Watched),
+    /// It is done, but ASKING has cancelled its CLIENT CACHING, so its keys may not be tracked.
+    Untracked,
+    /// It was refused, and will be sent again.
+    Repeats,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// To be sent from this moment on.
+    Unsent(Millis),
+    /// Sent on this link at this moment.
+    Sent(LinkId, Millis),
+    /// The part's bytes are its reply.
+    Done,
+}
+
+/// A part, and how far it has come.
+struct Progress {
+    part: Part,
+    state: State,
+    deadline: Millis,
+    /// How often it was refused or its link was lost.
+    failures: u32,
+    /// The node that it was redirected to, or else sent to.
+    node: Option<NodeId>,
+    is_redirected: bool,
+    asks: bool,
+    /// The last refusal, which the client gets if the part is given up.
+    refusal: Option<Box<[u8]>>,
+}
+
+/// One pending reply.
+struct Place {
+    parts: SmallVec<[Progress; 1]>,
+    /// The number of parts that are not done.
+    open: usize,
+    join: Join,
+    is_alone: bool,
+    /// Whether the client wants the reply (CLIENT REPLY).
+    is_wanted: bool,
+    /// The output that follows the reply.
+    after: Vec<u8>,
+}
+
+/// The pending replies of one client.
+#[derive(Default)]
+pub struct Queue {
+    places: VecDeque<Place>,
+    /// The number of the first place.
+    first: u64,
+    /// The length of the client's output that stands before the first place.
+    ordered: usize,
+    /// The bytes of all requests, replies and held output.
+    bytes: usize,
+    /// The number of parts that wait to be sent.
+    unsent: usize,
+    /// How many places there may be; 0 before the first reply.
+    window: usize,
+    /// The outcome of a write is unknown: nothing from there on is sent.
+    is_cut_off: bool,
+}
+
+impl Queue {
+    /// Whether no reply is pending.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.places.is_empty()
+    }
+
+    /// Whether the client's next request must wait, whatever it is.
+    pub fn is_full(&self) -> bool {
+        self.places.len() >= self.window()
+            || self.bytes >= BYTES_WANTED
+            || self.places.front().is_some_and(|place| place.is_alone)
+    }
+
+    fn window(&self) -> usize {
+        if self.window == 0 { WINDOW_FIRST } else { self.window }
+    }
+
+    /// Whether the client waits in a blocking command.
+    pub fn blocks(&self) -> bool {
+        let first = self.places.front().and_then(|place| place.parts.first());
+        first.is_some_and(|progress| progress.part.kind == Kind::Blocking)
+    }
+
+    /// Whether a request for this slot has yet to run elsewhere.
+    pub fn is_busy_with(&self, slot: Slot) -> bool {
+        self.places.iter().any(|place| place.unfinished(slot).is_some())
+    }
+
+    /// Whether [`Queue::advance`] has something to do as time passes.
+    pub fn waits(&self) -> bool {
+        let last = self.places.front().and_then(|place| place.parts.last());
+        self.unsent > 0 || last.is_some_and(Progress::is_optional)
+    }
+
+    /// The bytes that the queue holds.
+    pub fn memory(&self) -> usize {
+        self.bytes + self.places.capacity() * size_of::<Place>()
+    }
+
+    /// The bytes that wait behind the first reply.
+    pub fn backlog(&self) -> usize {
+        match (self.places.len(), self.places.front()) {
+            (1, Some(only)) => only.after.len(),
+            _ => self.bytes,
+        }
+    }
+
+    /// Adds a pending reply behind all output so far. Its parts are given up at `deadline`.
+    pub fn push(&mut self, plan: Plan, is_wanted: bool, out: &mut Vec<u8>, deadline: Millis) {
+        assert!(self.is_empty() || !plan.is_alone, "such a plan waits for an empty queue");
+        self.hold_back(out);
+        self.ordered = out.len();
+        let place = self.place_of(plan, is_wanted, deadline);
+        self.places.push_back(place);
+    }
+
+    /// Adds a pending reply to an empty queue, before the output from `start` on.
+    pub fn push_before(&mut self, plan: Plan, start: usize, deadline: Millis) {
+        assert!(self.is_empty(), "only the output of the last command can be delayed");
+        self.ordered = start;
+        let place = self.place_of(plan, true, deadline);
+        self.places.push_back(place);
+    }
+
+    fn place_of(&mut self, plan: Plan, is_wanted: bool, deadline: Millis) -> Place {
+        let Plan { parts, join, is_alone } = plan;
+        self.unsent += parts.len();
+        self.bytes += parts.iter().map(|part| part.bytes.len()).sum::<usize>();
+        let begin = |part: Part| Progress {
+            asks: matches!(part.target, Target::Watched(Watched { asks: true, .. })),
+            part,
+            state: State::Unsent(Millis(0)),
+            deadline,
+            failures: 0,
+            node: None,
+            is_redirected: false,
+            refusal: None,
+        };
+        let open = parts.len();
+        let parts = parts.into_iter().map(begin).collect();
+        Place { parts, open, join, is_alone, is_wanted, after: Vec::new() }
+    }
+
+    /// Moves the output that was written since the last pending reply was added behind that reply.
+    pub fn hold_back(&mut self, out: &mut Vec<u8>) {
+        let Some(last) = self.places.back_mut() else { return };
+        if !self.is_cut_off {
+            last.after.extend_from_slice(out.get(self.ordered..).unwrap_or_default());
+            self.bytes += out.len().saturating_sub(self.ordered);
+        }
+        out.truncate(self.ordered);
+    }
+
+    /// The output has been sent or dropped, apart from `left` bytes. Nothing was written since [`Queue::hold_back`].
+    #[inline]
+    pub fn note_output(&mut self, left: usize) {
+        self.ordered = left;
+    }
+
+    /// Sends the parts that may be sent now, and gives up those whose time is over. Returns how many it gave up.
+    pub fn advance(&mut self, network: &mut dyn Network, now: Millis) -> u64 {
+        let mut given_up = 0;
+        if !self.waits() {
+            return given_up;
+        }
+        for at in 0..self.places.len() {
+            for part in 0..self.places.get(at).map_or(0, |place| place.parts.len()) {
+                let ticket = Ticket { place: self.first + at as u64, part };
+                if let Some(reply) = self.try_part(ticket, network, now) {
+                    given_up += u64::from(!reply.is_empty());
+                    self.finish(ticket, &reply);
+                }
+            }
+        }
+        given_up
+    }
+
+    /// Returns the reply of a part that is given up.
+    fn try_part(
+        &mut self,
+        ticket: Ticket,
+        network: &mut dyn Network,
+        now: Millis,
+    ) -> Option<Vec<u8>> {
+        let progress = self.progress(ticket)?;
+        match progress.state {
+            State::Unsent(_) if now >= progress.deadline => return Some(progress.failure()),
+            State::Unsent(from) if now >= from => {}
+            State::Sent(..) if progress.is_optional() && now >= progress.deadline => {
+                return Some(Vec::new());
+            }
+            State::Unsent(_) | State::Sent(..) | State::Done => return None,
+        }
+        let redirect = progress.node.filter(|_| progress.is_redirected);
+        match network.choose(&progress.part, redirect) {
+            Choice::Link(link, node) if self.is_in_turn(ticket, progress, link) => {
+                network.send(link, ticket, &progress.part, progress.asks);
+                self.unsent -= 1;
+                let progress = self.progress_mut(ticket)?;
+                (progress.state, progress.node) = (State::Sent(link, now), Some(node));
+            }
+            Choice::Link(..) | Choice::Later => {}
+            Choice::Refused(text) => return Some(error(&text)),
+            Choice::Unreachable if progress.part.slot().is_none() => {
+                return Some(progress.failure());
+            }
+            Choice::Unreachable => {
+                let progress = self.progress_mut(ticket)?;
+                (progress.is_redirected, progress.asks) = (false, false);
+            }
+        }
+        None
+    }
+
+    /// Whether a part can go over `link` without changing the order of its slot's requests.
+    fn is_in_turn(&self, ticket: Ticket, own: &Progress, link: LinkId) -> bool {
+        let Some(slot) = own.part.slot().filter(|_| self.places.len() > 1) else { return true };
+        let at = self.position(ticket).unwrap_or(0);
+        let is_ahead = |earlier: &Progress| {
+            matches!(earlier.state, State::Sent(other, _) if other == link)
+                && !(earlier.part.is_refused_alone() && earlier.part.conflicts_with(&own.part))
+        };
+        // A later part that is still under way may yet run on the node that refused this one.
+        let later = self.places.range(at + 1..).take_while(|_| own.failures > 0);
+        self.places.range(..at).filter_map(|place| place.unfinished(slot)).all(is_ahead)
+            && later.filter_map(|place| place.unfinished(slot)).all(Progress::is_unsent)
+    }
+
+    /// Takes the reply to a part. A blocked command that is refused gets `patience_ms` again.
+    pub fn answer(
+        &mut self,
+        ticket: Ticket,
+        reply: &[u8],
+        directory: &dyn Directory,
+        (now, patience_ms): (Millis, i64),
+    ) -> Answered {
+        let Some(progress) = self.progress_mut(ticket) else { return Answered::Done };
+        let State::Sent(link, since) = progress.state else { return Answered::Done };
+        let (asks, request_len) = (progress.asks, progress.part.bytes.len());
+        let refusal = Refusal::of(reply, progress.part.kind == Kind::Script);
+        if refusal.is_some() && progress.is_optional() {
+            self.finish(ticket, b"");
+            return Answered::Done;
+        }
+        if refusal.is_some_and(|refusal| progress.follow(refusal, directory)) {
+            progress.refusal = Some(reply.into());
+            progress.repeat(since, now, patience_ms);
+            let grown = progress.part.bytes.len();
+            self.bytes = self.bytes + grown - request_len;
+            self.unsent += 1;
+            return Answered::Repeats;
+        }
+        let answered = match progress.part.kind {
+            Kind::Watch if !is_error(reply) => Answered::Watches(Watched { link, asks }),
+            _ if asks && progress.part.caching == Some(true) => Answered::Untracked,
+            _ => Answered::Done,
+        };
+        if self.unsent > 0 {
+            self.give_up_overtaken(ticket);
+        }
+        let fitting = (BYTES_WANTED / reply.len().max(1)).clamp(1, WINDOW_MAX);
+        self.window = fitting.min(self.window() + 1);
+        self.finish(ticket, reply);
+        answered
+    }
+
+    /// A part has run. Earlier ones for its keys that wait to be repeated would now run out of order, so they fail instead.
+    fn give_up_overtaken(&mut self, ticket: Ticket) {
+        let Some((own, at)) = self.progress(ticket).zip(self.position(ticket)) else { return };
+        let mut overtaken = Vec::new();
+        for (place, number) in self.places.range(..at).zip(self.first..) {
+            let Some(part) = own.part.slot().and_then(|slot| place.position(slot)) else {
+                continue;
+            };
+            let conflicts =
+                |earlier: &&Progress| earlier.is_unsent() && earlier.part.conflicts_with(&own.part);
+            if let Some(earlier) = place.parts.get(part).filter(conflicts) {
+                overtaken.push((Ticket { place: number, part }, earlier.failure()));
+            }
+        }
+        for (ticket, reply) in overtaken {
+            self.finish(ticket, &reply);
+        }
+    }
+
+    /// The link of a sent part is lost. Returns true if the part may have written: the client then gets only the replies before it,
+    /// and must be closed.
+    pub fn lose(
+        &mut self,
+        ticket: Ticket,
+        out: &mut Vec<u8>,
+        (now, patience_ms): (Millis, i64),
+    ) -> bool {
+        let Some(progress) = self.progress_mut(ticket) else { return false };
+        let State::Sent(_, since) = progress.state else { return false };
+        if !progress.part.writes {
+            (progress.is_redirected, progress.asks) = (false, false);
+            progress.repeat(since, now, patience_ms);
+            self.unsent += 1;
+            return false;
+        }
+        self.hold_back(out);
+        self.is_cut_off = true;
+        for place in self.places.drain(self.position(ticket).unwrap_or(0)..) {
+            self.unsent -= place.parts.iter().filter(|progress| progress.is_unsent()).count();
+            self.bytes -= place.bytes();
+        }
+        true
+    }
+
+    /// Moves the replies that are due to the output, each through `write`. Returns true if a request has a further step, which is
+    /// given up at `deadline`.
+    pub fn release(
+        &mut self,
+        out: &mut Vec<u8>,
+        topology: &Topology,
+        deadline: Millis,
+        write: &mut dyn FnMut(&[u8], &mut Vec<u8>),
+    ) -> bool {
+        self.hold_back(out);
+        while let Some(place) = self.places.pop_front_if(|place| place.open == 0) {
+            self.first += 1;
+            self.bytes -= place.bytes();
+            let Place { mut parts, join, is_wanted, after, .. } = place;
+            let joined = match (join, parts.as_mut_slice()) {
+                (Join::Only, [only]) => Joined::Reply(std::mem::take(&mut only.part.bytes)),
+                (join, parts) => {
+                    let replies: Vec<&[u8]> = parts.iter().map(|one| &*one.part.bytes).collect();
+                    join.of(&replies, parts.first().and_then(|one| one.node), topology)
+                }
+            };
+            match joined {
+                Joined::Reply(reply) if is_wanted => write(&reply, out),
+                Joined::Reply(_) | Joined::Nothing => {}
+                Joined::Then(plan) => {
+                    assert!(self.is_empty(), "a request with several steps runs alone");
+                    self.bytes += after.len();
+                    let place = Place { after, ..self.place_of(plan, is_wanted, deadline) };
+                    self.places.push_back(place);
+                    self.ordered = out.len();
+                    return true;
+                }
+            }
+            out.extend_from_slice(&after);
+        }
+        self.ordered = out.len();
+        if self.is_empty() {
+            self.places.shrink_to(WINDOW_FIRST);
+        }
+        false
+    }
+
+    fn finish(&mut self, ticket: Ticket, reply: &[u8]) {
+        let place = self.position(ticket).and_then(|at| self.places.get_mut(at));
+        let Some(Place { parts, open, .. }) = place else {
+            unreachable!("the part was just found")
+        };
+        let Some(progress) = parts.get_mut(ticket.part) else {
+            unreachable!("and so was its place")
+        };
+        self.unsent -= usize::from(progress.is_unsent());
+        self.bytes = self.bytes + reply.len() - progress.part.bytes.len();
+        progress.part.bytes.clear();
+        progress.part.bytes.extend_from_slice(reply);
+        progress.state = State::Done;
+        *open -= 1;
+    }
+
+    fn position(&self, ticket: Ticket) -> Option<usize> {
+        usize::try_from(ticket.place.checked_sub(self.first)?).ok()
+    }
+
+    fn progress(&self, ticket: Ticket) -> Option<&Progress> {
+        self.places.get(self.position(ticket)?)?.parts.get(ticket.part)
+    }
+
+    fn progress_mut(&mut self, ticket: Ticket) -> Option<&mut Progress> {
+        let at = self.position(ticket)?;
+        self.places.get_mut(at)?.parts.get_mut(ticket.part)
+    }
+}
+
+impl Place {
+    /// The position of the part for a slot.
+    fn position(&self, slot: Slot) -> Option<usize> {
+        self.parts.binary_search_by_key(&Some(slot), |progress| progress.part.slot()).ok()
+    }
+
+    fn unfinished(&self, slot: Slot) -> Option<&Progress> {
+        self.parts.get(self.position(slot)?).filter(|progress| progress.state != State::Done)
+    }
+
+    fn bytes(&self) -> usize {
+        self.after.len()
+            + self.parts.iter().map(|progress| progress.part.bytes.len()).sum::<usize>()
+    }
+}
+
+impl Progress {
+    fn is_unsent(&self) -> bool {
+        matches!(self.state, State::Unsent(_))
+    }
+
+    fn is_optional(&self) -> bool {
+        matches!(self.part.target, Target::Node(_))
+    }
+
+    /// The reply of a part that is given up. It did not run, or it only reads.
+    fn failure(&self) -> Vec<u8> {
+        match &self.refusal {
+            _ if self.is_optional() => Vec::new(),
+            // The client would not understand a redirect.
+            Some(refusal) if matches!(Refusal::of(refusal, false), Some(Refusal::Later)) => {
+                refusal.to_vec()
+            }
+            Some(_) | None => error(TIMED_OUT),
+        }
+    }
+
+    /// Changes the part as a refusal demands; false if the refusal is final.
+    fn follow(&mut self, refusal: Refusal<'_>, directory: &dyn Directory) -> bool {
+        let Some(own_slot) = self.part.slot() else { return false };
+        match refusal {
+            Refusal::Redirect { slot, .. }
+                if slot != own_slot && self.part.kind == Kind::Script =>
+            {
+                return false;
+            }
+            Refusal::Redirect { host, port, asks, .. } => {
+                // A link logs in, so it is opened only to members of the cluster.
+                self.node = directory.node_at(host, port);
+                self.is_redirected = self.node.is_some();
+                self.asks = asks && self.is_redirected;
+            }
+            Refusal::Later => (self.is_redirected, self.asks) = (false, false),
+            Refusal::NoScript => return self.add_source(directory).is_some(),
+            Refusal::CrossSlot => return false,
+        }
+        true
+    }
+
+    /// Turns EVALSHA into EVAL, if the entry node knows the script.
+    fn add_source(&mut self, directory: &dyn Directory) -> Option<()> {
+        let (Value::Array(values), _) = larder_protocol::parse(&self.part.bytes).ok()?? else {
+            return None;
+        };
+        let mut words: Vec<&[u8]> = values.iter().filter_map(Value::as_bytes).collect();
+        let [name, script, ..] = words.as_mut_slice() else { return None };
+        let (other_name, source) = (with_source(name)?, directory.source(script)?);
+        (*name, *script) = (other_name, &source);
+        self.part.bytes.clear();
+        encode_command(&mut self.part.bytes, &words);
+        Some(())
+    }
+
+    /// The first repetition follows at once, and later ones after growing pauses.
+    fn repeat(&mut self, sent: Millis, now: Millis, patience_ms: i64) {
+        if self.part.kind == Kind::Blocking && now.since(sent) >= BLOCKED_MS_MIN {
+            (self.deadline, self.failures) = (now.saturating_add(patience_ms), 0);
+        }
+        let pause = ((1 << self.failures.min(8)) - 1).min(PAUSE_MS_MAX);
+        self.failures = self.failures.saturating_add(1);
+        self.state = State::Unsent(now.saturating_add(pause));
+    }
+}

@@ -1,0 +1,81 @@
+//! RENAME and RENAMENX across slots, in three steps: read the source, create the destination, delete the source.
+
+use larder_base::Slot;
+
+use crate::frame::{elements, error, integer, is_error, string};
+use crate::join::{Join, Joined, Plan, unexpected};
+use crate::part::{Part, Target};
+use crate::request::Request;
+
+/// A rename, and the step whose reply comes next.
+#[derive(Debug)]
+pub struct Rename {
+    source: Vec<u8>,
+    destination: Vec<u8>,
+    /// RENAME, not RENAMENX.
+    replaces: bool,
+    step: Step,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Read,
+    Create,
+    Delete,
+}
+
+/// The first step, if the request is a rename.
+pub(crate) fn plan(request: &Request<'_>) -> Option<Plan> {
+    let replaces = match request.row.name {
+        "rename" => true,
+        "renamenx" => false,
+        _ => return None,
+    };
+    let (source, destination) = (request.args.at(1), request.args.at(2).to_vec());
+    let mut part = Part::of_words(Target::Slot(Slot::of_key(source)), &[b"MULTI"]);
+    part.add_words(&[b"PTTL", source]);
+    part.add_words(&[b"DUMP", source]);
+    part.add_words(&[b"EXEC"]);
+    let rename = Rename { source: source.to_vec(), destination, replaces, step: Step::Read };
+    Some(Plan::alone([part], Join::Rename(Box::new(rename))))
+}
+
+impl Rename {
+    /// What follows the reply to the current step.
+    pub(crate) fn after(self: Box<Rename>, reply: &[u8]) -> Joined {
+        match self.step {
+            Step::Create if reply.starts_with(b"-BUSYKEY ") => Joined::Reply(b":0\r\n".to_vec()),
+            _ if is_error(reply) => Joined::Reply(reply.to_vec()),
+            Step::Read => self.create(reply).unwrap_or_else(|| Joined::Reply(unexpected())),
+            Step::Create => {
+                let target = Target::Slot(Slot::of_key(&self.source));
+                let part = Part::of_words(target, &[b"DEL", &self.source]);
+                self.then(Step::Delete, part)
+            }
+            Step::Delete if self.replaces => Joined::Reply(b"+OK\r\n".to_vec()),
+            Step::Delete => Joined::Reply(b":1\r\n".to_vec()),
+        }
+    }
+
+    fn create(self: Box<Rename>, read: &[u8]) -> Option<Joined> {
+        let [ttl, payload] = *elements(read)?.as_slice() else { return None };
+        let Some(payload) = string(payload) else {
+            return Some(Joined::Reply(error("ERR no such key")));
+        };
+        // RESTORE takes 0 for "no expiry", while PTTL gives 0 in a key's last millisecond.
+        let ttl = match integer(ttl)? {
+            ..0 => 0,
+            left => left.max(1),
+        };
+        let ttl = ttl.to_string();
+        let mut words = vec![b"RESTORE".as_slice(), &self.destination, ttl.as_bytes(), payload];
+        words.extend(self.replaces.then_some(b"REPLACE".as_slice()));
+        let part = Part::of_words(Target::Slot(Slot::of_key(&self.destination)), &words);
+        Some(self.then(Step::Create, part))
+    }
+
+    fn then(mut self: Box<Rename>, step: Step, part: Part) -> Joined {
+        self.step = step;
+        Joined::Then(Plan::alone([Part { writes: true, ..part }], Join::Rename(self)))
+    }
+}

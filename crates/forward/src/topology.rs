@@ -1,0 +1,62 @@
+//! What planning needs to know of the routing table. It is derived once per table, not per request.
+
+use larder_base::Slot;
+use larder_cluster::NodeId;
+use larder_cluster::routing::{Role, RoutingTable};
+
+/// The shards of a cluster, as one node sees them.
+#[derive(Clone, Debug, Default)]
+pub struct Topology {
+    /// The runs of consecutive slots with one owner, ascending: their last slot and that owner.
+    pub(crate) runs: Vec<(Slot, Option<NodeId>)>,
+    /// Each primary that owns slots, with the first of them.
+    pub shards: Vec<(NodeId, Slot)>,
+    /// The nodes without slots: replicas and spare primaries.
+    pub others: Vec<NodeId>,
+    /// A slot of this node's own shard, or else of any shard.
+    pub(crate) home: Option<Slot>,
+    /// One shard owns all slots, and none of them is migrating.
+    pub(crate) is_one_shard: bool,
+}
+
+impl Topology {
+    /// The topology of a routing table.
+    pub fn of(table: &RoutingTable) -> Topology {
+        let mut topology = Topology::default();
+        let mut next = Slot::new(0);
+        while let Some(first) = next {
+            let (last, owner) = (table.end_of_run(first), table.owner(first).map(|node| node.id));
+            topology.runs.push((last, owner));
+            topology.shards.extend(owner.map(|owner| (owner, first)));
+            next = Slot::new(last.get() + 1);
+        }
+        topology.shards.sort_unstable();
+        topology.shards.dedup_by_key(|(owner, _)| *owner);
+        let shard_of = |id: NodeId| {
+            let at = topology.shards.binary_search_by_key(&id, |(owner, _)| *owner).ok()?;
+            topology.shards.get(at)
+        };
+        let primary = match table.role {
+            Role::Primary => table.myself().map(|node| node.id),
+            Role::Replica { primary } => Some(primary),
+        };
+        let home = primary.and_then(shard_of).or(topology.shards.first()).map(|(_, slot)| *slot);
+        let ids = table.nodes.iter().map(|node| node.id);
+        let others = ids.filter(|id| shard_of(*id).is_none()).collect();
+        Topology { home, others, is_one_shard: is_one_shard(table), ..topology }
+    }
+
+    /// The last slot up to which `node` owns all slots from `slot` on; `None` if it does not own `slot`.
+    pub(crate) fn end_of_run(&self, slot: Slot, node: NodeId) -> Option<Slot> {
+        let (last, owner) = self.runs.get(self.runs.partition_point(|(last, _)| *last < slot))?;
+        (*owner == Some(node)).then_some(*last)
+    }
+}
+
+/// Whether one shard owns all slots, and none of them is migrating. Any keys may then be used together.
+pub fn is_one_shard(table: &RoutingTable) -> bool {
+    let is_whole = |first: Slot| {
+        table.owner(first).is_some() && table.end_of_run(first).index() == Slot::COUNT - 1
+    };
+    table.migrating.is_empty() && table.importing.is_empty() && Slot::new(0).is_some_and(is_whole)
+}

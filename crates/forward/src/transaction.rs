@@ -1,0 +1,125 @@
+//! Plans EXEC. The entry node has queued the commands, and sends them all at once.
+
+use std::collections::BTreeMap;
+
+use larder_base::Slot;
+use larder_commands::{CommandError, Flags, Group};
+
+use crate::join::{Join, Plan, SplitCommand};
+use crate::part::{Part, Target, Watched};
+use crate::plan::{CROSS_SLOT, NO_SHARD, Planner, with_source};
+use crate::request::{Request, Route};
+use crate::split::Split;
+
+/// The keys that a client watches.
+#[derive(Clone, Copy, Debug)]
+pub struct Watch<'a> {
+    /// Their slots; empty without WATCH.
+    pub slots: &'a [Slot],
+    /// The link that watches all of them. `None` if it is lost, or if they were watched in several places.
+    pub place: Option<Watched>,
+}
+
+impl Planner<'_> {
+    /// The plan for a transaction; `None` if it is aborted because its watch is lost.
+    ///
+    /// # Errors
+    /// The reply to EXEC, if the transaction cannot be forwarded.
+    pub fn transaction(
+        &self,
+        requests: &[Request<'_>],
+        watch: Watch<'_>,
+    ) -> Result<Option<Plan>, CommandError> {
+        requests.iter().try_for_each(|request| self.check(request))?;
+        let mut slots = requests.iter().flat_map(Request::slots).chain(watch.slots.iter().copied());
+        let slot = slots.next().or(self.topology.home).ok_or(NO_SHARD)?;
+        if !self.topology.is_one_shard && slots.any(|other| other != slot) {
+            if !self.options.splits_transactions || !watch.slots.is_empty() {
+                return Err(CROSS_SLOT);
+            }
+            return self.split(requests, slot).map(Some);
+        }
+        let (target, join) = match watch.place {
+            _ if watch.slots.is_empty() => (Target::Slot(slot), Join::Only),
+            Some(place) => (Target::Watched(place), Join::Watched(self.version)),
+            None => return Ok(None),
+        };
+        let mut part = Part::of_words(target, &[b"MULTI"]);
+        requests.iter().for_each(|request| self.add(&mut part, request));
+        part.add_words(&[b"EXEC"]);
+        Ok(Some(self.finish(Plan::alone([part], join))))
+    }
+
+    /// Refuses a command that would change the link instead of the client's connection, or would miss the other shards.
+    fn check(&self, request: &Request<'_>) -> Result<(), CommandError> {
+        let is_allowed = match request.route() {
+            Route::Owner | Route::Split(_) | Route::Primary => true,
+            Route::All { .. } | Route::Scan => self.topology.is_one_shard,
+            Route::Entry => {
+                let subscribes = request.has(Flags::PUBSUB.or(Flags::NOSCRIPT));
+                let is_of_connection =
+                    matches!(request.row.group, Group::Connection | Group::Cluster)
+                        && !matches!(request.row.name, "ping" | "echo");
+                !(subscribes || is_of_connection || request.has(Flags::ADMIN))
+            }
+        };
+        if is_allowed {
+            return Ok(());
+        }
+        let name = String::from_utf8_lossy(request.args.at(0)).to_ascii_uppercase();
+        Err(CommandError::new(format!(
+            "EXECABORT Transaction discarded because of: {name} cannot be part of a forwarded transaction. \
+             Send it outside MULTI"
+        )))
+    }
+
+    /// NOSCRIPT within a transaction cannot be repaired afterwards, so a known script is sent with its source.
+    fn add(&self, part: &mut Part, request: &Request<'_>) {
+        let args = request.args;
+        match with_source(args.at(0))
+            .and_then(|name| Some((name, self.scripts.source(args.at(1))?)))
+        {
+            Some((name, source)) => {
+                part.add_request(request, &[&[name, &source], args.from(2)].concat());
+            }
+            None => part.add_request(request, args.all()),
+        }
+    }
+
+    /// One transaction for each slot. Commands without keys join that of `first`.
+    fn split(&self, requests: &[Request<'_>], first: Slot) -> Result<Plan, CommandError> {
+        let mut parts: BTreeMap<Slot, (usize, Part)> = BTreeMap::new();
+        let mut commands = Vec::with_capacity(requests.len());
+        for request in requests {
+            let mut places = Vec::new();
+            let mut add = |slot: Slot, write: &dyn Fn(&mut Part)| {
+                let number = parts.len();
+                let begin = || (number, Part::of_words(Target::Slot(slot), &[b"MULTI"]));
+                let (number, part) = parts.entry(slot).or_insert_with(begin);
+                places.push((*number, part.commands - 1));
+                write(part);
+            };
+            let slot = request.slots().next().unwrap_or(first);
+            let split = match request.route() {
+                _ if request.slots().all(|other| other == slot) => {
+                    add(slot, &|part| self.add(part, request));
+                    None
+                }
+                Route::Split(merge) => {
+                    let split = Split::of(request)?;
+                    for (slot, words) in &split.commands {
+                        add(*slot, &|part| part.add_request(request, words));
+                    }
+                    Some((merge, split.order))
+                }
+                _ => return Err(CROSS_SLOT),
+            };
+            commands.push(SplitCommand { places, split });
+        }
+        let mut parts: Vec<_> = parts.into_values().collect();
+        parts.sort_unstable_by_key(|(number, _)| *number);
+        parts.iter_mut().for_each(|(_, part)| part.add_words(&[b"EXEC"]));
+        let parts = parts.into_iter().map(|(_, part)| part);
+        Ok(self.finish(Plan::alone(parts, Join::Transaction(commands))))
+    }
+}

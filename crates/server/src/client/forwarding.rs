@@ -1,0 +1,31 @@
+//! What a connection remembers for forwarding, apart from its pending replies. It knows no link's socket.
+
+use std::sync::Arc;
+
+use larder_base::Slot;
+use larder_forward::link::Profile;
+use larder_forward::part::Watched;
+
+/// The forwarding state of one connection.
+#[derive(Default)]
+pub struct Forwarding {
+    /// The state that its links have on other nodes; `None` before its first forwarded request.
+    pub profile: Option<Arc<Profile>>,
+    /// The keys that it watches on other nodes.
+    pub watch: Option<Box<RemoteWatch>>,
+    /// It may have private links, which tie it to its worker.
+    pub has_links: bool,
+    /// Input arrived while its next request waited for pending replies, and was left in the socket.
+    pub is_unread: bool,
+    /// The peer has closed its side, though that may not have been read yet.
+    pub peer_has_ended: bool,
+}
+
+/// Keys that are watched over a private link.
+#[derive(Default)]
+pub struct RemoteWatch {
+    /// Their slots.
+    pub slots: Vec<Slot>,
+    /// The links that watch them. The transaction can run only if there is exactly one.
+    pub places: Vec<Watched>,
+}

@@ -1,0 +1,52 @@
+//! CLIENT FORWARDING, with which another node opens a link for the requests of its clients.
+
+use larder_acl::{Catalog, User};
+use larder_commands::{Args, Command, CommandError, Flags, Group};
+
+use crate::client::session::Via;
+use crate::dispatch::runner::Call;
+
+/// The row of the subcommand.
+pub const ROW: Command = Command {
+    name: "forwarding",
+    arity: 3,
+    since: "0.1.0",
+    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    summary: "For cluster nodes: the connection carries forwarded requests of this user.",
+    usage: "username",
+    ..Command::control(Group::Connection)
+};
+
+/// Gives the session the rights of another user. A refusal has the code NOPERM, because a link takes ERR to mean that the server
+/// lacks this command.
+pub fn begin(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    if !server.cluster.is_on() || call.session.via != Via::Direct {
+        return Err(CommandError::text(
+            "NOPERM CLIENT FORWARDING is accepted once per connection, on the usual port of a cluster node",
+        ));
+    }
+    if call.session.login.user.as_ref().is_some_and(|own| !may_forward(own, server.users.catalog)) {
+        let text =
+            [b"NOPERM User ", call.session.username(), b" lacks the rule +client|forwarding"];
+        return Err(CommandError::quoting(text.concat()));
+    }
+    let users = server.users.all();
+    let Some(user) = users.find(args.at(2)).filter(|user| user.is_enabled()) else {
+        let text = [b"NOPERM User ", args.at(2), b" does not exist or is disabled"];
+        return Err(CommandError::quoting(text.concat()));
+    };
+    call.session.log_in(user.clone());
+    call.session.via = Via::Link;
+    // Closing a link would fail the requests of all clients that share it.
+    call.session.modes.no_evict = true;
+    call.reply().ok();
+    Ok(())
+}
+
+/// A limited user needs the rule by name. Otherwise `+@all` or `+client` would let it take on any user's keys.
+fn may_forward(user: &User, catalog: &Catalog) -> bool {
+    let rules = || user.root().describe_commands(catalog);
+    user.is_unlimited()
+        || rules().split(|byte| *byte == b' ').any(|rule| rule == b"+client|forwarding")
+}

@@ -1,0 +1,110 @@
+//! The gate of a session that forwards: whether a request runs on this node. `forwarding` sends the others on.
+
+use larder_base::Slot;
+use larder_base::time::Millis;
+use larder_cluster::routing::Role;
+use larder_commands::{Args, Group};
+use larder_engine::registry::Entry;
+use larder_forward::request::{Request, Route};
+use larder_forward::scan;
+use larder_protocol::Version;
+use larder_script::ScriptDigest;
+
+use super::queue;
+use super::routing::Verdict;
+use crate::client::session::{Multi, Session};
+use crate::server::Server;
+
+/// Decides where a request runs. A slot that is migrating counts as another node's: its requests follow the redirects over links.
+pub(super) fn of_request(
+    server: &Server,
+    session: &Session,
+    (entry, args): (Entry, Args<'_>),
+    now: Millis,
+) -> Verdict {
+    // Later gates refuse every data command of these sessions.
+    if session.modes.monitor
+        || session.version == Version::Resp2 && session.subscription_count() > 0
+    {
+        return Verdict::Served;
+    }
+    let here = Here { server, is_serving: server.cluster.is_before_deadline(now) };
+    let is_here = match &session.multi {
+        Some(multi) if entry.is_exec && !multi.broken => here.runs_transaction(session, multi),
+        Some(_) if here.has_all_slots() => true,
+        Some(_) => return Verdict::Deferred,
+        None => here.runs(&Request::new(entry.command, args)),
+    };
+    if is_here { Verdict::Served } else { Verdict::Forwarded }
+}
+
+/// This node, at one moment.
+struct Here<'s> {
+    server: &'s Server,
+    is_serving: bool,
+}
+
+impl Here<'_> {
+    fn has_slot(&self, slot: Slot) -> bool {
+        self.is_serving && self.server.cluster.is_open(slot.get())
+    }
+
+    fn has_all_slots(&self) -> bool {
+        self.is_serving && self.server.cluster.are_all_open()
+    }
+
+    /// Keys that merely happen to share this node do not count: the next slot move would break the program that relies on it.
+    fn has_together(&self, mut slots: impl Iterator<Item = Slot>) -> bool {
+        let Some(first) = slots.next() else { return true };
+        self.has_slot(first) && (slots.all(|slot| slot == first) || self.has_all_slots())
+    }
+
+    fn runs(&self, request: &Request<'_>) -> bool {
+        match request.route() {
+            Route::Entry => true,
+            Route::Owner => self.has_together(request.slots()),
+            Route::Split(_) => request.slots().all(|slot| self.has_slot(slot)),
+            Route::All { .. } => self.has_all_slots() || self.knows_scripts_of(request),
+            Route::Scan => self.has_all_slots() && !scan::is_tagged(request.args.at(1)),
+            Route::Primary => {
+                let table = self.server.cluster.table();
+                table.role == Role::Primary && !table.own_slots.is_empty()
+            }
+        }
+    }
+
+    /// Whether it is SCRIPT EXISTS for scripts that this node knows. EVALSHA works for those on every node.
+    fn knows_scripts_of(&self, request: &Request<'_>) -> bool {
+        let known = &self.server.scripts.known;
+        let is_known =
+            |text: &&[u8]| ScriptDigest::parse(text).is_some_and(|one| known.contains(&one));
+        (request.row.group, request.row.name) == (Group::Scripting, "exists")
+            && request.args.from(2).iter().all(is_known)
+    }
+
+    fn runs_transaction(&self, session: &Session, multi: &Multi) -> bool {
+        if session.watches.is_remote {
+            return false;
+        }
+        if self.has_all_slots() {
+            return true;
+        }
+        let words = queue::words_of(multi);
+        let requests = requests_of(self.server, &words);
+        let watched = session.watches.keys.keys().map(|(_, key)| Slot::of_key(key));
+        self.has_together(requests.iter().flat_map(Request::slots).chain(watched))
+            && requests.iter().all(|request| self.runs(request))
+    }
+}
+
+/// The queued commands of a transaction, with their routes.
+pub fn requests_of<'q>(server: &Server, words: &'q [Vec<&'q [u8]>]) -> Vec<Request<'q>> {
+    let of = |words: &'q Vec<&'q [u8]>| {
+        let args = Args::new(words);
+        let Some(entry) = server.registry.find(args.at(0)) else {
+            unreachable!("only known commands are queued")
+        };
+        Request::new(entry.command, args)
+    };
+    words.iter().map(of).collect()
+}

@@ -1,0 +1,288 @@
+//! One worker's runtime for forwarding: it connects the crate `larder_forward` to sockets, sessions and the routing table. It
+//! runs no command, and leaves the event loop to the worker.
+//!
+//! - `view`: the routing table and the options, as planning needs them;
+//! - `requests`: turns a request into a pending reply;
+//! - `links`: the sockets to other nodes;
+//! - `network`: chooses the link for a part;
+//! - `mirroring`: keeps a client's watches, tracking and subscriptions on other nodes in step with its session.
+
+mod links;
+mod mirroring;
+mod network;
+mod requests;
+mod view;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use larder_base::time::Millis;
+use larder_forward::link::Event as LinkEvent;
+use larder_forward::part::{Lane, LinkId};
+use larder_forward::queue::Answered;
+use larder_forward::subscriptions::Push;
+use larder_net::{Event, Reactor};
+
+pub use self::links::TOKENS;
+use self::links::{Channel, Links};
+use self::network::ClientNetwork;
+pub use self::requests::{Taken, must_wait};
+use self::view::{Known, View};
+use crate::client::connection::Client;
+use crate::node::client_slots::{self, WorkerState};
+use crate::pubsub::Message;
+use crate::server::Server;
+
+/// The time between two looks at requests that wait for a node.
+const RETRY_MS: i64 = 10;
+/// The time between two looks at silent and idle links.
+const UPKEEP_MS: i64 = 100;
+
+/// What a worker lends to its forwarder.
+#[derive(Clone, Copy)]
+pub struct Turn<'w> {
+    /// The server.
+    pub server: &'w Server,
+    /// The worker's reactor, which also watches the links.
+    pub reactor: &'w Reactor,
+    /// The current time.
+    pub now: Millis,
+}
+
+/// The forwarding state of one worker.
+pub struct Forwarder {
+    view: View,
+    links: Links,
+    /// Clients whose pending replies or output have changed in this turn, in the order in which that happened.
+    touched: Vec<u64>,
+    /// Clients with parts that wait for a link or for their time.
+    waiting: BTreeSet<u64>,
+    /// Clients that need links although they send nothing: for keyspace events, shard channels or broadcast tracking.
+    listening: BTreeSet<u64>,
+    /// Their links must be checked against the routing table.
+    are_listeners_stale: bool,
+    retried: Millis,
+    kept_up: Millis,
+}
+
+impl Forwarder {
+    /// A forwarder without links.
+    pub fn new(server: &Server, reactor: &Reactor) -> Forwarder {
+        Forwarder {
+            view: View::of(server),
+            links: Links::new(reactor),
+            touched: Vec::new(),
+            waiting: BTreeSet::new(),
+            listening: BTreeSet::new(),
+            are_listeners_stale: false,
+            retried: Millis(0),
+            kept_up: Millis(0),
+        }
+    }
+
+    /// Whether [`Forwarder::begin_round`] has nothing to do.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.touched.is_empty()
+            && self.waiting.is_empty()
+            && self.listening.is_empty()
+            && self.links.is_empty()
+    }
+
+    /// How long the worker may sleep.
+    #[inline]
+    pub fn rest(&self) -> Duration {
+        match (self.touched.is_empty(), self.waiting.is_empty()) {
+            (false, _) => Duration::ZERO,
+            (true, false) => Duration::from_millis(RETRY_MS.unsigned_abs()),
+            (true, true) => Duration::MAX,
+        }
+    }
+
+    /// Has a client looked at in this turn.
+    pub fn touch(&mut self, token: u64) {
+        touch(&mut self.touched, token);
+    }
+
+    /// Handles an event of a link's socket.
+    pub fn on_event(&mut self, turn: Turn<'_>, state: &mut WorkerState, event: Event) {
+        let id = LinkId(event.token.0 - TOKENS);
+        let Forwarder { view, links, touched, waiting, .. } = self;
+        let (known, clock) = (Known { server: turn.server, view }, (turn.now, view.patience_ms));
+        let WorkerState { clients, stats, .. } = state;
+        let mut watches = Vec::new();
+        let (mut pushes, mut is_nudged) = (Vec::new(), event.writable);
+        links.on_event(turn, id, event, &mut |event| match event {
+            LinkEvent::Ready => is_nudged = true,
+            LinkEvent::Push(bytes) => pushes.extend(Push::of(bytes)),
+            LinkEvent::Reply(token, ticket, reply) => {
+                let Some(client) = client_slots::find(clients, token) else { return };
+                touch(touched, token);
+                match client.connection.replies.answer(ticket, reply, &known, clock) {
+                    Answered::Done => {}
+                    Answered::Repeats => stats.forward_retries += 1,
+                    Answered::Untracked => pushes.push(Push::Invalidate(None)),
+                    Answered::Watches(place) => watches.push((token, place)),
+                }
+            }
+        });
+        if is_nudged {
+            match links.get(id).and_then(|channel| channel.key.client) {
+                Some(token) => touch(touched, token),
+                None => touched.extend(std::mem::take(waiting)),
+            }
+        }
+        let Some(channel) = links.get(id) else { return };
+        for (token, place) in watches {
+            if let Some(client) = client_slots::find(clients, token) {
+                mirroring::note_watch(client, channel, place);
+            }
+        }
+        for push in pushes {
+            relay(turn.server, state, channel, push)
+                .into_iter()
+                .for_each(|token| touch(touched, token));
+        }
+    }
+
+    /// Does what is due by the clock, closes broken links, and returns the clients that [`Forwarder::serve`] must see.
+    pub fn begin_round(&mut self, turn: Turn<'_>, state: &mut WorkerState) -> Vec<u64> {
+        self.refresh(turn.server);
+        // The system's clock can jump in both directions.
+        let is_due = |last: &mut Millis, period: i64| {
+            let is_due = turn.now.since(*last).abs() >= period;
+            *last = if is_due { turn.now } else { *last };
+            is_due
+        };
+        self.links.take_resolved(turn);
+        if is_due(&mut self.kept_up, UPKEEP_MS) {
+            self.links.keep_up(turn.now, self.view.patience_ms);
+            if std::mem::take(&mut self.are_listeners_stale) {
+                self.refresh_listeners(turn, state);
+            }
+        }
+        let has_closed = self.close_broken(turn, state);
+        if !self.waiting.is_empty() && (is_due(&mut self.retried, RETRY_MS) || has_closed) {
+            self.touched.extend(std::mem::take(&mut self.waiting));
+        }
+        std::mem::take(&mut self.touched)
+    }
+
+    /// Moves a client's due replies to its output, and sends the parts that may be sent. Returns how many parts it gave up.
+    pub fn serve(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) -> u64 {
+        let Client { connection, session } = client;
+        let mut given_up = 0;
+        while !connection.replies.is_empty() {
+            let mut network = ClientNetwork {
+                turn,
+                view: &self.view,
+                links: &mut self.links,
+                token,
+                state: &mut connection.forwarding,
+                tracker: session.tracker.as_ref(),
+            };
+            given_up += connection.replies.advance(&mut network, turn.now);
+            let deadline = self.view.deadline(turn.now);
+            let write =
+                &mut |reply: &[u8], out: &mut Vec<u8>| connection.codec.write_forwarded(reply, out);
+            if !connection.replies.release(&mut session.out, &self.view.topology, deadline, write) {
+                break;
+            }
+        }
+        if connection.replies.waits() {
+            self.waiting.insert(token);
+        }
+        given_up
+    }
+
+    /// Sends what the links were given. `tokens` is the list from [`Forwarder::begin_round`].
+    pub fn end_round(&mut self, turn: Turn<'_>, state: &mut WorkerState, mut tokens: Vec<u64>) {
+        if self.touched.is_empty() {
+            tokens.clear();
+            self.touched = tokens;
+        }
+        self.links.flush(turn);
+        self.close_broken(turn, state);
+    }
+
+    /// Closes the private links of a client that has left. Its blocked command must not take another client's element.
+    pub fn forget(&mut self, token: u64) {
+        self.listening.remove(&token);
+        for id in self.links.of_client(token) {
+            self.links.remove(id);
+        }
+    }
+
+    /// Takes over a new routing table or configuration.
+    fn refresh(&mut self, server: &Server) {
+        if self.view.refresh(server) {
+            self.links.check_nodes(&self.view);
+            self.are_listeners_stale = true;
+            self.touched.extend(std::mem::take(&mut self.waiting));
+        }
+    }
+
+    /// Returns whether there were any.
+    fn close_broken(&mut self, turn: Turn<'_>, state: &mut WorkerState) -> bool {
+        let mut has_closed = false;
+        while let Some(channel) = self.links.take_broken(turn.now) {
+            has_closed = true;
+            state.stats.forward_link_errors += 1;
+            self.are_listeners_stale |= channel.key.lane != Lane::Shared;
+            channel.report_loss(turn.server);
+            for (token, ticket) in channel.link.into_unanswered() {
+                let Some(Client { connection, session }) =
+                    client_slots::find(&mut state.clients, token)
+                else {
+                    continue;
+                };
+                touch(&mut self.touched, token);
+                if connection.replies.lose(
+                    ticket,
+                    &mut session.out,
+                    (turn.now, self.view.patience_ms),
+                ) {
+                    session.close();
+                    state.stats.forward_unknown_outcomes += 1;
+                } else if !session.is_closing() {
+                    state.stats.forward_retries += 1;
+                }
+            }
+        }
+        has_closed
+    }
+}
+
+impl Channel {
+    /// The other node no longer reports changes of the keys that were read or watched over this link.
+    fn report_loss(&self, server: &Server) {
+        if let Some(tracker) = self.tracker.as_ref().filter(|_| self.link.is_ready()) {
+            tracker.invalidate(server, None);
+        }
+        if let Some(changed) = self.watch.upgrade() {
+            changed.store(true, Ordering::Release);
+        }
+    }
+}
+
+fn touch(touched: &mut Vec<u64>, token: u64) {
+    if touched.last() != Some(&token) {
+        touched.push(token);
+    }
+}
+
+/// Passes a push on. Returns the client if it has new output.
+fn relay(server: &Server, state: &mut WorkerState, channel: &Channel, push: Push) -> Option<u64> {
+    let message = match push {
+        Push::Event(None, name, payload) => Message::Channel(name, payload),
+        Push::Event(Some(pattern), name, payload) => Message::Pattern(pattern, name, payload),
+        Push::Shard(name, payload) => Message::Shard(name, payload),
+        Push::Invalidate(keys) => {
+            channel.tracker.as_ref()?.invalidate(server, keys);
+            return None;
+        }
+    };
+    let token = channel.key.client?;
+    state.client(token)?.session.push_message(&message).then_some(token)
+}

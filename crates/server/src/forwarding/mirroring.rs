@@ -1,0 +1,276 @@
+//! Keeps what other nodes know of a client in step with its session: its user and database, its watches, its tracking and its
+//! subscriptions. The commands themselves run on this node as they always do, and the difference is sent on afterwards.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use larder_base::Slot;
+use larder_cluster::NodeId;
+use larder_commands::{Args, Flags, Group};
+use larder_engine::registry::Entry;
+use larder_forward::join::{Join, Plan};
+use larder_forward::link::Profile;
+use larder_forward::part::{Lane, Part, Target, Watched};
+use larder_forward::request::Merge;
+use larder_forward::subscriptions::{Subscriptions, is_event_channel, may_match_events};
+use larder_forward::{frame, info};
+use larder_protocol::Version;
+
+use super::links::Channel;
+use super::network::ClientNetwork;
+use super::{Forwarder, Turn};
+use crate::client::connection::Client;
+use crate::client::session::Session;
+use crate::node::client_slots::WorkerState;
+use crate::tracking::{Mode, Tracker};
+
+/// How long the reply to INFO or SUBSCRIBE waits for a node that does not answer.
+const GLANCE_MS: i64 = 3000;
+const EVENTS_OPTION: &str = "notify-keyspace-events";
+
+impl Forwarder {
+    /// Follows up a control command that ran on this node, and whose reply begins at `start`. The reply waits until the other nodes
+    /// have done their part.
+    pub fn mirror(
+        &mut self,
+        turn: Turn<'_>,
+        (client, token): (&mut Client, u64),
+        (entry, args): (Entry, Args<'_>),
+        start: usize,
+    ) {
+        if !client.connection.replies.is_empty() || client.session.multi.is_some() {
+            return;
+        }
+        self.end_watch(turn, client);
+        let row = entry.command;
+        let changes_session = match row.group {
+            Group::Connection => row.name != "ping",
+            _ => entry.is_exec || row.flags.has(Flags::PUBSUB.or(Flags::NOSCRIPT)),
+        };
+        if !changes_session && !matches!(row.name, "info" | "config") {
+            return;
+        }
+        self.refresh(turn.server);
+        self.set_profile(turn, client, token);
+        let glance = turn.now.saturating_add(GLANCE_MS.min(self.view.patience_ms));
+        let (plan, deadline) = match row.name {
+            "info" => (self.sum_keyspace(&mut client.session, start), glance),
+            "config" => {
+                (self.spread_events(&mut client.session, args, start), self.view.deadline(turn.now))
+            }
+            _ if self.listening.contains(&token) || may_listen(&client.session, entry, args) => {
+                let pings = self.listen(turn, client, token);
+                ((!pings.is_empty()).then(|| Plan::alone(pings, Join::Nothing)), glance)
+            }
+            _ => return,
+        };
+        if let Some(plan) = plan {
+            client.connection.replies.push_before(plan, start, deadline);
+            self.touch(token);
+        }
+    }
+
+    /// Gives a client its profile, or renews one that a command beside a slow script has outdated.
+    pub(super) fn update_profile(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) {
+        let session = &client.session;
+        let is_current = |profile: &Arc<Profile>| {
+            profile.user.as_deref() == Some(session.username())
+                && profile.is_resp3 == (session.version == Version::Resp3)
+        };
+        if !client.connection.forwarding.profile.as_ref().is_some_and(is_current) {
+            self.set_profile(turn, client, token);
+        }
+    }
+
+    /// Closes the private links that no longer fit the session.
+    fn set_profile(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) {
+        let (profile, state) = (profile_of(&client.session), &mut client.connection.forwarding);
+        if state.profile.as_deref() == Some(&profile) {
+            return;
+        }
+        for id in self.links.of_client(token) {
+            let is_stale = |channel: &mut Channel| {
+                channel.key.lane != Lane::Subscriptions || channel.key.profile.user != profile.user
+            };
+            if self.links.get(id).is_some_and(is_stale)
+                && let Some(channel) = self.links.remove(id)
+            {
+                channel.report_loss(turn.server);
+            }
+        }
+        state.has_links =
+            self.listening.contains(&token) || !self.links.of_client(token).is_empty();
+        state.profile = Some(Arc::new(profile));
+    }
+
+    /// Sends UNWATCH to the other nodes once the session watches nothing.
+    pub(super) fn end_watch(&mut self, turn: Turn<'_>, client: &mut Client) {
+        if client.session.watches.is_remote {
+            return;
+        }
+        for place in
+            client.connection.forwarding.watch.take().iter().flat_map(|watch| &watch.places)
+        {
+            if let Some(link) = self.links.for_sending(place.link) {
+                link.unwatch(turn.now);
+            }
+        }
+    }
+
+    /// Opens the links that listening clients lack after a change of the cluster or a broken link.
+    pub(super) fn refresh_listeners(&mut self, turn: Turn<'_>, state: &mut WorkerState) {
+        for token in self.listening.clone() {
+            match state.client(token) {
+                Some(client) => drop(self.listen(turn, client, token)),
+                // It runs a slow script.
+                None => self.are_listeners_stale = true,
+            }
+        }
+    }
+
+    /// Opens, changes and closes the links on which a client listens. Returns a PING for each link that has changed.
+    fn listen(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) -> Vec<Part> {
+        let Client { connection, session } = client;
+        let (listens, wanted) = self.subscriptions_of(session);
+        for id in self.links.of_client(token) {
+            let is_unwanted = |channel: &mut Channel| {
+                channel.key.lane == Lane::Subscriptions && !wanted.contains_key(&channel.key.node)
+            };
+            if self.links.get(id).is_some_and(is_unwanted) {
+                self.links.remove(id);
+            }
+        }
+        let broadcasts = broadcasts(session);
+        let tracked =
+            self.other_primaries().filter(|_| broadcasts).map(|node| (node, Lane::Private, None));
+        let subscribed =
+            wanted.into_iter().map(|(node, names)| (node, Lane::Subscriptions, Some(names)));
+        let needed: Vec<_> = tracked.chain(subscribed).collect();
+        let state = &mut connection.forwarding;
+        if listens || broadcasts {
+            state.has_links = true;
+            self.listening.insert(token);
+        } else {
+            self.listening.remove(&token);
+        }
+        let (view, links, tracker) = (&self.view, &mut self.links, session.tracker.as_ref());
+        let mut network = ClientNetwork { turn, view, links, token, state, tracker };
+        let mut pings = Vec::new();
+        for (node, lane, names) in needed {
+            let id = network.open(lane, node).ok();
+            let Some(link) = id.and_then(|id| network.links.for_sending(id)) else {
+                self.are_listeners_stale = true;
+                continue;
+            };
+            if names.is_some_and(|names| link.subscribe(names)) || !link.is_ready() {
+                pings.push(Part::of_words(Target::Node(node), &[b"PING"]).on(lane));
+            }
+        }
+        pings
+    }
+
+    /// Whether a session has subscriptions that can need other nodes, and those that it needs on each of them now.
+    fn subscriptions_of(&self, session: &Session) -> (bool, BTreeMap<NodeId, Subscriptions>) {
+        let [channels, patterns, shard_channels] = &session.subscriptions;
+        let events = Subscriptions([
+            channels.iter().filter(|name| is_event_channel(name)).cloned().collect(),
+            patterns.iter().filter(|pattern| may_match_events(pattern)).cloned().collect(),
+            Default::default(),
+        ]);
+        let primaries = self.other_primaries().filter(|_| !events.is_empty());
+        let mut wanted: BTreeMap<_, _> = primaries.map(|node| (node, events.clone())).collect();
+        let table = &self.view.table;
+        for name in shard_channels.iter() {
+            let slot = Slot::of_key(name);
+            if let Some(owner) =
+                table.owner(slot).filter(|_| !table.is_own(slot) && !table.is_copied(slot))
+            {
+                let Subscriptions([.., names]) = wanted.entry(owner.id).or_default();
+                names.insert(name.clone());
+            }
+        }
+        (!events.is_empty() || !shard_channels.is_empty(), wanted)
+    }
+
+    fn other_primaries(&self) -> impl Iterator<Item = NodeId> {
+        let primaries = self.view.topology.shards.iter().map(|(node, _)| *node);
+        primaries.filter(|node| !self.view.is_myself(*node))
+    }
+
+    /// Takes the reply of INFO back, if it lacks the keys of other shards.
+    fn sum_keyspace(&self, session: &mut Session, start: usize) -> Option<Plan> {
+        let ask = |node| Part::of_words(Target::Node(node), &[b"INFO", b"keyspace"]);
+        let parts: Vec<Part> = self.other_primaries().map(ask).collect();
+        if parts.is_empty() || !info::has_keyspace(session.out.get(start..)?) {
+            return None;
+        }
+        let counts_own = parts.len() < self.view.topology.shards.len();
+        let (own, version) = (session.out.split_off(start), session.version);
+        Some(Plan::alone(parts, Join::Info { own, counts_own, version }))
+    }
+
+    /// Keyspace events come from every primary, present or future, so their option is set on all nodes.
+    fn spread_events(&self, session: &mut Session, args: Args<'_>, start: usize) -> Option<Plan> {
+        let at = (2..args.len()).step_by(2).find(|at| args.is(*at, EVENTS_OPTION))?;
+        let reply = session.out.get(start..)?;
+        if !args.is(1, "SET") || frame::is_error(reply) {
+            return None;
+        }
+        let join = match reply {
+            b"+OK\r\n" => {
+                session.out.truncate(start);
+                Join::All(Merge::AllSucceeded, 0)
+            }
+            _ => Join::Nothing,
+        };
+        let words = [args.at(0), args.at(1), args.at(at), args.at(at + 1)];
+        let nodes = self.view.table.nodes.iter().filter(|node| !self.view.is_myself(node.id));
+        Some(Plan::alone(nodes.map(|node| Part::of_words(Target::Node(node.id), &words)), join))
+    }
+}
+
+/// A link has begun to watch keys for its client.
+pub(super) fn note_watch(client: &mut Client, channel: &mut Channel, place: Watched) {
+    let Some(watch) = &mut client.connection.forwarding.watch else { return };
+    channel.watch = client.session.watches.changed.as_ref().map_or_else(Weak::new, Arc::downgrade);
+    if !watch.places.contains(&place) {
+        watch.places.push(place);
+    }
+}
+
+/// Whether a command may have made a session listen to other nodes. It is cheaper than a look at all subscriptions.
+fn may_listen(session: &Session, entry: Entry, args: Args<'_>) -> bool {
+    let [.., shard_channels] = &session.subscriptions;
+    let names_events = || entry.is_exec || args.from(1).iter().any(|name| may_match_events(name));
+    broadcasts(session)
+        || !shard_channels.is_empty()
+        || session.subscription_count() > 0 && names_events()
+}
+
+fn broadcasts(session: &Session) -> bool {
+    session.tracker.as_ref().is_some_and(|tracker| tracker.mode == Mode::Broadcast)
+}
+
+fn profile_of(session: &Session) -> Profile {
+    Profile {
+        user: Some(session.username().to_vec()),
+        db: session.db.0,
+        is_resp3: session.version == Version::Resp3,
+        no_touch: session.modes.no_touch,
+        tracking: session.tracker.as_deref().map(tracking_options),
+    }
+}
+
+fn tracking_options(tracker: &Tracker) -> Vec<Vec<u8>> {
+    let mode = match tracker.mode {
+        Mode::Read => None,
+        Mode::Broadcast => Some("BCAST"),
+        Mode::OptIn => Some("OPTIN"),
+        Mode::OptOut => Some("OPTOUT"),
+    };
+    let words = mode.into_iter().chain(tracker.noloop.then_some("NOLOOP")).map(Vec::from);
+    // The empty prefix covers all others, and nodes refuse it beside them.
+    let prefixes = tracker.prefixes.all();
+    let prefixes = prefixes.iter().filter(|_| !prefixes.iter().any(Vec::is_empty));
+    words.chain(prefixes.flat_map(|prefix| [b"PREFIX".to_vec(), prefix.clone()])).collect()
+}

@@ -1,0 +1,173 @@
+//! Turns a request that dispatch did not run into a pending reply.
+
+use std::sync::atomic::Ordering;
+
+use larder_base::Slot;
+use larder_commands::{Args, CommandError, Flags};
+use larder_engine::registry::Entry;
+use larder_forward::join::Plan;
+use larder_forward::plan::Planner;
+use larder_forward::queue::Queue;
+use larder_forward::request::Request;
+use larder_forward::transaction::Watch;
+use larder_protocol::Reply;
+use larder_store::keyspace::Located;
+
+use super::view::Known;
+use super::{Forwarder, Turn};
+use crate::client::codec;
+use crate::client::connection::Client;
+use crate::dispatch::forwarding::requests_of;
+use crate::dispatch::queue::words_of;
+use crate::server::Server;
+use crate::server::leaving::forget_watches;
+use crate::telemetry::stats::Stats;
+
+/// Whether a request must wait for its client's pending replies. `at` is where its only key lies, if that is known.
+pub fn must_wait(
+    server: &Server,
+    pending: &Queue,
+    (entry, at): (Option<Entry>, Option<Located>),
+    args: Args<'_>,
+) -> bool {
+    if pending.is_full() {
+        return true;
+    }
+    let Some(entry) = entry else { return false };
+    // During a slow script a stand-in serves the links, and cannot reach the script's client.
+    let overtakes = |slot: Slot| {
+        server.cluster.is_open(slot.get()) && (entry.runs_scripts || pending.is_busy_with(slot))
+    };
+    match at.and_then(|at| Slot::new(at.slot)) {
+        Some(slot) if entry.one_key && !entry.command.flags.has(Flags::BLOCKING) => overtakes(slot),
+        _ => {
+            let request = Request::new(entry.command, args);
+            !request.is_pipelined() || request.slots().any(overtakes)
+        }
+    }
+}
+
+/// What became of a request that was to be forwarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Taken {
+    /// Its reply is pending.
+    Pending,
+    /// It cannot be forwarded, and its reply is in the session's output.
+    Answered,
+    /// It must wait for the replies that are pending already.
+    NotYet,
+}
+
+impl Forwarder {
+    /// Forwards a request that has passed the gate of the user's rights. `random` is a random number.
+    pub fn forward(
+        &mut self,
+        turn: Turn<'_>,
+        (client, token): (&mut Client, u64),
+        (entry, args): (Entry, Args<'_>),
+        (stats, random): (&mut Stats, u64),
+    ) -> Taken {
+        self.refresh(turn.server);
+        self.update_profile(turn, client, token);
+        self.end_watch(turn, client);
+        let session = &client.session;
+        let planner = Planner {
+            topology: &self.view.topology,
+            options: self.view.options(),
+            scripts: &Known { server: turn.server, view: &self.view },
+            version: session.version,
+            is_limited: session.login.is_limited,
+            caching: session.modes.caching,
+            random,
+        };
+        let planned = match entry.is_exec {
+            true => plan_transaction(turn.server, &planner, client),
+            false => {
+                plan_request(turn.server, &planner, client, &Request::new(entry.command, args))
+            }
+        };
+        let Client { connection, session } = client;
+        let taken = match planned {
+            Ok(Some(plan)) if plan.is_alone && !connection.replies.is_empty() => {
+                return Taken::NotYet;
+            }
+            Ok(Some(plan)) => {
+                let (is_wanted, deadline) = (session.takes_reply(), self.view.deadline(turn.now));
+                connection.replies.push(plan, is_wanted, &mut session.out, deadline);
+                stats.forwarded += 1;
+                self.touch(token);
+                if entry.is_exec {
+                    // EXEC ends the watch on the other node.
+                    connection.forwarding.watch = None;
+                }
+                Taken::Pending
+            }
+            Ok(None) => {
+                if session.takes_reply() {
+                    Reply::new(&mut session.out, session.version).null_array();
+                }
+                Taken::Answered
+            }
+            Err(error) => {
+                stats.errors += 1;
+                turn.server.count_error(&String::from_utf8_lossy(error.as_bytes()));
+                codec::write_error(session, &error);
+                Taken::Answered
+            }
+        };
+        session.end_what_held_once(entry.command.name);
+        self.end_watch(turn, client);
+        taken
+    }
+}
+
+fn plan_request(
+    server: &Server,
+    planner: &Planner<'_>,
+    client: &mut Client,
+    request: &Request<'_>,
+) -> Result<Option<Plan>, CommandError> {
+    let plan = planner.request(request)?;
+    learn_script(server, request);
+    if request.watches() {
+        let slots = &mut client.connection.forwarding.watch.get_or_insert_default().slots;
+        slots.extend(request.slots());
+        slots.sort_unstable();
+        slots.dedup();
+        client.session.watches.changed.get_or_insert_default();
+        client.session.watches.is_remote = true;
+    }
+    Ok(Some(plan))
+}
+
+/// Ends the session's transaction. `None` if a watched key may have changed.
+fn plan_transaction(
+    server: &Server,
+    planner: &Planner<'_>,
+    Client { connection, session }: &mut Client,
+) -> Result<Option<Plan>, CommandError> {
+    let Some(multi) = session.multi.take() else {
+        unreachable!("only an open transaction is forwarded")
+    };
+    let (remote, watches) = (connection.forwarding.watch.as_deref(), &session.watches);
+    let mut slots: Vec<Slot> = watches.keys.keys().map(|(_, key)| Slot::of_key(key)).collect();
+    slots.extend(remote.iter().flat_map(|watch| &watch.slots));
+    let is_lost = watches.changed.as_ref().is_some_and(|changed| changed.load(Ordering::Acquire));
+    let place = match remote.map(|watch| watch.places.as_slice()) {
+        Some([only]) if !is_lost && watches.keys.is_empty() => Some(*only),
+        _ => None,
+    };
+    forget_watches(server, session);
+    let words = words_of(&multi);
+    let requests = requests_of(server, &words);
+    requests.iter().for_each(|request| learn_script(server, request));
+    planner.transaction(&requests, Watch { slots: &slots, place })
+}
+
+/// After EVAL, a client may send EVALSHA for the keys of any node. This node can then supply the source.
+fn learn_script(server: &Server, request: &Request<'_>) {
+    if let Some(source) = request.script_source() {
+        // The owner reports a script that does not compile.
+        let _ = server.scripts.known.eval(source);
+    }
+}
