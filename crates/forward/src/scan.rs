@@ -8,7 +8,7 @@ use larder_base::Slot;
 use larder_cluster::NodeId;
 use larder_protocol::{Reply, Version, encode_command};
 
-use crate::frame::{array, elements, string};
+use crate::frame::{array, elements, error, is_error, string};
 use crate::join::{Join, Plan};
 use crate::part::{Kind, Needs, Part, Target};
 use crate::request::Request;
@@ -41,7 +41,7 @@ fn slot_of(cursor: u64) -> Option<Slot> {
 pub(crate) fn plan(request: &Request<'_>) -> Option<Plan> {
     let cursor = parse(request.args.at(1))?;
     let slot = slot_of(cursor)?;
-    let encoded = |cursor: u64| {
+    let command = |cursor: u64| {
         let (text, mut bytes) = (cursor.to_string(), Vec::new());
         let words = [&[request.args.at(0), text.as_bytes()], request.args.from(2)].concat();
         encode_command(&mut bytes, &words);
@@ -49,35 +49,62 @@ pub(crate) fn plan(request: &Request<'_>) -> Option<Plan> {
     };
     let part = Part {
         needs: Needs::SlotCursors,
-        kind: Kind::Scan { tag: cursor >> TAG_SHIFT, restart: encoded(cursor & SLOT_MASK).into() },
-        bytes: encoded(cursor & ((1 << TAG_SHIFT) - 1)),
+        kind: Kind::Scan { tag: cursor >> TAG_SHIFT, restart: command(cursor & SLOT_MASK).into() },
+        bytes: command(cursor & ((1 << TAG_SHIFT) - 1)),
         commands: 1,
         ..Part::empty(Target::Slot(slot))
     };
     Some(Plan::alone([part], Join::Scan(slot)))
 }
 
-/// The client's reply, from the reply of `node` to a SCAN that began in `slot`. The node skips slots that it does not own, so
-/// everything behind its run of slots is cut off.
+/// The client's reply, from the reply of `node` to a SCAN that began in `slot`.
 pub(crate) fn reply(
     reply: &[u8],
     slot: Slot,
     node: NodeId,
     topology: &Topology,
 ) -> Option<Vec<u8>> {
+    // If the slot has changed its owner meanwhile, it starts again. The tag keeps the cursor from being 0.
+    let Some(end) = topology.end_of_run(slot, node) else {
+        return Some(encoded(1 << TAG_SHIFT | u64::from(slot.get()), &[]));
+    };
+    let (next, keys) = cut_off(reply, &|_| end)?;
+    match next {
+        ..=SLOT_MASK => Some(encoded(next, &keys)),
+        _ => (next >> TAG_SHIFT == 0).then(|| encoded(tag_of(node) << TAG_SHIFT | next, &keys)),
+    }
+}
+
+/// The reply that a link gets for a SCAN from `cursor`, on the node that ran it; `None` leaves the reply as it is. The entry node's
+/// routing table may be behind, so this node ends the step before the first slot that it does not serve.
+pub fn bounded(reply: &[u8], cursor: &[u8], serves: &dyn Fn(Slot) -> bool) -> Option<Vec<u8>> {
+    let first = slot_of(parse(cursor)?).filter(|_| !is_error(reply))?;
+    if !serves(first) {
+        return Some(error("TRYAGAIN Multiple keys request during rehashing of slot"));
+    }
+    let end = |reached: Slot| {
+        let slots = (first.get()..=reached.get()).map_while(Slot::new);
+        slots.take_while(|slot| serves(*slot)).last().unwrap_or(first)
+    };
+    cut_off(reply, &end).map(|(next, keys)| encoded(next, &keys))
+}
+
+/// A node skips the slots of other nodes. Drops what a reply has behind the last slot that counts, and returns the cursor and the
+/// keys that are left. `end` gives that slot, from the slot that the node has reached.
+fn cut_off<'r>(reply: &'r [u8], end: &dyn Fn(Slot) -> Slot) -> Option<(u64, Vec<&'r [u8]>)> {
     let [cursor, keys] = *elements(reply)?.as_slice() else { return None };
     let (next, mut keys) = (parse(string(cursor)?)?, elements(keys)?);
-    let end = topology.end_of_run(slot, node);
-    keys.retain(|key| string(key).is_some_and(|key| Some(Slot::of_key(key)) <= end));
-    let next = match end {
-        // The slot has changed its owner meanwhile, and starts again. The tag keeps the cursor from being 0.
-        None => 1 << TAG_SHIFT | u64::from(slot.get()),
-        Some(end) if next == 0 || slot_of(next)? > end => (u64::from(end.get()) + 1) & SLOT_MASK,
-        Some(_) if next <= SLOT_MASK => next,
-        Some(_) if next >> TAG_SHIFT == 0 => tag_of(node) << TAG_SHIFT | next,
-        Some(_) => return None,
-    };
-    let mut cursor = Vec::new();
-    Reply::new(&mut cursor, Version::Resp2).bulk(next.to_string().as_bytes());
-    Some(array(&[cursor, array(&keys)]))
+    let reached = slot_of(if next == 0 { SLOT_MASK } else { next })?;
+    let end = end(reached);
+    if reached <= end {
+        return Some((next, keys));
+    }
+    keys.retain(|key| string(key).is_some_and(|key| Slot::of_key(key) <= end));
+    Some((u64::from(end.get()) + 1, keys))
+}
+
+fn encoded(cursor: u64, keys: &[&[u8]]) -> Vec<u8> {
+    let mut text = Vec::new();
+    Reply::new(&mut text, Version::Resp2).bulk(cursor.to_string().as_bytes());
+    array(&[text, array(keys)])
 }

@@ -270,10 +270,10 @@ impl Worker {
                 return Some((client, ran));
             }
         }
-        if client.session.via == Via::Forwarding
-            && parsed.entry.is_some_and(|entry| entry.control.is_some())
+        if client.session.via != Via::Direct
+            && let Some(entry) = parsed.entry
         {
-            self.mirror(&mut client, token, args, start);
+            self.follow_up((&mut client, token), (entry, args), start);
         }
         super::gating::note(&self.server, &mut client, parsed, args, before);
         Some((client, Ran::Here))

@@ -1,6 +1,10 @@
 //! Where a worker's event loop meets its forwarder: requests go in, and connections with due replies come out.
 
-use larder_commands::Args;
+use larder_base::Slot;
+use larder_commands::{Args, Flags};
+use larder_engine::registry::Entry;
+use larder_forward::request::{Request, Route};
+use larder_forward::scan;
 use larder_forward::subscriptions::is_event_channel;
 use larder_net::Event;
 use parking_lot::MutexGuard;
@@ -50,11 +54,28 @@ impl Worker {
         Ran::Held
     }
 
-    /// Lets the other nodes follow a control command of a forwarding client, whose reply begins at `start`.
-    #[cold]
-    pub(super) fn mirror(&mut self, client: &mut Client, token: u64, args: Args<'_>, start: usize) {
-        if let Some(entry) = self.server.registry.find(args.at(0)) {
-            self.forwarder.mirror(turn!(self), (client, token), (entry, args), start);
+    /// Follows up a command that a forwarding client or a link ran on this node, and whose reply begins at `start`.
+    #[inline]
+    pub(super) fn follow_up(
+        &mut self,
+        (client, token): (&mut Client, u64),
+        (entry, args): (Entry, Args<'_>),
+        start: usize,
+    ) {
+        match client.session.via {
+            _ if entry.one_key => {}
+            Via::Forwarding if entry.control.is_some() => {
+                self.forwarder.mirror(turn!(self), (client, token), (entry, args), start);
+            }
+            Via::Link if entry.command.flags.has(Flags::LOCKS_INCREMENTALLY) => {
+                bound_scan(
+                    &self.server,
+                    &mut client.session,
+                    &Request::new(entry.command, args),
+                    start,
+                );
+            }
+            Via::Direct | Via::Forwarding | Via::Link => {}
         }
     }
 
@@ -148,4 +169,18 @@ pub(super) fn is_relayed(server: &Server, session: &Session, message: &Message) 
     session.via == Via::Forwarding
         && matches!(message, Message::Channel(name, _) | Message::Pattern(_, name, _) if is_event_channel(name))
         && server.replication.is_replica()
+}
+
+/// Ends a link's SCAN before the first slot that this node does not serve.
+#[cold]
+fn bound_scan(server: &Server, session: &mut Session, request: &Request<'_>, start: usize) {
+    if request.route() != Route::Scan || session.multi.is_some() {
+        return;
+    }
+    let reply = session.out.get(start..).unwrap_or_default();
+    let serves = |slot: Slot| server.cluster.is_open(slot.get());
+    if let Some(bounded) = scan::bounded(reply, request.args.at(1), &serves) {
+        session.out.truncate(start);
+        session.out.extend_from_slice(&bounded);
+    }
 }
