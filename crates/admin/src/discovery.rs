@@ -36,6 +36,22 @@ impl Pool {
         Ok(survey)
     }
 
+    /// Inspects one node without contacting those that it knows. A standalone server has an empty view.
+    ///
+    /// # Errors
+    /// The node does not answer, or the user may not run INFO and CLUSTER NODES.
+    pub fn inspect_alone(&mut self, address: &Address) -> Result<(Node, NodeState), Error> {
+        let connection = self.connection(address)?;
+        let (state, peer) = (inspect(connection)?, connection.peer());
+        let Some(line) = state.myself() else {
+            let id = standalone::identity(address, state.info.as_ref());
+            return Ok((Node::new(id, address.clone()), state));
+        };
+        let mut node = Node { slots: line.slots.clone(), ..self.locate(line, address, &peer) };
+        describe(&mut node, line, &state);
+        Ok((node, state))
+    }
+
     fn survey_from(&mut self, seed: &Address) -> Result<Survey, Error> {
         let connection = self.connection(seed)?;
         let first = inspect(connection)?;
@@ -100,7 +116,7 @@ impl Pool {
 }
 
 /// Asks one node about itself. The view of a standalone server is empty.
-pub(crate) fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
+fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
     let info = Info::parse(&connection.text(&["INFO"])?);
     if info.text("cluster_enabled") != "1" {
         return Ok(NodeState { info: Some(info), ..NodeState::default() });
@@ -124,7 +140,7 @@ pub(crate) fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
 }
 
 /// The lines of CLUSTER NODES.
-pub(crate) fn view(connection: &mut Connection) -> Result<Vec<NodeLine>, Error> {
+fn view(connection: &mut Connection) -> Result<Vec<NodeLine>, Error> {
     match NodesConf::parse(&connection.text(&["CLUSTER", "NODES"])?) {
         Ok(Some(conf)) => Ok(conf.nodes),
         Ok(None) => Err("it is empty"),
@@ -146,6 +162,18 @@ fn accept(node: &mut Node, answer: Result<NodeState, Error>) -> NodeState {
     NodeState { error: Some(error), ..NodeState::default() }
 }
 
+/// Fills in all but the slots. `line` is the node's own if it answered.
+fn describe(node: &mut Node, line: &NodeLine, state: &NodeState) {
+    node.role = line.primary.map_or(Role::Primary, Role::Replica);
+    node.may_fail_over = line.flags & flags::NOFAILOVER == 0;
+    if let Some(info) = &state.info {
+        let is_ready = info.is_ready() && (state.is_serving || !node.is_primary());
+        node.health = if is_ready { Health::Up } else { Health::Unready };
+        node.zone = info.zone();
+        node.is_full = info.is_full();
+    }
+}
+
 /// `lines` is the view of the seed.
 fn merge(
     mut nodes: Vec<Node>,
@@ -161,15 +189,8 @@ fn merge(
         });
         let hearsay = lines.iter().find(|line| line.id == node.id);
         let Some(line) = state.myself().or(hearsay) else { continue };
-        node.role = line.primary.map_or(Role::Primary, Role::Replica);
-        node.may_fail_over = line.flags & flags::NOFAILOVER == 0;
+        describe(node, line, state);
         claims.push((Reverse(line.config_epoch), node.id, line.slots.clone()));
-        if let Some(info) = &state.info {
-            let is_ready = info.is_ready() && (state.is_serving || !node.is_primary());
-            node.health = if is_ready { Health::Up } else { Health::Unready };
-            node.zone = info.zone();
-            node.is_full = info.is_full();
-        }
     }
     claims.sort_by_key(|(epoch, id, _)| (*epoch, *id));
     let mut layout = Layout::new(nodes);

@@ -2,10 +2,14 @@
 //!
 //! - [`Connection`] and [`Pool`]: blocking connections with login, TLS and timeouts.
 //! - [`Survey`]: the state of a whole cluster, found from any one address by [`Pool::survey`].
+//! - [`plan`]: the steps that lead from one layout to another, without I/O.
+//! - [`operation`]: the commands that confirm and take such steps.
 
 mod connection;
 mod discovery;
 mod info;
+pub mod operation;
+pub mod plan;
 mod pool;
 pub mod replies;
 mod report;

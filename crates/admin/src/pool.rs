@@ -51,10 +51,12 @@ impl Pool {
         self.dialer.second_password = Some(password);
     }
 
-    /// Sets the client name of all connections. Open connections are closed, because they have another name.
-    pub fn set_name(&mut self, name: Option<String>) {
-        self.dialer.name = name;
-        self.connections.clear();
+    /// Sets the client name of all connections. Open connections with another name are closed.
+    pub fn set_name(&mut self, name: Option<&str>) {
+        if self.dialer.name.as_deref() != name {
+            self.dialer.name = name.map(str::to_owned);
+            self.connections.clear();
+        }
     }
 
     /// Sets another way to reach the node at `address`.

@@ -93,7 +93,7 @@ fn assign_roles(survey: &mut Survey, ids: &BTreeMap<Address, NodeId>) {
 }
 
 /// The run ID of a server, or an ID that depends on its address alone if it does not answer.
-fn identity(address: &Address, info: Option<&Info>) -> NodeId {
+pub(crate) fn identity(address: &Address, info: Option<&Info>) -> NodeId {
     info.and_then(|info| NodeId::parse(info.text("run_id").as_bytes())).unwrap_or_else(|| {
         let text = address.to_string();
         let seed = text.bytes().fold(0_u64, |sum, byte| sum.wrapping_mul(257) ^ u64::from(byte));

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 
-use crate::{check, cli, manual, tls_init, top, up};
+use crate::{check, cli, cluster, manual, tls_init, top, up};
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
 
@@ -20,6 +20,8 @@ enum Command {
     Server,
     /// Run a whole cluster on this machine
     Up(up::Arguments),
+    /// Create, inspect and operate a cluster
+    Cluster(cluster::Arguments),
     /// Send commands to a server or a cluster, or open a prompt
     Cli(cli::Arguments),
     /// Show what a server or a whole cluster is doing
@@ -76,6 +78,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         Command::Server => return None,
         Command::Up(arguments) => finish(up::run(arguments, for_nodes)),
         Command::Cli(arguments) => cli::run(arguments),
+        Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Top(arguments) => finish(top::run(&arguments)),
         Command::Check(arguments) => check::run(&arguments),
         Command::TlsInit(arguments) => finish(tls_init::run(&arguments)),

@@ -11,7 +11,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("shell", "cli"),
     ("top", "top"),
     ("up", "up"),
-    ("cluster", "up"),
+    ("cluster", "cluster"),
     ("server", "server"),
     ("serve", "server"),
     ("start", "server"),

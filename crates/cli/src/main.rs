@@ -5,6 +5,7 @@ mod alloc;
 mod broken;
 mod check;
 mod cli;
+mod cluster;
 mod commands;
 mod container;
 mod hints;

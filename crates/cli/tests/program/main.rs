@@ -25,6 +25,8 @@ mod manual;
 mod metrics;
 mod migrate;
 mod mixed;
+mod operating;
+mod operating_refusals;
 mod order;
 mod other_servers;
 mod persistence;

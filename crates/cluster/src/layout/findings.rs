@@ -74,7 +74,9 @@ impl Layout {
         self.findings().first().map_or(Verdict::Healthy, Finding::verdict)
     }
 
-    fn names(&self, ids: &[NodeId]) -> String {
+    /// The names of several nodes, separated by commas.
+    #[must_use]
+    pub fn names(&self, ids: &[NodeId]) -> String {
         ids.iter().map(|id| self.name(*id)).collect::<Vec<_>>().join(", ")
     }
 }

@@ -3,6 +3,7 @@
 
 pub mod follower;
 pub mod nodes;
+pub mod operated;
 pub mod web;
 
 use std::fs;

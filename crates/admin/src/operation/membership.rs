@@ -1,0 +1,295 @@
+//! `create`, `add` and `remove`: checks the nodes that the operator names, and runs the plan. It must never delete a key that
+//! the cluster does not also hold.
+
+use larder_cluster::bus::flags;
+use larder_cluster::layout::{Address, Domain, Finding, Health, Node};
+use larder_cluster::{NodeId, SlotSet};
+
+use super::failure::Failure;
+use super::session::{Outcome, Session, Task};
+use super::{conditions, steps};
+use crate::info::Info;
+use crate::plan::{self, Draft, Step};
+use crate::survey::NodeState;
+
+const HOW_TO_EMPTY: &str = "Name another node. To reuse this one and delete its data, send it FLUSHALL and CLUSTER RESET HARD.";
+
+/// What `add` makes of the new nodes.
+#[derive(Clone, Debug, Default)]
+pub struct AddOptions {
+    /// Replicas per shard; by default as many as the cluster has.
+    pub replicas: Option<usize>,
+    /// Makes all new nodes replicas in the shard of this member.
+    pub replica_of: Option<String>,
+}
+
+/// Forms a cluster of empty nodes. The session's seed must be one of them.
+///
+/// # Errors
+/// A node is unfit, the zones are too few and `allows_risk` is not set, or a step fails.
+pub fn create(
+    session: &mut Session,
+    addresses: &[Address],
+    replicas: Option<usize>,
+    allows_risk: bool,
+) -> Result<Outcome, Failure> {
+    let nodes = inspect(session, addresses)?;
+    let ids: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id).collect();
+    let mut owned = SlotSet::new();
+    for (node, state) in &nodes {
+        require_no_strangers(node, state, |id| ids.contains(&id))?;
+        if node.slots.intersects(&owned) {
+            return Err(not_empty(node, "it owns slots that another of the nodes owns too"));
+        }
+        owned = owned.union(&node.slots);
+    }
+    for (node, state) in &nodes {
+        // Clients may have begun to write before an interrupted creation is continued.
+        if owned != SlotSet::all() || (node.is_primary() && node.slots.is_empty()) {
+            require_no_keys(node, state)?;
+        }
+    }
+    addresses.iter().zip(&ids).for_each(|(address, id)| session.invite(*id, address));
+    session.refresh()?;
+    session.lock()?;
+
+    let mut draft = Draft::new(session.layout().clone());
+    plan::create(&mut draft, replicas)?;
+    if !steps::strangers(session.survey()).is_empty() {
+        let at = draft.steps.iter().take_while(|step| matches!(step, Step::Assign { .. })).count();
+        draft.steps.insert(at, Step::Join(ids));
+    }
+    if !allows_risk && draft.steps.iter().any(|step| matches!(step, Step::Assign { .. })) {
+        require_enough_zones(&draft)?;
+    }
+    steps::check(session, &draft)?;
+    // The new primaries do not serve yet, which says nothing about the finished cluster.
+    draft.layout.nodes.iter_mut().for_each(assume_up);
+    let plan = steps::plan_of(session.layout(), &draft);
+    steps::execute_and_settle(session, &plan)
+}
+
+fn assume_up(node: &mut Node) {
+    if node.health == Health::Unready {
+        node.health = Health::Up;
+    }
+}
+
+/// Refuses a cluster that would survive the loss of any node, but not that of a zone.
+fn require_enough_zones(draft: &Draft) -> Result<(), Failure> {
+    let mut layout = draft.layout.clone();
+    layout.nodes.iter_mut().for_each(assume_up);
+    let losses = layout.losses();
+    if losses.iter().any(|loss| matches!(loss.domain, Domain::Node(_))) {
+        return Ok(());
+    }
+    let Some(loss) = losses.into_iter().find(|loss| matches!(loss.domain, Domain::Zone(_))) else {
+        return Ok(());
+    };
+    let problem = format!(
+        "There are too few zones for these shards. {}",
+        Finding::Loss(loss).sentence(&layout)
+    );
+    Err(Failure::new(problem).advise(
+        "Spread the nodes evenly over three or more zones (availability-zone), and avoid four shards in three zones. \
+         To create the cluster as it is, add --allow-risk.",
+    ))
+}
+
+/// Adds empty nodes as new shards or replicas, and moves a fair share of the slots to the new shards.
+///
+/// # Errors
+/// A node is unfit, the cluster is down, or a step fails.
+pub fn add(
+    session: &mut Session,
+    addresses: &[Address],
+    options: &AddOptions,
+) -> Result<Outcome, Failure> {
+    session.require_cluster()?;
+    let nodes = inspect(session, addresses)?;
+    let new: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id).collect();
+    for (node, state) in nodes.iter().filter(|(node, _)| session.layout().node(node.id).is_none()) {
+        require_no_strangers(node, state, |id| {
+            new.contains(&id) || session.layout().node(id).is_some()
+        })?;
+        require_no_keys(node, state)?;
+        if !node.slots.is_empty() {
+            return Err(not_empty(node, "it owns slots"));
+        }
+    }
+    addresses.iter().zip(&new).for_each(|(address, id)| session.invite(*id, address));
+    session.refresh()?;
+    let mut draft = steps::begin(session)?;
+    if !steps::strangers(session.survey()).is_empty() {
+        draft.steps.insert(0, Step::Join(new.clone()));
+    }
+    draft.layout.nodes.iter_mut().filter(|node| new.contains(&node.id)).for_each(assume_up);
+    if let Some(name) = &options.replica_of {
+        let member = session.find(name)?;
+        let primary = session.primary_of(member)?;
+        if let Some(owner) = new.iter().find(|id| **id == primary || !draft.slots(**id).is_empty())
+        {
+            let problem =
+                format!("Node {} is a primary of this cluster.", session.layout().name(*owner));
+            return Err(
+                Failure::new(problem).advise("Take it out with `larder cluster remove` first.")
+            );
+        }
+        plan::add_replicas(&mut draft, &new, primary);
+    } else {
+        plan::add(&mut draft, &new, options.replicas);
+    }
+    steps::check(session, &draft)?;
+    let plan = steps::plan_of(session.layout(), &draft);
+    steps::execute_and_settle(session, &plan)
+}
+
+fn inspect(
+    session: &mut Session,
+    addresses: &[Address],
+) -> Result<Vec<(Node, NodeState)>, Failure> {
+    let mut nodes: Vec<(Node, NodeState)> = Vec::new();
+    for address in addresses {
+        let (node, state) = session.pool.inspect_alone(address)?;
+        if state.view.is_empty() {
+            let failure = Failure::new(format!("Node {address} is not in cluster mode."));
+            return Err(failure.advise("Start it with `--cluster-enabled yes`."));
+        }
+        if state.info.as_ref().is_some_and(|info| info.text("loading") == "1") && node.is_primary()
+        {
+            return Err(Failure::new(format!("Node {address} is still loading its data.")));
+        }
+        if nodes.iter().any(|(other, _)| other.id == node.id) {
+            let failure = Failure::new(format!(
+                "Node {address} is named twice, or shares its ID with another node."
+            ));
+            return Err(failure.advise("Name each node once, and give each its own nodes.conf."));
+        }
+        nodes.push((node, state));
+    }
+    Ok(nodes)
+}
+
+fn require_no_strangers(
+    node: &Node,
+    state: &NodeState,
+    is_ours: impl Fn(NodeId) -> bool,
+) -> Result<(), Failure> {
+    let mut known = state.view.iter().filter(|line| line.flags & flags::HANDSHAKE == 0);
+    let Some(line) = known.find(|line| !is_ours(line.id)) else { return Ok(()) };
+    let (address, other) = (&node.address, Address::new(&line.host, line.port));
+    let problem = format!("Node {address} belongs to another cluster: it knows the node {other}.");
+    Err(Failure::new(problem).advise(format!(
+        "Name another node, or free this one with `larder cluster remove {other} {address}`."
+    )))
+}
+
+fn require_no_keys(node: &Node, state: &NodeState) -> Result<(), Failure> {
+    match state.info.as_ref().map_or(0, Info::keys) {
+        0 => Ok(()),
+        1 => Err(not_empty(node, "it holds 1 key")),
+        keys => Err(not_empty(node, &format!("it holds {keys} keys"))),
+    }
+}
+
+fn not_empty(node: &Node, reason: &str) -> Failure {
+    Failure::new(format!("Node {} is not empty: {reason}.", node.address)).advise(HOW_TO_EMPTY)
+}
+
+/// Moves slots and roles away from nodes, makes the cluster forget them, and resets them. `shards` is the number of shards to
+/// keep.
+///
+/// # Errors
+/// A name is not that of a member, the cluster is down, the other nodes are too full, or a step fails.
+pub fn remove(
+    session: &mut Session,
+    names: &[String],
+    shards: Option<usize>,
+) -> Result<Outcome, Failure> {
+    session.require_cluster()?;
+    let first_seed = session.survey().seed;
+    let mut old = identify(session, names)?;
+    let ids: Vec<NodeId> = old.iter().map(|node| node.id).collect();
+    let survey = session.survey();
+    let mut staying = survey.layout.nodes.iter().filter(|node| !ids.contains(&node.id));
+    match staying.find(|node| survey.info(node.id).is_some()).map(|node| node.id) {
+        Some(id) if ids.contains(&first_seed) => session.reseed(id)?,
+        // The seed is reset last, so an earlier run has removed all the nodes.
+        None if survey.layout.nodes.len() == 1 && survey.layout.owners().next().is_none() => {
+            return Ok(Outcome::NothingToDo);
+        }
+        _ => {}
+    }
+    session.leaving.clone_from(&ids);
+    let mut draft = steps::begin(session)?;
+    plan::remove(&mut draft, &ids, shards)?;
+    steps::check(session, &draft)?;
+    let mut plan = steps::plan_of(session.layout(), &draft);
+
+    old.sort_by_key(|node| node.id == first_seed);
+    let (running, silent): (Vec<Node>, Vec<Node>) = old.into_iter().partition(|node| {
+        session.layout().node(node.id).is_none()
+            || conditions::silence(session.survey(), node.id).is_none()
+    });
+    plan.warnings.extend(silent.iter().map(|node| {
+        let name = session.layout().name(node.id);
+        format!("Node {name} is unreachable and cannot be reset. Delete its files before you start it again.")
+    }));
+    if !running.is_empty() {
+        let list: Vec<String> = running.iter().map(|node| node.address.to_string()).collect();
+        let text = format!("Reset {}, which deletes their copies of the data", list.join(", "));
+        plan.tasks.push(Task::new(text, move |session| reset(session, &running)));
+    }
+    steps::execute_and_settle(session, &plan)
+}
+
+/// The nodes to remove: members, and nodes that an interrupted run has made the cluster forget but has not reset.
+fn identify(session: &mut Session, names: &[String]) -> Result<Vec<Node>, Failure> {
+    let mut nodes: Vec<Node> = Vec::new();
+    for name in names {
+        let failure = match session.find(name) {
+            Ok(id) => {
+                nodes.push(session.node(id)?.clone());
+                continue;
+            }
+            Err(failure) => failure,
+        };
+        let outsider =
+            name.parse().ok().and_then(|address| session.pool.inspect_alone(&address).ok());
+        match outsider {
+            Some((node, state)) if node.slots.is_empty() && state.view.len() == 1 => {
+                session.operator.note(&format!("Node {name} belongs to no cluster."));
+            }
+            Some((node, state))
+                if node.slots.is_empty()
+                    && state.view.iter().any(|line| session.node(line.id).is_ok()) =>
+            {
+                nodes.push(node);
+            }
+            _ => return Err(failure),
+        }
+    }
+    nodes.sort_by(|a, b| (&a.address, a.id).cmp(&(&b.address, b.id)));
+    nodes.dedup_by_key(|node| node.id);
+    Ok(nodes)
+}
+
+/// A hard reset gives a node a new ID, so the cluster's ban on the old one does not keep it from being added again.
+fn reset(session: &mut Session, nodes: &[Node]) -> Result<(), Failure> {
+    let addresses: Vec<Address> = nodes.iter().map(|node| node.address.clone()).collect();
+    steps::await_quiet(session, &addresses);
+    for old in nodes {
+        let (node, _) = session.pool.inspect_alone(&old.address)?;
+        if node.id != old.id || !node.slots.is_empty() {
+            return Err(Failure::new(format!(
+                "Node {} has changed its ID or gained slots.",
+                old.address
+            )));
+        }
+        // A former owner may still be deleting the keys of its slots.
+        session.insist(&old.address, &["CLUSTER", "RESET", "HARD"], |it| {
+            it.contains("containing keys")
+        })?;
+    }
+    Ok(())
+}

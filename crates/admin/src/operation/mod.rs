@@ -1,0 +1,26 @@
+//! The commands that change a running cluster. Each reads the state, makes a plan, has the operator confirm it, and takes
+//! steps that can be repeated. None keeps state of its own, so running a command again continues it. It must never know the
+//! terminal.
+//!
+//! A command is a function that takes a [`Session`]: it calls [`Session::lock`], builds a [`Plan`] of [`Task`]s from
+//! [`Session::survey`], and passes it to [`Session::execute`].
+
+mod conditions;
+mod failure;
+mod key_moves;
+mod lock;
+mod measure;
+mod membership;
+mod repair;
+mod restart;
+mod session;
+mod settings;
+mod slot_moves;
+mod steps;
+
+pub use failure::Failure;
+pub use membership::{AddOptions, add, create, remove};
+pub use repair::{Promotion, failover, fix, rebalance};
+pub use restart::{RestartOptions, restart};
+pub use session::{Operator, Options, Outcome, Plan, Session, Task};
+pub use settings::{Rotation, is_secret_option, rotate_password, set_config};

@@ -1,0 +1,229 @@
+//! `rebalance`, `failover` and `fix`: the commands that change slots and roles among the present members. It must never give
+//! up data unless the operator has said so.
+
+use std::collections::BTreeMap;
+
+use larder_base::Slot;
+use larder_cluster::layout::{Finding, Health, Node};
+use larder_cluster::{NodeId, SlotSet};
+
+use super::failure::Failure;
+use super::session::{Outcome, Session};
+use super::{conditions, measure, steps};
+use crate::plan::{self, Draft, FailoverMode, Step, Weights};
+
+/// Which node a failover promotes. Both forms describe a result, so repeating one changes nothing.
+#[derive(Clone, Debug)]
+pub enum Promotion {
+    /// This node becomes the primary of its shard.
+    To(String),
+    /// This node stops being a primary.
+    From(String),
+}
+
+/// Evens out the shards by bytes and load, and cures the risks that failovers and moved replicas can cure.
+///
+/// # Errors
+/// The cluster is down, a node is too full, or a step fails.
+pub fn rebalance(session: &mut Session) -> Result<Outcome, Failure> {
+    let mut draft = steps::begin(session)?;
+    let load = measure::load(session)?;
+    if load.is_none() {
+        session.operator.note(
+            "Balancing by bytes alone. Load counts too if all primaries have `cluster-slot-stats-enabled yes`.",
+        );
+    }
+    let bytes = measure::bytes(session, &SlotSet::all())?;
+    plan::rebalance(&mut draft, &Weights { bytes, load: load.unwrap_or_default() });
+    steps::check(session, &draft)?;
+    let plan = steps::plan_of(session.layout(), &draft);
+    steps::execute_and_settle(session, &plan)
+}
+
+/// Promotes a replica.
+///
+/// # Errors
+/// There is no fit replica, the primary is down and `mode` needs it, or the election fails.
+pub fn failover(
+    session: &mut Session,
+    promotion: &Promotion,
+    mode: FailoverMode,
+) -> Result<Outcome, Failure> {
+    session.require_cluster()?;
+    session.lock()?;
+    let (Promotion::To(name) | Promotion::From(name)) = promotion;
+    let id = session.find(name)?;
+    let node = session.node(id)?.clone();
+    let heir = match (promotion, node.is_primary()) {
+        (Promotion::To(_), true) => {
+            let note = format!(
+                "Node {name} is a primary. To promote one of its replicas, use --from {name}."
+            );
+            session.operator.note(&note);
+            return Ok(Outcome::NothingToDo);
+        }
+        (Promotion::From(_), false) => return Ok(Outcome::NothingToDo),
+        (Promotion::To(_), false) => id,
+        (Promotion::From(_), true) => {
+            plan::best_heir(session.layout(), id, &[]).ok_or_else(|| {
+                Failure::new(format!("Primary {name} has no replica that answers."))
+                    .advise("Give it one with `larder cluster add --replica-of`.")
+            })?
+        }
+    };
+    if let Some(problem) = conditions::silence(session.survey(), heir) {
+        return Err(Failure::new(problem));
+    }
+    require_possible(session, session.primary_of(heir)?, mode)?;
+    let mut draft = Draft::new(session.layout().clone());
+    draft.layout.node_mut(heir).into_iter().for_each(|node| node.health = Health::Up);
+    draft.push(Step::FailOver(heir, mode));
+    let mut plan = steps::plan_of(session.layout(), &draft);
+    if mode != FailoverMode::Coordinated {
+        plan.warnings.insert(0, "Writes that the replica has not received are lost.".to_owned());
+    }
+    let outcome = session.execute(&plan)?;
+    if outcome == Outcome::Done {
+        // Other shards may be down, so the closing report is worth only a short wait.
+        session.wait_at_most(steps::SETTLE, |survey| conditions::calm(survey, &[]));
+    }
+    Ok(outcome)
+}
+
+fn require_possible(session: &Session, primary: NodeId, mode: FailoverMode) -> Result<(), Failure> {
+    let layout = session.layout();
+    let no_majority = layout.findings().into_iter().find(|it| matches!(it, Finding::NoMajority(_)));
+    if let Some(finding) = no_majority.filter(|_| mode != FailoverMode::Takeover) {
+        return Err(Failure::new(finding.sentence(layout)).advise(
+            "Start the primaries that are down. If they are gone for good, add --takeover, which needs no election.",
+        ));
+    }
+    match conditions::silence(session.survey(), primary) {
+        Some(problem) if mode == FailoverMode::Coordinated => Err(Failure::new(problem)
+            .advise("Add --force to promote the replica without the primary's latest writes.")),
+        _ => Ok(()),
+    }
+}
+
+/// Closes open slots, covers slots without an owner, introduces members that do not know each other, and forgets nodes whose
+/// address has gone to another. With `accepts_loss`, it also gives up the data of shards that have no node left.
+///
+/// # Errors
+/// A shard is down, or a step fails.
+pub fn fix(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure> {
+    session.require_cluster()?;
+    session.lock()?;
+    steps::settle(session)?;
+    if session.layout().owners().next().is_none() {
+        let failure = Failure::new("No node owns any slot.");
+        return Err(failure.advise("Form a cluster with `larder cluster create`."));
+    }
+    let lost = lost_shards(session, accepts_loss)?;
+    if !accepts_loss {
+        steps::require_open_moves_answer(session)?;
+    }
+    let survey = session.survey();
+    let mut draft = Draft::new(survey.layout.clone());
+    let mut unmet: Vec<NodeId> =
+        steps::strangers(survey).into_iter().map(|(_, other)| other).collect();
+    unmet.sort_unstable();
+    unmet.dedup();
+    if !unmet.is_empty() {
+        draft.push(Step::Join(unmet));
+    }
+    let is_gone = |node: &&Node| {
+        let is_replaced = !node.address.is_known() && node.slots.is_empty();
+        lost.contains(&node.primary().unwrap_or(node.id))
+            || (is_replaced && survey.layout.replicas_of(node.id).next().is_none())
+    };
+    let gone: Vec<NodeId> =
+        survey.layout.nodes.iter().filter(is_gone).map(|node| node.id).collect();
+    let mut closing = Draft::new(draft.layout.clone());
+    steps::plan_open_slots(survey, &mut closing);
+    let (completions, closings): (Vec<Step>, Vec<Step>) =
+        closing.steps.into_iter().partition(|step| matches!(step, Step::Complete { .. }));
+    if !gone.is_empty() {
+        draft.push(Step::Forget(gone));
+    }
+    let completed = completions.iter().fold(SlotSet::new(), |all, step| match step {
+        Step::Complete { slots, .. } => all.union(slots),
+        _ => all,
+    });
+    // Keys move only in a cluster that serves, so all other slots get their owners first.
+    cover_slots(session, &mut draft, &completed)?;
+    completions.into_iter().chain(closings).for_each(|step| draft.push(step));
+    for node in draft
+        .layout
+        .nodes
+        .iter_mut()
+        .filter(|node| node.health == Health::Unready && node.is_primary())
+    {
+        node.health = Health::Up;
+    }
+    let mut plan = steps::plan_of(session.layout(), &draft);
+    let loss = |id: &NodeId| {
+        format!("The keys of the shard of {} are lost for good.", session.layout().name(*id))
+    };
+    plan.warnings.extend(lost.iter().map(loss));
+    let outcome = session.execute(&plan)?;
+    if !session.options.dry_run {
+        session.wait_until(|survey| {
+            conditions::serving(survey).or_else(|| conditions::agreed(survey, &[]))
+        })?;
+    }
+    Ok(outcome)
+}
+
+/// The primaries of the shards in which no node answers.
+fn lost_shards(session: &Session, accepts_loss: bool) -> Result<Vec<NodeId>, Failure> {
+    let (layout, seed) = (session.layout(), session.seed());
+    let mut lost = Vec::new();
+    for owner in layout.owners() {
+        let Some(problem) = conditions::silence(session.survey(), owner.id) else { continue };
+        let failure = Failure::new(format!("{problem} It is the primary of a shard."));
+        match plan::best_heir(layout, owner.id, &[]).map(|heir| layout.name(heir)) {
+            Some(heir) => {
+                return Err(failure.advise(format!(
+                    "Start it, or promote its replica with `larder cluster failover {seed} {heir} --force`."
+                )));
+            }
+            None if accepts_loss => lost.push(owner.id),
+            None => {
+                return Err(failure.advise(
+                    "Start a node of that shard. If all are gone for good, --accept-loss gives their slots to the other shards, empty.",
+                ));
+            }
+        }
+    }
+    Ok(lost)
+}
+
+/// Plans an owner for each slot that no primary claims, except for the `moving` ones.
+fn cover_slots(session: &mut Session, draft: &mut Draft, moving: &SlotSet) -> Result<(), Failure> {
+    let primaries =
+        draft.layout.nodes.iter().filter(|node| node.is_primary() && !node.health.is_down());
+    let primaries: Vec<Node> = primaries.cloned().collect();
+    let unassigned = draft.layout.unassigned().difference(moving);
+    let mut holders: BTreeMap<Slot, (u64, NodeId)> = BTreeMap::new();
+    for node in &primaries {
+        // The others still take it for the owner of slots that it has dropped.
+        let own = session.survey().state(node.id).and_then(|state| state.myself());
+        let dropped = own.map(|line| node.slots.difference(&line.slots).difference(moving));
+        if let Some(slots) = dropped.filter(|slots| !slots.is_empty()) {
+            draft.push(Step::Assign { node: node.id, slots });
+        }
+        measure::in_each_database(session.pool.connection(&node.address)?, |connection, _| {
+            for (slot, count) in measure::key_counts(connection, &unassigned)? {
+                let best = holders.entry(slot).or_insert((count, node.id));
+                *best = (*best).max((count, node.id));
+            }
+            Ok(())
+        })?;
+    }
+    plan::assign_unowned(
+        draft,
+        &unassigned,
+        &holders.into_iter().map(|(slot, (_, id))| (slot, id)).collect(),
+    );
+    Ok(())
+}

@@ -1,0 +1,370 @@
+//! Carries out the steps of a layout plan. Each step looks at the present state first, and does only what is missing. It must
+//! never decide which steps to take.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use larder_cluster::layout::{Address, Finding, Layout, Verdict};
+use larder_cluster::{NodeId, SlotSet};
+
+use super::failure::Failure;
+use super::session::{Outcome, Plan, Session, Task};
+use super::{conditions, key_moves, measure, slot_moves};
+use crate::info::Info;
+use crate::plan::{Draft, FailoverMode, Step, Weights, close_open_slots};
+use crate::survey::Survey;
+
+/// Time for what an interrupted run has set in motion, such as a failover, to come to its end.
+pub(super) const SETTLE: Duration = Duration::from_secs(10);
+/// A manual failover that has not succeeded by then has timed out.
+const FAILOVER_ATTEMPT: Duration = Duration::from_secs(12);
+/// Writes pause until the replica has caught up, so a failover begins only below this lag.
+const FAILOVER_LAG_MAX: u64 = 8 << 20;
+/// Each node is introduced to at most so many others at a time; gossip does the rest.
+const MEETINGS_MAX: usize = 16;
+/// Clients count as gone from a node that has redirected none for this long.
+const QUIET: Duration = Duration::from_millis(1500);
+const QUIET_WAIT_MAX: Duration = Duration::from_secs(15);
+
+/// Locks a cluster that must be serving, and starts a plan with the steps that close its open slots.
+pub(super) fn begin(session: &mut Session) -> Result<Draft, Failure> {
+    session.require_cluster()?;
+    session.lock()?;
+    settle(session)?;
+    let seed = session.seed().clone();
+    if let Some(problem) = conditions::serving(session.survey()) {
+        let advice = match session.layout().owners().next() {
+            None => "Form a cluster with `larder cluster create` first.".to_owned(),
+            Some(_) => {
+                format!("Start the nodes that are down, or run `larder cluster fix {seed}`.")
+            }
+        };
+        return Err(Failure::new(problem).advise(advice));
+    }
+    require_open_moves_answer(session)?;
+    let mut draft = Draft::new(session.layout().clone());
+    plan_open_slots(session.survey(), &mut draft);
+    Ok(draft)
+}
+
+/// Waits for atomic moves to end and, for a short time, for the nodes to agree. Refuses nodes that run but cannot be inspected.
+pub(super) fn settle(session: &mut Session) -> Result<(), Failure> {
+    if !session.options.dry_run {
+        session.wait_until(conditions::no_migration)?;
+        let members = session.survey().state(session.survey().seed).cloned().unwrap_or_default();
+        let strangers =
+            session.layout().nodes.iter().filter(|node| members.line(node.id).is_none());
+        let ignored: Vec<NodeId> =
+            strangers.map(|node| node.id).chain(session.leaving.clone()).collect();
+        session.wait_at_most(SETTLE, |survey| conditions::agreed(survey, &ignored));
+    }
+    for finding in session.layout().findings() {
+        if let Finding::NodeUnknown(id) = finding
+            && !session.leaving.contains(&id)
+            && let Some(problem) = conditions::silence(session.survey(), id)
+        {
+            let advice = "The other nodes reach it. Make it reachable from here with the same login, and run the command again.";
+            return Err(Failure::new(problem).advise(advice));
+        }
+    }
+    Ok(())
+}
+
+/// A target that is down may hold the only copy of some keys of its open slots.
+pub(super) fn require_open_moves_answer(session: &Session) -> Result<(), Failure> {
+    let layout = session.layout();
+    for open in layout.moves.iter().filter(|open| !open.is_atomic) {
+        if let Ok(target) = session.primary_of(open.to)
+            && let Some(problem) = conditions::silence(session.survey(), target)
+        {
+            let problem = format!("{problem} It may hold keys of slots that were moving to it.");
+            return Err(Failure::new(problem).advise(format!(
+                "Start it and run the command again, or give those keys up with `larder cluster fix {} --accept-loss`.",
+                session.seed()
+            )));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn plan_open_slots(survey: &Survey, draft: &mut Draft) {
+    let primaries = survey.layout.nodes.iter().filter(|node| node.is_primary());
+    let lines: Vec<_> = primaries.filter_map(|node| survey.state(node.id)?.myself()).collect();
+    close_open_slots(draft, &lines);
+}
+
+/// Turns a draft into a plan, with a warning for each risk that will remain.
+pub(super) fn plan_of<'a>(before: &Layout, draft: &Draft) -> Plan<'a> {
+    let findings = draft.layout.findings().into_iter();
+    let risks = findings
+        .filter(|it| it.verdict() != Verdict::Healthy && !matches!(it, Finding::Disagreement(_)));
+    Plan {
+        tasks: draft.steps.iter().map(|step| task(before, step.clone())).collect(),
+        warnings: risks
+            .map(|risk| format!("Afterwards: {}", risk.sentence(&draft.layout)))
+            .collect(),
+    }
+}
+
+pub(super) fn task<'a>(layout: &Layout, step: Step) -> Task<'a> {
+    Task::new(step.describe(layout), move |session| take(session, &step))
+}
+
+/// Runs a plan, and returns once the cluster is calm. An interrupted run may have left nothing but that wait.
+pub(super) fn execute_and_settle(
+    session: &mut Session,
+    plan: &Plan<'_>,
+) -> Result<Outcome, Failure> {
+    let outcome = session.execute(plan)?;
+    if !session.options.dry_run {
+        session.wait_until(|survey| conditions::calm(survey, &[]))?;
+    }
+    Ok(outcome)
+}
+
+/// Refuses a plan that would fill a node, or whose replicas could not log in to their primaries.
+pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<(), Failure> {
+    let mut incoming: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
+    for step in &draft.steps {
+        if let Step::Move { to, slots, .. } = step {
+            let all = incoming.entry(*to).or_default();
+            *all = all.union(slots);
+        } else if let Step::Replicate { node, primary } = step {
+            check_replication_login(session, *node, *primary)?;
+        }
+    }
+    incoming.into_iter().try_for_each(|(to, slots)| check_memory(session, to, &slots))
+}
+
+fn check_replication_login(
+    session: &mut Session,
+    node: NodeId,
+    primary: NodeId,
+) -> Result<(), Failure> {
+    // A node that refuses CONFIG gets the benefit of the doubt.
+    let mut is_set =
+        |id, name| session.option(id, name).ok().flatten().map(|value| !value.is_empty());
+    if is_set(primary, "requirepass") == Some(true) && is_set(node, "masterauth") == Some(false) {
+        let name = session.layout().name(node);
+        let problem =
+            format!("Node {name} has no masterauth, so it could not log in to its primary.");
+        let advice = "Set masterauth to the password on every node, and run the command again.";
+        return Err(Failure::new(problem).advise(advice));
+    }
+    Ok(())
+}
+
+fn check_memory(session: &mut Session, to: NodeId, slots: &SlotSet) -> Result<(), Failure> {
+    let Some(info) = session.survey().info(to) else { return Ok(()) };
+    let (used, evicts) = (info.counted_memory(), info.text("maxmemory_policy") != "noeviction");
+    let Some(limit) = info.memory_limit().filter(|_| !(evicts && session.options.key_by_key))
+    else {
+        return Ok(());
+    };
+    let needed =
+        Weights { bytes: measure::bytes(session, slots)?, ..Weights::default() }.bytes_of(slots);
+    // An atomic move fails at 98 %, and the estimate is rough.
+    let free = (limit - limit / 20).saturating_sub(used);
+    if needed <= free && free > 0 {
+        return Ok(());
+    }
+    let mib = |bytes: u64| format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20));
+    let problem = format!(
+        "Node {} is too full: its new slots hold about {}, and it has {} left below maxmemory.",
+        session.layout().name(to),
+        mib(needed),
+        mib(free)
+    );
+    let other = if evicts { ", or add --key-by-key to let it evict keys" } else { "" };
+    Err(Failure::new(problem)
+        .advise(format!("Raise its maxmemory and run the command again{other}.")))
+}
+
+fn take(session: &mut Session, step: &Step) -> Result<(), Failure> {
+    match step {
+        Step::Assign { node, slots } => assign(session, *node, slots),
+        Step::Join(_) => join(session),
+        Step::Replicate { node, primary } => replicate(session, *node, *primary),
+        Step::Move { to, slots, .. } => slot_moves::move_slots(session, *to, slots),
+        Step::Complete { from, to, slots } => {
+            slot_moves::copy_functions(session, *from, *to)?;
+            key_moves::move_slots(session, *from, *to, slots)
+        }
+        Step::Close { node, slots } => key_moves::close(session, *node, slots),
+        Step::FailOver(replica, mode) => fail_over(session, *replica, *mode),
+        Step::Forget(ids) => forget(session, ids),
+    }
+}
+
+fn assign(session: &mut Session, id: NodeId, slots: &SlotSet) -> Result<(), Failure> {
+    let state = session.survey().state(id);
+    // Distinct epochs spare a new cluster the collisions that would follow its first meetings.
+    if state.is_some_and(|state| {
+        state.view.len() == 1 && state.view.iter().all(|it| it.config_epoch == 0)
+    }) {
+        let epoch = session.layout().nodes.iter().take_while(|node| node.id != id).count() + 1;
+        session.call(id, &["CLUSTER", "SET-CONFIG-EPOCH", &epoch.to_string()])?;
+    }
+    let mut words = vec!["CLUSTER".to_owned(), "ADDSLOTSRANGE".to_owned()];
+    words.extend(
+        slots.ranges().flat_map(|range| [range.start().to_string(), range.end().to_string()]),
+    );
+    session.call(id, &words).map(drop)
+}
+
+/// The pairs of nodes that answer and of which the first does not know the second.
+pub(super) fn strangers(survey: &Survey) -> Vec<(NodeId, NodeId)> {
+    let answering = survey.states.iter().filter(|(_, state)| state.info.is_some());
+    let pairs = answering.clone().flat_map(|(id, state)| {
+        let unknown = answering.clone().filter(|(other, _)| state.line(**other).is_none());
+        unknown.take(MEETINGS_MAX).map(|(other, _)| (*id, *other))
+    });
+    pairs.collect()
+}
+
+fn join(session: &mut Session) -> Result<(), Failure> {
+    let unmet = |survey: &Survey| {
+        let (node, other) = strangers(survey).into_iter().next()?;
+        Some(format!(
+            "Node {} has not met {}.",
+            survey.layout.name(node),
+            survey.layout.name(other)
+        ))
+    };
+    let begun = Instant::now();
+    loop {
+        for (id, other) in strangers(session.survey()) {
+            let address = session.node(other)?.address.clone();
+            let line = session.survey().state(other).and_then(|state| state.myself());
+            let bus_port = line.map_or(0, |line| line.bus_port).to_string();
+            // MEET takes no host names.
+            let host = match address.host.parse::<IpAddr>() {
+                Ok(_) => address.host,
+                Err(_) => session.pool.connection(&address)?.peer().host,
+            };
+            session.call(id, &["CLUSTER", "MEET", &host, &address.port.to_string(), &bus_port])?;
+        }
+        match session.wait_at_most(Duration::from_secs(3), unmet) {
+            None => return Ok(()),
+            Some(problem) if begun.elapsed() > session.options.timeout => {
+                return Err(Failure::new(problem).advise(
+                    "Check that the nodes reach each other's bus ports (the port plus 10000) and agree on tls-cluster and \
+                     cluster-secret. Then run the command again.",
+                ));
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+fn replicate(session: &mut Session, id: NodeId, primary: NodeId) -> Result<(), Failure> {
+    let leaving = session.leaving.clone();
+    // A shard gives up a replica only when its other replicas are ready.
+    session.wait_until(|survey| {
+        let present = survey.layout.node(id)?.primary()?;
+        conditions::in_sync(survey, &leaving, |node| {
+            node.id != id && node.primary() == Some(present)
+        })
+    })?;
+    let (node, primary) = (session.node(id)?.clone(), session.primary_of(primary)?);
+    if node.primary() == Some(primary) || node.id == primary {
+        return Ok(());
+    }
+    if node.owns_slots() {
+        return Err(Failure::new(format!("Node {} has become a primary meanwhile.", node.address)));
+    }
+    // The node may not have heard of the primary's role yet, or may still be deleting the keys of its former slots.
+    session.insist(&node.address, &["CLUSTER", "REPLICATE", primary.as_str()], |refusal| {
+        ["Unknown node", "only replicate", "must be empty"].iter().any(|it| refusal.contains(it))
+    })?;
+    Ok(())
+}
+
+pub(super) fn fail_over(
+    session: &mut Session,
+    id: NodeId,
+    mode: FailoverMode,
+) -> Result<(), Failure> {
+    let leaving: Vec<NodeId> =
+        session.leaving.iter().copied().filter(|other| *other != id).collect();
+    let name = session.layout().name(id);
+    let not_primary = |survey: &Survey| {
+        let is_primary = survey.layout.node(id).is_some_and(|node| node.is_primary());
+        (!is_primary).then(|| format!("Replica {name} has not been elected."))
+    };
+    let not_ready = |survey: &Survey| {
+        not_primary(survey)?;
+        let lags = survey.lag(id).is_some_and(|lag| lag > FAILOVER_LAG_MAX);
+        conditions::silence(survey, id)
+            .or_else(|| conditions::agreed(survey, &leaving))
+            .or_else(|| conditions::in_sync(survey, &[], |node| node.id == id))
+            .or_else(|| lags.then(|| format!("Replica {name} is far behind its primary.")))
+    };
+    let words: &[&str] = match mode {
+        FailoverMode::Coordinated => &["CLUSTER", "FAILOVER"],
+        FailoverMode::Force => &["CLUSTER", "FAILOVER", "FORCE"],
+        FailoverMode::Takeover => &["CLUSTER", "FAILOVER", "TAKEOVER"],
+    };
+    let begun = Instant::now();
+    loop {
+        match mode {
+            FailoverMode::Coordinated => session.wait_until(not_ready)?,
+            FailoverMode::Force | FailoverMode::Takeover => session.refresh()?,
+        }
+        // The request of an interrupted run may succeed at any moment, so a refusal is judged by its outcome.
+        let refusal = not_primary(session.survey()).and_then(|_| session.call(id, words).err());
+        let limit = if refusal.is_some() { Duration::from_secs(1) } else { FAILOVER_ATTEMPT };
+        match session.wait_at_most(limit, not_primary) {
+            None => return session.wait_until(|survey| conditions::slots_agreed(survey, &leaving)),
+            Some(problem) if begun.elapsed() > session.options.timeout => {
+                return Err(refusal.unwrap_or_else(|| Failure::new(problem)));
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+/// The seed forgets last: as long as it lists a node, running the command again finds that node.
+pub(super) fn forget(session: &mut Session, ids: &[NodeId]) -> Result<(), Failure> {
+    session.wait_until(|survey| {
+        let mut answering = survey.layout.owners().filter(|node| survey.info(node.id).is_some());
+        let owner = answering.find(|node| ids.contains(&node.id));
+        owner.map(|node| format!("Node {} owns slots.", node.address)).or_else(|| {
+            let is_served = |primary: NodeId| survey.info(primary).is_some();
+            conditions::in_sync(survey, ids, |node| node.primary().is_some_and(is_served))
+        })
+    })?;
+    let survey = session.survey();
+    let staying = survey.layout.nodes.iter().filter(|node| !ids.contains(&node.id));
+    let mut staying: Vec<_> =
+        staying.filter(|node| survey.info(node.id).is_some()).cloned().collect();
+    staying.sort_by_key(|node| node.id == survey.seed);
+    for node in staying {
+        for id in ids {
+            match session.pool.call(&node.address, &["CLUSTER", "FORGET", id.as_str()]) {
+                Err(error) if error.reply().is_some_and(|text| text.contains("Unknown node")) => {}
+                result => drop(result?),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Waits until clients have stopped asking these nodes for slots. A node that is stopped or reset redirects nobody.
+pub(super) fn await_quiet(session: &mut Session, nodes: &[Address]) {
+    let (begun, mut since, mut last) = (Instant::now(), Instant::now(), None);
+    while since.elapsed() < QUIET && begun.elapsed() < QUIET_WAIT_MAX {
+        let replies = session.pool.each(nodes, |node| node.text(&["INFO", "errorstats"]));
+        let counts = replies
+            .iter()
+            .flatten()
+            .map(|text| Info::parse(text).text("errorstat_MOVED").to_owned());
+        let counts = Some(counts.collect::<Vec<_>>());
+        if counts != last {
+            (since, last) = (Instant::now(), counts);
+        }
+        session.operator.progress("Waiting for clients to follow the redirects.");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}

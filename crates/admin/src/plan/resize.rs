@@ -1,0 +1,245 @@
+//! The plans that create, grow and shrink a cluster. Slots are shared out by number here; `balance` weighs them. It must
+//! never do I/O.
+
+use std::cmp::Reverse;
+
+use larder_base::Slot;
+use larder_cluster::layout::{Layout, Node, ranges_text};
+use larder_cluster::{NodeId, SlotSet};
+
+use super::draft::{Draft, FailoverMode, Step};
+use super::placement::{best_heir, choose_primaries, place_replicas, spread_primaries};
+
+/// With fewer shards, no majority is left when one primary fails.
+const SHARDS_FOR_FAILOVER: usize = 3;
+
+/// Why a wish cannot be planned.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// Too few nodes for one shard.
+    #[error("A shard with {replicas} replicas needs {} nodes, and there are {nodes}.", replicas + 1)]
+    TooFewNodes {
+        /// The nodes that were given.
+        nodes: usize,
+        /// The replicas that each shard is to have.
+        replicas: usize,
+    },
+    /// A node owns slots that this creation would not have given it.
+    #[error(
+        "Node {node} already owns slots {slots}, which do not fit a new cluster of {shards} shards."
+    )]
+    OwnsSlots {
+        /// Its address.
+        node: String,
+        /// Its slots.
+        slots: String,
+        /// The shards of the new cluster.
+        shards: usize,
+    },
+    /// No shard would be left.
+    #[error("No shard would be left to take over the slots.")]
+    NothingLeft,
+    /// The wanted number of shards cannot be reached by removing nodes.
+    #[error("At most {0} shards can remain without these nodes.")]
+    TooManyShards(usize),
+}
+
+/// Makes a cluster of all nodes of the layout. Without `replicas`, each shard gets one if that leaves three shards.
+///
+/// # Errors
+/// The nodes are too few, or own other slots than an interrupted creation would have given them.
+pub fn create(draft: &mut Draft, replicas: Option<usize>) -> Result<(), Refusal> {
+    let nodes = draft.layout.nodes.len();
+    let replicas = replicas.unwrap_or(usize::from(nodes >= 2 * SHARDS_FOR_FAILOVER));
+    let shards = (nodes / (replicas + 1)).min(Slot::COUNT);
+    if shards == 0 {
+        return Err(Refusal::TooFewNodes { nodes, replicas });
+    }
+    let edge = |shard: usize| u16::try_from(Slot::COUNT * shard / shards).unwrap_or(u16::MAX);
+    let mut open: Vec<SlotSet> =
+        (0..shards).map(|shard| SlotSet::of_range(edge(shard)..=edge(shard + 1) - 1)).collect();
+    if draft.layout.unassigned().is_empty() && draft.owners().len() == shards {
+        open.clear();
+    } else {
+        for owner in draft.layout.owners() {
+            let Some(at) = open.iter().position(|slots| *slots == owner.slots) else {
+                let (node, slots) = (owner.address.to_string(), ranges_text(&owner.slots));
+                return Err(Refusal::OwnsSlots { node, slots, shards });
+            };
+            open.remove(at);
+        }
+    }
+    let mut chosen = choose_primaries(&draft.layout, &draft.owners(), &idle(draft), open.len());
+    if chosen.len() < open.len() {
+        return Err(Refusal::TooFewNodes { nodes: chosen.len(), replicas });
+    }
+    chosen.sort_by_key(|id| draft.layout.node(*id).map(|node| node.address.clone()));
+    for (node, slots) in chosen.into_iter().zip(open) {
+        draft.push(Step::Assign { node, slots });
+    }
+    let (owners, spares) = (draft.owners(), idle(draft));
+    place_replicas(draft, &owners, &spares, &[]);
+    Ok(())
+}
+
+/// The primaries without slots.
+fn idle(draft: &Draft) -> Vec<NodeId> {
+    let idle = draft.layout.nodes.iter().filter(|node| node.is_primary() && node.slots.is_empty());
+    idle.map(|node| node.id).collect()
+}
+
+/// Makes shards and replicas of the `new` nodes. Shards that lack replicas are served first. Without `replicas`, new shards
+/// get as many as the old ones have on average.
+pub fn add(draft: &mut Draft, new: &[NodeId], replicas: Option<usize>) {
+    let layout = &draft.layout;
+    let is_old = |node: &&Node| !new.contains(&node.id) && !node.health.is_down();
+    let old_shards = layout.owners().filter(is_old).count().max(1);
+    let members = layout.owners().flat_map(|owner| layout.replicas_of(owner.id));
+    // An interrupted run may have given old replicas to new primaries that have no slots yet.
+    let lent =
+        new.iter().filter(|id| draft.slots(**id).is_empty()).flat_map(|id| layout.replicas_of(*id));
+    let old_replicas = members.chain(lent).filter(is_old).count();
+    let size = 1 + replicas.unwrap_or((2 * old_replicas + old_shards) / (2 * old_shards));
+    let affordable = (old_shards + old_replicas + new.len()) / size;
+    let wanted = (new.len() / size).min(affordable.saturating_sub(old_shards));
+
+    let primaries = new.iter().filter(|id| layout.node(**id).is_some_and(Node::is_primary));
+    let (mut begun, mut spares): (Vec<NodeId>, Vec<NodeId>) = primaries
+        .partition(|id| !draft.slots(**id).is_empty() || layout.replicas_of(**id).next().is_some());
+    let mut shards = draft.owners();
+    shards.extend(begun.iter().filter(|id| draft.slots(**id).is_empty()));
+    let chosen = choose_primaries(layout, &shards, &spares, wanted.saturating_sub(begun.len()));
+    spares.retain(|id| !chosen.contains(id));
+    shards.extend(&chosen);
+    begun.extend(chosen);
+
+    place_replicas(draft, &shards, &spares, &[]);
+    fill(draft, &shards, &begun);
+    spread_primaries(draft);
+}
+
+/// Makes the `new` nodes replicas of one primary.
+pub fn add_replicas(draft: &mut Draft, new: &[NodeId], primary: NodeId) {
+    for node in new {
+        if draft.layout.node(*node).and_then(Node::primary) != Some(primary) {
+            draft.push(Step::Replicate { node: *node, primary });
+        }
+    }
+}
+
+/// Brings each receiver up to an equal share of the slots, at the expense of the largest shards.
+fn fill(draft: &mut Draft, shards: &[NodeId], receivers: &[NodeId]) {
+    let share = Slot::COUNT / shards.len().max(1);
+    let needs = receivers.iter().map(|id| (*id, share.saturating_sub(draft.slots(*id).len())));
+    let needs: Vec<(NodeId, usize)> = needs.collect();
+    let mut gifts: Vec<_> = shards.iter().map(|id| (*id, draft.slots(*id).len(), 0)).collect();
+    for _ in 0..needs.iter().map(|(_, count)| count).sum::<usize>() {
+        if let Some((_, _, given)) =
+            gifts.iter_mut().min_by_key(|(_, held, given)| Reverse(held - given))
+        {
+            *given += 1;
+        }
+    }
+    transfer(draft, gifts.into_iter().map(|(id, _, given)| (id, given)), needs);
+}
+
+/// Gives all slots of the `closing` shards to the smallest of the others.
+fn drain(draft: &mut Draft, closing: &[NodeId]) {
+    let gifts: Vec<_> = closing.iter().map(|id| (*id, draft.slots(*id).len())).collect();
+    let kept = draft.layout.owners().filter(|node| !closing.contains(&node.id));
+    let mut needs: Vec<_> = kept.map(|node| (node.id, node.slots.len(), 0)).collect();
+    for _ in 0..gifts.iter().map(|(_, count)| count).sum::<usize>() {
+        if let Some((_, _, taken)) = needs.iter_mut().min_by_key(|(_, held, taken)| held + taken) {
+            *taken += 1;
+        }
+    }
+    transfer(
+        draft,
+        gifts.into_iter(),
+        needs.into_iter().map(|(id, _, taken)| (id, taken)).collect(),
+    );
+}
+
+/// Matches numbers of slots to give with numbers to take. Each shard gives its highest slots, which keeps ranges whole.
+fn transfer(
+    draft: &mut Draft,
+    gifts: impl Iterator<Item = (NodeId, usize)>,
+    mut needs: Vec<(NodeId, usize)>,
+) {
+    for (from, mut left) in gifts {
+        for (to, need) in &mut needs {
+            let count = left.min(*need);
+            if count > 0 {
+                let held = draft.slots(from);
+                let first = held.iter().nth(held.len() - count).map_or(0, Slot::get);
+                let slots = held.intersection(&SlotSet::of_range(first..=u16::MAX));
+                draft.push(Step::Move { from, to: *to, slots });
+                (left, *need) = (left - count, *need - count);
+            }
+        }
+    }
+}
+
+/// Takes the `old` nodes out of the cluster. A shard that loses all its nodes gives its slots away. Without `shards`, further
+/// shards do so only if a cluster with a replica in each shard would otherwise lack two or more.
+///
+/// # Errors
+/// No shard would be left, or fewer than `shards`.
+pub fn remove(draft: &mut Draft, old: &[NodeId], shards: Option<usize>) -> Result<(), Refusal> {
+    let closing = shards_to_close(&draft.layout, old, shards)?;
+    for primary in draft.owners() {
+        if old.contains(&primary)
+            && !closing.contains(&primary)
+            && let Some(heir) = best_heir(&draft.layout, primary, old)
+        {
+            draft.push(Step::FailOver(heir, FailoverMode::Coordinated));
+        }
+    }
+    drain(draft, &closing);
+
+    let (layout, owners) = (&draft.layout, draft.owners());
+    let is_spare = |node: &&Node| {
+        let shard = node.primary().unwrap_or(node.id);
+        stays(node, old) && (closing.contains(&shard) || old.contains(&shard))
+    };
+    let spares: Vec<NodeId> = layout.nodes.iter().filter(is_spare).map(|node| node.id).collect();
+    place_replicas(draft, &owners, &spares, old);
+    if !old.is_empty() {
+        draft.push(Step::Forget(old.to_vec()));
+    }
+    spread_primaries(draft);
+    Ok(())
+}
+
+fn stays(node: &Node, old: &[NodeId]) -> bool {
+    !old.contains(&node.id) && !node.health.is_down()
+}
+
+fn shards_to_close(
+    layout: &Layout,
+    old: &[NodeId],
+    wanted: Option<usize>,
+) -> Result<Vec<NodeId>, Refusal> {
+    let staying = |owner: &Node| {
+        layout.replicas_of(owner.id).chain([owner]).filter(|node| stays(node, old)).count()
+    };
+    let mut owners: Vec<&Node> = layout.owners().collect();
+    // An interrupted run has left the shard that it was draining with the fewest slots.
+    owners.sort_by_key(|owner| (staying(owner), !old.contains(&owner.id), owner.slots.len()));
+    let possible = owners.iter().filter(|owner| staying(owner) > 0).count();
+    let has_replica =
+        |owner: &&Node| layout.replicas_of(owner.id).any(|node| !node.health.is_down());
+    let kept = match wanted {
+        Some(wanted) if wanted > possible => return Err(Refusal::TooManyShards(possible)),
+        Some(wanted) => wanted,
+        None if owners.iter().all(has_replica) => {
+            let nodes = layout.nodes.iter().filter(|node| stays(node, old)).count();
+            possible.min(nodes.div_ceil(2).max(SHARDS_FOR_FAILOVER))
+        }
+        None => possible,
+    };
+    if kept == 0 {
+        return Err(Refusal::NothingLeft);
+    }
+    Ok(owners.iter().take(owners.len() - kept).map(|owner| owner.id).collect())
+}

@@ -1,0 +1,319 @@
+//! `larder cluster`: the arguments of the commands that build and operate a cluster. The crate `admin` does the work. It must
+//! never decide what happens to a cluster.
+
+pub mod console;
+mod exec;
+mod status;
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use larder_admin::operation::{self, AddOptions, Promotion, RestartOptions, Rotation};
+use larder_admin::plan::FailoverMode;
+use larder_admin::{Access, Address};
+use larder_cluster::layout::Node;
+
+use crate::commands::finish;
+use crate::login::{self, Login};
+use console::Conduct;
+
+const NEW_PASSWORD_VARIABLE: &str = "LARDER_NEW_PASSWORD";
+
+#[derive(Args)]
+pub struct Arguments {
+    #[command(subcommand)]
+    action: Action,
+    #[command(flatten)]
+    login: Login,
+}
+
+#[derive(Subcommand)]
+enum Action {
+    /// Form a cluster of empty nodes, placed by zone and machine
+    Create(Create),
+    /// Show shards, zones, lag, memory and risks; exit with 0 if healthy, 1 if at risk, 2 if down
+    Status(status::Arguments),
+    /// Add empty nodes as shards or replicas, and move a fair share of the slots
+    Add(Add),
+    /// Take nodes out, after moving their slots and roles away
+    Remove(Remove),
+    /// Even out the shards by bytes and load, and spread the primaries over the zones
+    Rebalance(Rebalance),
+    /// Make a replica the primary of its shard
+    Failover(Failover),
+    /// Complete interrupted slot moves, and cover slots that have no owner
+    Fix(Fix),
+    /// Restart all nodes in turn while the cluster serves
+    Restart(Restart),
+    /// Change the configuration of all nodes
+    #[command(subcommand)]
+    Config(Config),
+    /// Change a password on all nodes without interrupting replication
+    RotatePassword(RotatePassword),
+}
+
+#[derive(Args)]
+struct Target {
+    /// Any node of the cluster, as HOST:PORT
+    address: Address,
+    #[command(flatten)]
+    conduct: Conduct,
+}
+
+#[derive(Args)]
+struct Moves {
+    /// Move slots key by key, which lets a full target evict keys
+    #[arg(long)]
+    key_by_key: bool,
+}
+
+#[derive(Args)]
+struct Create {
+    /// The nodes, as HOST:PORT
+    #[arg(required = true, value_name = "ADDRESS")]
+    addresses: Vec<Address>,
+    /// Replicas per shard [default: 1 with six or more nodes, otherwise 0]
+    #[arg(long, value_name = "N")]
+    replicas: Option<u16>,
+    /// Create the cluster even if it would not survive the loss of a zone
+    #[arg(long)]
+    allow_risk: bool,
+    #[command(flatten)]
+    conduct: Conduct,
+}
+
+#[derive(Args)]
+struct Add {
+    #[command(flatten)]
+    target: Target,
+    /// The new nodes, as HOST:PORT
+    #[arg(required = true)]
+    new: Vec<Address>,
+    /// Replicas per shard [default: as many as the cluster has]
+    #[arg(long, value_name = "N")]
+    replicas: Option<u16>,
+    /// Make all new nodes replicas in the shard of this node
+    #[arg(long, value_name = "NODE", conflicts_with = "replicas")]
+    replica_of: Option<String>,
+    #[command(flatten)]
+    moves: Moves,
+}
+
+#[derive(Args)]
+struct Remove {
+    #[command(flatten)]
+    target: Target,
+    /// The nodes to take out, as HOST:PORT or node ID
+    #[arg(required = true)]
+    old: Vec<String>,
+    /// The number of shards to keep [default: as many as have nodes and replicas left]
+    #[arg(long, value_name = "N")]
+    shards: Option<u16>,
+    #[command(flatten)]
+    moves: Moves,
+}
+
+#[derive(Args)]
+struct Rebalance {
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    moves: Moves,
+}
+
+#[derive(Args)]
+struct Failover {
+    #[command(flatten)]
+    target: Target,
+    /// The replica to promote, as HOST:PORT or node ID [default: the node at ADDRESS]
+    replica: Option<String>,
+    /// Promote the best replica of this primary instead
+    #[arg(long, value_name = "PRIMARY", conflicts_with = "replica")]
+    from: Option<String>,
+    /// Do not wait for the primary, which is down; its latest writes may be lost
+    #[arg(long)]
+    force: bool,
+    /// Like --force, and hold no election, because most primaries are gone
+    #[arg(long)]
+    takeover: bool,
+}
+
+#[derive(Args)]
+struct Fix {
+    #[command(flatten)]
+    target: Target,
+    /// Give up the keys of shards that have no node left
+    #[arg(long)]
+    accept_loss: bool,
+}
+
+#[derive(Args)]
+struct Restart {
+    #[command(flatten)]
+    target: Target,
+    /// A shell command that stops and starts one node; {host}, {port} and {id} stand for the node's
+    #[arg(long, value_name = "COMMAND")]
+    exec: Option<String>,
+    /// Also restart primaries that have no replica
+    #[arg(long)]
+    allow_downtime: bool,
+    /// Restart all nodes, also those that an interrupted run has restarted
+    #[arg(long)]
+    start_over: bool,
+}
+
+#[derive(Subcommand)]
+enum Config {
+    /// Set options on all nodes, and save them in their configuration files
+    Set(ConfigSet),
+}
+
+#[derive(Args)]
+struct ConfigSet {
+    #[command(flatten)]
+    target: Target,
+    /// Each option's name, followed by its value
+    #[arg(required = true, value_name = "NAME VALUE", allow_negative_numbers = true)]
+    words: Vec<String>,
+}
+
+#[derive(Args)]
+struct RotatePassword {
+    #[command(flatten)]
+    target: Target,
+    /// The new password; prefer the environment variable LARDER_NEW_PASSWORD, or the prompt
+    #[arg(long, value_name = "PASSWORD", allow_hyphen_values = true)]
+    new_pass: Option<String>,
+    /// The user whose password changes [default: the user that logs in]
+    #[arg(long, value_name = "NAME")]
+    for_user: Option<String>,
+    /// Keep accepting the old password, until the command is run without this option
+    #[arg(long)]
+    keep_old: bool,
+}
+
+/// Runs the subcommand.
+pub fn run(arguments: &Arguments) -> ExitCode {
+    let access = arguments.login.access();
+    finish(match &arguments.action {
+        Action::Status(status) => return status::run(status, access),
+        Action::Create(create) => access.and_then(|access| create.run(access)),
+        Action::Add(add) => access.and_then(|access| add.run(access)),
+        Action::Remove(remove) => access.and_then(|access| remove.run(access)),
+        Action::Rebalance(Rebalance { target, moves }) => access.and_then(|access| {
+            target.conduct.run(access, &target.address, |session| {
+                session.options.key_by_key = moves.key_by_key;
+                operation::rebalance(session)
+            })
+        }),
+        Action::Failover(failover) => access.and_then(|access| failover.run(access)),
+        Action::Fix(Fix { target, accept_loss }) => access.and_then(|access| {
+            target.conduct.run(access, &target.address, |it| operation::fix(it, *accept_loss))
+        }),
+        Action::Restart(restart) => access.and_then(|access| restart.run(access)),
+        Action::Config(Config::Set(set)) => access.and_then(|access| set.run(access)),
+        Action::RotatePassword(rotate) => access.and_then(|access| rotate.run(access)),
+    })
+}
+
+impl Create {
+    fn run(&self, access: Access) -> Result<(), String> {
+        let seed = self.addresses.first().ok_or("Name at least one node.")?;
+        self.conduct.run(access, seed, |session| {
+            let replicas = self.replicas.map(usize::from);
+            operation::create(session, &self.addresses, replicas, self.allow_risk)
+        })
+    }
+}
+
+impl Add {
+    fn run(&self, access: Access) -> Result<(), String> {
+        let (replicas, replica_of) = (self.replicas.map(usize::from), self.replica_of.clone());
+        self.target.conduct.run(access, &self.target.address, |session| {
+            session.options.key_by_key = self.moves.key_by_key;
+            operation::add(session, &self.new, &AddOptions { replicas, replica_of })
+        })
+    }
+}
+
+impl Remove {
+    fn run(&self, access: Access) -> Result<(), String> {
+        self.target.conduct.run(access, &self.target.address, |session| {
+            session.options.key_by_key = self.moves.key_by_key;
+            operation::remove(session, &self.old, self.shards.map(usize::from))
+        })
+    }
+}
+
+impl Failover {
+    fn run(&self, access: Access) -> Result<(), String> {
+        let Target { address, conduct } = &self.target;
+        let promotion = match (&self.from, &self.replica) {
+            (Some(primary), _) => Promotion::From(primary.clone()),
+            (None, Some(replica)) => Promotion::To(replica.clone()),
+            (None, None) => Promotion::To(address.to_string()),
+        };
+        let mode = match (self.takeover, self.force) {
+            (true, _) => FailoverMode::Takeover,
+            (false, true) => FailoverMode::Force,
+            (false, false) => FailoverMode::Coordinated,
+        };
+        conduct.run(access, address, |session| operation::failover(session, &promotion, mode))
+    }
+}
+
+impl Restart {
+    fn run(&self, access: Access) -> Result<(), String> {
+        let restarter = |node: &Node| exec::run(self.exec.as_deref().unwrap_or_default(), node);
+        let options = RestartOptions {
+            restarter: self.exec.is_some().then_some(&restarter),
+            allows_downtime: self.allow_downtime,
+            starts_over: self.start_over,
+        };
+        self.target.conduct.run(access, &self.target.address, |it| operation::restart(it, options))
+    }
+}
+
+impl ConfigSet {
+    fn run(&self, access: Access) -> Result<(), String> {
+        let (pairs, []) = self.words.as_chunks::<2>() else {
+            return Err(
+                "Give each option one value, and quote a value of several words.".to_owned()
+            );
+        };
+        let options: Vec<(String, String)> = pairs.iter().cloned().map(Into::into).collect();
+        for (_, secret) in options.iter().filter(|(name, _)| operation::is_secret_option(name)) {
+            login::hide_argument(secret);
+        }
+        let Target { address, conduct } = &self.target;
+        conduct.run(access, address, |session| operation::set_config(session, &options))
+    }
+}
+
+impl RotatePassword {
+    fn run(&self, access: Access) -> Result<(), String> {
+        let password = self.new_password()?;
+        let own = access.user.clone().unwrap_or_else(|| "default".to_owned());
+        let user = self.for_user.as_deref().unwrap_or(&own);
+        let mut pool = console::pool(access);
+        if user == own {
+            pool.set_second_password(password.clone());
+        }
+        let rotation = Rotation { user, password: &password, keeps_old: self.keep_old };
+        let Target { address, conduct } = &self.target;
+        conduct.run_with(pool, address, |session| operation::rotate_password(session, rotation))
+    }
+
+    fn new_password(&self) -> Result<String, String> {
+        self.new_pass.iter().for_each(|secret| login::hide_argument(secret));
+        let given = self.new_pass.clone().or_else(|| std::env::var(NEW_PASSWORD_VARIABLE).ok());
+        let password = match given {
+            Some(password) => password,
+            None => console::ask_new_password()?,
+        };
+        match password.is_empty() {
+            true => Err(format!("The new password is empty. Set {NEW_PASSWORD_VARIABLE}.")),
+            false => Ok(password),
+        }
+    }
+}

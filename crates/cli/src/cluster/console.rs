@@ -1,0 +1,193 @@
+//! The operator's side of a command that changes a cluster: its plan, its question, its progress and its closing report. It
+//! must never know a particular command.
+
+use std::io::{self, IsTerminal, Write};
+use std::time::{Duration, Instant};
+
+use larder_admin::operation::{Failure, Operator, Options, Outcome, Session};
+use larder_admin::{Access, Address, Pool};
+
+use super::status;
+use crate::login;
+
+/// A node that is silent for longer counts as unreachable.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Progress goes to a log at most this often. A terminal shows it in place, after a moment without a new step.
+const LOG_PERIOD: Duration = Duration::from_secs(5);
+const TERMINAL_DELAY: Duration = Duration::from_millis(300);
+
+// No doc comment: clap would show it as the description of each subcommand that includes the group.
+#[derive(clap::Args)]
+pub struct Conduct {
+    /// Do not ask before running the plan
+    #[arg(short, long)]
+    yes: bool,
+    /// Show the plan and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Give up on a step that makes no progress for this long
+    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    timeout: u32,
+}
+
+struct Console {
+    says_yes: bool,
+    is_terminal: bool,
+    /// When the last lasting line was printed.
+    printed: Instant,
+    shows_progress: bool,
+}
+
+/// The connections of one command.
+pub fn pool(access: Access) -> Pool {
+    Pool::new(access, REQUEST_TIMEOUT)
+}
+
+impl Conduct {
+    /// Runs a command against the cluster of `seed`, and reports how it ended.
+    ///
+    /// # Errors
+    /// Lines that say what is wrong, what state the cluster is in, and how to go on.
+    pub fn run(
+        &self,
+        access: Access,
+        seed: &Address,
+        command: impl FnOnce(&mut Session) -> Result<Outcome, Failure>,
+    ) -> Result<(), String> {
+        self.run_with(pool(access), seed, command)
+    }
+
+    /// Like [`Conduct::run`], with connections that the caller has set up.
+    ///
+    /// # Errors
+    /// Those of [`Conduct::run`].
+    pub fn run_with(
+        &self,
+        pool: Pool,
+        seed: &Address,
+        command: impl FnOnce(&mut Session) -> Result<Outcome, Failure>,
+    ) -> Result<(), String> {
+        let timeout = Duration::from_secs(self.timeout.into());
+        let options = Options { dry_run: self.dry_run, timeout, key_by_key: false };
+        let console = Console {
+            says_yes: self.yes,
+            is_terminal: io::stdout().is_terminal(),
+            printed: Instant::now(),
+            shows_progress: false,
+        };
+        let mut session = Session::open(pool, seed, options, Box::new(console))
+            .map_err(|failure| explain(&failure, "Nothing was changed."))?;
+        let result = command(&mut session);
+        session.dismiss_guests();
+        let state = match session.refresh() {
+            Ok(()) => status::summary(session.layout()),
+            Err(_) => "The state of the cluster is unknown: no node answers.".to_owned(),
+        };
+        let has_begun = session.has_begun();
+        let ending = match result {
+            Ok(Outcome::Done) => format!("Done. {state}"),
+            Ok(Outcome::NothingToDo) => format!("Nothing to do. {state}"),
+            Ok(Outcome::DryRun) => "This was a dry run: nothing was changed.".to_owned(),
+            Err(failure) => {
+                let changes =
+                    if has_begun { "The plan is partly done." } else { "Nothing was changed." };
+                drop(session);
+                return Err(explain(&failure, &format!("{changes} {state}")));
+            }
+        };
+        session.operator.note(&ending);
+        Ok(())
+    }
+}
+
+/// What is wrong, the state of the cluster, and how to go on.
+pub fn explain(failure: &Failure, state: &str) -> String {
+    let advice = failure.advice.as_deref().unwrap_or("Run the same command again to continue.");
+    printable(&format!("{failure}\n{state}\n{advice}"))
+}
+
+/// Prints a line. A closed pipe must not stop a command half way.
+pub fn say(text: &str) {
+    let _ = writeln!(io::stdout(), "{}", printable(text));
+}
+
+/// Names and error texts come from the nodes, and must not control the terminal.
+fn printable(text: &str) -> String {
+    text.replace(|it: char| it.is_control() && it != '\n', "?")
+}
+
+/// Reads a new password from the standard input; twice at a terminal, where a typing error is invisible.
+///
+/// # Errors
+/// The input cannot be read, or the two entries differ.
+pub fn ask_new_password() -> Result<String, String> {
+    let password = login::ask_secret("New password: ")?;
+    if io::stdin().is_terminal() && login::ask_secret("Repeat it: ")? != password {
+        return Err("The two passwords differ. Nothing was changed.".to_owned());
+    }
+    Ok(password)
+}
+
+impl Console {
+    fn write(text: &str) {
+        let _ = write!(io::stdout(), "{text}").and_then(|()| io::stdout().flush());
+    }
+
+    fn clear_progress(&mut self) {
+        if std::mem::take(&mut self.shows_progress) {
+            Console::write("\r\x1b[K");
+        }
+    }
+}
+
+impl Operator for Console {
+    fn show_plan(&mut self, steps: &[&str], warnings: &[String]) {
+        self.note("Plan:");
+        for (number, step) in (1..).zip(steps) {
+            self.note(&format!("{number:>4}. {step}"));
+        }
+        for warning in warnings {
+            self.note(&format!("Warning: {warning}"));
+        }
+    }
+
+    fn confirm(&mut self, question: &str) -> bool {
+        if self.says_yes {
+            return true;
+        }
+        self.clear_progress();
+        Console::write(&format!("{question} [y/N] "));
+        let mut answer = String::new();
+        let is_read = io::stdin().read_line(&mut answer).is_ok();
+        if !io::stdin().is_terminal() || answer.is_empty() {
+            say("");
+        }
+        is_read && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str())
+    }
+
+    fn begin_step(&mut self, number: usize, count: usize, text: &str) {
+        self.note(&format!("[{number}/{count}] {text}"));
+    }
+
+    fn progress(&mut self, text: &str) {
+        if !self.is_terminal && self.printed.elapsed() >= LOG_PERIOD {
+            self.note(&format!("      {text}"));
+        } else if self.is_terminal && self.printed.elapsed() >= TERMINAL_DELAY {
+            // Line wrapping is off meanwhile, so that the next report replaces all of this one.
+            Console::write(&format!("\r\x1b[K\x1b[?7l      {}\x1b[?7h", printable(text)));
+            self.shows_progress = true;
+        }
+    }
+
+    fn note(&mut self, text: &str) {
+        self.clear_progress();
+        say(text);
+        self.printed = Instant::now();
+    }
+}
+
+impl Drop for Console {
+    fn drop(&mut self) {
+        self.clear_progress();
+    }
+}

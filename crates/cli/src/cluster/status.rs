@@ -1,0 +1,122 @@
+//! `larder cluster status`: a survey as a table or as JSON, and its verdict as the exit status. It must never judge a cluster
+//! itself.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use larder_admin::operation::Failure;
+use larder_admin::{Access, Address, Info, Pool, Survey};
+use larder_cluster::layout::{Layout, Node, Verdict, ranges_text};
+
+use super::console::say;
+use crate::up::plural;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The exit status when the state is not known, because the login or an option is wrong.
+const UNKNOWN: u8 = 3;
+const TITLES: [&str; 9] = ["NODE", "ID", "ZONE", "ROLE", "STATE", "KEYS", "MEMORY", "LAG", "SLOTS"];
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Any node of the cluster, as HOST:PORT
+    address: Address,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Prints the status, and returns the verdict as the exit status.
+pub fn run(arguments: &Arguments, access: Result<Access, String>) -> ExitCode {
+    let survey = access.map_err(|reason| (reason, UNKNOWN)).and_then(|access| {
+        Pool::new(access, REQUEST_TIMEOUT).survey(&arguments.address).map_err(|error| {
+            let code = if error.reply().is_some() { UNKNOWN } else { Verdict::Down.exit_code() };
+            let Failure { problem, advice } = error.into();
+            (format!("{problem}\n{}", advice.unwrap_or_default()).trim_end().to_owned(), code)
+        })
+    });
+    let survey = match survey {
+        Ok(survey) => survey,
+        Err((reason, code)) => {
+            if arguments.json {
+                let verdict = if code == UNKNOWN { "unknown" } else { Verdict::Down.name() };
+                say(&format!("{:#}", serde_json::json!({ "verdict": verdict, "error": reason })));
+            }
+            crate::complain(&reason);
+            return ExitCode::from(code);
+        }
+    };
+    if arguments.json {
+        say(&format!("{:#}", serde_json::json!(survey)));
+    } else {
+        say(&format!("{}\n{}", table(&survey), summary(&survey.layout)));
+    }
+    ExitCode::from(survey.layout.verdict().exit_code())
+}
+
+/// The verdict and the size of a cluster in one line, followed by its findings.
+pub fn summary(layout: &Layout) -> String {
+    if !layout.is_standalone && layout.owners().next().is_none() {
+        return "No cluster has been created yet: no node owns a slot.".to_owned();
+    }
+    let zones: BTreeSet<_> = layout.nodes.iter().filter_map(|node| node.zone.as_ref()).collect();
+    let mut sizes = vec![plural(layout.nodes.len(), "node")];
+    sizes.extend((!layout.is_standalone).then(|| plural(layout.owners().count(), "shard")));
+    sizes.extend((!zones.is_empty()).then(|| plural(zones.len(), "zone")));
+    let subject = if layout.is_standalone { "standalone server" } else { "cluster" };
+    let head = format!("The {subject} is {}: {}.", layout.verdict().name(), sizes.join(", "));
+    let findings = layout.findings().into_iter().map(|it| format!("\n  - {}", it.sentence(layout)));
+    head + &findings.collect::<String>()
+}
+
+/// Shards in the order of their slots, each primary before its replicas.
+fn table(survey: &Survey) -> String {
+    let layout = &survey.layout;
+    let mut nodes: Vec<&Node> = layout.nodes.iter().collect();
+    nodes.sort_by_key(|node| {
+        let primary = node.primary().and_then(|id| layout.node(id)).unwrap_or(node);
+        (
+            primary.slots.is_empty(),
+            primary.slots.iter().next(),
+            &primary.address,
+            !node.is_primary(),
+        )
+    });
+    let mut rows = vec![TITLES.map(str::to_owned)];
+    rows.extend(nodes.into_iter().map(|node| row(survey, node)));
+    let widths: [usize; TITLES.len()] = std::array::from_fn(|column| {
+        rows.iter().filter_map(|row| row.get(column)).map(String::len).max().unwrap_or(0)
+    });
+    let line = |row: &[String; TITLES.len()]| {
+        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
+        format!("{}\n", cells.collect::<Vec<_>>().join("  ").trim_end())
+    };
+    rows.iter().map(line).collect()
+}
+
+fn row(survey: &Survey, node: &Node) -> [String; TITLES.len()] {
+    let info = survey.info(node.id);
+    let cell = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let memory = |info: &Info| match info.memory_limit() {
+        Some(_) => {
+            format!("{} of {}", info.text("used_memory_human"), info.text("maxmemory_human"))
+        }
+        None => info.text("used_memory_human").to_owned(),
+    };
+    let state = match survey.state(node.id).and_then(|state| state.error.as_ref()) {
+        Some(error) => format!("{} ({error})", node.health.name()),
+        None => node.health.name().to_owned(),
+    };
+    let has_slots = node.owns_slots() && !survey.layout.is_standalone;
+    [
+        format!("{}{}", if node.is_primary() { "" } else { "  " }, node.address),
+        format!("{:.8}", node.id),
+        cell(node.zone.clone()),
+        if node.is_primary() { "primary" } else { "replica" }.to_owned(),
+        state,
+        cell(info.map(|info| info.keys().to_string())),
+        cell(info.map(memory)),
+        cell(survey.lag(node.id).map(|bytes| format!("{bytes} B"))),
+        cell(has_slots.then(|| format!("{} ({})", node.slots.len(), ranges_text(&node.slots)))),
+    ]
+}
