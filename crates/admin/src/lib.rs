@@ -4,7 +4,9 @@
 //! - [`Survey`]: the state of a whole cluster, found from any one address by [`Pool::survey`].
 //! - [`plan`]: the steps that lead from one layout to another, without I/O.
 //! - [`operation`]: the commands that confirm and take such steps.
+//! - [`backup`] and [`restore`]: the two commands that move all data between a cluster and files.
 
+pub mod backup;
 mod connection;
 mod discovery;
 mod info;
@@ -13,6 +15,7 @@ pub mod plan;
 mod pool;
 pub mod replies;
 mod report;
+pub mod restore;
 mod standalone;
 mod survey;
 

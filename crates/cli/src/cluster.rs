@@ -1,6 +1,7 @@
 //! `larder cluster`: the arguments of the commands that build and operate a cluster. The crate `admin` does the work. It must
 //! never decide what happens to a cluster.
 
+mod backup;
 pub mod console;
 mod exec;
 mod status;
@@ -50,6 +51,10 @@ enum Action {
     Config(Config),
     /// Change a password on all nodes without interrupting replication
     RotatePassword(RotatePassword),
+    /// Save a snapshot of each shard in a folder, from replicas where possible
+    Backup(backup::Backup),
+    /// Write a backup or plain RDB files into a cluster of any shape, or into a single server
+    Restore(backup::Restore),
 }
 
 #[derive(Args)]
@@ -213,6 +218,8 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         Action::Restart(restart) => access.and_then(|access| restart.run(access)),
         Action::Config(Config::Set(set)) => access.and_then(|access| set.run(access)),
         Action::RotatePassword(rotate) => access.and_then(|access| rotate.run(access)),
+        Action::Backup(backup) => access.and_then(|access| backup.run(access)),
+        Action::Restore(restore) => access.and_then(|access| restore.run(access)),
     })
 }
 

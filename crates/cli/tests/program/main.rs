@@ -9,6 +9,7 @@
 )]
 
 mod addresses;
+mod backup;
 mod beside;
 mod cache_waits;
 mod cli;

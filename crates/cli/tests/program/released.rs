@@ -16,7 +16,7 @@ const STORED_PORT: u16 = 7300;
 const NODES: u16 = 6;
 
 /// A line for each library, user and key that a server holds, as `expected.tsv` has them.
-fn content(client: &mut Client, databases: u16) -> Vec<String> {
+pub fn content(client: &mut Client, databases: u16) -> Vec<String> {
     let mut lines = Vec::new();
     let libraries = client.ask("FUNCTION LIST WITHCODE");
     let field = |name| libraries.windows(2).filter(move |pair| pair[0] == name);
@@ -108,7 +108,7 @@ fn with_scores_by_value(line: &str) -> String {
     parts.join("\t")
 }
 
-fn assert_holds(mut found: Vec<String>, stored: &Path, file: &str) {
+pub fn assert_holds(mut found: Vec<String>, stored: &Path, file: &str) {
     let expected = fs::read_to_string(stored.join("expected.tsv")).unwrap();
     let mut expected: Vec<&str> = expected.lines().collect();
     expected.sort_unstable();

@@ -1,0 +1,142 @@
+//! Whether a target can take the data, and whether a restore would destroy anything there. It must never write.
+
+use larder_persist::rdb;
+use larder_store::Thresholds;
+
+use super::source::Source;
+use super::{in_batches, primaries, total, values};
+use crate::backup::counted;
+use crate::info::Info;
+use crate::operation::{Failure, Session};
+use crate::replies;
+
+/// Refuses a target that would reject or drop some of the keys.
+pub fn require_fit(session: &mut Session, source: &Source) -> Result<(), Failure> {
+    let survey = session.survey().clone();
+    for owner in survey.layout.owners() {
+        let (id, address) = (owner.id, &owner.address);
+        let refuse = |problem: String, advice: &str| Err(Failure::new(problem).advise(advice));
+        if survey.layout.is_standalone && survey.seed != id {
+            let problem = format!("Server {} is a replica of {address}.", session.seed());
+            return refuse(
+                problem,
+                "Name the primary, or promote the replica with REPLICAOF NO ONE.",
+            );
+        }
+        let needed: u64 =
+            owner.slots.iter().filter_map(|slot| source.slot_bytes.get(slot.index())).sum();
+        if let Some(limit) =
+            survey.info(id).and_then(Info::memory_limit).filter(|limit| *limit < needed)
+        {
+            let problem = format!(
+                "The keys for {address} need more than {needed} bytes, and its maxmemory is {limit}."
+            );
+            return refuse(problem, "Raise maxmemory, or add shards.");
+        }
+        if let Some(db) = source.databases.last().filter(|db| **db != 0) {
+            let replies = session
+                .pool
+                .connection(address)?
+                .pipeline(&[vec!["SELECT", &db.to_string()], vec!["SELECT", "0"]])?;
+            if let Some(refusal) = replies.first().filter(|reply| reply.is_error()) {
+                let problem = format!(
+                    "The files have keys in database {db}, and {address} replies: {}",
+                    replies::text(refusal)
+                );
+                return refuse(
+                    problem,
+                    "Raise its option databases, or cluster-databases in a cluster.",
+                );
+            }
+        }
+        if source.has_field_ttl {
+            let found = session.call(id, &["COMMAND", "INFO", "HPEXPIREAT"])?;
+            if replies::items(&found).iter().all(|command| command.as_array().is_none()) {
+                let problem = format!(
+                    "Hash fields in the files have TTLs, which {address} does not support."
+                );
+                return refuse(
+                    problem,
+                    "Restore into Larder, Redis 7.4 or Valkey 9, or a later version.",
+                );
+            }
+        }
+        let (longest, key) = &source.longest;
+        for option in ["proto-max-bulk-len", "client-query-buffer-limit"] {
+            // A server may refuse CONFIG. It then reports a string that is too long when the string arrives.
+            let limit = session
+                .option(id, option)
+                .ok()
+                .flatten()
+                .and_then(|text| text.parse::<usize>().ok());
+            if limit.is_some_and(|limit| limit < *longest) {
+                let problem = format!(
+                    "The key '{}' needs {longest} bytes in one piece, more than {address} accepts.",
+                    values::shown(key)
+                );
+                return refuse(
+                    problem,
+                    &format!("Raise {option}, for example with `larder cluster config set`."),
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a target that holds a key, a value or a library which the files do not hold.
+pub fn require_nothing_else(session: &mut Session, source: &Source) -> Result<(), Failure> {
+    let occupied = |what: String| {
+        Failure::new(format!("The target holds other data: {what}."))
+            .advise("Add --replace to delete all of its data first, or --merge to overwrite only what has the same name.")
+    };
+    for address in primaries(session.survey()).into_iter().filter(|_| !source.libraries.is_empty())
+    {
+        let libraries = session.pool.call(&address, &["FUNCTION", "LIST", "WITHCODE"])?;
+        for library in replies::items(&libraries) {
+            let name = replies::field_text(library, "library_name");
+            let code = replies::field(library, "library_code").and_then(|code| code.as_bytes());
+            if source.libraries.get(name).is_some_and(|ours| Some(ours.as_slice()) != code) {
+                return Err(occupied(format!(
+                    "its function library {} differs",
+                    name.escape_debug()
+                )));
+            }
+        }
+    }
+    let held = |session: &Session| total(session.survey(), |info| Some(info.keys()));
+    let mut recognised = 0;
+    if (1..=source.keys).contains(&held(session)) {
+        in_batches(session, source, "Compared", |connection, entries| {
+            let asks: Vec<_> =
+                entries.iter().map(|entry| vec![b"DUMP".as_slice(), &entry.key]).collect();
+            for (reply, entry) in connection.pipeline(&asks)?.into_iter().zip(entries) {
+                let reply = connection.checked(reply)?;
+                let Some(payload) = reply.as_bytes() else { continue };
+                match rdb::restore(payload, &Thresholds::default()) {
+                    Ok(found)
+                        if values::is_restored_from(&found, entry).map_err(Failure::new)? =>
+                    {
+                        recognised += 1
+                    }
+                    _ => {
+                        return Err(occupied(format!(
+                            "its key '{}' has another value",
+                            values::shown(&entry.key)
+                        )));
+                    }
+                }
+            }
+            Ok(())
+        })?;
+        // Counted again, because keys have expired meanwhile.
+        session.refresh()?;
+    }
+    match held(session) {
+        held if held <= recognised => Ok(()),
+        held => Err(occupied(format!(
+            "it has {}, and not all of them are in the files",
+            counted(held, "key")
+        ))),
+    }
+}

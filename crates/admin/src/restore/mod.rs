@@ -1,0 +1,284 @@
+//! `restore`: writes the keys and functions of a backup, or of plain RDB files, to the primaries that own their slots now. It
+//! must never write before the files and the target have been checked.
+//!
+//! It leaves no trace of its progress. A second run recognises the work of an interrupted one by comparing values.
+
+mod checks;
+mod source;
+mod values;
+
+use std::path::PathBuf;
+
+use larder_base::Slot;
+use larder_cluster::NodeId;
+use larder_cluster::layout::{Address, Health};
+use larder_persist::rdb::Entry;
+
+use crate::backup::{counted, now, stamp};
+use crate::connection::{Connection, Error};
+use crate::operation::{Failure, Outcome, Plan, Session, Task};
+use crate::survey::Survey;
+use source::Source;
+
+/// The most keys and bytes that wait for one primary, besides the last key.
+const BATCH_KEYS: usize = 500;
+const BATCH_BYTES: usize = 1 << 20;
+/// How long the replicas get to confirm the last write.
+const REPLICATION_WAIT_MS: &str = "10000";
+
+/// What to do with the data that a target holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Existing {
+    /// Refuse the target, unless the files hold all of its data too.
+    Refuse,
+    /// Overwrite keys and libraries of the same name, and keep the others.
+    Merge,
+    /// Delete all keys and libraries first.
+    Replace,
+}
+
+/// Restores backups, folders of RDB files or single RDB files into a cluster or a standalone server.
+///
+/// # Errors
+/// A file is damaged or the target is unfit, and nothing was written; or the target fails meanwhile.
+pub fn restore(
+    session: &mut Session,
+    paths: &[PathBuf],
+    existing: Existing,
+) -> Result<Outcome, Failure> {
+    session.operator.progress("Verifying the files.");
+    let source = &Source::verify(paths, now()).map_err(|reason| {
+        Failure::new(format!("{reason}.")).advise("Nothing was written. Use other files.")
+    })?;
+    session.lock()?;
+    stamp::await_steady(session)?;
+    checks::require_fit(session, source)?;
+    if existing == Existing::Refuse {
+        checks::require_nothing_else(session, source)?;
+    }
+    let (terms, evicted) =
+        (terms(session.survey()), total(session.survey(), |info| info.number("evicted_keys")));
+    let held = total(session.survey(), |info| Some(info.keys()));
+    let shards = counted(terms.len() as u64, "shard");
+
+    let mut plan = Plan { tasks: Vec::new(), warnings: source.warnings.iter().cloned().collect() };
+    if source.expired > 0 {
+        plan.warnings.push(format!(
+            "Left out because their TTL has passed: {}.",
+            counted(source.expired, "key")
+        ));
+    }
+    if existing == Existing::Replace {
+        let text = format!(
+            "Delete all functions and all keys of the target, which holds {}",
+            counted(held, "key")
+        );
+        plan.tasks.push(Task::new(text, flush));
+    }
+    let keys = counted(source.keys - source.expired, "key");
+    let overwriting = if existing == Existing::Merge { ", over keys of the same name" } else { "" };
+    let text = format!(
+        "Write {keys} from {} to {shards}{overwriting}",
+        counted(source.files() as u64, "file")
+    );
+    plan.tasks.push(Task::new(text, move |session| {
+        // Clients may have written while the operator read the plan.
+        if existing == Existing::Refuse && total(session.survey(), |info| Some(info.keys())) > held
+        {
+            checks::require_nothing_else(session, source)?;
+        }
+        write_keys(session, source, existing)
+    }));
+    if !source.libraries.is_empty() {
+        let names = source
+            .libraries
+            .keys()
+            .map(|name| name.escape_debug().to_string())
+            .collect::<Vec<_>>()
+            .join(", ");
+        let text = format!("Load these function libraries on each primary: {names}");
+        plan.tasks.push(Task::new(text, |session| load_libraries(session, source)));
+    }
+    let text = "Wait for the replicas, and check that no key was lost meanwhile";
+    plan.tasks.push(Task::new(text, move |session| confirm(session, &terms, evicted)));
+    session.execute(&plan)
+}
+
+/// Each shard's primary, with a text that changes when it restarts or is promoted again.
+fn terms(survey: &Survey) -> Vec<(NodeId, String)> {
+    let term = |id| {
+        survey
+            .info(id)
+            .map(|info| format!("{} {}", info.text("run_id"), info.text("second_repl_offset")))
+    };
+    survey.layout.owners().map(|node| (node.id, term(node.id).unwrap_or_default())).collect()
+}
+
+/// The sum of a figure over all shards.
+fn total(survey: &Survey, figure: impl Fn(&crate::Info) -> Option<u64>) -> u64 {
+    survey.layout.owners().filter_map(|node| figure(survey.info(node.id)?)).sum()
+}
+
+/// The primaries that answer, also those without slots.
+fn primaries(survey: &Survey) -> Vec<Address> {
+    let nodes = survey
+        .layout
+        .nodes
+        .iter()
+        .filter(|node| node.is_primary() && survey.info(node.id).is_some());
+    nodes.map(|node| node.address.clone()).collect()
+}
+
+/// The connection to a node, patient enough for commands that move much data.
+fn connection<'s>(
+    session: &'s mut Session,
+    address: &Address,
+) -> Result<&'s mut Connection, Error> {
+    let connection = session.pool.connection(address)?;
+    connection.set_timeout(session.options.timeout + std::time::Duration::from_secs(60));
+    Ok(connection)
+}
+
+fn flush(session: &mut Session) -> Result<(), Failure> {
+    for address in primaries(session.survey()) {
+        let connection = connection(session, &address)?;
+        // The memory must be free before the new keys arrive.
+        connection.call(&["FLUSHALL", "SYNC"])?;
+        connection.call(&["FUNCTION", "FLUSH"])?;
+    }
+    Ok(())
+}
+
+fn load_libraries(session: &mut Session, source: &Source) -> Result<(), Failure> {
+    for address in primaries(session.survey()) {
+        for code in source.libraries.values() {
+            connection(session, &address)?.call(&[
+                b"FUNCTION".as_slice(),
+                b"LOAD",
+                b"REPLACE",
+                code,
+            ])?;
+        }
+    }
+    Ok(())
+}
+
+fn write_keys(session: &mut Session, source: &Source, existing: Existing) -> Result<(), Failure> {
+    let begun = now();
+    in_batches(session, source, "Written", |connection, entries| {
+        let (mut commands, mut keys) = (Vec::new(), Vec::new());
+        for entry in entries {
+            if !values::has_expired(entry, begun) {
+                commands.extend(values::commands(entry).map_err(Failure::new)?);
+            } else if existing == Existing::Refuse {
+                // An interrupted run may have written it without its TTL.
+                commands.push(vec![b"UNLINK".to_vec(), entry.key.clone()]);
+            }
+            keys.resize(commands.len(), &entry.key);
+        }
+        for (reply, key) in connection.pipeline(&commands)?.into_iter().zip(keys) {
+            connection.checked(reply).map_err(|error| {
+                let failure = Failure::new(format!(
+                    "The key '{}' was refused by {error}",
+                    values::shown(key)
+                ));
+                match error.has_code("OOM") {
+                    true => {
+                        failure.advise("Raise maxmemory or add shards, and run the command again.")
+                    }
+                    false => failure,
+                }
+            })?;
+        }
+        Ok(())
+    })
+}
+
+/// Keys of one database that wait for one primary.
+#[derive(Default)]
+struct Batch {
+    entries: Vec<Entry>,
+    bytes: usize,
+}
+
+/// Passes all keys to `send` in portions, each with the connection to its primary and with its database selected.
+fn in_batches(
+    session: &mut Session,
+    source: &Source,
+    verb: &str,
+    mut send: impl FnMut(&mut Connection, &[Entry]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let owners: Vec<_> = session.layout().owners().cloned().collect();
+    let mut done = 0;
+    let mut hand_over = |address: &Address, batch: Batch| -> Result<(), Failure> {
+        let Some(db) = batch.entries.first().map(|entry| entry.db) else { return Ok(()) };
+        let connection = connection(session, address)?;
+        // Redis refuses SELECT in a cluster, and other users of the connection expect database 0.
+        let select = |connection: &mut Connection, number: u64| match db {
+            0 => Ok(()),
+            _ => connection.call(&["SELECT", &number.to_string()]).map(drop),
+        };
+        select(connection, db)?;
+        send(connection, &batch.entries)?;
+        select(connection, 0)?;
+        done += batch.entries.len();
+        session.operator.progress(&format!("{verb} {done} of {} keys.", source.keys));
+        Ok(())
+    };
+    let mut batches: Vec<_> = owners.iter().map(|owner| (owner, Batch::default())).collect();
+    source.each_key(|entry| {
+        // A database may hold nothing but expired keys, and the target may lack it.
+        if !source.databases.contains(&entry.db) {
+            return Ok(());
+        }
+        let slot = Slot::of_key(&entry.key);
+        let found = batches.iter_mut().find(|(owner, _)| owner.slots.contains(slot));
+        let (owner, batch) =
+            found.ok_or_else(|| Failure::new(format!("Slot {} has no primary.", slot.get())))?;
+        let is_other_db = batch.entries.first().is_some_and(|first| first.db != entry.db);
+        if is_other_db || batch.entries.len() >= BATCH_KEYS || batch.bytes >= BATCH_BYTES {
+            hand_over(&owner.address, std::mem::take(batch))?;
+        }
+        batch.bytes += entry.key.len() + values::Size::of(&entry).map_err(Failure::new)?.bytes;
+        batch.entries.push(entry);
+        Ok(())
+    })?;
+    batches.into_iter().try_for_each(|(owner, batch)| hand_over(&owner.address, batch))
+}
+
+/// Replication is asynchronous, so a failover may have dropped keys that a primary had accepted.
+fn confirm(
+    session: &mut Session,
+    before: &[(NodeId, String)],
+    evicted: u64,
+) -> Result<(), Failure> {
+    let layout = session.layout().clone();
+    for owner in layout.owners() {
+        let replicas =
+            layout.replicas_of(owner.id).filter(|node| node.health == Health::Up).count();
+        let reply = connection(session, &owner.address)?.call(&[
+            "WAIT",
+            &replicas.to_string(),
+            REPLICATION_WAIT_MS,
+        ])?;
+        if reply.as_integer().and_then(|count| usize::try_from(count).ok()) < Some(replicas) {
+            session
+                .operator
+                .note(&format!("A replica of {} has not received all keys yet.", owner.address));
+        }
+    }
+    stamp::await_steady(session)?;
+    if terms(session.survey()) != before {
+        return Err(Failure::new(
+            "A primary has changed during the restore, so keys may be missing.",
+        ));
+    }
+    match total(session.survey(), |info| info.number("evicted_keys")).saturating_sub(evicted) {
+        0 => Ok(()),
+        count => Err(Failure::new(format!(
+            "The target is too small: it has evicted {} meanwhile.",
+            counted(count, "key")
+        ))
+        .advise("Raise maxmemory or add shards, and run the command again.")),
+    }
+}
