@@ -25,15 +25,15 @@ thread_local! {
     static MINE: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
-/// Bytes allocated now, at size classes.
+/// Bytes allocated now, at size classes, and those of the heap of keys and values.
 pub fn used_memory() -> usize {
     let threads = THREADS.load(Ordering::Relaxed).min(COUNTERS);
     let sum: isize =
         USED.iter().take(threads + 1).map(|counter| counter.0.load(Ordering::Relaxed)).sum();
-    usize::try_from(sum).unwrap_or(0)
+    usize::try_from(sum).unwrap_or(0) + larder_heap::used()
 }
 
-/// What jemalloc itself says of the memory that it holds. Costs microseconds: for INFO, not for commands.
+/// What jemalloc and the heap say of the memory that they hold. Costs microseconds: for INFO, not for commands.
 pub fn figures() -> AllocatorFigures {
     use tikv_jemalloc_ctl::{epoch, raw, stats};
     // Figures are those of the moment of this call; if it fails they are older ones.
@@ -41,10 +41,11 @@ pub fn figures() -> AllocatorFigures {
     // SAFETY: this name has a value of this type in jemalloc.
     let muzzy = unsafe { raw::read::<usize>(b"stats.arenas.4096.pmuzzy\0") };
     let mapped = MAPPED_BYTES.load(Ordering::Relaxed);
+    let heap = larder_heap::usage();
     AllocatorFigures {
-        allocated: stats::allocated::read().unwrap_or(0) + mapped,
-        active: stats::active::read().unwrap_or(0) + mapped,
-        resident: stats::resident::read().unwrap_or(0) + mapped,
+        allocated: stats::allocated::read().unwrap_or(0) + mapped + heap.used,
+        active: stats::active::read().unwrap_or(0) + mapped + heap.held,
+        resident: stats::resident::read().unwrap_or(0) + mapped + heap.held,
         muzzy: muzzy.unwrap_or(0) * page(),
     }
 }
@@ -60,6 +61,7 @@ pub fn report() -> String {
 
 /// Gives pages that nothing lies in back to the system.
 pub fn purge() {
+    larder_heap::Compaction::begin().release_empty(|| {});
     let (no_value, no_size) = (std::ptr::null_mut(), std::ptr::null_mut());
     // SAFETY: 4096 stands for all arenas; this name takes no value and gives none.
     unsafe {

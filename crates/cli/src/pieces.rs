@@ -1,4 +1,4 @@
-//! Where jemalloc's memory comes from: pieces of a huge page's size, handed out one by one, and taken back whole. Those
+//! Where the memory of jemalloc and of the heap comes from: pieces of a huge page's size, handed out one by one, and taken back whole. Those
 //! that were made ready beforehand are huge pages already; where none is ready a piece has small pages, which cost
 //! a fault each. Nobody is kept waiting for a huge page here.
 //!
@@ -6,7 +6,7 @@
 #![allow(unsafe_code)]
 
 use std::ffi::{c_uint, c_void};
-use std::ptr;
+use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::Thread;
@@ -135,9 +135,20 @@ fn reserve(length: usize) -> Option<usize> {
     Some(at.expose_provenance())
 }
 
-/// Lets the arenas of jemalloc take their memory here, each from the moment when a thread comes to it. What they took before stays
+/// Lets the heap and the arenas of jemalloc take their memory here, each from the moment when a thread comes to it. What they took before stays
 /// where it is.
 pub fn install() {
+    const _: () = assert!(HUGE == larder_heap::CHUNK);
+    let source = larder_heap::Source {
+        take: || NonNull::new(ptr::with_exposed_provenance_mut(take(HUGE, HUGE)?)),
+        give_back: |piece| {
+            let address = piece.expose_provenance().get();
+            // A piece for which the list has no room is lost, but as address space alone.
+            let _ = empty(address) && pool().free.push(address);
+        },
+    };
+    // SAFETY: a piece has that size and alignment, and is handed out once until it comes back.
+    unsafe { larder_heap::set_source(source) };
     let mut hooks: *mut jemalloc::extent_hooks_t = ptr::null_mut();
     let mut length = size_of_val(&hooks);
     let name = c"arena.0.extent_hooks".as_ptr();
@@ -197,6 +208,19 @@ pub fn adopt() {
     }
 }
 
+/// Hands out memory of a multiple of a piece's size: a ready piece, if one will do.
+fn take(size: usize, align: usize) -> Option<usize> {
+    let mut pool = pool();
+    let ready = if size == HUGE && align <= HUGE { pool.ready.pop() } else { None };
+    let address = ready.or_else(|| pool.take_cold(size, align))?;
+    drop(pool);
+    TAKEN.fetch_add(1, Ordering::Relaxed);
+    if let Some(keeper) = KEEPER.get() {
+        keeper.unpark();
+    }
+    Some(address)
+}
+
 /// jemalloc wants memory. It holds locks of its own meanwhile, and its caller perhaps some of ours.
 unsafe extern "C" fn allocate(
     _hooks: *mut jemalloc::extent_hooks_t,
@@ -210,16 +234,7 @@ unsafe extern "C" fn allocate(
     if !wanted.is_null() {
         return ptr::null_mut();
     }
-    let size = size.next_multiple_of(HUGE);
-    let mut pool = pool();
-    let ready = if size == HUGE && align <= HUGE { pool.ready.pop() } else { None };
-    let taken = ready.or_else(|| pool.take_cold(size, align));
-    drop(pool);
-    let Some(address) = taken else { return ptr::null_mut() };
-    TAKEN.fetch_add(1, Ordering::Relaxed);
-    if let Some(keeper) = KEEPER.get() {
-        keeper.unpark();
-    }
+    let Some(address) = take(size.next_multiple_of(HUGE), align) else { return ptr::null_mut() };
     // SAFETY: jemalloc gives two places to write to. Pieces are zero: fresh, or emptied when they came back.
     unsafe {
         *zero = true;

@@ -118,6 +118,20 @@ config! {
     maxmemory_samples: u32 = "maxmemory-samples",
     /// 0 to 100.
     maxmemory_eviction_tenacity: u32 = "maxmemory-eviction-tenacity",
+    /// Whether data is moved to give memory back.
+    activedefrag: bool = "activedefrag",
+    /// Waste below which nothing is moved.
+    active_defrag_ignore_bytes: usize = "active-defrag-ignore-bytes",
+    /// Percent of waste at which moving starts.
+    active_defrag_threshold_lower: usize = "active-defrag-threshold-lower",
+    /// Percent of waste at which it gets the most time.
+    active_defrag_threshold_upper: usize = "active-defrag-threshold-upper",
+    /// Least percent of a core for it.
+    active_defrag_cycle_min: usize = "active-defrag-cycle-min",
+    /// Most percent of a core for it.
+    active_defrag_cycle_max: usize = "active-defrag-cycle-max",
+    /// Microseconds of moving between two pauses.
+    active_defrag_cycle_us: u64 = "active-defrag-cycle-us",
     /// Most memory of all clients together.
     maxmemory_clients: MemoryLimit = "maxmemory-clients",
     /// Larger counts more slowly.

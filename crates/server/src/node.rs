@@ -4,6 +4,7 @@
 pub mod background;
 pub mod certificates;
 pub mod client_slots;
+pub mod defragmentation;
 pub mod evictions;
 pub mod functions;
 pub mod listening;
@@ -33,6 +34,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use self::background::Background;
 use self::certificates::Certificates;
 use self::client_slots::WorkerState;
+use self::defragmentation::Defragmentation;
 use self::evictions::Evictions;
 use self::functions::FunctionRegistry;
 use self::memory::MemoryProbe;
@@ -55,6 +57,8 @@ pub struct Node {
     pub engine: Engine,
     /// Frees big values on a thread of its own.
     pub background: Arc<Background>,
+    /// Counts of what was moved to give memory back.
+    pub defragmentation: Defragmentation,
     /// Counts of what was evicted.
     pub evictions: Evictions,
     /// What the commands of each hash slot take.
@@ -129,6 +133,7 @@ impl Node {
         Node {
             engine,
             background,
+            defragmentation: Defragmentation::default(),
             evictions: Evictions::default(),
             slot_stats: SlotStats::default(),
             functions: FunctionRegistry::default(),

@@ -88,6 +88,8 @@ fn run(
     }
     save::start(&(Arc::clone(&server) as _))
         .map_err(|error| format!("No thread to save: {error}"))?;
+    crate::node::defragmentation::start(&server)
+        .map_err(|error| format!("No thread to defragment: {error}"))?;
     server.durability.load_progress.begin(0);
     server.restrictions.set(Restriction::Loading, true);
     lifecycle::prepare(&*server);

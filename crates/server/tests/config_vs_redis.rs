@@ -21,6 +21,8 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("save", "the test gives none to redis-server"),
     ("repl-diskless-sync-delay", "a copy costs no fork, so none waits for others unasked"),
     ("dir", "known by its whole path when the server runs"),
+    ("activedefrag", "resident memory follows used_memory unasked"),
+    ("active-defrag-ignore-bytes", "100 MB of waste would end a small container"),
     ("syslog-ident", "our name"),
     ("lazyfree-lazy-eviction", "as Valkey 8"),
     ("lazyfree-lazy-expire", "as Valkey 8"),

@@ -2,6 +2,7 @@
 //! protocol, no file and no clock; time and randomness come in as arguments.
 
 mod adoption;
+pub mod defragment;
 pub mod eviction;
 pub mod expiry;
 mod flushed;

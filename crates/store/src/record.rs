@@ -7,7 +7,6 @@
 
 mod head;
 
-use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
@@ -68,22 +67,17 @@ unsafe impl Send for Raw {}
 // SAFETY: as above.
 unsafe impl Sync for Raw {}
 
-fn layout(size: usize) -> Layout {
-    // Eight bytes of alignment: boxed values need it, and the low bits stay free.
-    Layout::from_size_align(size, 8).unwrap_or(Layout::new::<u64>())
-}
-
 impl Raw {
     #[inline]
     fn meta(self) -> u32 {
         // SAFETY: every live record starts with its meta word.
-        unsafe { ptr::read(self.at.as_ptr().cast::<u32>()) }
+        unsafe { ptr::read_unaligned(self.at.as_ptr().cast::<u32>()) }
     }
 
     #[inline]
     fn set_meta(self, meta: u32) {
         // SAFETY: as `meta`; callers own the record or borrow it exclusively.
-        unsafe { ptr::write(self.at.as_ptr().cast::<u32>(), meta) }
+        unsafe { ptr::write_unaligned(self.at.as_ptr().cast::<u32>(), meta) }
     }
 
     #[inline]
@@ -215,10 +209,29 @@ impl Raw {
     /// # Safety
     /// The record must be alive and owned by the caller; it is gone afterwards.
     #[inline]
-    unsafe fn free(self) {
-        let size = self.parts().size();
-        // SAFETY: allocated in `shell` with this very layout.
-        unsafe { dealloc(self.at.as_ptr(), layout(size)) };
+    pub(crate) unsafe fn free(self) {
+        // SAFETY: allocated in `shell` with this very size.
+        unsafe { larder_heap::free(self.at, self.allocation_size()) };
+    }
+
+    #[inline]
+    fn allocation_size(self) -> usize {
+        self.parts().allocation_size(self.meta())
+    }
+
+    /// A copy of its bytes, if the heap wants the record moved.
+    ///
+    /// # Safety
+    /// The record must be alive and owned by the caller. The copy owns its value, so the old one may only be read and freed.
+    pub(crate) unsafe fn copy_if_asked(self) -> Option<Raw> {
+        let size = self.allocation_size();
+        // SAFETY: both allocations have that size.
+        unsafe {
+            let at =
+                larder_heap::should_move(self.at, size).then(|| larder_heap::allocate(size))?;
+            self.at.copy_to_nonoverlapping(at, size);
+            Some(Raw { at })
+        }
     }
 
     /// # Safety
@@ -577,14 +590,12 @@ impl Record {
         let meta = head::meta(form, key.len(), payload_len, deadline.is_some());
         let wide = !boxed && meta & WIDE != 0;
         let parts = Parts::of(meta, key.len(), payload_len);
-        let layout = layout(parts.size());
-        // SAFETY: the size is never zero: there are at least 6 bytes of head.
-        let Some(at) = NonNull::new(unsafe { alloc(layout) }) else { handle_alloc_error(layout) };
+        let at = larder_heap::allocate(parts.allocation_size(meta));
         let start = at.as_ptr();
         let lengths = start.wrapping_add(LENGTHS_OFFSET);
         // SAFETY: all offsets come from `parts`, within the allocation of `parts.size()` bytes.
         unsafe {
-            ptr::write(start.cast::<u32>(), meta);
+            ptr::write_unaligned(start.cast::<u32>(), meta);
             if boxed {
                 ptr::write(lengths.cast::<u32>(), head::len32(key.len()));
             } else if wide {

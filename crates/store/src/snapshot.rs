@@ -547,7 +547,7 @@ impl Snapshot {
         if next.is_none() {
             data.table.hold(self.lane, false);
             // All are shown: the next steps in this slot only go on with this.
-            next = data.table.trim(keyspace.hasher()).then_some(usize::MAX);
+            next = data.table.trim().then_some(usize::MAX);
         }
         let has_aside = data.aside.is_some();
         // A thread that waits for the slot comes first: this thread would be back before it has woken up.

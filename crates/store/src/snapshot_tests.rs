@@ -320,7 +320,7 @@ fn act(keyspace: &Keyspace, settings: &Settings, now: Millis, act: &Act) {
 
 fn check(acts: &[Act]) {
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
-    let settings = Settings::default();
+    let settings = settings();
     let mut now = Millis(1_000);
     let mut running: Vec<(Snapshot, Picture, Taken)> = Vec::new();
     let mut trash = Vec::new();
@@ -384,7 +384,7 @@ fn a_collection_that_is_emptied_is_shown_as_it_was() {
 #[test]
 fn tables_that_were_emptied_meanwhile_are_narrow_afterwards() {
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
-    let settings = Settings::default();
+    let settings = settings();
     let limits = settings.thresholds;
     let edit = |edit: &dyn Fn(&mut View<'_>, &[u8])| {
         let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(1));
@@ -414,7 +414,7 @@ fn tables_that_were_emptied_meanwhile_are_narrow_afterwards() {
 #[test]
 fn a_snapshot_is_whole_whatever_happens_beside_it() {
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
-    let settings = Settings::default();
+    let settings = settings();
     let mut rng = larder_base::Rng::new(5);
     for _ in 0..8 {
         for k in 0..20 {
@@ -456,7 +456,7 @@ fn a_snapshot_is_whole_whatever_happens_beside_it() {
 #[test]
 fn a_flush_frees_what_no_snapshot_needs() {
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
-    let settings = Settings::default();
+    let settings = settings();
     for k in 0..20 {
         act(&keyspace, &settings, Millis(1), &Act::Fill(k, k % 4, 800));
     }
@@ -482,7 +482,7 @@ fn a_flush_frees_what_no_snapshot_needs() {
 #[test]
 fn a_collection_that_went_and_came_back_is_looked_for_again() {
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
-    let settings = Settings::default();
+    let settings = settings();
     act(&keyspace, &settings, Millis(1), &Act::Fill(0, 1, 896));
     let mut snapshot = keyspace.begin_snapshot().expect("a free lane");
     while snapshot.current.is_none() {
@@ -503,7 +503,7 @@ fn a_collection_that_went_and_came_back_is_looked_for_again() {
 #[test]
 fn nobody_who_deletes_waits_for_members_to_be_shown() {
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
-    let settings = Settings::default();
+    let settings = settings();
     for k in 0..20 {
         act(&keyspace, &settings, Millis(1), &Act::Fill(k, 1, 896));
     }
@@ -526,7 +526,7 @@ fn nobody_who_deletes_waits_for_members_to_be_shown() {
 #[test]
 fn nobody_waits_for_a_long_value_to_be_written_down() {
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
-    let settings = Settings::default();
+    let settings = settings();
     let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(1));
     view.set_string(&name(0), &[b'x'; 100_000], Deadline::None);
     fill(&mut view, &name(1), 0, 896);
@@ -558,7 +558,7 @@ fn nobody_waits_for_a_long_value_to_be_written_down() {
 fn long_values_are_shown_over_many_steps() {
     const LONG: usize = 300_000;
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
-    let settings = Settings::default();
+    let settings = settings();
     let names: Vec<String> = (0..40).map(|n| format!("{{t}}{n}")).collect();
     let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(1));
     for name in &names {
@@ -590,7 +590,7 @@ fn long_values_are_shown_over_many_steps() {
 fn nobody_waits_for_long_members_to_be_written_down() {
     static LONG: [u8; 100_000] = [b'x'; 100_000];
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
-    let settings = Settings::default();
+    let settings = settings();
     let limits = settings.thresholds;
     let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(1));
     for (key, others) in [(0, 3), (1, 3), (2, 400)] {
@@ -638,14 +638,23 @@ fn nobody_waits_for_long_members_to_be_written_down() {
     assert_eq!(keyspace.snapshot_bytes(), 0);
 }
 
+/// Collections pass through shards, and become tables early enough to be saved piece by piece.
+fn settings() -> Settings {
+    let thresholds = Thresholds { sharded_entries: 200, ..Thresholds::default() };
+    Settings { thresholds, ..Settings::default() }
+}
+
 /// What is changed so after the cut of so many snapshots weighs so much, until they are through.
 fn weight_of(snapshots: usize, acts: &[Act]) -> usize {
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
-    let settings = Settings::default();
-    // A text of 3,000 bytes, a list of 896 elements (47,000 bytes), and a set of as many members.
+    let settings = settings();
+    // A text of 3,000 bytes in a buffer of its own, a list of 896 elements (47,000 bytes), and a set of as many members.
     for one in [Act::Set(0, 0, 9), Act::Fill(1, 0, 896), Act::Fill(2, 1, 896)] {
         act(&keyspace, &settings, Millis(1), &one);
     }
+    let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(1));
+    view.edit_string(&name(0), |_| ()).expect("a text");
+    drop(view);
     let begun = (0..snapshots).map(|_| keyspace.begin_snapshot().expect("a free lane"));
     let begun: Vec<Snapshot> = begun.collect();
     acts.iter().for_each(|one| act(&keyspace, &settings, Millis(1), one));
@@ -692,7 +701,7 @@ fn only_what_snapshots_alone_hold_is_weighed() {
 fn the_last_long_element_of_a_list_is_weighed_once_it_was_taken() {
     static LONG: [u8; 100_000] = [b'x'; 100_000];
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
-    let settings = Settings::default();
+    let settings = settings();
     let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(1));
     let list = view.write_or_create::<List>(&name(0)).expect("a list");
     list.push(&LONG, End::Back, &settings.thresholds);

@@ -5,75 +5,62 @@
 //! It serves the keyspace (one table a slot) and the big hashes, sets and sorted sets.
 //! It knows nothing of expiry, policies or types; an 8-bit *mark* beside each record belongs to its user.
 //!
-//! A bucket is 7 words and the address of an overflow bucket. A word is
-//! `tag (8) | mark (8) | address (48)`; tag = high hash bits, never 0; 0 = empty; full words come first.
-//! Bucket numbers follow Litwin (1980): with `2^level <= n < 2^(level+1)` buckets, a hash belongs to
-//! `h mod 2^(level+1)` if that is below `n`, else to `h mod 2^level`.
+//! A bucket holds words. A word is `tag (8) | mark (8) | address (48)`; the tag is the hash's high bits, and never 0.
 #![allow(unsafe_code)]
 #![expect(clippy::indexing_slicing, reason = "positions are bounded by the invariants above")]
-#![expect(clippy::cast_possible_truncation, reason = "addresses and bucket numbers fit a word")]
 
+pub(crate) mod addressing;
+mod bucket;
 pub(crate) mod groups;
 
 use larder_base::hash::KeyHasher;
 use larder_base::rng::Rng;
+use larder_heap::Heap;
 
+use self::addressing::{bucket_of, scan_step, twin_of};
+use self::bucket::Bucket;
 use crate::record::{Payload, Raw, Record, RecordMut, RecordRef};
 
-const WORDS: usize = 7;
 const ADDRESS: u64 = (1 << 48) - 1;
 const MARK_SHIFT: u32 = 48;
 /// Grow when there are more records than this many per bucket, on average.
-const FILL_MAX: usize = 5;
+const FILL_MAX: usize = 6;
 /// Shrink below this many per bucket.
 const FILL_MIN: usize = 2;
 /// Buckets in one segment: segments are never moved once full.
 const SEGMENT: usize = 256;
 
-#[repr(C, align(64))]
-#[derive(Default)]
-struct Bucket {
-    words: [u64; WORDS],
-    overflow: Option<Box<Bucket>>,
-}
-
-impl Bucket {
-    /// A bit for each word with this tag. Without branches: which word it is cannot be guessed, and a
-    /// wrong guess costs more than looking at all seven.
-    #[inline]
-    fn tagged(&self, tag: u64) -> u32 {
-        let mut bits = 0;
-        for (at, word) in self.words.iter().enumerate() {
-            bits |= u32::from(word >> 56 == tag) << at;
-        }
-        bits
-    }
-}
+type Segment = larder_heap::Vec<Bucket>;
 
 /// A table of records. See the head of this file.
-#[derive(Default)]
 pub struct Table {
-    /// Buckets 0..256, in one allocation that grows by about an eighth.
-    first: Vec<Bucket>,
-    /// The buckets beyond, in segments of 256.
-    more: Vec<Vec<Bucket>>,
+    /// Buckets 0..256, in one allocation that grows by a sixteenth.
+    first: Segment,
+    /// The buckets beyond, in segments of 256. Never empty.
+    #[expect(clippy::box_collection, reason = "few tables have any, and each slot has a table")]
+    more: Option<Box<Vec<Segment>>>,
     len: usize,
     /// The walks through the buckets in order (a bit each): none may go.
     held: u8,
+}
+
+impl Default for Table {
+    fn default() -> Table {
+        Table::new()
+    }
 }
 
 /// Where a record sits; valid until the table changes.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
     bucket: usize,
-    depth: usize,
     word: usize,
 }
 
 impl Table {
     /// An empty table; allocates nothing.
     pub const fn new() -> Table {
-        Table { first: Vec::new(), more: Vec::new(), len: 0, held: 0 }
+        Table { first: Segment::new_in(Heap), more: None, len: 0, held: 0 }
     }
 
     /// Number of records.
@@ -90,48 +77,23 @@ impl Table {
     /// Where the record with this key is.
     #[inline]
     pub fn find(&self, hash: u64, key: &[u8]) -> Option<Place> {
-        let buckets = self.buckets();
-        if buckets == 0 {
-            return None;
-        }
-        let index = bucket_of(hash, buckets);
-        let tag = tag_of(hash);
-        let mut bucket = self.bucket(index);
-        let mut depth = 0;
-        loop {
-            let mut candidates = bucket.tagged(tag);
-            while candidates != 0 {
-                let at = candidates.trailing_zeros() as usize;
-                if raw_of(bucket.words[at]).key() == key {
-                    return Some(Place { bucket: index, depth, word: at });
-                }
-                candidates &= candidates - 1;
-            }
-            bucket = bucket.overflow.as_deref()?;
-            depth += 1;
-        }
+        self.find_where(hash, |record| record.key() == key)
     }
 
     /// Where the record with exactly this hash is (two of them are as good as impossible).
     pub(crate) fn find_by_hash(&self, hash: u64, hasher: &KeyHasher) -> Option<Place> {
+        self.find_where(hash, |record| hasher.hash(record.key()) == hash)
+    }
+
+    #[inline]
+    fn find_where(&self, hash: u64, is_wanted: impl Fn(Raw) -> bool) -> Option<Place> {
         let buckets = self.buckets();
         if buckets == 0 {
             return None;
         }
-        let index = bucket_of(hash, buckets);
-        let tag = tag_of(hash);
-        let mut bucket = Some(self.bucket(index));
-        let mut depth = 0;
-        while let Some(here) = bucket {
-            for (at, word) in here.words.iter().enumerate() {
-                if word >> 56 == tag && hasher.hash(raw_of(*word).key()) == hash {
-                    return Some(Place { bucket: index, depth, word: at });
-                }
-            }
-            bucket = here.overflow.as_deref();
-            depth += 1;
-        }
-        None
+        let bucket = bucket_of(hash, buckets);
+        let word = self.bucket(bucket).find(tag_of(hash), |word| is_wanted(raw_of(word)))?;
+        Some(Place { bucket, word })
     }
 
     /// Asks the processor to fetch the bucket of this hash.
@@ -154,8 +116,11 @@ impl Table {
         let tag = tag_of(hash);
         let bucket = self.bucket(bucket_of(hash, buckets));
         let mut candidates = bucket.tagged(tag);
+        if candidates == 0 {
+            prefetch(bucket.overflow().as_ptr().cast());
+        }
         while candidates != 0 {
-            let word = bucket.words[candidates.trailing_zeros() as usize];
+            let word = bucket.get(candidates.trailing_zeros() as usize);
             let at = std::ptr::with_exposed_provenance::<u8>((word & ADDRESS) as usize);
             prefetch(at);
             prefetch(at.wrapping_add(56));
@@ -176,7 +141,7 @@ impl Table {
         if candidates == 0 {
             return;
         }
-        let word = bucket.words[candidates.trailing_zeros() as usize];
+        let word = bucket.get(candidates.trailing_zeros() as usize);
         // SAFETY: the table owns the record and is borrowed.
         if let Payload::Boxed(value) = unsafe { raw_of(word).borrow() }.payload() {
             let at = value.address();
@@ -250,8 +215,7 @@ impl Table {
         let index = bucket_of(hash, self.buckets());
         let word = tag_of(hash) << 56 | u64::from(mark) << MARK_SHIFT | record.into_raw().address();
         self.len += 1;
-        let (depth, at) = push_word(self.bucket_mut(index), word);
-        Place { bucket: index, depth, word: at }
+        Place { bucket: index, word: self.bucket_mut(index).push(word) }
     }
 
     /// Makes room at once for about so many records, where there are none yet: growing to that would mean to read every
@@ -265,16 +229,12 @@ impl Table {
     }
 
     /// Takes the record at a place out.
-    pub fn remove(&mut self, place: Place, hasher: &KeyHasher) -> Record {
+    pub fn remove(&mut self, place: Place) -> Record {
         let raw = raw_of(self.word(place));
-        let last = pop_word(self.bucket_mut(place.bucket));
-        if raw_of(last) != raw {
-            // The last word of the chain fills the hole.
-            *self.word_mut(place) = last;
-        }
+        self.bucket_mut(place.bucket).swap_remove(place.word);
         self.len -= 1;
         if self.is_too_wide() {
-            self.shrink(hasher);
+            self.shrink();
         }
         self.leave_nothing();
         // SAFETY: its word is gone, so the table owns it no longer.
@@ -297,15 +257,15 @@ impl Table {
     /// Takes back some of the buckets that are too many since they were held. Returns whether there are more of them: whoever
     /// let the table go calls again, since afterwards each removal takes back one, and to draw a record takes as many
     /// tries as there are buckets for it.
-    pub(crate) fn trim(&mut self, hasher: &KeyHasher) -> bool {
+    pub(crate) fn trim(&mut self) -> bool {
         const WORK_MAX: usize = 8192;
         /// Of a bucket that is not empty, whose records move, in empty ones.
         const FULL: usize = 8;
         let mut work = 0;
         while work < WORK_MAX && self.is_too_wide() {
             let last = self.bucket(self.buckets() - 1);
-            work += if last.words[0] == 0 { 1 } else { FULL };
-            self.shrink(hasher);
+            work += if last.len() == 0 { 1 } else { FULL };
+            self.shrink();
         }
         self.leave_nothing();
         self.is_too_wide()
@@ -314,8 +274,8 @@ impl Table {
     /// There are many tables: what all of them keep for nothing, eviction could not get at.
     #[inline]
     fn leave_nothing(&mut self) {
-        if self.len == 0 && self.held == 0 && self.more.is_empty() {
-            self.first = Vec::new();
+        if self.len == 0 && self.held == 0 && self.more.is_none() {
+            self.first = Segment::new_in(Heap);
         }
     }
 
@@ -329,14 +289,10 @@ impl Table {
     ) -> Option<usize> {
         let (buckets, mut cost) = (self.buckets(), 0);
         for index in from..buckets {
-            let mut bucket = Some(self.bucket(index));
-            while let Some(here) = bucket {
-                for word in here.words.iter().filter(|word| **word != 0) {
-                    // SAFETY: the table owns its records and is borrowed exclusively; no other reference
-                    // to this record is alive.
-                    cost += visit(unsafe { raw_of(*word).borrow_mut() });
-                }
-                bucket = here.overflow.as_deref();
+            for word in self.bucket(index).iter() {
+                // SAFETY: the table owns its records and is borrowed exclusively; no other reference
+                // to this record is alive.
+                cost += visit(unsafe { raw_of(word).borrow_mut() });
             }
             // An empty bucket is not free either.
             cost += 1;
@@ -347,6 +303,33 @@ impl Table {
         None
     }
 
+    /// Moves what the heap asks for of one bucket and its records. `moved` sees each new record while the old one is still
+    /// valid, so that it can update an index. False if there is no such bucket.
+    pub(crate) fn relocate(&mut self, index: usize, mut moved: impl FnMut(RecordRef<'_>)) -> bool {
+        if index >= self.buckets() {
+            return false;
+        }
+        if index.is_multiple_of(SEGMENT) {
+            larder_heap::relocate(self.segment_mut(index));
+        }
+        let bucket = self.bucket_mut(index);
+        bucket.iter().for_each(prefetch_word);
+        bucket.relocate();
+        for at in 0..bucket.len() {
+            let word = bucket.get_mut(at);
+            let old = raw_of(*word);
+            // SAFETY: the table owns the record, and its word names the copy before the old one is freed.
+            unsafe {
+                if let Some(new) = old.copy_if_asked() {
+                    *word = *word & !ADDRESS | new.address();
+                    moved(new.borrow());
+                    old.free();
+                }
+            }
+        }
+        true
+    }
+
     /// All records, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = RecordRef<'_>> {
         self.marked().map(|(record, _)| record)
@@ -354,13 +337,18 @@ impl Table {
 
     /// All records with their marks.
     pub fn marked(&self) -> impl Iterator<Item = (RecordRef<'_>, u8)> {
-        let chains = self.first.iter().chain(self.more.iter().flatten());
-        chains
-            .flat_map(|head| std::iter::successors(Some(head), |bucket| bucket.overflow.as_deref()))
-            .flat_map(|bucket| bucket.words.iter())
-            .filter(|word| **word != 0)
+        self.segments()
+            .flatten()
+            .flat_map(Bucket::iter)
             // SAFETY: the table owns its records and is borrowed.
-            .map(|word| (unsafe { raw_of(*word).borrow() }, mark_of(*word)))
+            .map(|word| (unsafe { raw_of(word).borrow() }, mark_of(word)))
+    }
+
+    /// The places of a bucket with their marks.
+    #[inline]
+    fn places(&self, bucket: usize) -> impl Iterator<Item = (Place, u8)> {
+        let words = self.bucket(bucket).iter().enumerate();
+        words.map(move |(at, word)| (Place { bucket, word: at }, mark_of(word)))
     }
 
     /// The first record that is wanted in `count` buckets from number `from` on; the first bucket follows the last.
@@ -371,22 +359,9 @@ impl Table {
         wanted: impl Fn(Place, u8) -> bool,
     ) -> Option<Place> {
         let buckets = self.buckets();
-        for index in (from..from + count).filter_map(|index| index.checked_rem(buckets)) {
-            let mut bucket = Some(self.bucket(index));
-            let mut depth = 0;
-            while let Some(here) = bucket {
-                for (at, word) in here.words.iter().enumerate().take_while(|(_, word)| **word != 0)
-                {
-                    let place = Place { bucket: index, depth, word: at };
-                    if wanted(place, mark_of(*word)) {
-                        return Some(place);
-                    }
-                }
-                bucket = here.overflow.as_deref();
-                depth += 1;
-            }
-        }
-        None
+        let indexes = (from..from + count).filter_map(|index| index.checked_rem(buckets));
+        let mut places = indexes.flat_map(|index| self.places(index));
+        places.find(|(place, mark)| wanted(*place, *mark)).map(|(place, _)| place)
     }
 
     /// Whether a walker holds the buckets.
@@ -395,29 +370,16 @@ impl Table {
     }
 
     /// One step of a scan that returns every record present throughout at least once, whatever the
-    /// table does between steps (reverse binary cursor, as Pieter Noordhuis devised for Redis).
+    /// table does between steps.
     /// Start with 0; 0 comes back at the end.
     pub fn scan(&self, cursor: u64, mut visit: impl FnMut(RecordRef<'_>)) -> u64 {
         let buckets = self.buckets();
         if buckets == 0 {
             return 0;
         }
-        let (low, high) = masks(buckets);
-        let small = (cursor & low) as usize;
-        // A bucket that was split already has a twin: then the finer mask counts.
-        let split = small + low as usize + 1 < buckets;
-        let mask = if split { high } else { low };
-        let mut bucket = Some(self.bucket((cursor & mask) as usize));
-        while let Some(here) = bucket {
-            for word in here.words.iter().filter(|word| **word != 0) {
-                // SAFETY: the table owns its records and is borrowed.
-                visit(unsafe { raw_of(*word).borrow() });
-            }
-            bucket = here.overflow.as_deref();
-        }
-        let mut next = (cursor | !mask).reverse_bits();
-        next = next.wrapping_add(1);
-        next.reverse_bits()
+        let (bucket, next) = scan_step(cursor, buckets);
+        self.places(bucket).for_each(|(place, _)| visit(self.at(place)));
+        next
     }
 
     /// A random record, nearly uniform; `None` when empty.
@@ -425,28 +387,16 @@ impl Table {
         if self.len == 0 {
             return None;
         }
-        /// With as many records as buckets are kept for, each try finds one in four times at least.
+        /// With as many records as buckets are kept for, each try finds one in six times at least.
         const TRIES: usize = 100;
         let buckets = self.buckets();
         for _ in 0..TRIES {
             let index = rng.below_usize(buckets);
-            // Rejection by chain length keeps records of full buckets from being disfavoured.
-            let pick = rng.below_usize(WORDS + 1);
-            let mut bucket = self.bucket(index);
-            let mut skip = pick;
-            let mut depth = 0;
-            if bucket.overflow.is_some() {
-                let chain = chain_len(bucket);
-                skip = rng.below_usize(chain.max(WORDS + 1));
-            }
-            while skip >= WORDS {
-                let Some(next) = bucket.overflow.as_deref() else { break };
-                bucket = next;
-                skip -= WORDS;
-                depth += 1;
-            }
-            if skip < WORDS && bucket.words[skip] != 0 {
-                return Some(Place { bucket: index, depth, word: skip });
+            // Rejection by length keeps records of full buckets from being disfavoured.
+            let len = self.bucket(index).len();
+            let word = rng.below_usize(len.max(2 * FILL_MAX));
+            if word < len {
+                return Some(Place { bucket: index, word });
             }
         }
         // Most records went while somebody held the buckets.
@@ -459,25 +409,28 @@ impl Table {
         /// long, which can cost 0.1 ms where the machine is a virtual one.
         const SAMPLE: usize = 16;
         let stride = self.buckets().div_ceil(SAMPLE).max(1);
-        let overflow: usize = (0..self.buckets())
-            .step_by(stride)
-            .map(|index| {
-                std::iter::successors(self.bucket(index).overflow.as_deref(), |b| {
-                    b.overflow.as_deref()
-                })
-                .count()
-            })
-            .sum::<usize>()
-            * stride;
-        (self.first.capacity() + self.more.len() * SEGMENT + overflow) * size_of::<Bucket>()
+        let sampled =
+            (0..self.buckets()).step_by(stride).map(|index| self.bucket(index).overflow());
+        let buckets = self.first.capacity() + self.later().len() * SEGMENT;
+        buckets * size_of::<Bucket>() + sampled.map(size_of_val).sum::<usize>() * stride
+    }
+
+    /// The segments after the first.
+    #[inline]
+    fn later(&self) -> &[Segment] {
+        self.more.as_deref().map_or(&[], Vec::as_slice)
+    }
+
+    fn segments(&self) -> impl Iterator<Item = &Segment> {
+        std::iter::once(&self.first).chain(self.later())
     }
 
     /// Number of buckets.
     #[inline]
     pub(crate) fn buckets(&self) -> usize {
-        match self.more.last() {
+        match self.later().last() {
             None => self.first.len(),
-            Some(last) => SEGMENT * self.more.len() + last.len(),
+            Some(last) => SEGMENT * self.later().len() + last.len(),
         }
     }
 
@@ -486,142 +439,87 @@ impl Table {
         if index < SEGMENT {
             &self.first[index]
         } else {
-            &self.more[index / SEGMENT - 1][index % SEGMENT]
+            &self.later()[index / SEGMENT - 1][index % SEGMENT]
+        }
+    }
+
+    /// The segment of a bucket.
+    #[inline]
+    fn segment_mut(&mut self, index: usize) -> &mut Segment {
+        if index < SEGMENT {
+            &mut self.first
+        } else {
+            &mut self.more.get_or_insert_default()[index / SEGMENT - 1]
         }
     }
 
     #[inline]
     fn bucket_mut(&mut self, index: usize) -> &mut Bucket {
-        if index < SEGMENT {
-            &mut self.first[index]
-        } else {
-            &mut self.more[index / SEGMENT - 1][index % SEGMENT]
-        }
+        &mut self.segment_mut(index)[index % SEGMENT]
     }
 
     #[inline]
     fn word(&self, place: Place) -> u64 {
-        let mut bucket = self.bucket(place.bucket);
-        for _ in 0..place.depth {
-            match bucket.overflow.as_deref() {
-                Some(next) => bucket = next,
-                None => break,
-            }
-        }
-        bucket.words[place.word]
+        self.bucket(place.bucket).get(place.word)
     }
 
     #[inline]
     fn word_mut(&mut self, place: Place) -> &mut u64 {
-        let mut bucket = self.bucket_mut(place.bucket);
-        for _ in 0..place.depth {
-            bucket = bucket.overflow.get_or_insert_default();
-        }
-        &mut bucket.words[place.word]
+        self.bucket_mut(place.bucket).get_mut(place.word)
     }
 
     /// Adds one bucket and moves what belongs there.
     fn grow(&mut self, hasher: &KeyHasher) {
         let fresh = self.buckets();
-        if fresh < SEGMENT {
-            if self.first.len() == self.first.capacity() {
-                let more = (self.first.len() / 8).max(1);
-                self.first.reserve_exact(more.min(SEGMENT - self.first.len()));
-            }
-            self.first.push(Bucket::default());
-        } else {
-            if fresh.is_multiple_of(SEGMENT) {
-                self.more.push(Vec::with_capacity(SEGMENT));
-            }
-            if let Some(last) = self.more.last_mut() {
-                last.push(Bucket::default());
-            }
+        if fresh < SEGMENT && fresh == self.first.capacity() {
+            self.first.reserve_exact((fresh / 16).clamp(1, SEGMENT - fresh));
+        } else if fresh >= SEGMENT && fresh.is_multiple_of(SEGMENT) {
+            self.more.get_or_insert_default().push(Segment::with_capacity_in(SEGMENT, Heap));
         }
-        let buckets = fresh + 1;
+        self.segment_mut(fresh).push(Bucket::default());
         if fresh == 0 {
             return;
         }
-        let (low, _) = masks(fresh);
-        let source = fresh & low as usize;
-        let mut chain = std::mem::take(self.bucket_mut(source));
-        loop {
-            // Each key is to be read: they are fetched together, not one by one.
-            for word in chain.words {
-                prefetch(std::ptr::with_exposed_provenance((word & ADDRESS) as usize));
-            }
-            for word in chain.words.into_iter().filter(|word| *word != 0) {
-                let home = bucket_of(hasher.hash(raw_of(word).key()), buckets);
-                push_word(self.bucket_mut(home), word);
-            }
-            match chain.overflow.take() {
-                Some(next) => chain = *next,
-                None => break,
-            }
+        let source = std::mem::take(self.bucket_mut(twin_of(fresh)));
+        // Each key is to be read: they are fetched together, not one by one.
+        source.iter().for_each(prefetch_word);
+        for word in source.iter() {
+            self.bucket_mut(bucket_of(hasher.hash(raw_of(word).key()), fresh + 1)).push(word);
         }
     }
 
     /// Takes the last bucket away and moves its records to its twin.
-    fn shrink(&mut self, _hasher: &KeyHasher) {
-        let gone = self.buckets() - 1;
-        let removed = match self.more.last_mut() {
-            Some(last) => {
-                let bucket = last.pop();
-                if last.is_empty() {
-                    self.more.pop();
-                }
-                bucket
-            }
-            None => {
-                let bucket = self.first.pop();
-                if self.first.capacity() > self.first.len() * 5 / 4 + 2 {
-                    self.first.shrink_to(self.first.len());
-                }
-                bucket
-            }
-        };
-        let Some(mut chain) = removed else { return };
-        let (low, _) = masks(gone);
-        let twin = gone & low as usize;
-        loop {
-            for word in chain.words.into_iter().filter(|word| *word != 0) {
-                push_word(self.bucket_mut(twin), word);
-            }
-            match chain.overflow.take() {
-                Some(next) => chain = *next,
-                None => break,
-            }
+    fn shrink(&mut self) {
+        let Some(last) = self.pop_bucket() else { return };
+        if self.first.capacity() > self.first.len() * 5 / 4 + 2 {
+            self.first.shrink_to_fit();
+        }
+        let twin = twin_of(self.buckets());
+        for word in last.iter() {
+            self.bucket_mut(twin).push(word);
         }
     }
-}
 
-impl Table {
+    fn pop_bucket(&mut self) -> Option<Bucket> {
+        let Some(more) = &mut self.more else { return self.first.pop() };
+        let bucket = more.last_mut()?.pop();
+        more.pop_if(|segment| segment.is_empty());
+        self.more.take_if(|more| more.is_empty());
+        bucket
+    }
+
     /// Hands out what is in the last bucket and takes that away, without moving anything: the table can only be torn
     /// further or dropped after that. False when none is left.
     pub(crate) fn tear(&mut self, mut gone: impl FnMut(Record)) -> bool {
-        let last = match self.more.last_mut() {
-            Some(segment) => segment.pop(),
-            None => self.first.pop(),
-        };
-        if self.more.last().is_some_and(Vec::is_empty) {
-            self.more.pop();
-        }
+        let Some(last) = self.pop_bucket() else { return false };
         // Those of the next step, so that they come while the ones at hand are freed.
         if let Some(next) = self.buckets().checked_sub(1) {
-            for word in self.bucket(next).words.into_iter().filter(|word| *word != 0) {
-                prefetch(std::ptr::with_exposed_provenance::<u8>((word & ADDRESS) as usize));
-            }
+            self.bucket(next).iter().for_each(prefetch_word);
         }
-        let Some(mut chain) = last else { return false };
-        loop {
-            for word in chain.words.into_iter().filter(|word| *word != 0) {
-                self.len -= 1;
-                // SAFETY: every word is a record that this table owns; its bucket was taken out.
-                gone(unsafe { raw_of(word).own() });
-            }
-            match chain.overflow.take() {
-                Some(next) => chain = *next,
-                None => break,
-            }
+        for word in last.iter() {
+            self.len -= 1;
+            // SAFETY: every word is a record that this table owns; its bucket was taken out.
+            gone(unsafe { raw_of(word).own() });
         }
         self.buckets() > 0
     }
@@ -629,39 +527,19 @@ impl Table {
 
 impl Drop for Table {
     fn drop(&mut self) {
-        for head in self.first.iter_mut().chain(self.more.iter_mut().flatten()) {
-            let mut chain = std::mem::take(head);
-            loop {
-                for word in chain.words.into_iter().filter(|word| *word != 0) {
-                    // SAFETY: every word is a record that this table owns; each is dropped once.
-                    drop(unsafe { raw_of(word).own() });
-                }
-                match chain.overflow.take() {
-                    Some(next) => chain = *next,
-                    None => break,
-                }
-            }
-        }
+        while self.tear(drop) {}
     }
 }
 
 impl Clone for Table {
     fn clone(&self) -> Table {
-        let copy = |bucket: &Bucket| copy_chain(bucket);
-        Table {
-            first: self.first.iter().map(copy).collect(),
-            more: self
-                .more
-                .iter()
-                .map(|segment| {
-                    let mut fresh = Vec::with_capacity(SEGMENT);
-                    fresh.extend(segment.iter().map(copy));
-                    fresh
-                })
-                .collect(),
-            len: self.len,
-            held: 0,
-        }
+        let copy = |segment: &Segment| {
+            let mut fresh = Segment::with_capacity_in(segment.capacity(), Heap);
+            fresh.extend(segment.iter().map(copy_bucket));
+            fresh
+        };
+        let more = self.more.as_ref().map(|more| Box::new(more.iter().map(copy).collect()));
+        Table { first: copy(&self.first), more, len: self.len, held: 0 }
     }
 }
 
@@ -671,16 +549,15 @@ impl std::fmt::Debug for Table {
     }
 }
 
-fn copy_chain(bucket: &Bucket) -> Bucket {
+fn copy_bucket(bucket: &Bucket) -> Bucket {
     let mut fresh = Bucket::default();
-    for (to, from) in fresh.words.iter_mut().zip(&bucket.words).filter(|(_, from)| **from != 0) {
+    for word in bucket.iter() {
         // SAFETY: the table owns the record and is borrowed.
-        let record = unsafe { raw_of(*from).borrow() };
+        let record = unsafe { raw_of(word).borrow() };
         let mut copy = record.copy_as(record.key());
         copy.as_mut().set_eviction_bits(record.eviction_bits());
-        *to = *from & !ADDRESS | copy.into_raw().address();
+        fresh.push(word & !ADDRESS | copy.into_raw().address());
     }
-    fresh.overflow = bucket.overflow.as_deref().map(|next| Box::new(copy_chain(next)));
     fresh
 }
 
@@ -701,48 +578,9 @@ fn raw_of(word: u64) -> Raw {
     unsafe { Raw::from_address(word & ADDRESS) }
 }
 
-/// The coarse and the fine mask for a number of buckets.
 #[inline]
-fn masks(buckets: usize) -> (u64, u64) {
-    let level = buckets.ilog2();
-    ((1 << level) - 1, (2 << level) - 1)
-}
-
-#[inline]
-fn bucket_of(hash: u64, buckets: usize) -> usize {
-    let (low, high) = masks(buckets);
-    let fine = (hash & high) as usize;
-    if fine < buckets { fine } else { (hash & low) as usize }
-}
-
-fn chain_len(bucket: &Bucket) -> usize {
-    let links = std::iter::successors(Some(bucket), |b| b.overflow.as_deref());
-    links.map(|b| b.words.iter().filter(|word| **word != 0).count()).sum()
-}
-
-fn push_word(mut bucket: &mut Bucket, word: u64) -> (usize, usize) {
-    let mut depth = 0;
-    loop {
-        if let Some(at) = bucket.words.iter().position(|word| *word == 0) {
-            bucket.words[at] = word;
-            return (depth, at);
-        }
-        bucket = bucket.overflow.get_or_insert_default();
-        depth += 1;
-    }
-}
-
-/// Takes the last word of a chain, freeing an overflow bucket that becomes empty.
-fn pop_word(bucket: &mut Bucket) -> u64 {
-    if let Some(next) = bucket.overflow.as_deref_mut() {
-        let word = pop_word(next);
-        if next.words[0] == 0 {
-            bucket.overflow = None;
-        }
-        return word;
-    }
-    let filled = bucket.words.iter().take_while(|word| **word != 0).count();
-    filled.checked_sub(1).map_or(0, |last| std::mem::take(&mut bucket.words[last]))
+fn prefetch_word(word: u64) {
+    prefetch(std::ptr::with_exposed_provenance((word & ADDRESS) as usize));
 }
 
 #[inline]

@@ -135,7 +135,7 @@ mod tests {
 
     /// A big value of each type whose members are `count`.
     fn big(count: u32) -> Vec<Record> {
-        let limits = Thresholds::default();
+        let limits = Thresholds { sharded_entries: 0, ..Thresholds::default() };
         let (mut list, mut set, mut hash, mut sorted) =
             (List::new(), Set::new(), Hash::new(), SortedSet::new());
         let (mut stream, mut group) = (Stream::new(), Group::new(b"group", StreamId::MIN, None));

@@ -39,7 +39,7 @@ pub use crate::value::Text;
 use crate::value::{Kind, List, Typed, ValueRef};
 
 /// Texts up to this many bytes lie inside their record.
-pub const INLINE_TEXT_MAX: usize = 1024;
+pub const INLINE_TEXT_MAX: usize = 60 << 10;
 /// Values that take more allocations than this are freed by the background.
 const FREE_COST_MAX: usize = 64;
 
@@ -592,7 +592,7 @@ impl<'k> View<'k> {
     fn take_preserved(&mut self, spot: Spot) -> Option<Record> {
         let (db, keyspace) = (self.db, self.keyspace);
         let (_, slot, data) = self.guards.get_mut(spot.guard)?;
-        let record = data.table.remove(spot.place, keyspace.hasher());
+        let record = data.table.remove(spot.place);
         let volatile = u32::from(record.deadline().is_some());
         data.volatile = data.volatile.saturating_sub(volatile);
         keyspace.count(db, *slot, -1, -i64::from(volatile), data.table.is_empty());

@@ -15,6 +15,7 @@ mod cache_waits;
 mod cli;
 mod cluster;
 mod cluster_scripts;
+mod defragmentation;
 mod ending;
 mod evictions;
 mod failover;

@@ -5,7 +5,6 @@ use super::super::values::EvictionPolicy;
 use super::{INT, Kind, LONG, MEBI, Row};
 
 const LAZY: &str = "big values are always freed off the hot path";
-const DEFRAG: &str = "there is no active defragmentation";
 
 pub(super) static ROWS: &[Row] = &[
     Row::new(
@@ -156,56 +155,55 @@ pub(super) static ROWS: &[Row] = &[
     ),
     Row::new("activerehashing", Kind::Bool, "yes", "Spends idle time on growing tables.")
         .harmless("tables grow step by step with each write"),
-    Row::new("activedefrag", Kind::Bool, "no", "Moves values to give memory back.").later(DEFRAG),
+    Row::new(
+        "activedefrag",
+        Kind::Bool,
+        "yes",
+        "Moves data together, so that sparse memory returns to the system.",
+    ),
     Row::new(
         "active-defrag-ignore-bytes",
         Kind::Memory(1, LONG),
-        "100mb",
+        "16mb",
         "Waste below which nothing is moved.",
-    )
-    .harmless(DEFRAG),
+    ),
     Row::new(
         "active-defrag-threshold-lower",
         Kind::Integer(0, 1000),
         "10",
         "Percent of waste at which moving starts.",
-    )
-    .harmless(DEFRAG),
+    ),
     Row::new(
         "active-defrag-threshold-upper",
         Kind::Integer(0, 1000),
         "100",
         "Percent of waste at which moving is hardest.",
-    )
-    .harmless(DEFRAG),
+    ),
     Row::new(
         "active-defrag-cycle-min",
         Kind::Integer(1, 99),
         "1",
         "Least percent of a core for moving.",
-    )
-    .harmless(DEFRAG),
+    ),
     Row::new(
         "active-defrag-cycle-max",
         Kind::Integer(1, 99),
         "25",
         "Most percent of a core for moving.",
-    )
-    .harmless(DEFRAG),
+    ),
     Row::new(
         "active-defrag-cycle-us",
         Kind::Integer(0, 100_000),
         "500",
-        "Microseconds of one step of moving.",
-    )
-    .harmless(DEFRAG),
+        "Microseconds of moving between two pauses.",
+    ),
     Row::new(
         "active-defrag-max-scan-fields",
         Kind::Integer(1, i64::MAX),
         "1000",
         "Elements above which a value is moved in parts.",
     )
-    .harmless(DEFRAG),
+    .harmless("every large value is moved in parts"),
     Row::new(
         "jemalloc-bg-thread",
         Kind::Bool,

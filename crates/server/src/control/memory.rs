@@ -199,7 +199,7 @@ fn diagnosis(snapshot: &Snapshot<'_>) -> String {
         share > 1.1 && spread > REMARKABLE,
         format!(
             "Fragmentation: pages in use hold {share:.2} times the bytes that were handed out \
-             ({spread} bytes lie between them). Values of changing sizes do that."
+             ({spread} bytes lie between them). Values of changing sizes do that; `activedefrag` undoes it."
         ),
     );
     let kept = allocator.resident.saturating_sub(allocator.active);

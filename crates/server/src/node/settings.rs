@@ -4,7 +4,7 @@ use larder_base::hash::KeyHasher;
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_store::eviction::Eviction;
 use larder_store::settings::{EvictionBits, Lazily};
-use larder_store::value::HASH_PACKED_BYTES;
+use larder_store::value::{HASH_PACKED_BYTES, SHARDED_ENTRIES};
 use larder_store::{Settings, Thresholds};
 
 use super::evictions::eviction_of;
@@ -20,6 +20,7 @@ pub(crate) fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
             hash_entries: config.hash_max_listpack_entries,
             hash_value: config.hash_max_listpack_value,
             hash_packed_bytes: HASH_PACKED_BYTES,
+            sharded_entries: SHARDED_ENTRIES,
             set_intset: config.set_max_intset_entries,
             set_entries: config.set_max_listpack_entries,
             set_value: config.set_max_listpack_value,

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::observe::metric::Metric;
-use crate::observe::metric::Unit::{Bytes, Flag, Number, Percentage, Ratio};
+use crate::observe::metric::Unit::{Bytes, Number, Percentage, Ratio};
 use crate::observe::metric::Value::{self, Count, Decimal, Percent, Signed, Size, Word};
 use crate::observe::snapshot::{Snapshot, percent, ratio};
 
@@ -233,9 +233,12 @@ pub const MEMORY: &[Metric] = &[
         "Bytes of tables that are being replaced; ours grow in place.",
         |_| Count(0),
     ),
-    Metric::gauge("active_defrag_running", Flag, "Whether data is being moved together.", |_| {
-        Count(0)
-    }),
+    Metric::gauge(
+        "active_defrag_running",
+        Number,
+        "The percentage of a core that defragmentation may use now; 0 while it rests.",
+        |s| of(s.server.defragmentation.effort.load(Ordering::Relaxed)),
+    ),
     Metric::gauge("lazyfree_pending_objects", Number, "Values that wait to be freed.", |s| {
         of(s.server.background.waiting())
     }),

@@ -334,41 +334,42 @@ pub const STATS: &[Metric] = &[
         "Deadlines that clients gave keys of a writable replica.",
         |s| of(s.server.own_deadlines.count()),
     ),
-    Metric::counter(
-        "active_defrag_hits",
-        Number,
-        "Allocations moved by defragmentation; always 0.",
-        |_| Count(0),
-    ),
+    Metric::counter("active_defrag_hits", Number, "Allocations moved by defragmentation.", |s| {
+        Count(s.server.defragmentation.allocations[0].load(Ordering::Relaxed))
+    }),
     Metric::counter(
         "active_defrag_misses",
         Number,
-        "Allocations skipped by defragmentation; always 0.",
-        |_| Count(0),
+        "Allocations that defragmentation left in place.",
+        |s| Count(s.server.defragmentation.allocations[1].load(Ordering::Relaxed)),
     ),
-    Metric::counter(
-        "active_defrag_key_hits",
-        Number,
-        "Keys moved by defragmentation; always 0.",
-        |_| Count(0),
-    ),
+    Metric::counter("active_defrag_key_hits", Number, "Keys moved by defragmentation.", |s| {
+        Count(s.server.defragmentation.keys[0].load(Ordering::Relaxed))
+    }),
     Metric::counter(
         "active_defrag_key_misses",
         Number,
-        "Keys skipped by defragmentation; always 0.",
-        |_| Count(0),
+        "Keys that defragmentation left in place.",
+        |s| Count(s.server.defragmentation.keys[1].load(Ordering::Relaxed)),
     ),
     Metric::counter(
         "total_active_defrag_time",
         Milliseconds,
-        "Time spent on defragmentation; always 0.",
-        |_| Count(0),
+        "Duration of the finished passes of defragmentation.",
+        |s| Count(s.server.defragmentation.total_ms.load(Ordering::Relaxed)),
     ),
     Metric::gauge(
         "current_active_defrag_time",
         Milliseconds,
-        "Duration of the running defragmentation; always 0.",
-        |_| Count(0),
+        "Duration of the running pass of defragmentation.",
+        |s| {
+            let since = *s.server.defragmentation.since.lock();
+            Count(
+                since.map_or(0, |since| {
+                    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
+                }),
+            )
+        },
     ),
     Metric::gauge("tracking_total_keys", Number, "Keys that connections cache.", |s| {
         of(s.server.tracking.figures().keys)

@@ -92,6 +92,7 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
     server.cluster.tell(larder_cluster::membership::Event::ResetStats);
     server.evictions.reset();
     server.background.reset();
+    server.defragmentation.reset();
     server.users.log.reset_counts();
     for state in call.others.iter_mut().flat_map(|others| others.iter_mut()) {
         state.stats.reset();

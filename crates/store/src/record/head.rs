@@ -83,6 +83,12 @@ impl Parts {
     pub fn size(self) -> usize {
         self.payload + self.payload_len
     }
+
+    /// The word of a boxed record must be aligned, and the heap aligns an allocation by its size.
+    #[inline]
+    pub fn allocation_size(self, meta: u32) -> usize {
+        if meta & FORM_MASK == FORM_BOXED { self.size().next_multiple_of(8) } else { self.size() }
+    }
 }
 
 /// The meta word of a new record.

@@ -47,7 +47,8 @@ pub(super) fn is_long(record: RecordRef<'_>, bytes: usize) -> bool {
     match record.payload() {
         Payload::Boxed(ValueRef::Text(text)) => text.len() > TEXT_MAX,
         Payload::Boxed(value) => value.is_shared_by_copies() || bytes > PACKED_MAX,
-        Payload::Text(_) | Payload::Int(_) => false,
+        Payload::Text(text) => text.len() > TEXT_MAX,
+        Payload::Int(_) => false,
     }
 }
 

@@ -3,7 +3,7 @@
 //! knows as little as the table of what is remembered.
 #![expect(clippy::cast_possible_truncation, reason = "the groups of a table fit a word")]
 
-use super::{ADDRESS, Place, Table, bucket_of, mark_of, prefetch};
+use super::{ADDRESS, Place, Table, bucket_of, prefetch};
 
 /// Records are in so many groups by the low bits of their hashes: with as many buckets or more, every bucket is in
 /// one group, and stays there however the table grows.
@@ -51,16 +51,7 @@ impl Table {
         let first = bucket_of((group % GROUPS) as u64, buckets);
         let mut index = from.max(first);
         for _ in 0..max {
-            let mut bucket = Some(self.bucket(index));
-            let mut depth = 0;
-            while let Some(here) = bucket {
-                for (at, word) in here.words.iter().enumerate().take_while(|(_, word)| **word != 0)
-                {
-                    visit(Place { bucket: index, depth, word: at }, mark_of(*word));
-                }
-                bucket = here.overflow.as_deref();
-                depth += 1;
-            }
+            self.places(index).for_each(|(place, mark)| visit(place, mark));
             index += GROUPS;
             if index >= buckets {
                 return None;

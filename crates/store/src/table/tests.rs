@@ -25,7 +25,7 @@ fn put(table: &mut Table, key: &[u8], value: &[u8]) {
 
 fn take(table: &mut Table, key: &[u8]) -> Option<Record> {
     let place = table.find(hasher().hash(key), key)?;
-    Some(table.remove(place, &hasher()))
+    Some(table.remove(place))
 }
 
 proptest! {
@@ -90,7 +90,7 @@ fn grows_and_shrinks_evenly() {
     for n in 0..20_000 {
         put(&mut table, format!("k{n}").as_bytes(), b"v");
     }
-    assert!(table.memory_usage() < 20_000 * 17, "{} bytes", table.memory_usage());
+    assert!(table.memory_usage() < 20_000 * 13, "{} bytes", table.memory_usage());
     let mut rng = Rng::new(1);
     let place = table.random(&mut rng).unwrap();
     assert!(table.at(place).key().starts_with(b"k"));

@@ -1,5 +1,5 @@
-//! Hashes: packed fields, or a table of records with the value as payload. Fields may have deadlines of their own in
-//! both forms. It knows no key and no clock: the present moment comes in wherever it decides what exists.
+//! Hashes: packed fields, shards of those, or a table of records with the value as payload. Fields may have deadlines of their
+//! own, except in shards. It knows no key and no clock: the present moment comes in wherever it decides what exists.
 //!
 //! Redis packs a hash only while its fields are few and short. Here one stays packed beyond that, up to some bytes:
 //! most hashes with a long value are small (a session, a job), and a table would take several times their contents.
@@ -17,13 +17,14 @@ use self::small::Small;
 use super::members::Members;
 use super::ordered::Ordered;
 use super::packed::{Form, FormMut, OneWord, Plain};
-use super::{Text, Thresholds};
+use super::shards::{Large, Shards};
+use super::{Progress, Text, Thresholds};
 use crate::record::Record;
 pub use build::HashBuilder;
 
 /// A map from texts to texts.
 pub struct Hash {
-    word: OneWord<Plain, Fields>,
+    word: OneWord<Plain, Large<2, Fields>>,
 }
 
 impl Hash {
@@ -43,7 +44,8 @@ impl Hash {
     pub fn len(&self) -> usize {
         match self.word.form() {
             Form::Small(packed) => Small::of(packed).len(),
-            Form::Big(fields) => fields.members.table.len(),
+            Form::Big(Large::Sharded(shards)) => shards.len(),
+            Form::Big(Large::Table(fields)) => fields.members.table.len(),
         }
     }
 
@@ -57,7 +59,10 @@ impl Hash {
     pub fn live_len(&self, now: Millis) -> usize {
         match self.word.form() {
             Form::Small(packed) => Small::of(packed).live_len(now),
-            Form::Big(fields) => fields.members.table.len().saturating_sub(fields.due_len(now)),
+            Form::Big(Large::Sharded(shards)) => shards.len(),
+            Form::Big(Large::Table(fields)) => {
+                fields.members.table.len().saturating_sub(fields.due_len(now))
+            }
         }
     }
 
@@ -66,7 +71,8 @@ impl Hash {
     pub fn get(&self, field: &[u8], now: Millis) -> Option<Text<'_>> {
         match self.word.form() {
             Form::Small(packed) => Small::of(packed).get(field, now),
-            Form::Big(fields) => {
+            Form::Big(Large::Sharded(shards)) => shards.get(field).map(|[_, value]| value),
+            Form::Big(Large::Table(fields)) => {
                 let record = fields.members.get(field).filter(|record| is_live(*record, now))?;
                 Some(Text::Bytes(record.inline_text()))
             }
@@ -103,23 +109,25 @@ impl Hash {
         now: Millis,
         limits: &Thresholds,
     ) -> bool {
-        match self.word.form_mut() {
-            FormMut::Big(fields) => return fields.set(field, value, keep_deadline, now),
-            FormMut::Small(packed) => {
-                let created = small::set(packed, field, value, keep_deadline, now, limits);
-                if let Some(created) = created {
-                    return created;
-                }
+        let created = match self.word.form_mut() {
+            FormMut::Small(packed) => small::set(packed, field, value, keep_deadline, now, limits),
+            FormMut::Big(Large::Sharded(shards)) => shards.put([field, value], limits),
+            FormMut::Big(Large::Table(fields)) => {
+                Some(fields.set(field, value, keep_deadline, now))
             }
-        }
-        self.enlarge(limits).set(field, value, keep_deadline, now)
+        };
+        created.unwrap_or_else(|| {
+            self.enlarge(limits);
+            self.put(field, value, keep_deadline, now, limits)
+        })
     }
 
     /// Takes a field out. Returns whether a live one was there.
     pub fn remove(&mut self, field: &[u8], now: Millis) -> bool {
         match self.word.form_mut() {
             FormMut::Small(packed) => small::remove(packed, field, now),
-            FormMut::Big(fields) => fields.remove(field, now),
+            FormMut::Big(Large::Sharded(shards)) => shards.remove(field),
+            FormMut::Big(Large::Table(fields)) => fields.remove(field, now),
         }
     }
 
@@ -127,7 +135,8 @@ impl Hash {
     pub fn remove_if_due(&mut self, field: &[u8], now: Millis) -> bool {
         match self.word.form_mut() {
             FormMut::Small(packed) => small::remove_if_due(packed, field, now),
-            FormMut::Big(fields) => {
+            FormMut::Big(Large::Sharded(_)) => false,
+            FormMut::Big(Large::Table(fields)) => {
                 let due = fields.members.get(field).is_some_and(|record| !is_live(record, now));
                 due && !fields.remove(field, now)
             }
@@ -143,13 +152,16 @@ impl Hash {
 
     /// All fields, expired or not, with values and deadlines.
     pub fn entries(&self) -> impl Iterator<Item = (Text<'_>, Text<'_>, Option<Millis>)> {
-        let (small, big) = match self.word.form() {
-            Form::Small(packed) => (Some(Small::of(packed)), None),
-            Form::Big(fields) => (None, Some(fields)),
+        let (small, shards, big) = match self.word.form() {
+            Form::Small(packed) => (Some(Small::of(packed)), None, None),
+            Form::Big(Large::Sharded(shards)) => (None, Some(shards), None),
+            Form::Big(Large::Table(fields)) => (None, None, Some(fields)),
         };
         let packed = small.into_iter().flat_map(Small::entries);
         let records = big.into_iter().flat_map(|fields| fields.members.table.iter());
-        packed.chain(records.map(|record| {
+        let sharded =
+            shards.into_iter().flat_map(Shards::iter).map(|[field, value]| (field, value, None));
+        packed.chain(sharded).chain(records.map(|record| {
             (Text::Bytes(record.key()), Text::Bytes(record.inline_text()), record.deadline())
         }))
     }
@@ -160,7 +172,10 @@ impl Hash {
         const TRIES: usize = 100;
         match self.word.form() {
             Form::Small(packed) => Small::of(packed).random(rng, now),
-            Form::Big(fields) => {
+            Form::Big(Large::Sharded(shards)) => {
+                shards.random(rng).map(|[field, value]| (field, value))
+            }
+            Form::Big(Large::Table(fields)) => {
                 let mut picks = (0..TRIES).filter_map(|_| fields.members.random(rng));
                 let record = picks
                     .find(|record| is_live(*record, now))
@@ -183,7 +198,10 @@ impl Hash {
                 self.iter(now).for_each(|(field, value)| visit(field, value));
                 0
             }
-            Form::Big(fields) => fields.members.scan(cursor, count, |record| {
+            Form::Big(Large::Sharded(shards)) => {
+                shards.scan(cursor, count, |[field, value]| visit(field, value))
+            }
+            Form::Big(Large::Table(fields)) => fields.members.scan(cursor, count, |record| {
                 if is_live(record, now) {
                     visit(Text::Bytes(record.key()), Text::Bytes(record.inline_text()));
                 }
@@ -195,7 +213,8 @@ impl Hash {
     pub fn deadline(&self, field: &[u8], now: Millis) -> Option<Option<Millis>> {
         match self.word.form() {
             Form::Small(packed) => Small::of(packed).deadline(field, now),
-            Form::Big(fields) => {
+            Form::Big(Large::Sharded(shards)) => shards.get(field).map(|_| None),
+            Form::Big(Large::Table(fields)) => {
                 let record = fields.members.get(field).filter(|record| is_live(*record, now))?;
                 Some(record.deadline())
             }
@@ -220,7 +239,14 @@ impl Hash {
         {
             return true;
         }
-        self.enlarge(limits).set_deadline(field, deadline);
+        match self.word.form_mut() {
+            FormMut::Big(Large::Table(fields)) => fields.set_deadline(field, deadline),
+            FormMut::Small(_) | FormMut::Big(Large::Sharded(_)) => {
+                let mut fields = self.to_table(limits);
+                fields.set_deadline(field, deadline);
+                self.word = OneWord::big(Large::Table(fields));
+            }
+        }
         true
     }
 
@@ -229,7 +255,8 @@ impl Hash {
     pub fn earliest_expiry(&self) -> Option<Millis> {
         match self.word.form() {
             Form::Small(packed) => Small::of(packed).earliest_expiry(),
-            Form::Big(fields) => fields.earliest_expiry(),
+            Form::Big(Large::Sharded(_)) => None,
+            Form::Big(Large::Table(fields)) => fields.earliest_expiry(),
         }
     }
 
@@ -237,7 +264,8 @@ impl Hash {
     pub fn volatile_len(&self) -> usize {
         match self.word.form() {
             Form::Small(packed) => Small::of(packed).volatile_len(),
-            Form::Big(fields) => fields.dated_len(),
+            Form::Big(Large::Sharded(_)) => 0,
+            Form::Big(Large::Table(fields)) => fields.dated_len(),
         }
     }
 
@@ -250,22 +278,37 @@ impl Hash {
     ) -> usize {
         match self.word.form_mut() {
             FormMut::Small(packed) => small::remove_expired(packed, now, budget, removed),
-            FormMut::Big(fields) => fields.remove_expired(now, budget, removed),
+            FormMut::Big(Large::Sharded(_)) => 0,
+            FormMut::Big(Large::Table(fields)) => fields.remove_expired(now, budget, removed),
         }
     }
 
     pub(super) fn members_mut(&mut self) -> Option<&mut Members> {
         match self.word.form_mut() {
-            FormMut::Small(_) => None,
-            FormMut::Big(fields) => Some(&mut fields.members),
+            FormMut::Small(_) | FormMut::Big(Large::Sharded(_)) => None,
+            FormMut::Big(Large::Table(fields)) => Some(&mut fields.members),
         }
     }
 
     /// Takes the index of deadlines out of the big form, to be freed node by node.
     pub(super) fn take_tree(&mut self) -> Option<Ordered> {
         match self.word.form_mut() {
-            FormMut::Small(_) => None,
-            FormMut::Big(fields) => fields.take_tree(),
+            FormMut::Small(_) | FormMut::Big(Large::Sharded(_)) => None,
+            FormMut::Big(Large::Table(fields)) => fields.take_tree(),
+        }
+    }
+
+    /// See [`super::ValueMut::relocate`].
+    pub(super) fn relocate(&mut self) -> bool {
+        self.word.relocate()
+    }
+
+    /// See [`super::ValueMut::relocate_part`].
+    pub(super) fn relocate_part(&mut self, progress: &mut Progress) -> bool {
+        match self.word.form_mut() {
+            FormMut::Small(_) => false,
+            FormMut::Big(Large::Sharded(shards)) => shards.relocate(progress.next_part()),
+            FormMut::Big(Large::Table(fields)) => fields.relocate_part(progress),
         }
     }
 
@@ -281,7 +324,8 @@ impl Hash {
     pub fn memory_usage(&self) -> usize {
         match self.word.form() {
             Form::Small(packed) => packed.memory_usage(),
-            Form::Big(fields) => fields.memory_usage(),
+            Form::Big(Large::Sharded(shards)) => shards.memory_usage(),
+            Form::Big(Large::Table(fields)) => fields.memory_usage(),
         }
     }
 
@@ -289,24 +333,33 @@ impl Hash {
     pub fn deep_len(&self) -> usize {
         match self.word.form() {
             Form::Small(_) => 1,
-            Form::Big(fields) => fields.members.table.len(),
+            Form::Big(Large::Sharded(shards)) => shards.deep_len(),
+            Form::Big(Large::Table(fields)) => fields.members.table.len(),
         }
     }
 
-    /// The big form, converting if need be.
-    fn enlarge(&mut self, limits: &Thresholds) -> &mut Fields {
-        self.word.enlarge(|packed| {
-            let mut fields = Fields::new(Members::new(limits.hasher));
-            for (field, value, deadline) in Small::of(packed).entries() {
-                field.with_bytes(|field| {
-                    let record =
-                        value.with_bytes(|value| Record::text(field, value, deadline, false));
-                    fields.members.insert(record);
+    /// Converts it to the next larger form that can hold its fields.
+    fn enlarge(&mut self, limits: &Thresholds) {
+        let may_shard =
+            matches!(self.word.form(), Form::Small(_)) && self.earliest_expiry().is_none();
+        let entries = self.entries().map(|(field, value, _)| [field, value]);
+        let shards = may_shard.then_some(entries).and_then(|entries| Shards::of(entries, limits));
+        let large = shards.map_or_else(|| Large::Table(self.to_table(limits)), Large::Sharded);
+        self.word = OneWord::big(large);
+    }
+
+    fn to_table(&self, limits: &Thresholds) -> Fields {
+        let mut fields = Fields::new(Members::new(limits.hasher));
+        for (field, value, deadline) in self.entries() {
+            field.with_bytes(|field| {
+                let record = value.with_bytes(|value| Record::text(field, value, deadline, false));
+                fields.members.insert(record);
+                if deadline.is_some() {
                     fields.note_deadline(field);
-                });
-            }
-            Box::new(fields)
-        })
+                }
+            });
+        }
+        fields
     }
 }
 

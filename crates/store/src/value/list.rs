@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::packed::{Encoded, Form, FormMut, Linked, OneWord};
-use super::{Text, Thresholds};
+use super::{Progress, Text, Thresholds};
 
 /// A chunk bounded by number is bounded by this many bytes, too.
 const COUNTED_CHUNK_BYTES_MAX: usize = 8192;
@@ -464,6 +464,22 @@ impl List {
         }
     }
 
+    /// See [`super::ValueMut::relocate`].
+    pub(super) fn relocate(&mut self) -> bool {
+        self.word.relocate()
+    }
+
+    /// See [`super::ValueMut::relocate_part`].
+    pub(super) fn relocate_part(&mut self, progress: &mut Progress) -> bool {
+        let FormMut::Big(chunks) = self.word.form_mut() else { return false };
+        let Some(chunk) = chunks.chunks.get_mut(progress.next_part()) else { return false };
+        // A chunk that a snapshot shares stays where it is.
+        if let Some(chunk) = Arc::get_mut(chunk) {
+            chunk.relocate();
+        }
+        true
+    }
+
     /// How OBJECT ENCODING calls the form.
     pub fn encoding_name(&self) -> &'static str {
         match self.word.form() {
@@ -533,7 +549,7 @@ impl List {
             if chunks.len > 0 {
                 chunks.chunks.push_back(Arc::new(packed));
             }
-            Box::new(chunks)
+            chunks
         })
     }
 

@@ -72,7 +72,7 @@ impl Members {
     #[inline]
     pub fn remove(&mut self, place: Place) -> Record {
         self.preserve(place);
-        self.table.remove(place, &self.hasher)
+        self.table.remove(place)
     }
 
     /// Puts a record in the place of the one with the same key.
@@ -186,7 +186,7 @@ impl Members {
             return false;
         }
         self.table.hold(lane, false);
-        if self.table.trim(&self.hasher) {
+        if self.table.trim() {
             // All are shown: the next steps only go on with this.
             saving.bucket = usize::MAX;
             return false;
@@ -226,7 +226,7 @@ impl Members {
         let (mut sampled, mut bytes) = (0, 0);
         for record in self.table.iter().take(SAMPLE) {
             sampled += 1;
-            bytes += record.shallow_size().next_multiple_of(8);
+            bytes += larder_heap::footprint(record.shallow_size());
         }
         let records = (bytes * self.table.len()).checked_div(sampled).unwrap_or(0);
         self.table.memory_usage() + records + size_of::<Members>()

@@ -9,6 +9,7 @@ mod ordered;
 mod packed;
 mod remains;
 mod set;
+mod shards;
 mod sorted_set;
 pub mod stream;
 #[cfg(test)]
@@ -38,6 +39,9 @@ const PACKED_BYTES_MAX: usize = 64 << 20;
 /// The value of [`Thresholds::hash_packed_bytes`] in a server.
 pub const HASH_PACKED_BYTES: usize = 6 << 10;
 
+/// The value of [`Thresholds::sharded_entries`] in a server.
+pub const SHARDED_ENTRIES: usize = 4096;
+
 /// When collections leave their small forms (the `*-max-*` options of the configuration).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Thresholds {
@@ -48,6 +52,8 @@ pub struct Thresholds {
     /// Bytes up to which a hash beyond these two, or one whose fields have deadlines, stays packed all the same: more
     /// would be moved too often.
     pub hash_packed_bytes: usize,
+    /// Entries up to which a set or a hash that has left its small form lies in packed shards. A snapshot copies these at once.
+    pub sharded_entries: usize,
     /// `set-max-intset-entries`
     pub set_intset: usize,
     /// `set-max-listpack-entries`
@@ -75,6 +81,7 @@ impl Default for Thresholds {
             hash_entries: 512,
             hash_value: 64,
             hash_packed_bytes: HASH_PACKED_BYTES,
+            sharded_entries: SHARDED_ENTRIES,
             set_intset: 512,
             set_entries: 128,
             set_value: 64,
@@ -370,6 +377,49 @@ impl ValueMut<'_> {
             ValueMut::Set(set) => set.members_mut(),
             ValueMut::Hash(hash) => hash.members_mut(),
             ValueMut::SortedSet(sorted) => sorted.members_mut(),
+        }
+    }
+}
+
+// ---- for defragmentation: see `crate::defragment` ----
+
+/// How far the parts of a large collection were moved.
+#[derive(Default)]
+pub(crate) struct Progress {
+    /// The next bucket, shard or chunk.
+    part: usize,
+    /// Where the next leaf of its tree begins.
+    rank: usize,
+}
+
+impl Progress {
+    fn next_part(&mut self) -> usize {
+        self.part += 1;
+        self.part - 1
+    }
+}
+
+impl ValueMut<'_> {
+    /// Moves its first allocation if the heap asks for that. Returns whether it has further parts. Streams and texts in a
+    /// buffer of their own are not in the heap.
+    pub(crate) fn relocate(&mut self) -> bool {
+        match self {
+            ValueMut::Text(_) | ValueMut::Stream(_) => false,
+            ValueMut::List(list) => list.relocate(),
+            ValueMut::Set(set) => set.relocate(),
+            ValueMut::Hash(hash) => hash.relocate(),
+            ValueMut::SortedSet(sorted) => sorted.relocate(),
+        }
+    }
+
+    /// Does the same for the next few allocations. False when none was left.
+    pub(crate) fn relocate_part(&mut self, progress: &mut Progress) -> bool {
+        match self {
+            ValueMut::Text(_) | ValueMut::Stream(_) => false,
+            ValueMut::List(list) => list.relocate_part(progress),
+            ValueMut::Set(set) => set.relocate_part(progress),
+            ValueMut::Hash(hash) => hash.relocate_part(progress),
+            ValueMut::SortedSet(sorted) => sorted.relocate_part(progress),
         }
     }
 }

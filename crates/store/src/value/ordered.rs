@@ -9,13 +9,16 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use larder_heap::Heap;
 use smallvec::SmallVec;
 
 use crate::record::Raw;
 
-/// Entries in a leaf: 512 bytes with the length.
-const LEAF: usize = 31;
+/// Entries in a leaf, and children of an inner node.
+const LEAF: usize = 32;
 const INNER: usize = 32;
+/// A node has room for its items and fewer than twice as many as this beside.
+const GROWTH: usize = 4;
 
 /// A score and the record of its member.
 #[derive(Clone, Copy)]
@@ -43,12 +46,12 @@ impl Entry {
     }
 }
 
-type Leaf = SmallVec<[Entry; LEAF]>;
-type Inner = SmallVec<[Child; INNER]>;
+type Leaf = larder_heap::Vec<Entry>;
+type Inner = larder_heap::Vec<Child>;
 
 enum Node {
-    Leaf(Box<Leaf>),
-    Inner(Box<Inner>),
+    Leaf(Leaf),
+    Inner(Inner),
 }
 
 struct Child {
@@ -95,7 +98,7 @@ impl Node {
                 let at = leaf.partition_point(before);
                 let right = insert_or_split(leaf, at, entry, LEAF, is_last)?;
                 let (first, count) = (right[0], right.len());
-                Some(Child { first, count, node: Node::Leaf(Box::new(right)) })
+                Some(Child { first, count, node: Node::Leaf(right) })
             }
             Node::Inner(children) => {
                 let at = children.partition_point(|child| before(&child.first)).saturating_sub(1);
@@ -108,7 +111,7 @@ impl Node {
                 child.count -= sibling.count;
                 let right = insert_or_split(children, at + 1, sibling, INNER, is_last)?;
                 let count = right.iter().map(|child| child.count).sum();
-                Some(Child { first: right[0].first, count, node: Node::Inner(Box::new(right)) })
+                Some(Child { first: right[0].first, count, node: Node::Inner(right) })
             }
         }
     }
@@ -116,7 +119,10 @@ impl Node {
     /// Takes the entries with these ranks out, in order.
     fn remove_range(&mut self, range: Range<usize>, seen: &mut dyn FnMut(Entry)) {
         let children = match self {
-            Node::Leaf(leaf) => return leaf.drain(range).for_each(seen),
+            Node::Leaf(leaf) => {
+                leaf.drain(range).for_each(seen);
+                return release_room(leaf);
+            }
             Node::Inner(children) => children,
         };
         let mut start = 0;
@@ -144,6 +150,44 @@ impl Node {
         for at in touched.into_iter().rev() {
             merge_if_sparse(children, at);
         }
+        release_room(children);
+    }
+
+    /// Lets the entry with the same score and key, and its copies above the leaf, name this record.
+    fn repoint(&mut self, entry: Entry) {
+        let order = |other: &Entry| other.compare(entry.score, entry.key());
+        match self {
+            Node::Leaf(leaf) => {
+                let at = leaf.partition_point(|other| order(other).is_lt());
+                assert!(order(&leaf[at]).is_eq(), "a record that moves has an entry");
+                leaf[at].member = entry.member;
+            }
+            Node::Inner(children) => {
+                let at = children.partition_point(|child| order(&child.first).is_le());
+                let child = &mut children[at - 1];
+                child.node.repoint(entry);
+                child.first = child.node.first().unwrap_or(child.first);
+            }
+        }
+    }
+
+    /// Moves the nodes on the way to a rank if the heap asks for that. Returns how many entries of its leaf begin with it.
+    fn relocate(&mut self, mut rank: usize) -> usize {
+        match self {
+            Node::Leaf(leaf) => {
+                larder_heap::relocate(leaf);
+                leaf.len() - rank
+            }
+            Node::Inner(children) => {
+                larder_heap::relocate(children);
+                let mut at = 0;
+                while rank >= children[at].count {
+                    rank -= children[at].count;
+                    at += 1;
+                }
+                children[at].node.relocate(rank)
+            }
+        }
     }
 
     /// Frees the last leaf below; true when none is left.
@@ -159,7 +203,10 @@ impl Node {
     fn size(&self) -> usize {
         /// Of each node so many children are looked at.
         const SAMPLE: usize = 2;
-        let Node::Inner(children) = self else { return size_of::<Leaf>() };
+        let children = match self {
+            Node::Leaf(leaf) => return leaf.capacity() * size_of::<Entry>(),
+            Node::Inner(children) => children,
+        };
         let stride = children.len().div_ceil(SAMPLE).max(1);
         let (mut sampled, mut below) = (0, 0);
         for child in children.iter().step_by(stride) {
@@ -167,31 +214,55 @@ impl Node {
             // Of a leaf only the address is read.
             below += child.node.size();
         }
-        size_of::<Inner>() + (below * children.len()).checked_div(sampled).unwrap_or(0)
+        children.capacity() * size_of::<Child>()
+            + (below * children.len()).checked_div(sampled).unwrap_or(0)
+    }
+}
+
+/// A node of these items, without room for more.
+fn node_of<T>(items: impl ExactSizeIterator<Item = T>) -> larder_heap::Vec<T> {
+    let mut node = larder_heap::Vec::with_capacity_in(items.len(), Heap);
+    node.extend(items);
+    node
+}
+
+fn insert<T>(node: &mut larder_heap::Vec<T>, at: usize, item: T) {
+    if node.len() == node.capacity() {
+        node.reserve_exact(GROWTH - node.len() % GROWTH);
+    }
+    node.insert(at, item);
+}
+
+fn join<T>(into: &mut larder_heap::Vec<T>, mut from: larder_heap::Vec<T>) {
+    into.reserve_exact(from.len());
+    into.append(&mut from);
+}
+
+fn release_room<T>(node: &mut larder_heap::Vec<T>) {
+    if node.capacity() >= node.len() + 2 * GROWTH {
+        node.shrink_to(node.len() + GROWTH / 2);
     }
 }
 
 /// Inserts into a full or not yet full node; gives back the right part if it had to be split.
-fn insert_or_split<T, const N: usize>(
-    node: &mut SmallVec<[T; N]>,
+fn insert_or_split<T>(
+    node: &mut larder_heap::Vec<T>,
     at: usize,
     item: T,
     max: usize,
     is_last: bool,
-) -> Option<SmallVec<[T; N]>>
-where
-    [T; N]: smallvec::Array<Item = T>,
-{
+) -> Option<larder_heap::Vec<T>> {
     if node.len() < max {
-        node.insert(at, item);
+        insert(node, at, item);
         return None;
     }
     let keep = if is_last && at == node.len() { node.len() } else { max / 2 };
-    let mut right: SmallVec<[T; N]> = node.drain(keep..).collect();
+    let mut right = node_of(node.drain(keep..));
+    release_room(node);
     if at > keep || right.is_empty() {
-        right.insert(at - keep, item)
+        insert(&mut right, at - keep, item);
     } else {
-        node.insert(at, item)
+        insert(node, at, item);
     }
     Some(right)
 }
@@ -215,8 +286,8 @@ fn merge_if_sparse(children: &mut Inner, at: usize) {
     let right = children.remove(left + 1);
     let target = &mut children[left];
     match (&mut target.node, right.node) {
-        (Node::Leaf(into), Node::Leaf(from)) => into.extend(*from),
-        (Node::Inner(into), Node::Inner(from)) => into.extend(*from),
+        (Node::Leaf(into), Node::Leaf(from)) => join(into, from),
+        (Node::Inner(into), Node::Inner(from)) => join(into, from),
         (_, node) => {
             // All children of a node are of one height; were they not, nothing is joined.
             children.insert(left + 1, Child { node, ..right });
@@ -228,7 +299,7 @@ fn merge_if_sparse(children: &mut Inner, at: usize) {
 
 impl Ordered {
     pub fn new() -> Ordered {
-        Ordered { root: Node::Leaf(Box::default()), len: 0 }
+        Ordered { root: Node::Leaf(Leaf::new_in(Heap)), len: 0 }
     }
 
     #[inline]
@@ -246,7 +317,7 @@ impl Ordered {
             .map(|part| Child {
                 first: part[0],
                 count: part.len(),
-                node: Node::Leaf(Box::new(part.iter().copied().collect())),
+                node: Node::Leaf(node_of(part.iter().copied())),
             })
             .collect();
         drop(entries);
@@ -254,10 +325,10 @@ impl Ordered {
             let mut below = level.into_iter().peekable();
             level = Vec::new();
             while below.peek().is_some() {
-                let children: Inner = below.by_ref().take(FILL).collect();
+                let children = node_of(below.by_ref().take(FILL));
                 let count = children.iter().map(|child| child.count).sum();
                 let first = children[0].first;
-                level.push(Child { first, count, node: Node::Inner(Box::new(children)) });
+                level.push(Child { first, count, node: Node::Inner(children) });
             }
         }
         level.pop().map_or_else(Ordered::new, |root| Ordered { root: root.node, len })
@@ -269,12 +340,26 @@ impl Ordered {
         self.len += 1;
         let Some(right) = split else { return };
         let count = self.len - right.count;
-        let left = std::mem::replace(&mut self.root, Node::Inner(Box::default()));
+        let left = std::mem::replace(&mut self.root, Node::Inner(Inner::with_capacity_in(2, Heap)));
         let first = left.first().unwrap_or(right.first);
         if let Node::Inner(children) = &mut self.root {
             children.push(Child { first, count, node: left });
             children.push(right);
         }
+    }
+
+    /// The record of an entry has moved here. The old one must still be valid.
+    pub fn repoint(&mut self, entry: Entry) {
+        self.root.repoint(entry);
+    }
+
+    /// Moves the leaf with this rank if the heap asks for that, and advances the rank beyond it. False if there is none.
+    pub fn relocate(&mut self, rank: &mut usize) -> bool {
+        let is_there = *rank < self.len;
+        if is_there {
+            *rank += self.root.relocate(*rank);
+        }
+        is_there
     }
 
     /// Takes an entry out; false if it is not there.
@@ -344,7 +429,7 @@ impl Ordered {
         self.len -= range.len();
         if self.len == 0 {
             self.root.visit(&mut seen);
-            self.root = Node::Leaf(Box::default());
+            self.root = Node::Leaf(Leaf::new_in(Heap));
             return;
         }
         self.root.remove_range(range, &mut seen);

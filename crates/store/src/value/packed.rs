@@ -357,6 +357,11 @@ impl<const BACK: bool> Packed<BACK> {
         self.0.memory_usage()
     }
 
+    /// Moves them if the heap asks for that.
+    pub fn relocate(&mut self) {
+        self.0.relocate();
+    }
+
     /// Puts elements before the one at `at`.
     #[inline]
     pub fn insert(&mut self, at: usize, elements: &[Encoded<'_>]) {
@@ -399,7 +404,7 @@ impl<const BACK: bool> Packed<BACK> {
 
     /// Moves the elements that lie from `from` to `until` before the one at `to`, which must not be
     /// among them.
-    pub fn relocate(&mut self, from: usize, until: usize, to: usize) {
+    pub fn move_before(&mut self, from: usize, until: usize, to: usize) {
         let bytes = self.0.bytes_mut();
         if to >= until {
             if let Some(span) = bytes.get_mut(from..to) {

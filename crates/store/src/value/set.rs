@@ -1,5 +1,6 @@
-//! Sets: sorted integers, packed members, or a table of bare records. The rules of conversion are those
-//! of Redis 7.2. It knows no key, no reply and no clock.
+//! Sets: sorted integers, packed members, shards of those, or a table of bare records.
+//! The rules of conversion are those of Redis 7.2, whose tables are the last two forms.
+//! It knows no key, no reply and no clock.
 
 mod build;
 
@@ -8,7 +9,8 @@ use larder_base::rng::Rng;
 
 use super::members::Members;
 use super::packed::{Blob, Encoded, Form, FormMut, OneWord, Plain};
-use super::{PACKED_BYTES_MAX, Text, Thresholds, ints};
+use super::shards::{Large, Shards};
+use super::{PACKED_BYTES_MAX, Progress, Text, Thresholds, ints};
 use crate::record::Record;
 pub use build::SetBuilder;
 
@@ -18,7 +20,7 @@ const INTEGER_TEXT_MAX: usize = 20;
 /// A set of distinct texts.
 #[derive(Clone)]
 pub struct Set {
-    word: OneWord<Blob, Members>,
+    word: OneWord<Blob, Large<1, Members>>,
 }
 
 impl Set {
@@ -38,7 +40,8 @@ impl Set {
     pub fn len(&self) -> usize {
         match self.word.form() {
             Form::Small(blob) => blob.count(),
-            Form::Big(members) => members.table.len(),
+            Form::Big(Large::Sharded(shards)) => shards.len(),
+            Form::Big(Large::Table(members)) => members.table.len(),
         }
     }
 
@@ -55,20 +58,29 @@ impl Set {
                 number::parse_i64(member).is_some_and(|value| ints::search(blob, value).is_ok())
             }
             Form::Small(blob) => Plain::view(blob).find(&Encoded::text(member), 0, 1).is_some(),
-            Form::Big(members) => members.find(member).is_some(),
+            Form::Big(Large::Sharded(shards)) => shards.get(member).is_some(),
+            Form::Big(Large::Table(members)) => members.find(member).is_some(),
         }
     }
 
     /// Adds a member; false if it is there already.
     pub fn insert(&mut self, member: &[u8], limits: &Thresholds) -> bool {
-        if let FormMut::Big(members) = self.word.form_mut() {
-            if members.find(member).is_some() {
-                return false;
+        match self.word.form_mut() {
+            FormMut::Small(_) => self.insert_small(member, limits),
+            FormMut::Big(Large::Sharded(shards)) => {
+                shards.put([member], limits).unwrap_or_else(|| {
+                    self.word = OneWord::big(self.to_table(limits));
+                    self.insert(member, limits)
+                })
             }
-            members.insert(Record::text(member, b"", None, false));
-            return true;
+            FormMut::Big(Large::Table(members)) => {
+                let is_new = members.find(member).is_none();
+                if is_new {
+                    members.insert(Record::text(member, b"", None, false));
+                }
+                is_new
+            }
         }
-        self.insert_small(member, limits)
     }
 
     fn insert_small(&mut self, member: &[u8], limits: &Thresholds) -> bool {
@@ -121,7 +133,8 @@ impl Set {
                 change_packed(blob, |packed| packed.remove(at, 1));
                 true
             }
-            FormMut::Big(members) => match members.find(member) {
+            FormMut::Big(Large::Sharded(shards)) => shards.remove(member),
+            FormMut::Big(Large::Table(members)) => match members.find(member) {
                 Some(place) => {
                     drop(members.remove(place));
                     true
@@ -133,16 +146,18 @@ impl Set {
 
     /// All members, in no particular order (integers ascending while there are only integers).
     pub fn iter(&self) -> impl Iterator<Item = Text<'_>> {
-        let (small, big) = match self.word.form() {
-            Form::Small(blob) => (Some(blob), None),
-            Form::Big(members) => (None, Some(members)),
+        let (small, shards, big) = match self.word.form() {
+            Form::Small(blob) => (Some(blob), None, None),
+            Form::Big(Large::Sharded(shards)) => (None, Some(shards), None),
+            Form::Big(Large::Table(members)) => (None, None, Some(members)),
         };
         let integers = small.filter(|blob| blob.form() > 0);
         let packed = small.filter(|blob| blob.form() == 0);
         let integers = integers.into_iter().flat_map(ints::iter).map(Text::Int);
         let packed = packed.into_iter().flat_map(|blob| Plain::view(blob).iter());
         let records = big.into_iter().flat_map(|members| members.table.iter());
-        integers.chain(packed).chain(records.map(|record| Text::Bytes(record.key())))
+        let sharded = shards.into_iter().flat_map(Shards::iter).map(|[member]| member);
+        integers.chain(packed).chain(sharded).chain(records.map(|record| Text::Bytes(record.key())))
     }
 
     /// A random member, each about as likely; `None` when empty.
@@ -156,7 +171,10 @@ impl Set {
                 let view = Plain::view(blob);
                 view.get(view.skip(0, index))
             }
-            Form::Big(members) => members.random(rng).map(|record| Text::Bytes(record.key())),
+            Form::Big(Large::Sharded(shards)) => shards.random(rng).map(|[member]| member),
+            Form::Big(Large::Table(members)) => {
+                members.random(rng).map(|record| Text::Bytes(record.key()))
+            }
         }
     }
 
@@ -175,7 +193,10 @@ impl Set {
                 self.iter().for_each(visit);
                 0
             }
-            Form::Big(members) => {
+            Form::Big(Large::Sharded(shards)) => {
+                shards.scan(cursor, count, |[member]| visit(member))
+            }
+            Form::Big(Large::Table(members)) => {
                 members.scan(cursor, count, |record| visit(Text::Bytes(record.key())))
             }
         }
@@ -183,8 +204,24 @@ impl Set {
 
     pub(super) fn members_mut(&mut self) -> Option<&mut Members> {
         match self.word.form_mut() {
-            FormMut::Small(_) => None,
-            FormMut::Big(members) => Some(members),
+            FormMut::Small(_) | FormMut::Big(Large::Sharded(_)) => None,
+            FormMut::Big(Large::Table(members)) => Some(members),
+        }
+    }
+
+    /// See [`super::ValueMut::relocate`].
+    pub(super) fn relocate(&mut self) -> bool {
+        self.word.relocate()
+    }
+
+    /// See [`super::ValueMut::relocate_part`].
+    pub(super) fn relocate_part(&mut self, progress: &mut Progress) -> bool {
+        match self.word.form_mut() {
+            FormMut::Small(_) => false,
+            FormMut::Big(Large::Sharded(shards)) => shards.relocate(progress.next_part()),
+            FormMut::Big(Large::Table(members)) => {
+                members.table.relocate(progress.next_part(), |_| {})
+            }
         }
     }
 
@@ -201,7 +238,8 @@ impl Set {
     pub fn memory_usage(&self) -> usize {
         match self.word.form() {
             Form::Small(blob) => blob.memory_usage(),
-            Form::Big(members) => members.memory_usage(),
+            Form::Big(Large::Sharded(shards)) => shards.memory_usage(),
+            Form::Big(Large::Table(members)) => members.memory_usage(),
         }
     }
 
@@ -209,17 +247,23 @@ impl Set {
     pub fn deep_len(&self) -> usize {
         match self.word.form() {
             Form::Small(_) => 1,
-            Form::Big(members) => members.table.len(),
+            Form::Big(Large::Sharded(shards)) => shards.deep_len(),
+            Form::Big(Large::Table(members)) => members.table.len(),
         }
     }
 
     fn enlarge(&mut self, limits: &Thresholds) {
+        let shards = Shards::of(self.iter().map(|member| [member]), limits);
+        self.word = OneWord::big(shards.map_or_else(|| self.to_table(limits), Large::Sharded));
+    }
+
+    fn to_table(&self, limits: &Thresholds) -> Large<1, Members> {
         let mut members = Members::new(limits.hasher);
         for member in self.iter() {
             let record = member.with_bytes(|bytes| Record::text(bytes, b"", None, false));
             members.insert(record);
         }
-        self.word = OneWord::big(Box::new(members));
+        Large::Table(members)
     }
 }
 

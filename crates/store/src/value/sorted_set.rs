@@ -10,7 +10,7 @@ use larder_base::rng::Rng;
 use super::members::Members;
 use super::ordered::{Entries, Entry, Ordered};
 use super::packed::{Encoded, Form, FormMut, OneWord, PackedView, Plain};
-use super::{PACKED_BYTES_MAX, Text, Thresholds};
+use super::{PACKED_BYTES_MAX, Progress, Text, Thresholds};
 use crate::record::{Record, RecordRef};
 use crate::table::Place;
 pub use build::SortedSetBuilder;
@@ -114,7 +114,7 @@ fn rescore_packed(packed: &mut Plain, at: usize, member: &[u8], score: f64) {
         at < score || (at == score && other.cmp_bytes(member).is_lt())
     });
     if to < at || to > until {
-        packed.relocate(at, until, to);
+        packed.move_before(at, until, to);
     }
 }
 
@@ -388,6 +388,20 @@ impl SortedSet {
         }
     }
 
+    /// See [`super::ValueMut::relocate`].
+    pub(super) fn relocate(&mut self) -> bool {
+        self.word.relocate()
+    }
+
+    /// See [`super::ValueMut::relocate_part`].
+    pub(super) fn relocate_part(&mut self, progress: &mut Progress) -> bool {
+        let FormMut::Big(Scored { members, tree }) = self.word.form_mut() else { return false };
+        let repoint = |record: RecordRef<'_>| {
+            tree.repoint(Entry { score: score_of(record), member: record.raw() })
+        };
+        members.table.relocate(progress.next_part(), repoint) || tree.relocate(&mut progress.rank)
+    }
+
     /// How OBJECT ENCODING calls the form.
     pub fn encoding_name(&self) -> &'static str {
         match self.word.form() {
@@ -420,7 +434,7 @@ impl SortedSet {
                 member.with_bytes(|member| scored.add(member, score));
                 at = next;
             }
-            Box::new(scored)
+            scored
         })
     }
 }

@@ -16,6 +16,7 @@ fn limits(scale: usize) -> Thresholds {
         hash_entries: scale,
         hash_value: 12,
         hash_packed_bytes: scale * 20,
+        sharded_entries: scale * 8,
         set_intset: scale,
         set_entries: scale + 3,
         set_value: 24,

@@ -165,7 +165,7 @@ impl View<'_> {
         }
         let keyspace = self.keyspace;
         let Some((_, _, data)) = self.guards.get_mut(guard) else { return };
-        let record = data.table.remove(place, keyspace.hasher());
+        let record = data.table.remove(place);
         let heard = data.interest != 0 || keyspace.observed();
         self.count_hash(record.as_ref(), -1);
         self.tally.expired += 1;
@@ -259,7 +259,7 @@ impl View<'_> {
             return None;
         }
         data.table.hold(SWEEP, false);
-        let wide = data.table.trim(keyspace.hasher());
+        let wide = data.table.trim();
         if data.table.is_empty() {
             data.calendar = None;
         }

@@ -368,7 +368,9 @@ fn deadline_of_new(deadline: Deadline) -> Option<Millis> {
 }
 
 fn text_record(key: &[u8], text: Vec<u8>, when: Option<Millis>, raw: bool) -> Record {
-    if text.len() <= INLINE_TEXT_MAX {
+    /// Each edit of a text in its record copies it, so a longer one gets a buffer that can grow.
+    const EDITED_INLINE_MAX: usize = 1024;
+    if text.len() <= EDITED_INLINE_MAX {
         Record::text(key, &text, when, raw)
     } else {
         Record::boxed(key, Value::Text(Arc::new(text)), when)

@@ -5,6 +5,7 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 
 use crate::record::{Record, RecordRef};
+use crate::value::Progress;
 use crate::value::members::Members;
 use crate::value::ordered::{Entry, Ordered};
 
@@ -12,7 +13,7 @@ use crate::value::ordered::{Entry, Ordered};
 pub(super) struct Fields {
     pub members: Members,
     /// The fields with a deadline, by deadline (whose milliseconds are exact as doubles up to 2^53). Most hashes have
-    /// none, and an empty index takes half a kilobyte.
+    /// none.
     due: Option<Box<Ordered>>,
 }
 
@@ -152,6 +153,18 @@ impl Fields {
     /// Takes the index of deadlines out, to be freed node by node.
     pub fn take_tree(&mut self) -> Option<Ordered> {
         self.due.take().map(|due| *due)
+    }
+
+    /// See [`crate::value::ValueMut::relocate_part`].
+    pub fn relocate_part(&mut self, progress: &mut Progress) -> bool {
+        let Fields { members, due } = self;
+        let repoint = |record: RecordRef<'_>| {
+            if let Some((due, when)) = due.as_mut().zip(record.deadline()) {
+                due.repoint(Entry { score: key_of(when), member: record.raw() });
+            }
+        };
+        members.table.relocate(progress.next_part(), repoint)
+            || due.as_mut().is_some_and(|due| due.relocate(&mut progress.rank))
     }
 
     /// Bytes held on the heap, estimated.

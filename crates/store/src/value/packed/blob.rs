@@ -1,12 +1,10 @@
 //! A thin, growable byte buffer: one word to hold, one allocation with its lengths in front. It knows
 //! nothing of what the bytes mean.
 //!
-//! Its capacity is not stored but follows from its length: the size class that a size-class allocator
-//! would hand out anyway, so that slack costs nothing and growth copies each byte a bounded number of
-//! times.
+//! Its capacity is not stored but follows from its length. It is at most a sixty-fourth larger, which spares a long blob
+//! most reallocations.
 #![allow(unsafe_code)]
 
-use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::ptr::{self, NonNull};
 
 /// What stands before the bytes.
@@ -40,13 +38,8 @@ unsafe impl Sync for Blob {}
 #[inline]
 fn allocation_size(len: usize) -> usize {
     let total = HEAD + len;
-    let step = if total <= 128 { 8 } else { 1 << ((total - 1).ilog2() - 2) };
-    total.next_multiple_of(step)
-}
-
-#[inline]
-fn layout(size: usize) -> Layout {
-    Layout::from_size_align(size, 8).unwrap_or(Layout::new::<Head>())
+    let step = 1 << (total / 64).max(8).ilog2();
+    (total + step - 1) & !(step - 1)
 }
 
 #[inline]
@@ -150,28 +143,25 @@ impl Blob {
     #[inline]
     fn resize_allocation(&mut self, old: usize, new: usize) {
         let size = allocation_size(new);
-        let fresh = layout(size);
         if old == 0 {
-            // SAFETY: the size is at least that of the head.
-            let Some(at) = NonNull::new(unsafe { alloc(fresh) }.cast::<Head>()) else {
-                handle_alloc_error(fresh)
-            };
-            // SAFETY: freshly allocated for a head and more.
-            unsafe { at.write(Head { len: 0, count: 0 }) };
-            self.at = at;
+            self.at = larder_heap::allocate(size).cast();
+            // SAFETY: freshly allocated for a head and more, and aligned as its size is.
+            unsafe { self.at.write(Head { len: 0, count: 0 }) };
             return;
         }
         let held = allocation_size(old);
-        if held == size {
-            return;
+        if held != size {
+            // SAFETY: allocated with exactly this size, which follows from the length.
+            self.at = unsafe { larder_heap::resize(self.at.cast(), held, size) }.cast();
         }
-        let from = self.at.as_ptr().cast::<u8>();
-        // SAFETY: allocated with exactly this layout, since the size follows from the length.
-        let Some(at) = NonNull::new(unsafe { realloc(from, layout(held), size) }.cast::<Head>())
-        else {
-            handle_alloc_error(fresh)
-        };
-        self.at = at;
+    }
+
+    /// Moves it if the heap asks for that.
+    pub fn relocate(&mut self) {
+        // SAFETY: it is an allocation of that size, unless the size is 0.
+        if unsafe { larder_heap::should_move(self.at.cast(), self.memory_usage()) } {
+            *self = self.clone();
+        }
     }
 }
 
@@ -180,7 +170,7 @@ impl Drop for Blob {
         let len = self.len();
         if len > 0 {
             // SAFETY: not empty, so we own an allocation of the size that follows from the length.
-            unsafe { dealloc(self.at.as_ptr().cast::<u8>(), layout(allocation_size(len))) };
+            unsafe { larder_heap::free(self.at.cast(), allocation_size(len)) };
         }
     }
 }

@@ -7,6 +7,8 @@ use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
 
+use larder_heap::{Box, Heap};
+
 use super::blob::Blob;
 
 const BIG: usize = 1;
@@ -65,9 +67,9 @@ impl<S: Small, B> OneWord<S, B> {
 
     /// Holds a big one.
     #[inline]
-    pub fn big(big: Box<B>) -> OneWord<S, B> {
+    pub fn big(big: B) -> OneWord<S, B> {
         let () = Self::SHAPES;
-        let at = NonNull::from(Box::leak(big)).cast::<u8>();
+        let at = NonNull::from(Box::leak(Box::new_in(big, Heap))).cast::<u8>();
         OneWord { at: at.map_addr(|address| address | BIG), owns: PhantomData }
     }
 
@@ -115,7 +117,7 @@ impl<S: Small, B> OneWord<S, B> {
 impl<S: Small, B> OneWord<S, B> {
     /// The big form, made from the small one if need be.
     #[inline]
-    pub fn enlarge(&mut self, make: impl FnOnce(&mut S) -> Box<B>) -> &mut B {
+    pub fn enlarge(&mut self, make: impl FnOnce(&mut S) -> B) -> &mut B {
         if let FormMut::Small(small) = self.form_mut() {
             let big = make(small);
             *self = OneWord::big(big);
@@ -123,13 +125,30 @@ impl<S: Small, B> OneWord<S, B> {
         // SAFETY: it was big, or was made so just now; we are borrowed exclusively.
         unsafe { &mut *self.boxed() }
     }
+
+    /// Moves the blob or the box if the heap asks for that. Returns whether it is big, and so has further parts.
+    pub fn relocate(&mut self) -> bool {
+        let is_big = self.is_big();
+        // SAFETY: the word is a blob, or owns a box of this size. The old box is freed without its content, and the word is
+        // overwritten without being dropped.
+        unsafe {
+            if !is_big {
+                (*(&raw mut self.at).cast::<Blob>()).relocate();
+            } else if larder_heap::should_move(self.at, size_of::<B>()) {
+                let old = self.boxed();
+                std::ptr::write(self, OneWord::big(old.read()));
+                drop(Box::from_raw_in(old.cast::<ManuallyDrop<B>>(), Heap));
+            }
+        }
+        is_big
+    }
 }
 
 impl<S: Small, B> Drop for OneWord<S, B> {
     fn drop(&mut self) {
         if self.is_big() {
             // SAFETY: the word owns the box, and this is its end.
-            drop(unsafe { Box::from_raw(self.boxed()) });
+            drop(unsafe { Box::from_raw_in(self.boxed(), Heap) });
         } else {
             // SAFETY: the word is an `S`, and this is its end.
             unsafe { std::ptr::drop_in_place((&raw mut self.at).cast::<S>()) };
@@ -141,7 +160,7 @@ impl<S: Small + Clone, B: Clone> Clone for OneWord<S, B> {
     fn clone(&self) -> OneWord<S, B> {
         match self.form() {
             Form::Small(small) => OneWord::small(small.clone()),
-            Form::Big(big) => OneWord::big(Box::new(big.clone())),
+            Form::Big(big) => OneWord::big(big.clone()),
         }
     }
 }

@@ -1,0 +1,221 @@
+//! Arenas: sets of chunks, each behind a lock.
+//!
+//! All threads begin in the first arena, and a thread moves on only when it finds its arena locked. Memory is therefore
+//! spread over as many arenas as there are threads that allocate at the same time.
+#![allow(unsafe_code)]
+#![expect(clippy::indexing_slicing, reason = "the numbers of arenas are below ARENAS")]
+
+use std::cell::Cell;
+use std::ptr::NonNull;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::blocks::Blocks;
+use crate::chunk::{CHUNK, Chunk, Kind};
+use crate::footprint;
+use crate::slabs::{self, Slabs};
+
+const ARENAS: usize = 64;
+/// An arena with this much free space is tried before another one grows.
+const SPARE_MIN: usize = 8 * CHUNK;
+
+struct FreeSpace {
+    slabs: Slabs,
+    blocks: Blocks,
+}
+
+// SAFETY: its lists point into the arena's chunks, which only the holder of the lock changes.
+unsafe impl Send for FreeSpace {}
+
+/// The counters are written under the lock, and read without it.
+#[repr(C, align(128))]
+struct Arena {
+    used: AtomicUsize,
+    chunks: AtomicUsize,
+    space: Mutex<FreeSpace>,
+}
+
+static ALL: [Arena; ARENAS] = [const {
+    Arena {
+        used: AtomicUsize::new(0),
+        chunks: AtomicUsize::new(0),
+        space: Mutex::new(FreeSpace { slabs: Slabs::EMPTY, blocks: Blocks::EMPTY }),
+    }
+}; ARENAS];
+/// The highest number of an arena that was ever used.
+static LAST: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    static MINE: Cell<usize> = const { Cell::new(0) };
+}
+
+fn in_use() -> &'static [Arena] {
+    &ALL[..=LAST.load(Relaxed)]
+}
+
+#[inline]
+pub fn used() -> usize {
+    in_use().iter().map(|arena| arena.used.load(Relaxed)).sum()
+}
+
+/// Bytes of all chunks.
+pub fn held() -> usize {
+    in_use().iter().map(|arena| arena.chunks.load(Relaxed) * CHUNK).sum()
+}
+
+/// The calling thread allocates in this arena from now on.
+pub fn prefer(arena: usize) {
+    MINE.set(arena);
+}
+
+impl Arena {
+    #[inline]
+    fn count(&self, chunk: Chunk, bytes: isize) {
+        chunk.header().count(bytes);
+        self.used.store(self.used.load(Relaxed).wrapping_add_signed(bytes), Relaxed);
+    }
+
+    /// Allocates without growing.
+    #[inline]
+    fn allocate(&self, space: &mut FreeSpace, size: usize) -> Option<NonNull<u8>> {
+        let object = match size <= slabs::SIZE_MAX {
+            true => space.slabs.allocate(size)?,
+            false => space.blocks.allocate(size)?,
+        };
+        // SAFETY: it was just allocated in a chunk.
+        self.count(unsafe { Chunk::of(object) }, footprint(size).cast_signed());
+        Some(object)
+    }
+
+    fn spare(&self) -> usize {
+        (self.chunks.load(Relaxed) * CHUNK).saturating_sub(self.used.load(Relaxed))
+    }
+}
+
+/// `None` if the system has no memory.
+#[inline]
+pub fn allocate(size: usize) -> Option<NonNull<u8>> {
+    let arena = &ALL[MINE.get() % ARENAS];
+    let object = arena.space.try_lock().and_then(|mut space| arena.allocate(&mut space, size));
+    object.or_else(|| allocate_slowly(size))
+}
+
+/// The thread's arena is locked or full.
+#[cold]
+fn allocate_slowly(size: usize) -> Option<NonNull<u8>> {
+    let (number, mut space) = lock_any();
+    MINE.set(number);
+    let arena = &ALL[number];
+    if let Some(object) = arena.allocate(&mut space, size) {
+        return Some(object);
+    }
+    for (number, other) in in_use().iter().enumerate() {
+        if other.spare() >= SPARE_MIN
+            && let Some(mut space) = other.space.try_lock()
+            && let Some(object) = other.allocate(&mut space, size)
+        {
+            MINE.set(number);
+            return Some(object);
+        }
+    }
+    // SAFETY: the chunk is new, and names this arena.
+    unsafe {
+        match size <= slabs::SIZE_MAX {
+            true => space.slabs.add(Chunk::take(number, Kind::Slabs)?),
+            false => space.blocks.add(Chunk::take(number, Kind::Blocks)?),
+        }
+    }
+    arena.chunks.fetch_add(1, Relaxed);
+    arena.allocate(&mut space, size)
+}
+
+/// Locks the thread's own arena, or else the first that is free. A holder that the system has preempted so delays no allocation.
+fn lock_any() -> (usize, MutexGuard<'static, FreeSpace>) {
+    let mine = MINE.get();
+    for number in std::iter::once(mine).chain(0..ARENAS) {
+        if let Some(space) = ALL[number].space.try_lock() {
+            LAST.fetch_max(number, Relaxed);
+            return (number, space);
+        }
+    }
+    (mine, ALL[mine].space.lock())
+}
+
+fn lock_owner(chunk: Chunk) -> (&'static Arena, MutexGuard<'static, FreeSpace>) {
+    let arena = &ALL[chunk.header().arena % ARENAS];
+    (arena, arena.space.lock())
+}
+
+/// # Safety
+/// An arena allocated `object` with this size, and it is not used afterwards.
+#[inline]
+pub unsafe fn free(object: NonNull<u8>, size: usize) {
+    // SAFETY: by contract, and its chunk names its arena.
+    unsafe {
+        let chunk = Chunk::of(object);
+        let (arena, mut space) = lock_owner(chunk);
+        match size <= slabs::SIZE_MAX {
+            true => space.slabs.free(object, size),
+            false => space.blocks.free(object),
+        }
+        arena.count(chunk, -footprint(size).cast_signed());
+    }
+}
+
+/// Changes the size of a block where it lies, if there is room.
+///
+/// # Safety
+/// An arena allocated `object` with the size `old`, and both sizes are those of blocks.
+pub unsafe fn resize_block(object: NonNull<u8>, old: usize, new: usize) -> bool {
+    // SAFETY: by contract, and its chunk names its arena.
+    unsafe {
+        let chunk = Chunk::of(object);
+        let (arena, mut space) = lock_owner(chunk);
+        let is_resized = space.blocks.resize(object, new);
+        if is_resized {
+            arena.count(chunk, footprint(new).cast_signed() - footprint(old).cast_signed());
+        }
+        is_resized
+    }
+}
+
+impl FreeSpace {
+    fn set_closed(&mut self, chunk: Chunk, is_closed: bool) {
+        let header = chunk.header();
+        if header.is_closed() == is_closed {
+            return;
+        }
+        header.set_closed(is_closed);
+        // SAFETY: `lock_owner` gave the callers this arena for the chunk, whose space is listed exactly while it is open.
+        unsafe {
+            match header.kind {
+                Kind::Slabs => self.slabs.set_listed(chunk, !is_closed),
+                Kind::Blocks => self.blocks.set_listed(chunk, !is_closed),
+            }
+        }
+    }
+}
+
+/// Stops allocation in a chunk, or allows it again.
+pub fn set_closed(chunk: Chunk, is_closed: bool) {
+    lock_owner(chunk).1.set_closed(chunk, is_closed);
+}
+
+/// Returns a chunk to the system if it is empty. Whether it was.
+///
+/// # Safety
+/// If it was, the caller's is the last copy of its address, and is not used afterwards.
+pub unsafe fn release_if_empty(chunk: Chunk) -> bool {
+    let (arena, mut space) = lock_owner(chunk);
+    if chunk.header().used() > 0 {
+        return false;
+    }
+    space.set_closed(chunk, true);
+    arena.chunks.fetch_sub(1, Relaxed);
+    drop(space);
+    // SAFETY: it is empty, and closed, so it stays empty.
+    unsafe { chunk.release() };
+    true
+}

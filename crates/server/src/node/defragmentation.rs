@@ -1,0 +1,198 @@
+//! The thread that returns memory to the system. It releases the chunks of the heap that have become empty, and with
+//! `activedefrag` it empties sparse ones by moving their data. It knows no key.
+
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use larder_heap::{CHUNK, Compaction, Usage};
+use larder_store::defragment::Defragmenter;
+use parking_lot::Mutex;
+
+use super::Node;
+use crate::config::Config;
+use crate::system::thread_priority::{self, Share};
+
+/// Between two looks at the heap.
+const LOOK: Duration = Duration::from_millis(100);
+/// An empty chunk may be needed again soon, so they are looked for only this often.
+const RELEASE_EVERY: Duration = Duration::from_secs(1);
+/// A slot is locked for about this long at most.
+const HOLD: Duration = Duration::from_micros(100);
+/// After a pass that gained nothing, the next waits so long, unless the waste grows.
+const BACK_OFF: Duration = Duration::from_secs(30);
+
+/// What defragmentation has done, for INFO.
+#[derive(Default)]
+pub struct Defragmentation {
+    /// Allocations that were moved, and that were left.
+    pub allocations: [AtomicU64; 2],
+    /// The same of keys.
+    pub keys: [AtomicU64; 2],
+    /// Milliseconds of the finished passes.
+    pub total_ms: AtomicU64,
+    /// The percentage of a core that the running pass may use, or 0.
+    pub effort: AtomicUsize,
+    /// When the running pass began.
+    pub since: Mutex<Option<Instant>>,
+}
+
+impl Defragmentation {
+    /// CONFIG RESETSTAT.
+    pub fn reset(&self) {
+        let counters = self.allocations.iter().chain(&self.keys).chain([&self.total_ms]);
+        counters.for_each(|counter| counter.store(0, Relaxed));
+    }
+}
+
+/// Starts the thread, which ends with the server.
+///
+/// # Errors
+/// If the system has no thread.
+pub fn start<S: std::ops::Deref<Target = Node> + Send + Sync + 'static>(
+    server: &Arc<S>,
+) -> io::Result<()> {
+    let server: Weak<S> = Arc::downgrade(server);
+    let work = move || {
+        thread_priority::give_way(Share::Quarter);
+        let mut watch = Watch { released: (Instant::now(), 0), futile: None };
+        while let Some(server) = server.upgrade().filter(|server| !server.stopping.load(Relaxed)) {
+            watch.look(&server);
+            std::thread::sleep(LOOK);
+        }
+    };
+    std::thread::Builder::new().name("defrag".to_owned()).spawn(work).map(drop)
+}
+
+fn waste(usage: Usage) -> usize {
+    usage.held.saturating_sub(usage.used)
+}
+
+/// The percentage of a core that this much waste is worth; `None` if it is worth nothing.
+fn effort(config: &Config, usage: Usage, maxmemory: usize) -> Option<usize> {
+    let percent = waste(usage) / (usage.used / 100).max(1);
+    let (lower, upper) =
+        (config.active_defrag_threshold_lower, config.active_defrag_threshold_upper);
+    let (min, max) = (config.active_defrag_cycle_min, config.active_defrag_cycle_max);
+    if !config.activedefrag || waste(usage) < config.active_defrag_ignore_bytes || percent < lower {
+        return None;
+    }
+    // Beyond `maxmemory` the process may be killed, however small the share of waste is.
+    if percent >= upper || (maxmemory > 0 && usage.held > maxmemory) {
+        return Some(max.max(min));
+    }
+    Some(min + max.saturating_sub(min) * (percent - lower) / (upper - lower))
+}
+
+/// What the thread remembers between two looks.
+struct Watch {
+    /// When empty chunks were last released, and how many bytes were in use then.
+    released: (Instant, usize),
+    /// When a pass last gained nothing, and the waste that it left.
+    futile: Option<(Instant, usize)>,
+}
+
+impl Watch {
+    fn look(&mut self, node: &Node) {
+        let usage = larder_heap::usage();
+        let mut pace = Pace::new(node);
+        let rests = self.futile.is_some_and(|(when, left)| {
+            when.elapsed() < BACK_OFF && waste(usage) < left + left / 8 + CHUNK
+        });
+        if !rests && pace.effort.is_some() {
+            let released = pass(node, &mut pace);
+            self.futile = (released == 0).then(|| (Instant::now(), waste(larder_heap::usage())));
+        } else if self.released.0.elapsed() >= RELEASE_EVERY && self.released.1 != usage.used {
+            Compaction::begin().release_empty(|| pace.keep());
+            self.released = (Instant::now(), usage.used);
+        }
+    }
+}
+
+/// Walks through all data once, and returns how many bytes that released.
+fn pass(node: &Node, pace: &mut Pace<'_>) -> usize {
+    let (figures, begun) = (&node.defragmentation, Instant::now());
+    *figures.since.lock() = Some(begun);
+    let mut compaction = Compaction::begin();
+    let mut released = compaction.release_empty(|| pace.keep());
+    if compaction.close_sparse(|| pace.keep()) > 0 {
+        let mut walk = Defragmenter::default();
+        let mut answers = Compaction::answers();
+        while !pace.is_called_off {
+            figures.effort.store(pace.effort.unwrap_or(1), Relaxed);
+            let until = Instant::now() + HOLD;
+            if !walk.step(&node.keyspace, || Instant::now() < until) {
+                break;
+            }
+            let before = std::mem::replace(&mut answers, Compaction::answers());
+            for ((counter, now), before) in figures.allocations.iter().zip(answers).zip(before) {
+                counter.fetch_add(now - before, Relaxed);
+            }
+            for (counter, keys) in figures.keys.iter().zip(std::mem::take(&mut walk.keys)) {
+                counter.fetch_add(keys, Relaxed);
+            }
+            pace.keep();
+        }
+        released += compaction.release_empty(|| pace.keep());
+    }
+    figures.total_ms.fetch_add(u64::try_from(begun.elapsed().as_millis()).unwrap_or(0), Relaxed);
+    figures.effort.store(0, Relaxed);
+    *figures.since.lock() = None;
+    released
+}
+
+/// Alternates work and sleep, so that the thread uses its share of a core.
+struct Pace<'n> {
+    node: &'n Node,
+    /// When this turn began, and how long it may be.
+    turn: (Instant, Duration),
+    effort: Option<usize>,
+    /// `activedefrag` is off, or the server is ending.
+    is_called_off: bool,
+}
+
+impl<'n> Pace<'n> {
+    fn new(node: &'n Node) -> Pace<'n> {
+        let config = node.config();
+        Pace {
+            node,
+            turn: (Instant::now(), Duration::from_micros(config.active_defrag_cycle_us)),
+            effort: effort(&config, larder_heap::usage(), node.maxmemory.load(Relaxed)),
+            is_called_off: !config.activedefrag || node.stopping.load(Relaxed),
+        }
+    }
+
+    fn keep(&mut self) {
+        /// For releasing chunks where no pass is called for.
+        const EFFORT: usize = 25;
+        let worked = self.turn.0.elapsed();
+        if worked < self.turn.1 {
+            return;
+        }
+        let effort = u32::try_from(self.effort.unwrap_or(EFFORT)).unwrap_or(99).clamp(1, 99);
+        // On a busy machine most of a long turn was spent waiting for a core.
+        std::thread::sleep(worked.min(2 * self.turn.1 + HOLD) * (100 - effort) / effort);
+        *self = Pace::new(self.node);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_effort_follows_the_waste() {
+        let at = |used: usize, held: usize, maxmemory: usize| {
+            effort(
+                &Config::default(),
+                Usage { used: used << 20, held: held << 20 },
+                maxmemory << 20,
+            )
+        };
+        assert_eq!([at(0, 15, 0), at(20, 35, 0), at(1000, 1099, 1000)], [None; 3]);
+        assert_eq!([at(1000, 1100, 0), at(1000, 1550, 0), at(0, 16, 0)], [1, 13, 25].map(Some));
+        assert_eq!(at(1000, 1100, 1000), Some(25));
+    }
+}
