@@ -55,6 +55,9 @@ impl Pool {
     fn survey_from(&mut self, seed: &Address) -> Result<Survey, Error> {
         let connection = self.connection(seed)?;
         let first = inspect(connection)?;
+        if let Some(info) = first.info.as_ref().filter(|info| info.is_forwarding_port()) {
+            return self.survey_behind(seed, info);
+        }
         let Some(me) = first.myself().map(|line| line.id) else {
             return Ok(standalone::survey(self, seed, first));
         };
@@ -77,6 +80,20 @@ impl Pool {
             self.add_announced_zones(seed, &mut nodes);
         }
         Ok(merge(nodes, states, &lines, me))
+    }
+
+    /// A forwarding port shows a cluster as one server. A backup of that server would hold a single shard, so the survey
+    /// starts again at the node's own port.
+    fn survey_behind(&mut self, seed: &Address, info: &Info) -> Result<Survey, Error> {
+        let own = Address::new(&seed.host, info.text("tcp_port").parse().unwrap_or(0));
+        let there = self.text(&own, &["INFO"]).map(|text| Info::parse(&text));
+        if there
+            .is_ok_and(|it| it.text("run_id") == info.text("run_id") && !it.is_forwarding_port())
+        {
+            return self.survey_from(&own);
+        }
+        let reason = "this is its forwarding port, and the tools need its own port";
+        Err(Error { address: seed.clone(), cause: Cause::Io(std::io::Error::other(reason)) })
     }
 
     /// A node as the seed describes it. A node that has met no other does not know its own host.

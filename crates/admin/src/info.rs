@@ -37,6 +37,12 @@ impl Info {
         databases.filter_map(|(_, line)| part(line, "keys")?.parse::<u64>().ok()).sum()
     }
 
+    /// Whether this is the reply of a cluster node on its forwarding port. Only cluster nodes count forwarded requests.
+    #[must_use]
+    pub fn is_forwarding_port(&self) -> bool {
+        self.text("cluster_enabled") == "0" && self.number("forwarded_requests").is_some()
+    }
+
     /// Whether the server is a replica.
     #[must_use]
     pub fn is_replica(&self) -> bool {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use larder_admin::{Address, Cause, Error, Info, Pool};
+use larder_admin::{Address, Cause, Error, Pool};
 
 use fleet::Fleet;
 use terminal::{Event, Terminal};
@@ -65,26 +65,14 @@ pub fn run(Arguments { host, port, login, .. }: &Arguments) -> Result<(), String
     watch(Fleet::new(pool, seed))
 }
 
-/// The first candidate that answers. A later one wins if it is the same process in cluster mode: the first is then its
-/// forwarding port, which hides the cluster.
+/// The first candidate that answers, or else the error that says most.
 fn find(pool: &mut Pool, candidates: &[Address]) -> Result<Address, Error> {
-    let answers = pool.each(candidates, |connection| Ok(Info::parse(&connection.text(&["INFO"])?)));
-    let (mut found, mut errors) = (Vec::new(), Vec::new());
-    for (address, answer) in candidates.iter().zip(answers) {
-        match answer {
-            Ok(info) => found.push((address, info)),
+    let mut errors = Vec::new();
+    for address in candidates {
+        match pool.call(address, &["INFO", "server"]) {
+            Ok(_) => return Ok(address.clone()),
             Err(error) => errors.push(error),
         }
-    }
-    if let Some((first, own)) = found.first() {
-        let is_member = |info: &Info| {
-            info.text("cluster_enabled") == "1" && info.text("run_id") == own.text("run_id")
-        };
-        return Ok(found
-            .iter()
-            .find(|(_, info)| is_member(info))
-            .map_or(*first, |(it, _)| *it)
-            .clone());
     }
     let telling = errors.into_iter().min_by_key(|error| matches!(error.cause, Cause::Refused));
     Err(telling.unwrap_or(Error { address: Address::new("", 0), cause: Cause::Refused }))

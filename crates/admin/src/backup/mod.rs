@@ -18,7 +18,7 @@ use std::time::{Duration, Instant, SystemTime};
 use larder_base::Millis;
 use larder_cluster::layout::{Address, Health, Node};
 
-use crate::connection::{Access, Connection};
+use crate::connection::{Access, Cause, Connection, Error};
 use crate::info::Info;
 use crate::operation::{Failure, Outcome, Plan, Session, Task};
 use crate::survey::Survey;
@@ -43,13 +43,13 @@ pub fn backup(session: &mut Session, folder: &Path) -> Result<Outcome, Failure> 
     session.lock()?;
     stamp::await_steady(session)?;
     let (survey, place) = (session.survey(), folder.display());
-    let lines = survey.layout.owners().map(|owner| {
-        let keys = survey.info(owner.id).map_or(0, Info::keys);
-        let source = sources(survey, owner).into_iter().next().filter(|it| *it != owner.address);
-        let source = source.map_or("itself".to_owned(), |replica| format!("its replica {replica}"));
-        format!("\n       {} with {}, from {source}", owner.address, counted(keys, "key"))
-    });
-    let text = format!("Save a snapshot of each primary in {place}:{}", lines.collect::<String>());
+    let source = |owner: &Node| match sources(survey, owner).first() {
+        Some(replica) if *replica != owner.address => format!("replica {replica}"),
+        _ => format!("primary {}", owner.address),
+    };
+    let sources: Vec<String> = survey.layout.owners().map(source).collect();
+    let keys = counted(total(survey, |info| Some(info.keys())), "key");
+    let text = format!("Save {keys} in {place}, with a snapshot from {}", sources.join(", "));
     let warning = earlier_backup(folder)?.map(|earlier| {
         let keys = counted(earlier.shards.iter().map(|shard| shard.keys).sum(), "key");
         let hours = now().since(Millis(earlier.created_ms)) as f64 / 3_600_000.0;
@@ -68,6 +68,11 @@ pub(crate) fn now() -> Millis {
 /// A number with its noun.
 pub(crate) fn counted(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// The sum of a figure over all shards.
+pub(crate) fn total(survey: &Survey, figure: impl Fn(&Info) -> Option<u64>) -> u64 {
+    survey.layout.owners().filter_map(|node| figure(survey.info(node.id)?)).sum()
 }
 
 fn earlier_backup(folder: &Path) -> Result<Option<Manifest>, Failure> {
@@ -213,7 +218,14 @@ impl Job {
     fn run(&self, access: &Access, timeout: Duration) -> Result<Shard, Missed> {
         let mut failure = Failure::new("No node has sent a recent snapshot.");
         for address in &self.sources {
-            match self.fetch(address, access, timeout) {
+            let fetched = match self.fetch(address, access, timeout) {
+                // A Larder node that meets the first TTL of a hash field breaks off, and then sends a newer format.
+                Err(Broken::Server(Error { cause: Cause::Closed, .. })) => {
+                    self.fetch(address, access, timeout)
+                }
+                fetched => fetched,
+            };
+            match fetched {
                 Ok(Some(source)) => {
                     return self.describe(source).map_err(|reason| {
                         Missed::ForGood(

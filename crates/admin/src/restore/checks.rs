@@ -4,8 +4,8 @@ use larder_persist::rdb;
 use larder_store::Thresholds;
 
 use super::source::Source;
-use super::{in_batches, primaries, total, values};
-use crate::backup::counted;
+use super::{in_batches, primaries, values};
+use crate::backup::{counted, total};
 use crate::info::Info;
 use crate::operation::{Failure, Session};
 use crate::replies;

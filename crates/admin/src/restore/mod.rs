@@ -14,7 +14,7 @@ use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Health};
 use larder_persist::rdb::Entry;
 
-use crate::backup::{counted, now, stamp};
+use crate::backup::{counted, now, stamp, total};
 use crate::connection::{Connection, Error};
 use crate::operation::{Failure, Outcome, Plan, Session, Task};
 use crate::survey::Survey;
@@ -112,11 +112,6 @@ fn terms(survey: &Survey) -> Vec<(NodeId, String)> {
             .map(|info| format!("{} {}", info.text("run_id"), info.text("second_repl_offset")))
     };
     survey.layout.owners().map(|node| (node.id, term(node.id).unwrap_or_default())).collect()
-}
-
-/// The sum of a figure over all shards.
-fn total(survey: &Survey, figure: impl Fn(&crate::Info) -> Option<u64>) -> u64 {
-    survey.layout.owners().filter_map(|node| figure(survey.info(node.id)?)).sum()
 }
 
 /// The primaries that answer, also those without slots.

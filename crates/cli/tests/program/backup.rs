@@ -69,7 +69,7 @@ fn lone(folder: &Folder, options: &[&str]) -> Server {
 
 #[test]
 fn a_cluster_is_backed_up_from_its_replicas_and_restored_into_other_shapes() {
-    let (folder, port) = (Folder::new("backup-shapes"), free_ports(3));
+    let (folder, port) = (Folder::new("backup-shapes"), free_ports(4));
     let _nodes = join(&folder, port, 3);
     assert_eq!(ask(port + 2, &format!("CLUSTER REPLICATE {}", id_of(port))), "OK");
     until("the replica is in sync", || ask(port + 2, "INFO").contains("master_link_status:up"));
@@ -87,8 +87,11 @@ fn a_cluster_is_backed_up_from_its_replicas_and_restored_into_other_shapes() {
     );
     let (expected, backup) = (all_of(&[port, port + 1], 2), folder.path("backup"));
 
-    tool("backup", port + 1, &backup, &[]).unwrap();
-    assert!(!ask(port + 2, "INFO stats").contains("sync_full:0"));
+    // A forwarding port looks like a single server, but its snapshot would hold one shard.
+    assert_eq!(ask(port + 1, &format!("CONFIG SET forward-port {}", port + 3)), "OK");
+    tool("backup", port + 3, &backup, &[]).unwrap();
+    let manifest = fs::read_to_string(backup.join("manifest.json")).unwrap();
+    assert!(manifest.contains(&format!("\"source\": \"127.0.0.1:{}, ", port + 2)), "{manifest}");
     let other = Folder::new("backup-lone");
     let server = lone(&other, &[]);
     tool("restore", server.port, &backup, &[]).unwrap();
