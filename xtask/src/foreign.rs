@@ -26,6 +26,11 @@ pub const HIREDIS: Environment = Environment {
 /// Celery and RQ.
 pub const JOBS: Environment =
     Environment { folder: "clients/jobs", requirements: "tests/clients/python/jobs.txt" };
+/// pymemcache, pylibmc and Django.
+pub const MEMCACHED_CLIENTS: Environment = Environment {
+    folder: "clients/memcached",
+    requirements: "tests/clients/memcached/requirements.txt",
+};
 /// What examples/cities imports.
 pub const CITIES: Environment =
     Environment { folder: "cities", requirements: "examples/cities/requirements.txt" };

@@ -36,6 +36,10 @@ pub const TO_TEST: &[Requirement] = &[
 pub enum Need {
     /// A release of Redis or Valkey.
     Peer(Peer),
+    /// memcached, the oracle for its protocols.
+    Memcached,
+    /// The clients of memcached that Debian packages.
+    MemcachedClients,
     /// Node with the clients and eslint.
     Node,
     /// The Python clients and linters.
@@ -81,6 +85,17 @@ impl Need {
     fn provide(self) -> Result<()> {
         match self {
             Need::Peer(peer) => provide_peer(peer),
+            Need::Memcached => require(&[(&["memcached", "-V"], "memcached (Debian: memcached)")]),
+            Need::MemcachedClients => require(&[
+                (
+                    &["sh", "-c", "command -v memccapable"],
+                    "memccapable (Debian: libmemcached-tools)",
+                ),
+                (
+                    &["php", "--ri", "memcached"],
+                    "PHP with memcached (Debian: php-cli, php-memcached)",
+                ),
+            ]),
             Need::Node => {
                 if !works(&["npm", "--version"]) {
                     conda("nodejs=22", &tool_folder("nodejs")).context("install Node with npm")?;
@@ -107,6 +122,8 @@ impl fmt::Display for Need {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Need::Peer(peer) => peer.fmt(out),
+            Need::Memcached => out.write_str("memcached"),
+            Need::MemcachedClients => out.write_str("memcached's clients"),
             Need::Node => out.write_str("Node"),
             Need::PythonPackages => out.write_str("Python packages"),
             Need::CargoDeny => out.write_str("cargo-deny"),

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 
-use crate::{check, cli, cluster, manual, tls_init, top, up};
+use crate::{check, cli, cluster, manual, memcached, tls_init, top, up};
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
 
@@ -22,6 +22,8 @@ enum Command {
     Up(up::Arguments),
     /// Create, inspect and operate a cluster
     Cluster(cluster::Arguments),
+    /// Run a cache that takes memcached's flags and speaks its protocols
+    Memcached(Box<memcached::Arguments>),
     /// Send commands to a server or a cluster, or open a prompt
     Cli(cli::Arguments),
     /// Show what a server or a whole cluster is doing
@@ -77,6 +79,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     Some(match command {
         Command::Server => return None,
         Command::Up(arguments) => finish(up::run(arguments, for_nodes)),
+        Command::Memcached(arguments) => memcached::run(*arguments, args.get(1..)?),
         Command::Cli(arguments) => cli::run(arguments),
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Top(arguments) => finish(top::run(&arguments)),

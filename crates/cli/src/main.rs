@@ -13,6 +13,7 @@ mod hints;
 mod hosts;
 mod login;
 mod manual;
+mod memcached;
 #[cfg(target_os = "linux")]
 mod pages;
 #[cfg(target_os = "linux")]
@@ -42,6 +43,9 @@ fn main() -> ExitCode {
     let is_called = |end: &str| program.as_encoded_bytes().ends_with(end.as_bytes());
     if is_called("check-rdb") || is_called("check-aof") {
         args.insert(0, "check".into());
+    }
+    if Path::new(&program).file_name().is_some_and(|name| name == "memcached") {
+        args.insert(0, "memcached".into());
     }
     if is_called("sentinel") || args.iter().any(|arg| arg == "--sentinel") {
         complain(&"Larder is no Sentinel: the redis-sentinel of Redis or Valkey watches it");

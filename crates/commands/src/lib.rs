@@ -20,6 +20,7 @@ pub mod generic;
 pub mod geo;
 pub mod hash;
 pub mod hyperloglog;
+pub mod items;
 pub mod lcs;
 pub mod lease;
 pub mod list;

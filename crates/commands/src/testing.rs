@@ -72,8 +72,11 @@ impl CommandHarness {
     /// Runs one command; the answer is its reply as bytes.
     pub fn raw(&mut self, args: &[&[u8]]) -> Vec<u8> {
         let name = String::from_utf8_lossy(args[0]).to_lowercase();
-        let mut command: &Command =
-            crate::families().find(|row| row.name == name).expect("a command of that name");
+        let internal = crate::items::COMMANDS.iter().map(|(row, _)| row);
+        let mut command: &Command = crate::families()
+            .chain(internal)
+            .find(|row| row.name == name)
+            .expect("a command of that name");
         if let Some(sub) = command.subcommands.iter().find(|sub| Args::new(args).is(1, sub.name)) {
             command = sub;
         }

@@ -23,6 +23,6 @@ pub use options::{Change, Kind, OptionId, Row, Support};
 pub use typed::{Config, SetError};
 pub use values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, KeyspaceEvents,
-    LogLevel, MemoryLimit, OomScoreAdj, OutputLimit, OutputLimits, Permission, PubsubDefault,
-    Secret, Supervision, TlsAuthClients, TlsUser,
+    LogLevel, MemcachedProtocol, MemoryLimit, OomScoreAdj, OutputLimit, OutputLimits, Permission,
+    PubsubDefault, Secret, Supervision, TlsAuthClients, TlsUser,
 };

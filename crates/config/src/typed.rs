@@ -9,8 +9,8 @@ use super::options::{self, Change, Kind, OptionId, Row, Support};
 use super::split::split_words;
 use super::values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, FromValue,
-    KeyspaceEvents, LogLevel, MemoryLimit, OomScoreAdj, OutputLimits, Permission, PubsubDefault,
-    Reason, Secret, Supervision, TlsAuthClients, TlsUser, Value, parse,
+    KeyspaceEvents, LogLevel, MemcachedProtocol, MemoryLimit, OomScoreAdj, OutputLimits,
+    Permission, PubsubDefault, Reason, Secret, Supervision, TlsAuthClients, TlsUser, Value, parse,
 };
 
 macro_rules! config {
@@ -90,6 +90,18 @@ config! {
     tls_session_cache_timeout: u64 = "tls-session-cache-timeout",
     /// Seconds between two looks at the files of TLS.
     tls_auto_reload_interval: u64 = "tls-auto-reload-interval",
+    /// TCP port for memcached's protocols; 0 = none.
+    memcached_port: u16 = "memcached-port",
+    /// The same with TLS.
+    memcached_tls_port: u16 = "memcached-tls-port",
+    /// Path of the Unix socket for them.
+    memcached_unixsocket: Option<String> = "memcached-unixsocket",
+    /// Bytes of the largest item.
+    memcached_item_size_max: usize = "memcached-item-size-max",
+    /// Which of them clients may speak.
+    memcached_protocol: MemcachedProtocol = "memcached-protocol",
+    /// Their clients may end the server.
+    memcached_enable_shutdown: bool = "memcached-enable-shutdown",
     /// Refuses foreign hosts while there is no password.
     protected_mode: bool = "protected-mode",
     /// Connections waiting to be accepted.

@@ -263,6 +263,17 @@ choice! {
     }
 }
 choice! {
+    /// `memcached-protocol`.
+    MemcachedProtocol {
+        /// The first byte of a connection decides.
+        Auto = "auto",
+        /// The text and meta protocols.
+        Ascii = "ascii",
+        /// The binary protocol.
+        Binary = "binary",
+    }
+}
+choice! {
     /// `appendfsync`.
     AppendFsync {
         /// Every second.

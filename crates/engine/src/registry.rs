@@ -115,6 +115,29 @@ impl Registry {
         self.numbers += 1 + command.subcommands.len();
     }
 
+    /// Adds an internal command, which is found by its name but not listed. It shares the rights and the statistics of the
+    /// command that it stands for, and is left out if that command is renamed.
+    pub fn add_internal(
+        &mut self,
+        command: &'static Command,
+        control: Option<usize>,
+        stands_for: &str,
+    ) {
+        let found = self.find(stands_for.as_bytes());
+        let Some(public) = found.filter(|entry| entry.command.name == stands_for) else { return };
+        self.add(Box::leak(Box::new(RegisteredCommand {
+            command,
+            called: command.name,
+            word: 0,
+            control,
+            one_key: control.is_none() && has_one_key(command),
+            access: command.keys.first().map(KeySpec::access).unwrap_or_default(),
+            has_fast_path: false,
+            ..*public
+        })));
+        self.entries.pop();
+    }
+
     /// Adds a data command that is in no family, as tests do.
     pub fn add_data(&mut self, command: &'static Command) {
         self.add_command(command, None, &[]);

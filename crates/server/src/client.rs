@@ -6,6 +6,7 @@ pub mod connection;
 pub mod depends;
 pub mod forwarding;
 pub mod input;
+pub mod memcached;
 pub mod names;
 pub mod rejection;
 pub mod reply_budget;

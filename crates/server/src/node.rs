@@ -8,6 +8,7 @@ pub mod defragmentation;
 pub mod evictions;
 pub mod functions;
 pub mod listening;
+pub mod memcached;
 pub mod memory;
 pub mod script_flags;
 pub mod settings;
@@ -63,6 +64,8 @@ pub struct Node {
     pub evictions: Evictions,
     /// What the commands of each hash slot take.
     pub slot_stats: SlotStats,
+    /// The state of the memcached ports.
+    pub memcached: memcached::Memcached,
     /// Libraries of functions.
     pub functions: FunctionRegistry,
     /// Scripts: those that it knows, and those that run for long.
@@ -136,6 +139,7 @@ impl Node {
             defragmentation: Defragmentation::default(),
             evictions: Evictions::default(),
             slot_stats: SlotStats::default(),
+            memcached: memcached::Memcached::default(),
             functions: FunctionRegistry::default(),
             scripts: AllScripts::default(),
             staged: AtomicUsize::new(0),

@@ -4,6 +4,7 @@
 pub mod acl_file;
 pub mod admission;
 pub mod client_limits;
+pub mod delayed_flush;
 pub mod eviction;
 mod hosts;
 pub mod leaving;

@@ -249,6 +249,7 @@ fn keep_running(server: &Arc<Server>, signalled: &AtomicUsize) {
             server.certificates.look(&server.config(), &server.listeners);
         }
         lifecycle::tick(&**server);
+        crate::server::delayed_flush::tick(server);
         server.sample_applier_rates();
         std::thread::sleep(ROUND);
         if server.stopping.load(Ordering::Acquire) {

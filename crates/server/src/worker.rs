@@ -9,6 +9,7 @@ mod fast_get;
 mod forwarding;
 mod gating;
 pub mod limits;
+mod memcached;
 pub mod placement;
 mod reading;
 mod reporting;
@@ -522,7 +523,7 @@ impl Worker {
         {
             let session = &mut client.session;
             let start = session.out.len();
-            session.out.extend_from_slice(bytes);
+            client.connection.codec.write_served(bytes, &mut session.out);
             if waiter.as_ref().is_some_and(|waiter| !waiter.keys.is_empty()) {
                 // A WAIT that follows is about this change, too.
                 session.replication.last_write_end = self.server.journal.end();

@@ -25,6 +25,12 @@ pub const EXTRA_PORTS: &[ExtraPort] = &[
         announce: |address| format!("For clients without cluster support: redis://{address}"),
     },
     ExtraPort {
+        option: "memcached-port",
+        value: |config| config.memcached_port,
+        default: 11211,
+        announce: |address| format!("For memcached clients: {address}"),
+    },
+    ExtraPort {
         option: "http-port",
         value: |config| config.http_port,
         default: 8000,

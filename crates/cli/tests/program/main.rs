@@ -24,6 +24,8 @@ mod forwarding;
 mod harness;
 mod http;
 mod manual;
+mod memcached;
+mod memcached_copies;
 mod metrics;
 mod migrate;
 mod mixed;

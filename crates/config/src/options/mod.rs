@@ -6,6 +6,7 @@ mod clients;
 mod cluster;
 mod forwarding;
 mod keydb;
+mod memcached;
 mod memory;
 mod network;
 mod persistence;
@@ -219,6 +220,7 @@ pub static THEMES: &[(&str, &[Row])] = &[
     ("Replication", replication::ROWS),
     ("Cluster", cluster::ROWS),
     ("Forwarding", forwarding::ROWS),
+    ("memcached", memcached::ROWS),
     ("Options of Redis 8", redis8::ROWS),
     ("Options of KeyDB", keydb::ROWS),
 ];

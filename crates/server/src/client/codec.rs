@@ -4,6 +4,7 @@ use larder_commands::CommandError;
 use larder_protocol::reply::Reply;
 use larder_protocol::request::RequestParser;
 
+use super::memcached::MemcachedCodec;
 use super::rejection::{Redirect, Rejection};
 use super::session::{Remote, Session};
 
@@ -11,6 +12,8 @@ use super::session::{Remote, Session};
 pub enum Codec {
     /// RESP2, RESP3 and inline commands.
     Resp(RespCodec),
+    /// memcached's text, meta and binary protocols.
+    Memcached(Box<MemcachedCodec>),
 }
 
 impl Codec {
@@ -19,13 +22,30 @@ impl Codec {
     pub fn resp(&mut self) -> &mut RespCodec {
         match self {
             Codec::Resp(codec) => codec,
+            Codec::Memcached(_) => unreachable!("a memcached connection has a path of its own"),
         }
+    }
+
+    /// The codec of a connection that speaks memcached's protocols.
+    #[inline]
+    pub fn memcached(&mut self) -> &mut MemcachedCodec {
+        match self {
+            Codec::Memcached(codec) => codec,
+            Codec::Resp(_) => unreachable!("a RESP connection has a path of its own"),
+        }
+    }
+
+    /// Whether the connection speaks memcached's protocols.
+    #[inline]
+    pub fn is_memcached(&self) -> bool {
+        matches!(self, Codec::Memcached(_))
     }
 
     /// Bytes that the first request of the input still lacks, at least.
     pub fn wanted(&self) -> usize {
         match self {
             Codec::Resp(codec) => codec.wanted,
+            Codec::Memcached(codec) => codec.decoder.wanted(),
         }
     }
 
@@ -33,6 +53,7 @@ impl Codec {
     pub fn is_mid_request(&self) -> bool {
         match self {
             Codec::Resp(codec) => codec.split.is_some(),
+            Codec::Memcached(codec) => codec.decoder.is_mid_request(),
         }
     }
 
@@ -42,6 +63,7 @@ impl Codec {
             Codec::Resp(RespCodec { parser, split, .. }) => {
                 parser.memory() + split.as_ref().map_or(0, |split| split.bytes.capacity())
             }
+            Codec::Memcached(codec) => codec.memory(),
         }
     }
 
@@ -49,6 +71,15 @@ impl Codec {
     pub fn write_forwarded(&mut self, reply: &[u8], out: &mut Vec<u8>) {
         match self {
             Codec::Resp(_) => out.extend_from_slice(reply),
+            Codec::Memcached(codec) => codec.write_forwarded(reply, out),
+        }
+    }
+
+    /// The same for the reply to the request that has blocked the session.
+    pub fn write_served(&mut self, reply: &[u8], out: &mut Vec<u8>) {
+        match self {
+            Codec::Resp(_) => out.extend_from_slice(reply),
+            Codec::Memcached(codec) => codec.write_served(reply, out),
         }
     }
 }

@@ -99,6 +99,8 @@ pub enum Service {
     Resp,
     /// RESP. In a cluster, such a request is forwarded.
     Forwarding,
+    /// memcached's protocols. In a cluster, requests are forwarded.
+    Memcached,
 }
 
 /// A connection that may stay.

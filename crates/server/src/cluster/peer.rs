@@ -167,7 +167,11 @@ impl Peer {
         })
     }
 
-    fn ask(&mut self, words: &[&str], timeout: Duration) -> Result<Value, PeerError> {
+    /// Sends one request, and waits for its reply.
+    ///
+    /// # Errors
+    /// The connection broke.
+    pub fn ask(&mut self, words: &[&str], timeout: Duration) -> Result<Value, PeerError> {
         let mut request = Vec::new();
         encode_command(&mut request, words);
         self.send(&request)?;

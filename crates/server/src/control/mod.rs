@@ -12,6 +12,7 @@ mod docs;
 mod forwarding;
 mod functions;
 pub mod latency;
+pub mod memcached;
 pub mod memory;
 mod migrate;
 mod modules;

@@ -158,7 +158,11 @@ fn dbsize(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> 
     Ok(())
 }
 
-fn flush(call: &mut Call<'_, '_, '_>, args: Args<'_>, all: bool) -> Result<(), CommandError> {
+pub(super) fn flush(
+    call: &mut Call<'_, '_, '_>,
+    args: Args<'_>,
+    all: bool,
+) -> Result<(), CommandError> {
     if args.len() > 2 || (args.len() == 2 && !args.is(1, "ASYNC") && !args.is(1, "SYNC")) {
         return Err(CommandError::SYNTAX);
     }

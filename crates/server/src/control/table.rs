@@ -41,7 +41,10 @@ pub fn commands() -> impl Iterator<Item = &'static ControlCommand> {
 
 /// The control commands, as dispatch needs them.
 pub fn controls() -> &'static ControlTable {
-    static TABLE: LazyLock<ControlTable> = LazyLock::new(|| ControlTable(commands().collect()));
+    static TABLE: LazyLock<ControlTable> = LazyLock::new(|| {
+        let internal = super::memcached::COMMANDS.iter().map(|(control, _)| control);
+        ControlTable(commands().chain(internal).collect())
+    });
     &TABLE
 }
 
@@ -52,7 +55,14 @@ pub fn command_set(renamed: &[(String, String)]) -> CommandSet {
 
 /// All commands by name, some under other names (`rename-command`).
 pub fn registry(renamed: &[(String, String)]) -> Registry {
-    Registry::new(commands().map(|control| &control.command), renamed)
+    let mut registry = Registry::new(commands().map(|control| &control.command), renamed);
+    for (command, stands_for) in larder_commands::items::COMMANDS {
+        registry.add_internal(command, None, stands_for);
+    }
+    for (at, (control, stands_for)) in (commands().count()..).zip(super::memcached::COMMANDS) {
+        registry.add_internal(&control.command, Some(at), stands_for);
+    }
+    registry
 }
 
 /// The full names of all commands and subcommands, whatever the configuration calls them, each at its position in per-command

@@ -12,7 +12,15 @@ use crate::config::Config;
 use crate::system::log::warning;
 
 /// The options whose change makes CONFIG SET open the TCP sockets again.
-pub const OPTIONS: &[&str] = &["bind", "port", "tls-port", "forward-port", "forward-tls-port"];
+pub const OPTIONS: &[&str] = &[
+    "bind",
+    "port",
+    "tls-port",
+    "forward-port",
+    "forward-tls-port",
+    "memcached-port",
+    "memcached-tls-port",
+];
 
 /// How clients reach a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +75,12 @@ impl BoundListeners {
         let listeners = BoundListeners::default();
         let mut inner = listeners.inner.lock();
         open_tcp(&mut inner, config, tls)?;
-        if let Some(path) = &config.unixsocket {
+        let sockets = [
+            (&config.unixsocket, Service::Resp),
+            (&config.memcached_unixsocket, Service::Memcached),
+        ];
+        for (path, service) in sockets {
+            let Some(path) = path else { continue };
             let group = match config.unixsocketgroup.as_str() {
                 "" => None,
                 name => Some(group(name).ok_or_else(|| format!("There is no group '{name}'"))?),
@@ -79,7 +92,7 @@ impl BoundListeners {
                 &mut inner,
                 format!("the unix socket {path}"),
                 listener,
-                (ListenerKind::Unix, Service::Resp),
+                (ListenerKind::Unix, service),
             );
         }
         if inner.0.is_empty() {
@@ -173,6 +186,8 @@ fn ports(config: &Config) -> impl Iterator<Item = (u16, Service, bool)> {
         (config.tls_port, Service::Resp, true),
         (config.forward_port, Service::Forwarding, false),
         (config.forward_tls_port, Service::Forwarding, true),
+        (config.memcached_port, Service::Memcached, false),
+        (config.memcached_tls_port, Service::Memcached, true),
     ];
     all.into_iter().filter(|(port, ..)| *port != 0)
 }

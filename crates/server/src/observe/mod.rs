@@ -8,6 +8,7 @@ pub mod collect;
 mod forwarding;
 pub mod info;
 pub mod lists;
+pub mod memcached;
 pub mod memory;
 pub mod metric;
 pub mod metrics;

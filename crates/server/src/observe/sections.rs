@@ -3,7 +3,7 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    caching, forwarding, lists, memory, metrics, persistence, replication, turns,
+    caching, forwarding, lists, memcached, memory, metrics, persistence, replication, turns,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -51,7 +51,7 @@ pub const SECTIONS: &[Section] = &[
     section(
         "Stats",
         Shown::Usually,
-        &[&metrics::STATS, &caching::CACHING, &forwarding::FORWARDING],
+        &[&metrics::STATS, &caching::CACHING, &forwarding::FORWARDING, &memcached::MEMCACHED],
     ),
     section(
         "Replication",

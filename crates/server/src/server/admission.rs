@@ -8,7 +8,9 @@ use larder_engine::registry::{Entry, RegisteredCommand};
 use larder_engine::request::may_write;
 use larder_net::Stream;
 
+use crate::client::codec::Codec;
 use crate::client::connection::{Admitted, Client, Service};
+use crate::client::memcached::MemcachedCodec;
 use crate::client::session::{Session, Via};
 use crate::node::functions::FunctionRegistry;
 use crate::node::script_flags::declares_writes;
@@ -74,7 +76,13 @@ impl Server {
         if let Some(text) = refusal {
             self.connected.rejected.fetch_add(1, Ordering::Relaxed);
             // Best effort: the connection is closed anyway.
-            let _ = stream.write(text);
+            let _ = match text.strip_prefix(b"-").filter(|_| service == Service::Memcached) {
+                Some([b'E', b'R', b'R', ..]) => {
+                    stream.write(b"ERROR Too many open connections\r\n")
+                }
+                Some(reason) => stream.write(&[b"SERVER_ERROR ", reason].concat()),
+                None => stream.write(text),
+            };
             return None;
         }
         self.connected.open.fetch_add(1, Ordering::AcqRel);
@@ -95,6 +103,10 @@ impl Server {
         client.session.log_in(self.users.default_user());
         if service != Service::Resp && self.cluster.is_on() {
             client.session.via = Via::Forwarding;
+        }
+        if service == Service::Memcached {
+            client.connection.codec =
+                Codec::Memcached(Box::new(MemcachedCodec::new(&self.config())));
         }
         client.connection.unauthenticated = unauthenticated;
         client.connection.shows_certificate = client.connection.stream.is_tls();

@@ -12,12 +12,15 @@ macro_rules! counters {
         #[derive(Clone, Copy, Debug, Default)]
         pub struct Stats {
             $(#[doc = $doc] pub $name: u64,)*
+            /// The requests of memcached clients.
+            pub memcached: larder_memcached::Counters,
         }
 
         impl Stats {
             /// Adds another worker's counts.
             pub fn add(&mut self, other: &Stats) {
                 $(self.$name += other.$name;)*
+                self.memcached.add(&other.memcached);
             }
 
             /// CONFIG RESETSTAT. Modifications are counted on: by them it is known how much is not saved.

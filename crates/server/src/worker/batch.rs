@@ -5,6 +5,8 @@
 //! not a whole request moves to its connection when the turn is over, and next time the new bytes are
 //! put behind it there.
 
+mod memcached;
+
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use larder_store::keyspace::Located;
 use smallvec::SmallVec;
 
 use super::certificate;
-use crate::client::codec::SplitRequest;
+use crate::client::codec::{Codec, SplitRequest};
 use crate::client::connection::Client;
 use crate::client::input::Input;
 use crate::dispatch::runner::ReadAhead;
@@ -110,6 +112,24 @@ pub struct Piece {
 }
 
 impl Piece {
+    /// A piece of which nothing is parsed yet.
+    #[inline]
+    fn new(token: u64, source: Source, own: Input) -> Piece {
+        Piece {
+            token,
+            requests: 0..0,
+            used: 0,
+            failure: None,
+            more: false,
+            wanted: 0,
+            source,
+            own,
+            split: None,
+            long: None,
+            inline: None,
+        }
+    }
+
     /// Whether a request is of another kind, inline or not, than those before; `begun`: there are some.
     fn differs(&self, step: &Result<Step, ProtocolError>, begun: bool) -> bool {
         match step {
@@ -303,20 +323,12 @@ impl Batch {
             Source::Own => std::mem::take(&mut client.connection.input),
             Source::Arena(_) => Input::default(),
         };
+        if let Codec::Memcached(codec) = &client.connection.codec {
+            return self.push_memcached(server, (codec, token), (source, own));
+        }
         let from = self.requests.len();
-        let mut piece = Piece {
-            token,
-            requests: from..from,
-            used: 0,
-            failure: None,
-            more: false,
-            wanted: 0,
-            source,
-            own,
-            split: client.connection.codec.resp().split.take(),
-            long: None,
-            inline: None,
-        };
+        let mut piece = Piece::new(token, source, own);
+        (piece.requests, piece.split) = (from..from, client.connection.codec.resp().split.take());
         let mut parser = std::mem::take(&mut client.connection.codec.resp().parser);
         self.parse_piece(server, client, &mut parser, &mut piece);
         piece.requests.end = self.requests.len();
@@ -562,14 +574,29 @@ impl Batch {
     }
 
     /// Gives a connection back what was not used of its input, of which the first `used` bytes ran.
-    pub fn give_back(&mut self, piece: usize, client: &mut Client, used: usize) {
+    pub fn give_back(&mut self, number: usize, client: &mut Client, used: usize) {
         client.connection.batched = false;
-        let Some(piece) = self.pieces.get_mut(piece) else { return };
+        let Some(piece) = self.pieces.get_mut(number) else { return };
         client.connection.codec.resp().wanted = piece.wanted;
         if piece.split.is_some() && !piece.requests.is_empty() {
             return Self::give_long_back(piece, &self.requests, &self.ranges, client, used);
         }
         client.connection.codec.resp().split = piece.split.take();
+        self.return_input(number, client, used);
+        if client.connection.codec.resp().wanted >= LONG_MIN
+            && client.connection.codec.resp().split.is_none()
+            && let Some((len, args)) = client.connection.codec.resp().parser.detach()
+        {
+            let mut bytes = std::mem::take(&mut client.connection.input).into_bytes();
+            client.connection.input = bytes.split_off(len).into();
+            client.connection.codec.resp().split = Some(Box::new(SplitRequest { bytes, args }));
+        }
+    }
+
+    /// Moves the bytes of a piece from `used` on to its connection.
+    #[inline]
+    pub fn return_input(&mut self, piece: usize, client: &mut Client, used: usize) {
+        let Some(piece) = self.pieces.get_mut(piece) else { return };
         let mut own = std::mem::take(&mut piece.own);
         match &piece.source {
             Source::Own if used < own.len() => {
@@ -592,17 +619,9 @@ impl Batch {
                 }
             }
         }
-        if client.connection.codec.resp().wanted >= LONG_MIN
-            && client.connection.codec.resp().split.is_none()
-            && let Some((len, args)) = client.connection.codec.resp().parser.detach()
-        {
-            let mut bytes = std::mem::take(&mut client.connection.input).into_bytes();
-            client.connection.input = bytes.split_off(len).into();
-            client.connection.codec.resp().split = Some(Box::new(SplitRequest { bytes, args }));
-        }
     }
 
-    /// The same after a request with a long argument: what follows it, or all if it did not run.
+    /// As [`Batch::give_back`] after a request with a long argument: what follows it, or all if it did not run.
     fn give_long_back(
         piece: &mut Piece,
         requests: &[Parsed],

@@ -70,6 +70,9 @@ impl Worker {
         if client.session.out.capacity() == 0 {
             client.session.out = self.spare_out.pop().unwrap_or_default();
         }
+        if client.connection.codec.is_memcached() {
+            return self.run_memcached(state, (batch, number), client, token);
+        }
         // It is lent to each of its commands.
         let Some((back, done, held)) = self.run_requests(state, batch, number, client) else {
             return;
@@ -91,6 +94,17 @@ impl Worker {
         batch.give_back(number, &mut client, used);
         self.look_again(&mut client, token, held, more, done > requests.start);
         client.session.count_commands(done - requests.start);
+        self.end_piece(state, client, token);
+    }
+
+    /// Puts a connection back whose requests of this turn have run.
+    #[inline]
+    pub(super) fn end_piece(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        mut client: Box<Client>,
+        token: u64,
+    ) {
         self.greet(&mut client);
         let full = self.limits.input_exceeded(&client, client.connection.input.len());
         let follows = client.connection.departs.is_some();
@@ -165,7 +179,14 @@ impl Worker {
     }
 
     /// Says when a connection is looked at again that has not run all that it sent; whether it ran anything.
-    fn look_again(&mut self, client: &mut Client, token: u64, held: bool, more: bool, ran: bool) {
+    pub(super) fn look_again(
+        &mut self,
+        client: &mut Client,
+        token: u64,
+        held: bool,
+        more: bool,
+        ran: bool,
+    ) {
         let waits = held && std::mem::take(&mut self.queues.barred.is_last);
         let hold = match (held, waits) {
             (false, _) => Hold::None,

@@ -126,6 +126,9 @@ impl Worker {
                 continue;
             }
             stats.forward_failures += self.forwarder.serve(turn!(self), client, token);
+            if client.connection.codec.is_memcached() {
+                client.connection.codec.memcached().take_counts(&mut stats.memcached);
+            }
             let connection = &client.connection;
             if connection.hold == Hold::Replies && !connection.replies.is_full() {
                 self.queues.again.push(token);

@@ -3,6 +3,7 @@
 pub mod compare;
 pub mod failover;
 pub mod hit_ratio;
+pub mod memcached;
 pub mod memory;
 pub mod overcommit;
 pub mod resync;

@@ -2,6 +2,7 @@
 //! that stop the test on an error. It must never talk to a server that it did not start.
 
 pub mod follower;
+pub mod memcached;
 pub mod nodes;
 pub mod operated;
 pub mod web;

@@ -180,7 +180,14 @@ impl Counter<'_> {
             || client.connection.has_ended();
         let follows =
             client.connection.departs.is_some() || client.session.replication.role != Role::Client;
-        if waits || has_sent || ends || follows || !self.send(client) {
+        // memcached's protocols have no word for BUSY, so their clients wait.
+        if waits
+            || has_sent
+            || ends
+            || follows
+            || client.connection.codec.is_memcached()
+            || !self.send(client)
+        {
             return;
         }
         if client.connection.batched {

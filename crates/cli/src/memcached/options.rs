@@ -1,0 +1,300 @@
+//! Translates memcached's flags into the options of the server.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use super::{Arguments, Other};
+
+/// The options of `-o` that tune what Larder does not have, by their beginnings and without `no_`.
+const WITHOUT_EFFECT: &[&str] = &[
+    "maxconns_fast",
+    "hash",
+    "tail_repair_time",
+    "lru_",
+    "hot_",
+    "warm_",
+    "temporary_ttl",
+    "slab_",
+    "read_buf_mem_limit",
+    "resp_obj_mem_limit",
+    "watcher_logbuf_size",
+    "worker_logbuf_size",
+    "track_sizes",
+    "modern",
+    "chunked_items",
+    "inline_ascii_resp",
+    "drop_privileges",
+    "relaxed_privileges",
+    "ssl_wbuf_size",
+    "ssl_kernel_tls",
+];
+
+/// The server's options so far, and the flags that have no effect.
+#[derive(Default)]
+struct Options {
+    words: Vec<String>,
+    unused: Vec<String>,
+}
+
+/// The arguments for the server, and what to tell the user.
+pub fn translate(arguments: &Arguments) -> Result<(Vec<String>, Vec<String>), String> {
+    if arguments.udp_port != 0 {
+        return Err("-U: Larder has no UDP. A forged sender address turns such a port into an amplifier for attacks, and \
+                    memcached has had it off by default since 1.5.6. Remove the flag, or give -U 0."
+            .to_owned());
+    }
+    let mut options = Options::default();
+    options.note_other(&arguments.other)?;
+    options.add_cache(arguments);
+    options.add_process(arguments)?;
+    options.add_listeners(arguments)?;
+    options.add_extended(arguments)?;
+    options.add_users(arguments)?;
+    options.words.extend(arguments.server.iter().cloned());
+    let notice = |flag: &String| format!("{flag} has no effect in Larder.");
+    Ok((options.words, options.unused.iter().map(notice).collect()))
+}
+
+impl Options {
+    fn add(&mut self, name: &str, value: impl ToString) {
+        self.words.extend([format!("--{name}"), value.to_string()]);
+    }
+
+    /// The server changes its directory, so the path is made absolute.
+    fn add_path(&mut self, name: &str, path: &Path) -> Result<(), String> {
+        let absolute =
+            std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()))?;
+        self.add(name, absolute.display());
+        Ok(())
+    }
+
+    fn note_other(&mut self, other: &Other) -> Result<(), String> {
+        if other.memory_file.is_some() {
+            return Err("-e: Larder has no memory file. To keep items over a restart, add: -- --dir FOLDER --appendonly yes".to_owned());
+        }
+        let flags = [
+            ("-f", other.slab_growth_factor.is_some()),
+            ("-n", other.slab_min_size.is_some()),
+            ("-R", other.max_reqs_per_event.is_some()),
+            ("-D", other.delimiter.is_some()),
+            ("-N", other.napi_ids.is_some()),
+            ("-r", other.enable_coredumps),
+            ("-k", other.lock_memory),
+            ("-C", other.disable_cas),
+            ("-W", other.disable_watch),
+        ];
+        self.unused.extend(
+            flags.into_iter().filter(|(_, is_given)| *is_given).map(|(flag, _)| flag.to_owned()),
+        );
+        Ok(())
+    }
+
+    fn add_cache(&mut self, arguments: &Arguments) {
+        self.add("port", 0);
+        self.add("save", "");
+        self.add("maxmemory", format!("{}mb", arguments.memory_limit));
+        self.add(
+            "maxmemory-policy",
+            if arguments.disable_evictions { "noeviction" } else { "allkeys-lru" },
+        );
+        // memcached's k and m are powers of two, as the server's kb and mb are.
+        let size = &arguments.max_item_size;
+        let unit = if size.ends_with(['k', 'K', 'm', 'M']) { "b" } else { "" };
+        self.add("memcached-item-size-max", format!("{size}{unit}"));
+        self.add("memcached-protocol", &arguments.protocol);
+        self.add("memcached-enable-shutdown", if arguments.enable_shutdown { "yes" } else { "no" });
+        self.add("maxclients", arguments.conn_limit);
+        self.add("tcp-backlog", arguments.listen_backlog);
+        if let Some(threads) = arguments.threads {
+            self.add("workers", threads);
+        }
+        if arguments.enable_largepages {
+            self.add("huge-pages", "yes");
+        }
+    }
+
+    fn add_process(&mut self, arguments: &Arguments) -> Result<(), String> {
+        let name = format!(
+            "larder-memcached-{:016x}",
+            getrandom::u64().map_err(|error| error.to_string())?
+        );
+        // A pure cache starts empty, whatever snapshot lies in the folder.
+        if !arguments.server.iter().any(|word| word == "--dir") {
+            self.add("dir", std::env::temp_dir().display());
+            self.add("dbfilename", format!("{name}.rdb"));
+            self.add("appenddirname", &name);
+        }
+        if arguments.daemon {
+            self.add("daemonize", "yes");
+            // Otherwise the server would write the file of a Redis on this machine.
+            self.add_path("pidfile", &std::env::temp_dir().join(format!("{name}.pid")))?;
+        }
+        for (option, path) in [("pidfile", &arguments.pidfile), ("logfile", &arguments.logfile)] {
+            path.as_deref().map_or(Ok(()), |path| self.add_path(option, path))?;
+        }
+        match arguments.verbose {
+            0 => {}
+            1 => self.add("loglevel", "verbose"),
+            _ => self.add("loglevel", "debug"),
+        }
+        Ok(())
+    }
+
+    fn add_listeners(&mut self, arguments: &Arguments) -> Result<(), String> {
+        if let Some(path) = &arguments.unix_socket {
+            self.add_path("memcached-unixsocket", path)?;
+            self.add("unixsocketperm", &arguments.unix_mask);
+            return Ok(());
+        }
+        let places = arguments
+            .listen
+            .iter()
+            .flat_map(|list| list.split(','))
+            .map(|word| place(word.trim(), arguments));
+        let places: Vec<Place> = places.collect::<Result<_, _>>()?;
+        let mut ports: BTreeSet<(bool, u16)> =
+            places.iter().map(|place| (place.is_tls, place.port)).collect();
+        let mut hosts: Vec<&str> = Vec::new();
+        for place in &places {
+            if !hosts.contains(&place.host.as_str()) {
+                hosts.push(&place.host);
+            }
+        }
+        let kinds: BTreeSet<bool> = ports.iter().map(|(is_tls, _)| *is_tls).collect();
+        if kinds.len() != ports.len()
+            || places.iter().collect::<BTreeSet<_>>().len() != hosts.len() * ports.len()
+        {
+            return Err("-l: Larder listens on the same ports at every address: one with TLS and one without at most".to_owned());
+        }
+        if hosts.is_empty() {
+            ports.insert((arguments.enable_ssl, arguments.port));
+        } else {
+            self.words.push("--bind".to_owned());
+            self.words.extend(hosts.into_iter().map(str::to_owned));
+            // Naming an address is the decision to serve it, as with memcached.
+            self.add("protected-mode", "no");
+        }
+        for (option, wants_tls) in [("memcached-port", false), ("memcached-tls-port", true)] {
+            self.add(
+                option,
+                ports.iter().find(|(is_tls, _)| *is_tls == wants_tls).map_or(0, |(_, port)| *port),
+            );
+        }
+        Ok(())
+    }
+
+    fn add_extended(&mut self, arguments: &Arguments) -> Result<(), String> {
+        let given = arguments
+            .extended
+            .iter()
+            .flat_map(|list| list.split(','))
+            .filter(|option| !option.is_empty());
+        let given: Vec<(&str, &str)> =
+            given.map(|option| option.split_once('=').unwrap_or((option, ""))).collect();
+        if arguments.enable_ssl {
+            let chain = given.iter().rfind(|(name, _)| *name == "ssl_chain_cert");
+            // The key may be in the file of the certificates.
+            self.add_path(
+                "tls-key-file",
+                Path::new(chain.ok_or("-Z needs -o ssl_chain_cert=FILE")?.1),
+            )?;
+            self.add("tls-auth-clients", "no");
+        }
+        for (name, value) in given {
+            match (name, value) {
+                ("idle_timeout", _) => self.add("timeout", value),
+                ("ssl_chain_cert", _) => self.add_path("tls-cert-file", Path::new(value))?,
+                ("ssl_key", _) => self.add_path("tls-key-file", Path::new(value))?,
+                ("ssl_ca_cert", _) => self.add_path("tls-ca-cert-file", Path::new(value))?,
+                ("ssl_ciphers", _) => self.add("tls-ciphers", value),
+                ("ssl_verify_mode", "0") => self.add("tls-auth-clients", "no"),
+                ("ssl_verify_mode", "1") => self.add("tls-auth-clients", "optional"),
+                ("ssl_verify_mode", "2" | "3") => self.add("tls-auth-clients", "yes"),
+                ("ssl_min_version", "3" | "tlsv1.3") => self.add("tls-protocols", "TLSv1.3"),
+                ("ssl_session_cache", _) => self.add("tls-session-caching", "yes"),
+                ("ssl_min_version", "2" | "tlsv1.2") | ("ssl_keyformat", "1" | "PEM") => {}
+                _ if WITHOUT_EFFECT
+                    .iter()
+                    .any(|start| name.trim_start_matches("no_").starts_with(start)) =>
+                {
+                    self.unused.push(format!("-o {name}"));
+                }
+                _ => {
+                    return Err(format!(
+                        "-o {name}: Larder does not have this option, or not with this value"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_users(&mut self, arguments: &Arguments) -> Result<(), String> {
+        let mut rights = vec!["~*", "&*", "+@all"];
+        rights.extend(arguments.disable_flush_all.then_some("-flushdb"));
+        rights.extend(arguments.disable_dumping.then_some("-scan"));
+        let mut add = |start: &[&str]| {
+            self.words
+                .extend([&["--user"], start, &rights].concat().into_iter().map(str::to_owned));
+        };
+        let for_sasl = || {
+            std::env::var_os("MEMCACHED_SASL_PWDB")
+                .filter(|_| arguments.enable_sasl)
+                .map(PathBuf::from)
+        };
+        let Some(path) = arguments.auth_file.clone().or_else(for_sasl) else {
+            if arguments.enable_sasl {
+                return Err("-S: Larder cannot read a SASL database. Give -Y FILE with a line user:password for each user.".to_owned());
+            }
+            if arguments.disable_flush_all || arguments.disable_dumping {
+                add(&["default", "on", "nopass"]);
+            }
+            return Ok(());
+        };
+        let text = std::fs::read_to_string(&path)
+            .map_err(|error| format!("Can't read {}: {error}", path.display()))?;
+        let lines = text
+            .trim_start_matches('\u{feff}')
+            .lines()
+            .enumerate()
+            .filter(|(_, line)| !line.trim().is_empty());
+        let mut names = Vec::new();
+        for (number, line) in lines {
+            let (name, password) = line.split_once(':').ok_or_else(|| {
+                format!("Line {} of {} is not user:password", number + 1, path.display())
+            })?;
+            add(&[name, "on", &format!(">{password}")]);
+            names.push(name);
+        }
+        if names.is_empty() {
+            return Err(format!("{} names no user", path.display()));
+        }
+        if !names.contains(&"default") {
+            add(&["default", "off"]);
+        }
+        Ok(())
+    }
+}
+
+/// One address of `-l`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    host: String,
+    port: u16,
+    is_tls: bool,
+}
+
+fn place(word: &str, arguments: &Arguments) -> Result<Place, String> {
+    let (is_tls, address) =
+        word.strip_prefix("notls:").map_or((arguments.enable_ssl, word), |rest| (false, rest));
+    let is_host = address.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    let (host, port) = match address.rsplit_once(':').filter(|_| !is_host) {
+        Some((host, port)) => {
+            (host, port.parse().map_err(|_| format!("-l {word}: {port} is not a port"))?)
+        }
+        None => (address, arguments.port),
+    };
+    let host = if host == "localhost" { "127.0.0.1" } else { host.trim_matches(['[', ']']) };
+    Ok(Place { host: host.to_owned(), port, is_tls })
+}

@@ -1,0 +1,35 @@
+//! Rows: the ports that speak memcached's protocols. They must never know the protocols.
+
+use super::{Kind, Row};
+
+pub(super) static ROWS: &[Row] = &[
+    Row::new(
+        "memcached-port",
+        Kind::Integer(0, 65535),
+        "0",
+        "TCP port for memcached's text, meta and binary protocols; 0 = none.",
+    ),
+    Row::new("memcached-tls-port", Kind::Integer(0, 65535), "0", "The same with TLS; 0 = none."),
+    Row::new(
+        "memcached-unixsocket",
+        Kind::Text,
+        "",
+        "Path of a Unix socket for these protocols, with unixsocketperm and unixsocketgroup; empty = none.",
+    )
+    .immutable(),
+    Row::new(
+        "memcached-item-size-max",
+        Kind::Memory(1 << 10, 1 << 30),
+        "1mb",
+        "The largest item that a memcached client may store, with its key and 59 bytes. A change applies to new connections.",
+    ),
+    Row::new(
+        "memcached-protocol",
+        Kind::Choice(&["auto", "ascii", "binary"]),
+        "auto",
+        "The protocol of memcached clients; with auto, the first byte of a connection decides.",
+    )
+    .immutable(),
+    Row::new("memcached-enable-shutdown", Kind::Bool, "no", "Allows memcached's shutdown command.")
+        .immutable(),
+];

@@ -1,0 +1,170 @@
+//! The internal commands behind memcached's `flush_all`, `stats` and `config get cluster`. As those of
+//! [`larder_commands::items`], each stands for a Redis command.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use larder_cluster::routing::RoutingNode;
+use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_memcached::Report;
+use larder_protocol::reply::{Reply, Version};
+
+use crate::cluster::peer::Peer;
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::node::worker_messages::WorkerMessage;
+use crate::observe;
+use crate::server::Server;
+use crate::system::clock::now;
+
+/// Empties the database, now or at an expiration time.
+pub const FLUSH: &str = "mc.flush";
+/// Answers one report of `stats`.
+pub const STATS: &str = "mc.stats";
+/// Answers the version of the list of nodes, and that list.
+pub const NODES: &str = "mc.nodes";
+/// Answers this node's two memcached ports, for another node.
+const PORTS: &str = "mc.ports";
+
+/// The longest wait for one node's ports.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// How long the list of nodes is reused while the routing table stays the same.
+const FRESH: Duration = Duration::from_secs(5);
+
+const BASE: Command = Command {
+    flags: Flags::NOSCRIPT.or(Flags::NO_MULTI).or(Flags::LOADING).or(Flags::STALE),
+    ..Command::control(Group::Server)
+};
+
+/// The rows, each with the Redis command that it stands for.
+pub const COMMANDS: &[(ControlCommand, &str)] = &[
+    (
+        ControlCommand::exclusive(
+            Command {
+                name: FLUSH,
+                arity: 2,
+                flags: Flags::WRITE.or(Flags::NOSCRIPT).or(Flags::NO_MULTI),
+                tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+                ..BASE
+            },
+            flush,
+        ),
+        "flushdb",
+    ),
+    (
+        ControlCommand::reading_metrics(Command { name: STATS, arity: 2, ..BASE }, stats, |_| true),
+        "info",
+    ),
+    (ControlCommand::new(Command { name: NODES, ..BASE }, nodes), "ping"),
+    (ControlCommand::new(Command { name: PORTS, ..BASE }, ports), "ping"),
+];
+
+/// Each flush replaces one that is still to come.
+fn flush(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    if call.session.db.0 != 0 {
+        return Err(CommandError::text("ERR memcached's items are in database 0"));
+    }
+    let now = call.runner.now;
+    let later = larder_memcached::deadline(args.i64(1)?, now).filter(|when| *when > now);
+    *call.runner.server.memcached.flush_at.lock() = later;
+    if later.is_none() {
+        return super::server::flush(call, Args::new(&[b"FLUSHDB"]), false);
+    }
+    call.reply().ok();
+    Ok(())
+}
+
+fn stats(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let report = Report::parse(args.at(1)).ok_or(CommandError::SYNTAX)?;
+    let text = observe::memcached::text(&observe::snapshot(call), report);
+    call.reply().bulk(text.as_bytes());
+    Ok(())
+}
+
+fn ports(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+    let config = call.runner.server.config();
+    let mut reply = call.reply();
+    reply.array(2);
+    reply.count(config.memcached_port.into());
+    reply.count(config.memcached_tls_port.into());
+    Ok(())
+}
+
+/// The cluster bus does not carry memcached ports, so a thread asks the other nodes while the client waits.
+fn nodes(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let (server, is_tls) = (call.runner.server, call.session.remote.is_tls);
+    let local = call
+        .runner
+        .connection
+        .as_ref()
+        .and_then(|connection| connection.stream.local().rsplit_once(':'));
+    let own_ip = local
+        .map(|(ip, _)| ip.trim_matches(['[', ']']))
+        .filter(|ip| ip.parse::<std::net::IpAddr>().is_ok());
+    let own_ip = own_ip.unwrap_or("127.0.0.1").to_owned();
+    if !server.cluster.is_on() {
+        let port = own_port(server, is_tls);
+        call.reply().bulk(format!("1 {own_ip}|{own_ip}|{port}").as_bytes());
+        return Ok(());
+    }
+    let (Some(entry), Some(shared)) = (server.registry.find(args.at(0)), server.myself()) else {
+        return Err(CommandError::text("ERR The server is shutting down"));
+    };
+    let waiter = super::waiter(call, entry, args, None);
+    let started = std::thread::Builder::new().name("discovery".to_owned()).spawn(move || {
+        let mut reply = Vec::new();
+        Reply::new(&mut reply, Version::Resp2).bulk(discover(&shared, is_tls, &own_ip).as_bytes());
+        if waiter.end() {
+            shared.post(
+                waiter.address.worker,
+                WorkerMessage::Served(waiter.address.token, reply, None),
+            );
+        }
+        shared.wake_all();
+    });
+    started.map(drop).map_err(|error| {
+        call.session.waiting = None;
+        CommandError::new(format!("ERR No thread to ask the nodes: {error}"))
+    })
+}
+
+/// Lists every working node that has such a port. Replicas forward too, so they are as good as primaries.
+fn discover(server: &Arc<Server>, is_tls: bool, own_ip: &str) -> String {
+    let [plain, tls] = &server.memcached.discovered;
+    let mut known = if is_tls { tls.lock() } else { plain.lock() };
+    let table = server.cluster.table();
+    if !known
+        .asked
+        .is_some_and(|(when, version)| when.elapsed() < FRESH && version == table.version)
+    {
+        let describe = |node: &Arc<RoutingNode>| {
+            let is_own = table.myself().is_some_and(|myself| myself.id == node.id);
+            let port =
+                if is_own { own_port(server, is_tls) } else { port_of(server, node, is_tls)? };
+            let ip = if node.host.is_empty() { own_ip } else { &node.host };
+            let host =
+                node.endpoint.as_deref().filter(|host| !matches!(*host, "" | "?")).unwrap_or(ip);
+            (port != 0).then(|| format!("{host}|{ip}|{port}"))
+        };
+        let nodes: Vec<String> =
+            table.nodes.iter().filter(|node| !node.is_failed).filter_map(describe).collect();
+        let nodes = nodes.join(" ");
+        if nodes != known.nodes {
+            (known.nodes, known.version) = (nodes, (now().get() / 1000).max(known.version + 1));
+        }
+        known.asked = Some((Instant::now(), table.version));
+    }
+    format!("{} {}", known.version, known.nodes)
+}
+
+fn own_port(server: &Server, is_tls: bool) -> u16 {
+    let config = server.config();
+    if is_tls { config.memcached_tls_port } else { config.memcached_port }
+}
+
+fn port_of(server: &Server, node: &RoutingNode, is_tls: bool) -> Option<u16> {
+    let mut peer = Peer::to_member(server, node, PATIENCE).ok()?;
+    // This only logs in.
+    peer.restore("0", Vec::new()).ok()?;
+    let ports = peer.ask(&[PORTS], PATIENCE).ok()?;
+    u16::try_from(ports.as_array()?.get(usize::from(is_tls))?.as_integer()?).ok()
+}

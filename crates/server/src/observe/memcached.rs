@@ -1,0 +1,163 @@
+//! The figures of the memcached ports: their rows for INFO and the metrics, and the reports of `stats`.
+
+use std::fmt::Write;
+
+use larder_acl::{Call, Databases};
+use larder_memcached::{Counters, Report, VERSION};
+
+use crate::config::MemcachedProtocol;
+use crate::observe::metric::Metric;
+use crate::observe::metric::Unit::Number;
+use crate::observe::metric::Value::{Absent, Count};
+use crate::observe::snapshot::Snapshot;
+
+macro_rules! rows {
+    ($($name:ident: $about:literal,)*) => {
+        &[$(Metric::counter(concat!("memcached_", stringify!($name)), Number, $about, |s| {
+            counters(s).map_or(Absent, |counters| Count(counters.$name))
+        }),)*]
+    };
+}
+
+/// A request is counted on the node that its client is connected to. The rows are absent without a memcached port.
+pub const MEMCACHED: &[Metric] = rows! {
+    get_hits: "Keys that reads of memcached clients found.",
+    get_misses: "Keys that reads of memcached clients did not find.",
+    cmd_set: "Storage commands of memcached clients.",
+    cmd_flush: "flush_all commands of memcached clients.",
+    delete_hits: "Items that memcached clients deleted.",
+    delete_misses: "Deletions of memcached clients that found no item.",
+    incr_hits: "Counters that memcached clients incremented.",
+    incr_misses: "Increments of memcached clients that found no counter.",
+    decr_hits: "Counters that memcached clients decremented.",
+    decr_misses: "Decrements of memcached clients that found no counter.",
+    cas_hits: "Stores of memcached clients whose CAS value matched.",
+    cas_misses: "Stores of memcached clients with a CAS value that found no item.",
+    cas_badval: "Stores of memcached clients whose CAS value did not match.",
+    touch_hits: "Items to which memcached clients gave a new expiration time.",
+    touch_misses: "Touches of memcached clients that found no item.",
+    store_too_large: "Values of memcached clients above memcached-item-size-max.",
+    store_no_memory: "Values of memcached clients that were refused because memory was full.",
+    auth_errors: "Failed logins of memcached clients.",
+};
+
+fn counters<'s>(s: &'s Snapshot<'_>) -> Option<&'s Counters> {
+    let options = &s.options;
+    let is_open = options.memcached_port != 0
+        || options.memcached_tls_port != 0
+        || options.memcached_unixsocket.is_some();
+    is_open.then_some(&s.stats.memcached)
+}
+
+/// A report as lines of a name, a space and a value.
+pub fn text(s: &Snapshot<'_>, report: Report) -> String {
+    let figures = match report {
+        Report::General => general(s),
+        Report::Settings => settings(s),
+        // Tools find the classes to list here. All items are in class 1.
+        Report::Items if items(s) > 0 => vec![("items:1:number", items(s).to_string())],
+        Report::Items | Report::Slabs => Vec::new(),
+        Report::Sizes => vec![("sizes_status", "disabled".to_owned())],
+    };
+    figures.into_iter().fold(String::new(), |mut text, (name, value)| {
+        let _ = writeln!(text, "{name} {value}");
+        text
+    })
+}
+
+fn items(s: &Snapshot<'_>) -> usize {
+    s.databases.iter().find(|(db, ..)| db.0 == 0).map_or(0, |(_, keys, _)| *keys)
+}
+
+fn general(s: &Snapshot<'_>) -> Vec<(&'static str, String)> {
+    let (stats, counters, (system, user)) = (&s.stats, &s.stats.memcached, s.cpu().all);
+    let mut figures = vec![
+        ("pid", std::process::id().to_string()),
+        ("uptime", s.uptime_s().to_string()),
+        ("time", (s.now.get() / 1000).to_string()),
+        ("version", VERSION.to_owned()),
+        ("larder_version", env!("CARGO_PKG_VERSION").to_owned()),
+        ("rusage_user", format!("{user:.6}")),
+        ("rusage_system", format!("{system:.6}")),
+    ];
+    let counts = [
+        ("pointer_size", u64::from(usize::BITS)),
+        ("max_connections", s.options.maxclients.into()),
+        ("curr_connections", s.clients.connected as u64),
+        ("total_connections", stats.connections),
+        ("rejected_connections", s.rejected()),
+        ("connection_structures", s.clients.connected as u64),
+        ("accepting_conns", 1),
+        ("listen_disabled_num", 0),
+        ("threads", s.server.workers.len() as u64),
+        ("bytes_read", stats.bytes_in),
+        ("bytes_written", stats.bytes_out),
+        ("limit_maxbytes", s.options.maxmemory),
+        ("bytes", if items(s) == 0 { 0 } else { s.memory.dataset() as u64 }),
+        ("curr_items", items(s) as u64),
+        ("evictions", stats.evicted),
+        ("reclaimed", stats.expired),
+        ("cmd_get", counters.get_hits + counters.get_misses),
+        ("cmd_touch", counters.touch_hits + counters.touch_misses),
+    ];
+    figures.extend(
+        counts.into_iter().chain(counters.named()).map(|(name, count)| (name, count.to_string())),
+    );
+    figures
+}
+
+fn settings(s: &Snapshot<'_>) -> Vec<(&'static str, String)> {
+    let options = &s.options;
+    let yes = |is_on: bool| if is_on { "yes" } else { "no" }.to_owned();
+    let needs_login = s.server.protected.load(std::sync::atomic::Ordering::Relaxed);
+    let port = if options.memcached_port == 0 {
+        options.memcached_tls_port
+    } else {
+        options.memcached_port
+    };
+    let addresses: Vec<&str> =
+        options.bind.iter().map(|address| address.trim_start_matches('-')).collect();
+    let protocol = match options.memcached_protocol {
+        MemcachedProtocol::Auto => "auto-negotiate",
+        other => other.name(),
+    };
+    let default_user = s.server.users.default_user();
+    let allows = |command: &str| {
+        let call = |command| Call {
+            command,
+            is_free: false,
+            argument: None,
+            keys: &[],
+            channels: &[],
+            databases: Databases::These(&[0]),
+        };
+        let command = s.server.users.catalog.find(command.as_bytes());
+        yes(command.is_some_and(|command| default_user.judge(&call(command)).is_ok()))
+    };
+    vec![
+        ("maxbytes", options.maxmemory.to_string()),
+        ("maxconns", options.maxclients.to_string()),
+        ("tcpport", port.to_string()),
+        ("udpport", "0".to_owned()),
+        ("inter", addresses.join(",")),
+        ("evictions", if s.server.settings.eviction.is_some() { "on" } else { "off" }.to_owned()),
+        (
+            "domain_socket",
+            options.memcached_unixsocket.clone().unwrap_or_else(|| "NULL".to_owned()),
+        ),
+        ("umask", format!("{:o}", options.unixsocketperm)),
+        ("shutdown_command", yes(options.memcached_enable_shutdown)),
+        ("num_threads", s.server.workers.len().to_string()),
+        ("cas_enabled", yes(true)),
+        ("tcp_backlog", options.tcp_backlog.to_string()),
+        ("binding_protocol", protocol.to_owned()),
+        ("auth_enabled_sasl", yes(needs_login)),
+        ("auth_enabled_ascii", yes(needs_login)),
+        ("item_size_max", options.memcached_item_size_max.to_string()),
+        ("flush_enabled", allows("flushdb")),
+        ("dump_enabled", allows("scan")),
+        ("idle_timeout", options.timeout.to_string()),
+        ("ssl_enabled", yes(options.memcached_tls_port != 0)),
+        ("client_flags_size", "4".to_owned()),
+    ]
+}

@@ -1,0 +1,38 @@
+//! memcached's `flush_all` with a delay: the main thread's timer empties database 0 when that is due.
+
+use larder_commands::Args;
+use larder_store::DbIndex;
+
+use super::Server;
+use crate::durability::{databases, record};
+use crate::system::clock::now;
+
+/// The flush comes so much early, which is more than a round of the timer: no client may read an item after its time.
+const EARLY_MS: i64 = 250;
+
+/// Flushes if that is due.
+pub fn tick(server: &Server) {
+    let is_due = |at: &mut larder_base::time::Millis| at.since(now()) <= EARLY_MS;
+    if !server.memcached.flush_at.lock().as_mut().is_some_and(is_due) {
+        return;
+    }
+    server.exclusively_unless(&server.stopping, |states| {
+        if server.is_paused(true, now()) {
+            return;
+        }
+        // A replica's data is its primary's to change.
+        if server.memcached.flush_at.lock().take_if(is_due).is_none()
+            || server.replication.is_replica()
+        {
+            return;
+        }
+        let keys = databases::flush(server, DbIndex(0), now(), false);
+        databases::tell_flushed(server);
+        record::record_request(server.effect_log(), DbIndex(0), Args::new(&[b"FLUSHDB"]));
+        if let Some(state) = states.last_mut() {
+            state.stats.dirty += keys;
+        }
+    });
+    server.wake_all();
+    server.journal.wake();
+}
