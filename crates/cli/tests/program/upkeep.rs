@@ -113,6 +113,22 @@ fn a_node_joins_only_with_the_secret_and_stays_out_after_a_reset() {
     until("it is back", || is_whole(first, 2));
 }
 
+#[test]
+fn a_replica_that_leaves_its_shard_is_still_empty_after_a_restart() {
+    for command in ["CLUSTER RESET HARD", "CLUSTER REPLICATE NO ONE"] {
+        let (folder, first) = (Folder::new("reset-replica"), free_ports(3));
+        let (mut nodes, replica) = (join(&folder, first, 3), first + 2);
+        assert_eq!(ask(replica, &format!("CLUSTER REPLICATE {}", id_of(first))), "OK");
+        until("it is in sync", || ask(replica, "ROLE").contains("connected"));
+        assert_eq!(ask(first, "SET b value"), "OK");
+        until("it has the key", || ask(replica, "DBSIZE") == "1");
+        assert_eq!(ask(replica, command), "OK");
+        ask(replica, "SHUTDOWN");
+        nodes[2].start_again().unwrap();
+        assert_eq!(ask(replica, "DBSIZE"), "0", "{command}");
+    }
+}
+
 /// Three primaries in the zones b, a and b. The first one has a replica in zone c, which the cluster should promote.
 fn lopsided(folder: &Folder, first: u16) -> Vec<Server> {
     let start = |(port, zone)| {

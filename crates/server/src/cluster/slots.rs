@@ -120,6 +120,13 @@ fn delete_in(
 pub fn delete_all(server: &dyn ClusterHost) {
     server.exclusively(|states| {
         let removed = crate::durability::databases::flush_all(server, now(), false);
+        // Neither the append-only file nor a snapshot may bring the keys back at the next start.
+        let words: [&[u8]; 1] = [b"FLUSHALL"];
+        larder_engine::record::record_request(server.effect_log(), DbIndex(0), Args::new(&words));
+        server.durability().saves.give_up();
+        if !server.config().save.is_empty() {
+            server.durability().saves.schedule();
+        }
         if let Some(applier_state) = states.last_mut() {
             applier_state.stats.dirty += removed;
         }
