@@ -294,6 +294,7 @@ pub struct Gossip {
 
 /// The part behind the header.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "most messages are heartbeats")]
 pub enum Body {
     /// PING, PONG or MEET.
     Heartbeat {

@@ -77,7 +77,8 @@ impl Core {
             }
             let Some(node) = self.members.add(entry.id, now) else { continue };
             node.host = entry.ip;
-            node.meet = greets;
+            // A node of another cluster may have taken a failed member's address, and would accept a MEET.
+            node.meet = greets && entry.flags & (flags::FAIL | flags::PFAIL) == 0;
             (node.port, node.other_port, node.bus_port) =
                 (entry.port, entry.other_port, entry.bus_port);
             // Only the role is taken over: whether it answers is seen here.

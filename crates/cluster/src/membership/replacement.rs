@@ -34,6 +34,7 @@ impl Core {
             self.upkeep.replacement = None;
             self.accept_invitation();
         }
+        self.forget_namesakes();
     }
 
     fn accept_invitation(&mut self) {
@@ -78,6 +79,27 @@ impl Core {
         }
     }
 
+    /// Forgets a failed node whose name now belongs to exactly one member of a shard. Any member does this, because the primary
+    /// that invited the new node may have restarted since.
+    fn forget_namesakes(&mut self) {
+        if !self.has_seeds() || !self.members.others().any(is_vacated) {
+            return;
+        }
+        let mut bearers: BTreeMap<_, Vec<&Node>> = BTreeMap::new();
+        for node in self.members.all().filter(|node| !is_vacated(node)) {
+            bearers.entry(name_of(node)).or_default().push(node);
+        }
+        let replaced = self.members.others().filter(|node| is_vacated(node)).find_map(|old| {
+            let [new] = bearers.get(&Some(name_of(old)?))?.as_slice() else { return None };
+            let is_member = !new.slots.is_empty() || new.reports(status::REPLICATING);
+            let is_other = new.key != self.members.me.key;
+            (is_member && is_other).then(|| (old.key, old.title(), new.title()))
+        });
+        if let Some((key, old, new)) = replaced {
+            self.forget_replaced(key, &old, &new);
+        }
+    }
+
     fn forget_replaced(&mut self, key: NodeKey, old: &str, new: &str) {
         if self.members.get(key).is_some_and(is_vacated) {
             let line = format!("Forgetting the failed node {old}: {new} has replaced it.");
@@ -99,13 +121,15 @@ impl Core {
         self.members.others().find(is_new)?;
         let mut newcomers: Vec<&Node> = self.members.by_id().filter(is_new).collect();
         let mut taken = BTreeSet::new();
-        for (new, old) in self.likely_pairs(&newcomers) {
+        for (likeness, new, old) in self.likely_pairs(&newcomers) {
             if taken.contains(&new.key) || !taken.insert(old.key) {
                 continue;
             }
             taken.insert(new.key);
-            // If the old identity has not failed yet, or still owns slots, the new node waits for that.
-            if is_vacated(old) && self.was_in_own_shard(old) {
+            // The new node waits for the failover of its old identity. If it has that one's name, it need not wait for more, so
+            // it counts as a replica, and as not ready, before an orchestrator restarts the next node.
+            let is_free = is_vacated(old) || (likeness == Likeness::Name && old.slots.is_empty());
+            if is_free && self.was_in_own_shard(old) {
                 return Some(Replacement { newcomer: new.key, lost: Some(old.key) });
             }
         }
@@ -115,7 +139,7 @@ impl Core {
     }
 
     /// All pairs of a new node and a node that it may replace, the most likely first.
-    fn likely_pairs<'a>(&'a self, newcomers: &[&'a Node]) -> Vec<(&'a Node, &'a Node)> {
+    fn likely_pairs<'a>(&'a self, newcomers: &[&'a Node]) -> Vec<(Likeness, &'a Node, &'a Node)> {
         let is_gone =
             |node: &&Node| !node.handshake && (!node.is_ok() || !self.is_in_contact(node));
         let mut pairs = Vec::new();
@@ -126,17 +150,13 @@ impl Core {
         pairs.sort_by_key(|(likeness, new, old)| {
             (Reverse(*likeness), new.port != old.port, new.id, old.id)
         });
-        pairs.into_iter().map(|(_, new, old)| (new, old)).collect()
+        pairs
     }
 
     /// Returns `None` if `new` must not replace `old`.
     fn likeness(&self, new: &Node, old: &Node) -> Option<Likeness> {
-        let compare =
-            |one: &str, other: &str| (!one.is_empty() && !other.is_empty()).then(|| one == other);
-        let same_host = compare(&new.about.hostname, &old.about.hostname);
-        let by_host = same_host.map(|same| same && new.port == old.port);
-        if let Some(same) = compare(&new.about.nodename, &old.about.nodename).or(by_host) {
-            return same.then_some(Likeness::Name);
+        if let (Some(one), Some(other)) = (name_of(new), name_of(old)) {
+            return (one == other).then_some(Likeness::Name);
         }
         let old_host = if old.no_address { old.former_host } else { old.host };
         if (new.host, new.bus_port) == (old_host, old.bus_port) {
@@ -144,7 +164,7 @@ impl Core {
         }
         let latest = new.created.saturating_add(self.timeout().saturating_mul(FAILURE_TIMEOUTS));
         let is_in_time = matches!(old.health, Health::Failed(at) if at <= latest);
-        let same_zone = compare(&new.about.zone, &old.about.zone) == Some(true);
+        let same_zone = !new.about.zone.is_empty() && new.about.zone == old.about.zone;
         let likeness = if same_zone { Likeness::Zone } else { Likeness::None };
         (is_in_time && self.shard_primary(old).is_some()).then_some(likeness)
     }
@@ -184,4 +204,10 @@ impl Core {
 /// Whether a node has failed, and no slot depends on its return.
 fn is_vacated(node: &Node) -> bool {
     node.is_failed() && node.slots.is_empty()
+}
+
+/// What identifies a node across the loss of its files: its node name, or else its host name and port.
+fn name_of(node: &Node) -> Option<(&str, u16)> {
+    let names = [(&*node.about.nodename, 0), (&*node.about.hostname, node.port)];
+    names.into_iter().find(|(name, _)| !name.is_empty())
 }

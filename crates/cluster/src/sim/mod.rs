@@ -12,6 +12,7 @@ mod faults;
 mod fencing;
 mod gossip;
 mod imports;
+mod joining;
 mod large;
 mod node;
 mod replication;

@@ -152,7 +152,7 @@ fn zones_fail_in_turn(seed: u64, print: bool) -> Result<(), String> {
         within(&mut world, 10 * DELAY_MS, is_safe)?;
         run(&mut world, 500);
         let nodes: Vec<usize> = zones.match_indices(zone).map(|(node, _)| node).collect();
-        nodes.iter().for_each(|node| kill(&mut world, *node, seed % 2 == 0));
+        nodes.iter().for_each(|node| kill(&mut world, *node, seed.is_multiple_of(2)));
         within(&mut world, 5000, World::check_coverage)?;
         let outage = world.rng.below(8000).cast_signed();
         run(&mut world, outage);
@@ -232,7 +232,7 @@ fn all_return_elsewhere(seed: u64, print: bool) -> Result<(), String> {
     run(&mut world, 100);
     let writes = world.account.pending.clone();
     // Every third run hands the old addresses to other nodes, and every other run has only one seed.
-    let shift = if seed % 3 == 0 { 1 + world.rng.below_usize(count) } else { 50 };
+    let shift = if seed.is_multiple_of(3) { 1 + world.rng.below_usize(count) } else { 50 };
     for node in 0..count {
         kill(&mut world, node, true);
         world.nodes[node].address += shift;
@@ -261,7 +261,7 @@ fn all_nodes_return_at_new_addresses() {
 
 fn nodes_lose_their_files(seed: u64, print: bool) -> Result<(), String> {
     let mut world = with_seeds(seed, 6, print);
-    let (written, has_names) = (world.written_slots(), seed % 2 == 0);
+    let (written, has_names) = (world.written_slots(), seed.is_multiple_of(2));
     for node in (0..6).filter(|_| has_names) {
         configure(&mut world, node, |settings| settings.announce_nodename = format!("pod-{node}"));
     }
@@ -270,9 +270,9 @@ fn nodes_lose_their_files(seed: u64, print: bool) -> Result<(), String> {
     let first = world.rng.below_usize(6);
     let nodes = &[first, 3 + (first + 1) % 3][..1 + world.rng.below_usize(2)];
     for node in nodes {
-        kill(&mut world, *node, seed % 5 == 0);
+        kill(&mut world, *node, seed.is_multiple_of(5));
         lose_files(&mut world, *node);
-        world.nodes[*node].address += if seed % 3 == 0 { 0 } else { 50 };
+        world.nodes[*node].address += if seed.is_multiple_of(3) { 0 } else { 50 };
     }
     let outage = world.rng.below(3000).cast_signed();
     run(&mut world, outage);
@@ -360,32 +360,4 @@ fn a_node_that_was_removed_while_it_was_down_stays_out() {
     (0..7).for_each(|node| world.start(node));
     run(&mut world, 8000);
     assert!((0..6).all(|node| known(&world, node) == 6));
-}
-
-/// A new replica and its primary are killed before nodes.conf is due to be saved, and the primary loses its data. Both must
-/// already know each other and the shard's slots, or the replica gives up its copy.
-fn killed_right_after_joining(seed: u64, print: bool) -> Result<(), String> {
-    let mut world = World::new(seed, 2, &super::scenarios::settings(), print);
-    world.command(0, Command::AddSlots(vec![(0, 16_383)]));
-    world.command(0, Command::SetConfigEpoch(1));
-    run(&mut world, 1500);
-    // Both files are fresh, so changes that are not urgent wait for a second.
-    (0..2).for_each(|node| world.command(node, Command::SaveConfig));
-    world.command(1, Command::Meet { host: SimNode::host(0), port: 7000, bus_port: None });
-    within(&mut world, 500, World::check_members)?;
-    world.command(1, Command::Replicate(id(&world, 0).to_string()));
-    run(&mut world, 100);
-    world.clients_write = false;
-    run(&mut world, 50);
-    let written = world.written_slots();
-    (0..2).for_each(|node| kill(&mut world, node, false));
-    world.nodes[0].data = Data::empty(&mut world.rng);
-    (0..2).for_each(|node| world.start(node));
-    run(&mut world, 5000);
-    world.check_data(&written)
-}
-
-#[test]
-fn nodes_that_are_killed_right_after_joining_keep_their_data() {
-    for_each_seed(5, killed_right_after_joining);
 }

@@ -42,7 +42,7 @@ impl Node {
             ..Settings::default()
         };
         let seed = now.get().cast_unsigned() ^ u64::from(port);
-        let start = Start { nodes_conf, data: DataReport::default(), seed };
+        let start = Start { nodes_conf, data: DataReport::default(), seed, ..Start::default() };
         let bus = TcpListener::bind(("127.0.0.1", port + 10_000)).unwrap();
         bus.set_nonblocking(true).unwrap();
         Node {

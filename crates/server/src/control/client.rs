@@ -235,14 +235,7 @@ fn client(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             let name = call.session.name.clone();
             if name.is_empty() { call.reply().null() } else { call.reply().bulk(&name) }
         }
-        "setname" => {
-            if !valid_name(args.at(2)) {
-                return Err(BAD_NAME);
-            }
-            call.session.name = args.at(2).to_vec();
-            super::operator::review(call.runner.server, call.session);
-            call.reply().ok();
-        }
+        "setname" => set_name(call, args.at(2))?,
         "forwarding" => super::forwarding::begin(call, args)?,
         "setinfo" => set_info(call, args)?,
         "list" => list(call, args)?,
@@ -298,6 +291,16 @@ fn on_off(args: Args<'_>) -> Result<bool, CommandError> {
         (_, true) => Ok(false),
         _ => Err(CommandError::SYNTAX),
     }
+}
+
+fn set_name(call: &mut Call<'_, '_, '_>, name: &[u8]) -> Result<(), CommandError> {
+    if !valid_name(name) {
+        return Err(BAD_NAME);
+    }
+    call.session.name = name.to_vec();
+    super::operator::review(call.runner.server, call.session);
+    call.reply().ok();
+    Ok(())
 }
 
 fn set_info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
