@@ -34,6 +34,9 @@ pub const MEMCACHED_CLIENTS: Environment = Environment {
 /// What examples/cities imports.
 pub const CITIES: Environment =
     Environment { folder: "cities", requirements: "examples/cities/requirements.txt" };
+/// A YAML parser and redis-py.
+pub const MANIFESTS: Environment =
+    Environment { folder: "clients/manifests", requirements: "tests/containers/requirements.txt" };
 /// ruff and mypy.
 pub const LINTS: Environment =
     Environment { folder: "lints", requirements: "tests/lints/requirements.txt" };

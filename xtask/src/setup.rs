@@ -40,6 +40,8 @@ pub enum Need {
     Memcached,
     /// The clients of memcached that Debian packages.
     MemcachedClients,
+    /// Network namespaces, and the Python packages that read the manifests.
+    Namespaces,
     /// Node with the clients and eslint.
     Node,
     /// The Python clients and linters.
@@ -96,6 +98,11 @@ impl Need {
                     "PHP with memcached (Debian: php-cli, php-memcached)",
                 ),
             ]),
+            Need::Namespaces => {
+                let line = &["unshare", "--net", "--mount", "ip", "link", "add", "type", "veth"];
+                require(&[(line, "ip (Debian: iproute2); the check must run as root")])?;
+                foreign::python(foreign::MANIFESTS).map(drop)
+            }
             Need::Node => {
                 if !works(&["npm", "--version"]) {
                     conda("nodejs=22", &tool_folder("nodejs")).context("install Node with npm")?;
@@ -124,6 +131,7 @@ impl fmt::Display for Need {
             Need::Peer(peer) => peer.fmt(out),
             Need::Memcached => out.write_str("memcached"),
             Need::MemcachedClients => out.write_str("memcached's clients"),
+            Need::Namespaces => out.write_str("network namespaces"),
             Need::Node => out.write_str("Node"),
             Need::PythonPackages => out.write_str("Python packages"),
             Need::CargoDeny => out.write_str("cargo-deny"),

@@ -40,6 +40,7 @@ fn main() -> Result<()> {
         "memcached-differential" => check::memcached::differential::run(args),
         "field-ttl" => check::field_ttl::run(args),
         "flips" => check::flips::run(args),
+        "manifests" => check::manifests::run(args),
         "propagation" => check::propagation::run(args),
         "rdb-matrix" => check::rdb_matrix::run(args),
         "replication" => check::replication::run(args),

@@ -135,6 +135,7 @@ pub const LONG: Tier = Tier {
         step("restarts", &[], &[Check("restarts --rounds 40")]),
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --seed 2")]),
         step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
+        step("manifests", &[Need::Namespaces], &[Check("manifests")]),
         step("flips", &[], &[Check("flips")]),
         step("endure", &[], &[Check("endure")]),
         step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
@@ -153,6 +154,13 @@ pub const LONG: Tier = Tier {
             &[Cargo(
                 "LARDER_SIM_SEEDS=5000 test --release --package larder-cluster --lib -- random_faults \
                  a_restarted_primary_loses a_replaced_primary no_write_is_lost_when_the_last_step",
+            )],
+        ),
+        step(
+            "simulator-upkeep",
+            &[],
+            &[Cargo(
+                "LARDER_SIM_SEEDS=300 test --release --package larder-cluster --lib sim::upkeep",
             )],
         ),
         step(

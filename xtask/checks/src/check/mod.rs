@@ -14,6 +14,7 @@ pub mod faults;
 pub mod field_ttl;
 pub mod flips;
 pub mod installed;
+pub mod manifests;
 pub mod memcached;
 pub mod propagation;
 pub mod rdb_matrix;

@@ -1,0 +1,83 @@
+# A Larder cluster of three shards with one replica each, on one machine. docs/containers.md explains how to use it.
+# It needs the image, and the variables LARDER_PASSWORD and LARDER_CLUSTER_SECRET.
+name: larder
+
+x-environment: &environment
+  # `larder cli` and `larder cluster` read this variable.
+  LARDER_PASSWORD: ${LARDER_PASSWORD:?set it to a password}
+
+x-node: &node
+  image: larder
+  command:
+    - --cluster-enabled
+    - "yes"
+    - --cluster-node-timeout
+    - "5000"
+    - --cluster-seeds
+    - larder-nodes
+    - --cluster-secret
+    - ${LARDER_CLUSTER_SECRET:?set it to a long random text}
+    - --requirepass
+    - ${LARDER_PASSWORD}
+    - --masterauth
+    - ${LARDER_PASSWORD}
+    - --appendonly
+    - "yes"
+    - --http-port
+    - "8080"
+  environment: *environment
+  networks:
+    default:
+      # All nodes share this name, and use it to find each other.
+      aliases: [larder-nodes]
+  healthcheck:
+    test: [CMD, /usr/bin/larder, cli, PING]
+    interval: 2s
+    timeout: 5s
+    retries: 5
+    start_period: 5m
+  restart: unless-stopped
+  stop_grace_period: 2m
+
+services:
+  larder-1:
+    <<: *node
+    volumes: ["data-1:/data"]
+  larder-2:
+    <<: *node
+    volumes: ["data-2:/data"]
+  larder-3:
+    <<: *node
+    volumes: ["data-3:/data"]
+  larder-4:
+    <<: *node
+    volumes: ["data-4:/data"]
+  larder-5:
+    <<: *node
+    volumes: ["data-5:/data"]
+  larder-6:
+    <<: *node
+    volumes: ["data-6:/data"]
+
+  # Run this once: docker compose run --rm create
+  create:
+    image: larder
+    profiles: [setup]
+    entrypoint: [/usr/bin/larder, cluster, create, --replicas, "1", --yes]
+    command: ["larder-1:6379", "larder-2:6379", "larder-3:6379", "larder-4:6379", "larder-5:6379", "larder-6:6379"]
+    environment: *environment
+    depends_on:
+      larder-1: { condition: service_healthy }
+      larder-2: { condition: service_healthy }
+      larder-3: { condition: service_healthy }
+      larder-4: { condition: service_healthy }
+      larder-5: { condition: service_healthy }
+      larder-6: { condition: service_healthy }
+
+volumes:
+  data-1:
+  data-2:
+  data-3:
+  data-4:
+  data-5:
+  data-6:
