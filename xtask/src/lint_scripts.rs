@@ -1,4 +1,5 @@
-//! `cargo xtask lint-scripts`: ruff and mypy for the Python of examples and tests, eslint for their JavaScript.
+//! `cargo xtask lint-scripts`: ruff and mypy for the Python of examples and tests, eslint for all JavaScript, and tsc
+//! for the types of the status page.
 
 use std::process::Command;
 
@@ -6,7 +7,9 @@ use anyhow::Result;
 
 use crate::foreign::{self, root};
 
-/// Runs all three, in the versions that tests/lints names.
+const PAGE: &str = "crates/http/page";
+
+/// Runs all four, in the versions that tests/lints names.
 pub fn run() -> Result<()> {
     let tools = root().join("tests/lints");
     let python = foreign::python(foreign::LINTS)?;
@@ -20,5 +23,7 @@ pub fn run() -> Result<()> {
     let node = foreign::node("lints/node", &tools)?;
     let mut eslint = Command::new(node.join("node_modules/.bin/eslint"));
     eslint.current_dir(root()).arg("--config").arg(node.join("eslint.config.js"));
-    foreign::run(eslint.arg("tests"))
+    foreign::run(eslint.args(["tests", PAGE]))?;
+    let mut tsc = Command::new(node.join("node_modules/.bin/tsc"));
+    foreign::run(tsc.current_dir(root()).args(["--project", PAGE]))
 }

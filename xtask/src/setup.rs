@@ -48,6 +48,10 @@ pub enum Need {
     PythonPackages,
     /// The checker of licences and duplicate dependencies.
     CargoDeny,
+    /// Prometheus and promtool.
+    Prometheus,
+    /// The browser that shows the status page.
+    Chromium,
 }
 
 /// The needs that cannot be met on this machine, each with the reason.
@@ -115,6 +119,13 @@ impl Need {
                 let all = [LINTS, REDIS_PY, HIREDIS, JOBS, CITIES];
                 all.into_iter().try_for_each(|environment| foreign::python(environment).map(drop))
             }
+            Need::Prometheus => require(&[
+                (&["prometheus", "--version"], "Prometheus (Debian: prometheus)"),
+                (&["promtool", "--version"], "promtool (Debian: prometheus or promtool)"),
+            ]),
+            Need::Chromium => {
+                require(&[(&["chromium", "--version"], "Chromium (Debian: chromium)")])
+            }
             Need::CargoDeny if works(&["cargo", "deny", "--version"]) => Ok(()),
             // Compiling it takes minutes, so a built one comes first.
             Need::CargoDeny => conda("cargo-deny", &tool_folder("cargo-deny")).or_else(|_| {
@@ -135,6 +146,8 @@ impl fmt::Display for Need {
             Need::Node => out.write_str("Node"),
             Need::PythonPackages => out.write_str("Python packages"),
             Need::CargoDeny => out.write_str("cargo-deny"),
+            Need::Prometheus => out.write_str("Prometheus"),
+            Need::Chromium => out.write_str("Chromium"),
         }
     }
 }

@@ -2,13 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use base64ct::{Base64, Encoding};
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HOST};
-use hyper::http::uri::Authority;
+use larder_net::PeerAddr;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
-use crate::host::{Credentials, Host, Login, Viewer};
+use crate::headers::{parse_basic, parse_host};
+use crate::host::{Credentials, Host, Login, Policy, Proof, Viewer};
 
 /// What is known of a connection before its first request.
 pub struct Origin {
@@ -60,13 +60,14 @@ impl Admitted {
 /// The checks for a probe, which needs neither a password nor TLS.
 pub fn admit_probe(host: &dyn Host, origin: &Origin, headers: &HeaderMap) -> Result<(), Refusal> {
     let policy = host.policy();
-    if policy.needs_password {
-        return Ok(());
-    }
-    if policy.protected_mode && !origin.peer.ip().to_canonical().is_loopback() {
+    if is_kept_out(&policy, origin.peer) {
         return Err(Refusal::ProtectedMode);
     }
-    check_host(host, origin, headers)
+    if policy.needs_password { Ok(()) } else { check_host(host, origin, headers) }
+}
+
+fn is_kept_out(policy: &Policy, peer: SocketAddr) -> bool {
+    policy.protected_mode && !policy.needs_password && !PeerAddr::Tcp(peer).is_local()
 }
 
 /// The checks for every other request. They are repeated for each request, so a change of the users applies at once.
@@ -85,7 +86,7 @@ pub fn admit(host: &dyn Host, origin: &Origin, headers: &HeaderMap) -> Result<Ad
     };
     let viewer = host.log_in(&login).ok_or(Refusal::NeedsLogin)?;
     // A user with `nopass` can exist beside a default user who has a password.
-    if viewer.is_unproven() {
+    if viewer.proof() == Proof::Nothing {
         check_host(host, origin, headers)?;
     }
     Ok(Admitted { viewer, credentials })
@@ -103,67 +104,20 @@ fn check_host(host: &dyn Host, origin: &Origin, headers: &HeaderMap) -> Result<(
     if is_own || host.is_named(&name) { Ok(()) } else { Err(Refusal::ForeignHost) }
 }
 
-/// The name or address in a Host header: in lower case, without port, brackets and final dot.
-fn parse_host(header: &[u8]) -> Option<String> {
-    let authority = Authority::try_from(header).ok().filter(|_| !header.contains(&b'@'))?;
-    let name = authority.host().trim_start_matches('[').trim_end_matches([']', '.']);
-    Some(name.to_ascii_lowercase()).filter(|name| !name.is_empty())
-}
-
-/// Reads an Authorization header of the Basic scheme (RFC 7617).
-fn parse_basic(header: &[u8]) -> Option<Credentials> {
-    let (scheme, encoded) = std::str::from_utf8(header).ok()?.split_once(' ')?;
-    if !scheme.eq_ignore_ascii_case("basic") {
-        return None;
-    }
-    let decoded = Base64::decode_vec(encoded.trim()).ok()?;
-    let mut parts = decoded.splitn(2, |byte| *byte == b':');
-    let (user, password) = (parts.next()?, parts.next()?);
-    let user = if user.is_empty() { b"default" } else { user };
-    Some(Credentials { user: user.to_vec(), password: password.to_vec() })
-}
-
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     #[test]
-    fn a_host_header_is_reduced_to_its_name() {
-        for (header, name) in [
-            ("Cache.Example.:8000", Some("cache.example")),
-            ("[::1]:8000", Some("::1")),
-            ("127.0.0.1", Some("127.0.0.1")),
-            ("other.example@localhost", None),
-            ("localhost/path", None),
-            (":8000", None),
-            ("", None),
+    fn protected_mode_keeps_other_machines_out_while_there_is_no_password() {
+        for (protected_mode, needs_password, peer, expected) in [
+            (true, false, "192.0.2.1:1", true),
+            (true, false, "[::ffff:127.0.0.1]:1", false),
+            (true, true, "192.0.2.1:1", false),
+            (false, false, "192.0.2.1:1", false),
         ] {
-            assert_eq!(parse_host(header.as_bytes()).as_deref(), name, "{header}");
-        }
-    }
-
-    #[test]
-    fn other_schemes_and_malformed_logins_are_refused() {
-        for header in ["Bearer YTpi", "Basic", "Basic !!!", "Basic YWI="] {
-            assert!(parse_basic(header.as_bytes()).is_none(), "{header}");
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn a_login_is_read_as_it_was_sent(user in "[^:]{0,12}", password: Vec<u8>) {
-            let encoded = Base64::encode_string(&[user.as_bytes(), b":", &password].concat());
-            let read = parse_basic(format!("bAsIc {encoded}").as_bytes()).unwrap();
-            prop_assert_eq!(read.user, if user.is_empty() { b"default" } else { user.as_bytes() });
-            prop_assert_eq!(read.password, password);
-        }
-
-        #[test]
-        fn no_header_causes_a_panic(header: Vec<u8>) {
-            parse_host(&header);
-            parse_basic(&[b"Basic ", &header[..]].concat());
+            let policy = Policy { tls: None, allows_plain: true, needs_password, protected_mode };
+            assert_eq!(is_kept_out(&policy, peer.parse().unwrap()), expected, "{peer}");
         }
     }
 }

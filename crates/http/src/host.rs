@@ -3,10 +3,14 @@
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
+use larder_admin::Value;
+use larder_cluster::NodeId;
+use larder_net::TlsConfig;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::metrics::Sample;
+use crate::timeline::Topology;
 
 /// The server. These methods run on the thread that answers probes, so none of them may wait for a worker.
 pub trait Host: Send + Sync + 'static {
@@ -34,20 +38,55 @@ pub trait Host: Send + Sync + 'static {
     /// The reason, for anybody to read.
     fn readiness(&self) -> Result<(), &'static str>;
 
+    /// The node ID, or the run ID of a server that is not in a cluster.
+    fn id(&self) -> Option<NodeId>;
+
+    /// Who serves what now.
+    fn topology(&self) -> Topology;
+
+    /// The client port that people know this node by.
+    fn client_port(&self) -> u16;
+
+    /// The client port at which other nodes reach this one, with the certificates for that if they use TLS.
+    fn peer_port(&self) -> Option<(u16, Option<TlsConfig>)>;
+
+    /// Whether a primary sends this command to its replicas. A subcommand is named like `xgroup|create`.
+    fn is_replicated(&self, command: &str) -> bool;
+
     /// Writes a warning to the log.
     fn warn(&self, text: &str);
 }
 
 /// The server as one user may see it. These methods may wait briefly for workers.
 pub trait Viewer: Send + Sync {
-    /// Whether the user is logged in although the request proved nothing.
-    fn is_unproven(&self) -> bool;
+    /// How the request proved who its user is.
+    fn proof(&self) -> Proof;
 
     /// Whether the user may run a command, given with its subcommand.
     fn may_run(&self, command: &[&str]) -> bool;
 
     /// The current value of every metric that the user may read.
     fn samples(&self) -> Vec<Sample>;
+
+    /// The reply of this node to a command that only reads; `None` if the user may not run it, or it fails.
+    fn read(&self, command: &[&str]) -> Option<Value>;
+
+    /// Whether the user may see the name of a key.
+    fn may_see_key(&self, db: u8, name: &[u8]) -> bool;
+
+    /// For each word of an entry of the slow log, whether the user may see it.
+    fn visible_words(&self, words: &[&[u8]]) -> Vec<bool>;
+}
+
+/// How a request proved who its user is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// The user needs no password.
+    Nothing,
+    /// By a password.
+    Password,
+    /// By a client certificate.
+    Certificate,
 }
 
 /// The rules that the HTTP port shares with the client ports.

@@ -4,10 +4,15 @@
 //! needs from the server.
 
 mod access;
+pub mod headers;
 mod host;
 mod listening;
 pub mod metrics;
+mod page;
 mod routes;
+mod status;
+mod timeline;
 
-pub use host::{Credentials, Host, Login, Policy, Viewer};
+pub use host::{Credentials, Host, Login, Policy, Proof, Viewer};
 pub use listening::start;
+pub use timeline::Topology;

@@ -52,6 +52,7 @@ pub fn start(host: Arc<dyn Host>) -> Result<(), String> {
 async fn serve(site: Arc<Site>, mut listeners: Listeners) {
     let mut connections = Connections::default();
     loop {
+        site.tick();
         let next_tick = Instant::now() + TICK;
         while Instant::now() < next_tick
             && let Ok(accepted) = timeout_at(next_tick, listeners.accept()).await

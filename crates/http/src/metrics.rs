@@ -8,6 +8,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use larder_cluster::layout::Layout;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
@@ -54,6 +55,29 @@ pub(crate) fn encode(samples: Vec<Sample>) -> Result<String, fmt::Error> {
     Ok(text)
 }
 
+/// The verdict and the findings of `larder cluster status`, as far as this node can tell them.
+pub(crate) fn of_layout(layout: &Layout) -> Vec<Sample> {
+    let gauge = |name: &str, help: &str, labels, value| Sample {
+        name: name.to_owned(),
+        help: help.to_owned(),
+        unit: Unit::Plain,
+        labels,
+        value: Value::Gauge(value),
+    };
+    let mut counts: BTreeMap<_, f64> = BTreeMap::new();
+    for finding in layout.findings() {
+        *counts.entry((finding.kind(), finding.verdict().name())).or_default() += 1.0;
+    }
+    let findings = counts.into_iter().map(|((kind, verdict), count)| {
+        let labels = vec![("kind", kind.to_owned()), ("verdict", verdict.to_owned())];
+        gauge("cluster_findings", "Findings about the cluster, by kind.", labels, count)
+    });
+    let help = "0 if the cluster is healthy, 1 if it is at risk, 2 if it is down.";
+    let verdict =
+        gauge("cluster_verdict", help, Labels::new(), layout.verdict().exit_code().into());
+    findings.chain([verdict]).collect()
+}
+
 /// Series by the name of their metric. The format wants those of one name together.
 #[derive(Debug, Default)]
 struct Families(BTreeMap<String, Family>);
@@ -84,6 +108,12 @@ impl Families {
 
     fn add(&mut self, sample: &Sample, all: &[Sample]) {
         let Some((name, factor)) = names::of(sample) else { return };
+        // Without a certificate, INFO reports 0 seconds, which would look like an expired one.
+        if sample.name == "tls_cert_expires_in"
+            && text(all, "tls_cert_serial", &sample.labels) == "none"
+        {
+            return;
+        }
         let mut labels = labels_of(sample, all);
         let point = match &sample.value {
             Value::Counter(count) if name.ends_with("_total") => Point::Counter(count * factor),

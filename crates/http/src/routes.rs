@@ -1,6 +1,7 @@
 //! The paths of the HTTP port and their responses. Nothing here changes the server.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -10,8 +11,11 @@ use hyper::{Method, StatusCode};
 use tokio::sync::Semaphore;
 
 use crate::access::{self, Origin, Refusal};
+use crate::headers::parse_host;
 use crate::host::Host;
-use crate::metrics;
+use crate::status::{self, Pools};
+use crate::timeline::Timeline;
+use crate::{metrics, page};
 
 type Response = hyper::Response<Full<Bytes>>;
 
@@ -36,12 +40,26 @@ pub struct Site {
     /// The server.
     pub host: Arc<dyn Host>,
     scrapes: Arc<Semaphore>,
+    surveys: Arc<Semaphore>,
+    pools: Arc<Pools>,
+    timeline: Mutex<Timeline>,
 }
 
 impl Site {
     /// The site of a server.
     pub fn new(host: Arc<dyn Host>) -> Site {
-        Site { host, scrapes: Arc::new(Semaphore::new(READERS_MAX)) }
+        let [scrapes, surveys] = [READERS_MAX; 2].map(|count| Arc::new(Semaphore::new(count)));
+        Site { host, scrapes, surveys, pools: Arc::default(), timeline: Mutex::default() }
+    }
+
+    /// Keeps the timeline up to date and closes idle connections to other nodes. To be called several times a second.
+    pub fn tick(&self) {
+        self.timeline().observe(self.host.topology(), unix_time_ms());
+        self.pools.expire();
+    }
+
+    fn timeline(&self) -> MutexGuard<'_, Timeline> {
+        self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Answers a request. Its body is never read.
@@ -68,16 +86,48 @@ impl Site {
                 Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
             });
         }
-        let admitted = access::admit(&*self.host, origin, &request.headers)?;
+        let admitted = match access::admit(&*self.host, origin, &request.headers) {
+            // Only a person's first visit is redirected. A scraper would go on sending its password in plain text.
+            Err(Refusal::NeedsTls) if path == "/" => return redirect_to_tls(request),
+            result => result?,
+        };
         admitted.require("INFO")?;
+        let host = Arc::clone(&self.host);
         Ok(match path {
             "/metrics" => {
-                let scrape = move || metrics::encode(admitted.viewer.samples()).ok();
+                let scrape = move || {
+                    let mut samples = admitted.viewer.samples();
+                    let layout = status::local::layout(&*host, &*admitted.viewer);
+                    samples.extend(layout.iter().flat_map(metrics::of_layout));
+                    metrics::encode(samples).ok()
+                };
                 read(&self.scrapes, metrics::CONTENT_TYPE, scrape).await
             }
-            _ => text(StatusCode::NOT_FOUND, "Not found. Try /, /metrics, /healthz or /readyz."),
+            "/api/status" => {
+                let (pools, local) = (Arc::clone(&self.pools), origin.local.ip());
+                let events = self.timeline().events();
+                let survey = move || {
+                    let request =
+                        status::Request { admitted, local, time_ms: unix_time_ms(), events };
+                    status::read(&*host, &pools, request)
+                };
+                read(&self.surveys, "application/json", survey).await
+            }
+            _ => match page::file(path) {
+                Some((content_type, content)) => {
+                    respond(StatusCode::OK, content_type, content.into())
+                }
+                None => {
+                    text(StatusCode::NOT_FOUND, "Not found. Try /, /metrics, /healthz or /readyz.")
+                }
+            },
         })
     }
+}
+
+fn unix_time_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Runs work that may block on a helper thread, so that probes are answered meanwhile.
@@ -96,6 +146,15 @@ async fn read(
         Ok(Some(body)) => respond(StatusCode::OK, content_type, body.into()),
         Ok(None) | Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "Reading the server failed."),
     }
+}
+
+fn redirect_to_tls(request: &Parts) -> Result<Response, Refusal> {
+    let host = request.headers.get(header::HOST).map(HeaderValue::as_bytes);
+    let host = host.filter(|host| parse_host(host).is_some()).ok_or(Refusal::NeedsTls)?;
+    let location = HeaderValue::from_bytes(&[b"https://", host, b"/"].concat());
+    let mut response = text(StatusCode::TEMPORARY_REDIRECT, "Use https://.");
+    response.headers_mut().insert(header::LOCATION, location.map_err(|_| Refusal::NeedsTls)?);
+    Ok(response)
 }
 
 fn refuse(refusal: Refusal) -> Response {

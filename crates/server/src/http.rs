@@ -1,6 +1,7 @@
 //! The server as the HTTP port (the crate `larder-http`) sees it. This layer only reads.
 
 mod readiness;
+mod reading;
 mod samples;
 mod viewer;
 
@@ -10,10 +11,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder_base::glob;
-use larder_http::{Host, Login, Policy, Viewer};
+use larder_cluster::NodeId;
+use larder_cluster::layout::Address;
+use larder_cluster::replication::Stage;
+use larder_commands::Flags;
+use larder_http::{Host, Login, Policy, Topology, Viewer};
+use larder_net::TlsConfig;
 
 use crate::node::listening;
+use crate::observe::replication_status::ReplicationStatus;
 use crate::server::Server;
+use crate::system::clock::now;
 use crate::system::log::{notice, warning};
 
 /// Opens `http-port` if it is set. Probes are answered from then on, also while the data is loading.
@@ -81,6 +89,47 @@ impl Host for HttpHost {
 
     fn readiness(&self) -> Result<(), &'static str> {
         readiness::of(&self.0)
+    }
+
+    fn id(&self) -> Option<NodeId> {
+        let member = self.0.cluster.table().myself().map(|node| node.id);
+        member.or_else(|| NodeId::parse(self.0.run_id.as_bytes()))
+    }
+
+    fn topology(&self) -> Topology {
+        if self.0.cluster.is_on() {
+            return Topology::Cluster(self.0.cluster.table());
+        }
+        let status = ReplicationStatus::of(&self.0, now());
+        let online = status.replicas.iter().filter(|replica| replica.stage == Stage::Online);
+        Topology::Standalone {
+            replicas: online.map(|replica| Address::new(&replica.host, replica.port)).collect(),
+            primary: status
+                .link
+                .map(|link| (Address::new(&link.primary.host, link.primary.port), link.is_up())),
+        }
+    }
+
+    fn client_port(&self) -> u16 {
+        let config = self.0.config();
+        if config.port == 0 { config.tls_port } else { config.port }
+    }
+
+    fn peer_port(&self) -> Option<(u16, Option<TlsConfig>)> {
+        let config = self.0.config();
+        let uses_tls =
+            if config.cluster_enabled { config.tls_cluster } else { config.tls_replication };
+        let (port, tls) = match uses_tls {
+            true => (config.tls_port, Some(self.0.certificates.current()?)),
+            false => (config.port, None),
+        };
+        (port != 0).then_some((port, tls))
+    }
+
+    fn is_replicated(&self, command: &str) -> bool {
+        let row = self.0.registry.find_row(command.as_bytes());
+        row.is_some_and(|(_, row)| row.flags.has(Flags::WRITE))
+            || ["exec", "multi", "ping", "publish", "select", "spublish"].contains(&command)
     }
 
     fn warn(&self, text: &str) {

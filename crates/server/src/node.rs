@@ -47,6 +47,7 @@ use crate::config::Config;
 use crate::pubsub::{Address, Message};
 use crate::system::clock::{Ticks, now};
 use crate::system::oom_score::OomScore;
+use crate::telemetry::KeyStats;
 use crate::telemetry::latency::Latency;
 use crate::telemetry::monitor::Monitors;
 use crate::telemetry::slot_stats::SlotStats;
@@ -66,6 +67,8 @@ pub struct Node {
     pub slot_stats: SlotStats,
     /// The state of the memcached ports.
     pub memcached: memcached::Memcached,
+    /// Hot keys and big keys.
+    pub key_stats: KeyStats,
     /// Libraries of functions.
     pub functions: FunctionRegistry,
     /// Scripts: those that it knows, and those that run for long.
@@ -140,6 +143,7 @@ impl Node {
             evictions: Evictions::default(),
             slot_stats: SlotStats::default(),
             memcached: memcached::Memcached::default(),
+            key_stats: KeyStats::default(),
             functions: FunctionRegistry::default(),
             scripts: AllScripts::default(),
             staged: AtomicUsize::new(0),

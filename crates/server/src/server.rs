@@ -205,6 +205,7 @@ impl Server {
         self.latency.configure(config.latency_monitor_threshold, config.latency_tracking);
         self.tracking.configure(config.tracking_table_max_keys);
         self.slot_stats.switch(self.cluster.is_on() && config.cluster_slot_stats_enabled);
+        self.key_stats.hot.configure(config.http_port != 0, self.slot_stats.is_on());
         self.output_max.store(output_max(&config), Ordering::Relaxed);
         let limits = [
             (config.slowlog_log_slower_than, config.slowlog_max_len),

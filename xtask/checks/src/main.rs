@@ -41,6 +41,7 @@ fn main() -> Result<()> {
         "field-ttl" => check::field_ttl::run(args),
         "flips" => check::flips::run(args),
         "manifests" => check::manifests::run(args),
+        "monitoring" => check::monitoring::run(args),
         "propagation" => check::propagation::run(args),
         "rdb-matrix" => check::rdb_matrix::run(args),
         "replication" => check::replication::run(args),

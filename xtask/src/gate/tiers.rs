@@ -137,6 +137,8 @@ pub const LONG: Tier = Tier {
         step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
         step("manifests", &[Need::Namespaces], &[Check("manifests")]),
         step("flips", &[], &[Check("flips")]),
+        step("prometheus", &[Node, Need::Prometheus], &[Check("monitoring prometheus")]),
+        step("status-page", &[Node, Need::Chromium], &[Check("monitoring page")]),
         step("endure", &[], &[Check("endure")]),
         step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
         step("caching", &[PythonPackages, Node], &[Check("caching")]),

@@ -34,6 +34,6 @@ pub const EXTRA_PORTS: &[ExtraPort] = &[
         option: "http-port",
         value: |config| config.http_port,
         default: 8000,
-        announce: |address| format!("Metrics: http://{address}/metrics"),
+        announce: |address| format!("Status page: http://{address}/"),
     },
 ];

@@ -45,6 +45,7 @@ mod script_memory;
 mod scripts;
 mod slot_failures;
 mod startup;
+mod status_page;
 mod streams;
 mod tls;
 mod tls_links;

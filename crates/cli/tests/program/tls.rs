@@ -35,15 +35,15 @@ impl Authority {
 }
 
 /// A server with TLS on a port of its own, beside the plain one.
-struct Encrypted {
-    server: Server,
+pub struct Encrypted {
+    pub server: Server,
     port: u16,
-    folder: Folder,
+    pub folder: Folder,
     authority: Authority,
 }
 
 impl Encrypted {
-    fn start(name: &str, options: &[&str]) -> Encrypted {
+    pub fn start(name: &str, options: &[&str]) -> Encrypted {
         let folder = Folder::new(name);
         let authority = Authority::new(&folder, "ca");
         authority.sign(&folder, "server");
@@ -83,7 +83,7 @@ fn text(output: &Output) -> String {
 }
 
 /// What a program answers to this input.
-fn fed(command: &mut Command, input: Vec<u8>) -> Output {
+pub fn fed(command: &mut Command, input: Vec<u8>) -> Output {
     let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = pipes.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();

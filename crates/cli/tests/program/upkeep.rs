@@ -47,8 +47,9 @@ fn create(first: u16, count: u16) {
     }
     until("the replicas are in sync", || {
         is_whole(first, count)
-            && (first..first + count)
-                .all(|port| ask(port, "CLUSTER NODES").matches("slave").count() + 3 == count.into())
+            && (first..first + count).all(|port| {
+                ask(port, "CLUSTER NODES").matches("slave").count() + 3 == usize::from(count)
+            })
     });
 }
 

@@ -11,6 +11,7 @@ pub mod debug;
 mod docs;
 mod forwarding;
 mod functions;
+pub mod key_stats;
 pub mod latency;
 pub mod memcached;
 pub mod memory;

@@ -7,8 +7,8 @@ use larder_commands::Command;
 use larder_engine::registry::Registry;
 
 use super::{
-    acl, client, cluster, command, connection, debug, functions, latency, memory, migrate, modules,
-    observe, persistence, pubsub, replication, scripting, server, transactions,
+    acl, client, cluster, command, connection, debug, functions, key_stats, latency, memory,
+    migrate, modules, observe, persistence, pubsub, replication, scripting, server, transactions,
 };
 use crate::dispatch::runner::{ControlCommand, ControlTable};
 use crate::server::CommandSet;
@@ -25,6 +25,7 @@ pub fn commands() -> impl Iterator<Item = &'static ControlCommand> {
         debug::COMMANDS,
         modules::COMMANDS,
         functions::COMMANDS,
+        key_stats::COMMANDS,
         latency::COMMANDS,
         memory::COMMANDS,
         migrate::COMMANDS,

@@ -45,8 +45,8 @@ impl CommandRecorder<'_> {
     #[inline]
     pub fn enter(&mut self, session: &Session, ran: &CompletedCommand<'_>) {
         self.stats.commands += 1;
-        if self.server.slot_stats.is_on() {
-            self.count_for_slot(ran);
+        if self.server.key_stats.hot.looks_at(self.stats.commands) {
+            self.count_keys(session, ran);
         }
         if let Some(stats) = self.commands.get_mut(ran.entry.number(ran.args)) {
             stats.note(ran.nanos, ran.failed, self.server.latency.is_tracking());
@@ -69,13 +69,26 @@ impl CommandRecorder<'_> {
         }
     }
 
-    /// Counts a command for the slot of its first key or channel. What a script does its own commands tell.
+    /// Counts a command for the slot statistics and the hot keys. The commands that a script calls count in its place.
     #[cold]
-    fn count_for_slot(&self, ran: &CompletedCommand<'_>) {
+    fn count_keys(&self, session: &Session, ran: &CompletedCommand<'_>) {
+        if ran.entry.command.group == Group::Scripting {
+            return;
+        }
+        let request = Request::resolve(&self.server.keyspace, ran.entry, ran.args, None);
+        let hot = &self.server.key_stats.hot;
+        if !request.keys.is_empty() && hot.samples(self.stats.commands) {
+            hot.count(session.db, request.keys.iter().map(|key| (key.name, key.at)));
+        }
+        if self.server.slot_stats.is_on() {
+            self.count_for_slot(ran, &request);
+        }
+    }
+
+    /// Counts a command for the slot of its first key or channel.
+    fn count_for_slot(&self, ran: &CompletedCommand<'_>, request: &Request<'_>) {
         let (server, command, args) = (self.server, ran.entry.command, ran.args);
-        let request = Request::resolve(&server.keyspace, ran.entry, args, None);
         let slot = match request.keys.first() {
-            Some(_) if command.group == Group::Scripting => return,
             Some(key) => key.at.slot,
             None if ["spublish", "ssubscribe", "sunsubscribe"].contains(&command.name) => {
                 Slot::of_key(args.at(1)).get()

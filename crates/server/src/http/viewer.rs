@@ -1,17 +1,19 @@
 //! The user of an HTTP request: the login, and what the user's permissions allow to see.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder_acl::User;
 use larder_commands::Args;
 use larder_http::metrics::Sample;
-use larder_http::{Login, Viewer};
+use larder_http::{Login, Proof, Viewer};
 use larder_net::CertificateField;
 use larder_net::tls::certificate_names;
+use larder_protocol::response::Value;
 use larder_store::DbIndex;
 
-use super::samples;
+use super::{reading, samples};
 use crate::config::TlsUser;
 use crate::dispatch::rights;
 use crate::request::Request;
@@ -23,25 +25,26 @@ use crate::system::clock::now;
 pub struct UserView {
     server: Arc<Server>,
     user: Arc<User>,
-    is_unproven: bool,
+    proof: Proof,
+    peer: SocketAddr,
 }
 
 /// Finds the user as the client ports do: by password, otherwise by certificate, otherwise the default user if that is open.
 pub fn log_in(server: &Arc<Server>, login: &Login<'_>) -> Option<UserView> {
-    let view = |user, is_unproven| UserView { server: Arc::clone(server), user, is_unproven };
+    let view = |user, proof| UserView { server: Arc::clone(server), user, proof, peer: login.peer };
     if let Some(credentials) = login.credentials {
         let Some(user) = server.users.log_in(&credentials.user, &credentials.password) else {
             note_wrong_password(server, &credentials.user, login);
             return None;
         };
-        let is_unproven = user.needs_no_password();
-        return Some(view(user, is_unproven));
+        let proof = if user.needs_no_password() { Proof::Nothing } else { Proof::Password };
+        return Some(view(user, proof));
     }
     if let Some(user) = user_of_certificate(server, login) {
-        return Some(view(user, false));
+        return Some(view(user, Proof::Certificate));
     }
     let default = server.users.default_user();
-    users::is_open(&default).then(|| view(default, true))
+    users::is_open(&default).then(|| view(default, Proof::Nothing))
 }
 
 fn user_of_certificate(server: &Server, login: &Login<'_>) -> Option<Arc<User>> {
@@ -67,8 +70,8 @@ fn note_wrong_password(server: &Server, username: &[u8], login: &Login<'_>) {
 }
 
 impl Viewer for UserView {
-    fn is_unproven(&self) -> bool {
-        self.is_unproven
+    fn proof(&self) -> Proof {
+        self.proof
     }
 
     /// A command that `rename-command` has taken away is not offered here either.
@@ -83,5 +86,36 @@ impl Viewer for UserView {
 
     fn samples(&self) -> Vec<Sample> {
         samples::all(&self.server, &|command| self.may_run(command))
+    }
+
+    fn read(&self, command: &[&str]) -> Option<Value> {
+        let words: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
+        self.may_run(command)
+            .then(|| reading::run(&self.server, &self.user, self.peer, Args::new(&words)))?
+    }
+
+    fn may_see_key(&self, db: u8, name: &[u8]) -> bool {
+        users::may_see_key(&self.user, Some(DbIndex(db)), name)
+    }
+
+    /// Any argument can contain the name of a key: a script, a pattern, a value. So a user who may not read all keys sees only
+    /// the command and its permitted keys. The log does not tell the database.
+    fn visible_words(&self, words: &[&[u8]]) -> Vec<bool> {
+        if users::may_see_all_keys(&self.user, None) {
+            return vec![true; words.len()];
+        }
+        let args = Args::new(words);
+        let mut visible: Vec<bool> = (0..words.len()).map(|at| at == 0).collect();
+        let entry = self.server.registry.find(args.at(0));
+        let Some(entry) = entry.filter(|entry| entry.command.fits(args.len())) else {
+            return visible;
+        };
+        let request = Request::resolve(&self.server.keyspace, entry, args, None);
+        for (at, (word, is_visible)) in words.iter().zip(&mut visible).enumerate().skip(1) {
+            let is_key = request.keys.iter().any(|key| key.name == *word);
+            *is_visible = (at == 1 && entry.command.subcommand(args).is_some())
+                || (is_key && users::may_see_key(&self.user, None, word));
+        }
+        visible
     }
 }

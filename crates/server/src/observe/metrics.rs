@@ -57,6 +57,12 @@ pub const SERVER: &[Metric] = &[
     }),
     Metric::text("run_id", "A random name of this run.", |s| Text(s.server.run_id.clone())),
     Metric::gauge("tcp_port", Number, "The TCP port for clients.", |s| of(s.options.port.into())),
+    Metric::gauge(
+        "http_port",
+        Number,
+        "The port for metrics and the status page; 0 if it is off.",
+        |s| of(s.options.http_port.into()),
+    ),
     Metric::gauge("server_time_usec", Microseconds, "The server's clock.", |_| Count(clock_usec())),
     Metric::gauge("uptime_in_seconds", Seconds, "Time since the start.", |s| Signed(s.uptime_s())),
     Metric::gauge("uptime_in_days", Days, "Whole days since the start.", |s| {

@@ -7,6 +7,7 @@ mod caching;
 pub mod collect;
 mod forwarding;
 pub mod info;
+pub mod key_scan;
 pub mod lists;
 pub mod memcached;
 pub mod memory;

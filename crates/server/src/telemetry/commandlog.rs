@@ -13,7 +13,7 @@ use crate::config::options;
 /// Arguments kept of an entry.
 const ARGS_MAX: usize = 32;
 /// Bytes kept of an argument.
-const ARG_BYTES_MAX: usize = 128;
+pub const ARG_BYTES_MAX: usize = 128;
 
 /// Bytes kept of a client's name, which may be as long as a client likes.
 const NAME_BYTES_MAX: usize = 1024;
@@ -144,21 +144,25 @@ pub fn shortened(name: &str, args: Args<'_>) -> OwnedArgs {
     let kept = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
     let mut short: OwnedArgs = Vec::with_capacity(kept + 1);
     for (at, arg) in args.all().iter().enumerate().take(kept) {
-        short.push(match arg.get(..ARG_BYTES_MAX) {
-            _ if is_secret(name, args, at) => b"(redacted)".to_vec(),
-            Some(head) if arg.len() > ARG_BYTES_MAX => {
-                let mut head = head.to_vec();
-                let more = arg.len() - ARG_BYTES_MAX;
-                head.extend_from_slice(format!("... ({more} more bytes)").as_bytes());
-                head
-            }
-            _ => arg.to_vec(),
+        short.push(match is_secret(name, args, at) {
+            true => b"(redacted)".to_vec(),
+            false => shortened_argument(arg),
         });
     }
     if kept < count {
         short.push(format!("... ({} more arguments)", count - kept).into_bytes());
     }
     short
+}
+
+/// An argument, or its beginning and the number of bytes that are left out.
+pub fn shortened_argument(arg: &[u8]) -> Vec<u8> {
+    match arg.split_at_checked(ARG_BYTES_MAX) {
+        Some((head, rest)) if !rest.is_empty() => {
+            [head, format!("... ({} more bytes)", rest.len()).as_bytes()].concat()
+        }
+        _ => arg.to_vec(),
+    }
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ pub mod flips;
 pub mod installed;
 pub mod manifests;
 pub mod memcached;
+pub mod monitoring;
 pub mod propagation;
 pub mod rdb_matrix;
 pub mod replication;

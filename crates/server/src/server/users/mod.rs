@@ -8,10 +8,14 @@ pub mod log;
 
 use std::sync::Arc;
 
-use larder_acl::{Catalog, DEFAULT, Defaults, Digest, User, Users};
+use larder_acl::{
+    Call, Catalog, CommandId, DEFAULT, Databases, Defaults, Digest, KeyUse, User, Users,
+};
+use larder_store::DbIndex;
 use parking_lot::RwLock;
 
 use crate::config::{Config, PubsubDefault};
+use crate::telemetry::commandlog::ARG_BYTES_MAX;
 
 /// See the head of this file.
 pub struct Accounts {
@@ -61,6 +65,40 @@ impl Accounts {
 /// Whether everybody who connects may go on as this user.
 pub fn is_open(default: &User) -> bool {
     default.is_enabled() && default.needs_no_password()
+}
+
+/// Whether a user may see a key's name in statistics: only if the user may read the key. `None` stands for an unknown database.
+pub fn may_see_key(user: &User, db: Option<DbIndex>, name: &[u8]) -> bool {
+    // A pattern cannot be checked against a name that was shortened.
+    if name.len() > ARG_BYTES_MAX {
+        return may_see_all_keys(user, db);
+    }
+    judge_reading(db, &[KeyUse { name, reads: true, writes: false }], |call| {
+        user.judge(call).is_ok()
+    })
+}
+
+/// Whether a user may read every key of a database. `None` stands for all databases.
+pub fn may_see_all_keys(user: &User, db: Option<DbIndex>) -> bool {
+    judge_reading(db, &[], |call| user.reads_all_keys(call))
+}
+
+/// Judges a read of keys by whatever command.
+fn judge_reading(
+    db: Option<DbIndex>,
+    keys: &[KeyUse<'_>],
+    judge: impl Fn(&Call<'_>) -> bool,
+) -> bool {
+    let number = db.map(|db| [u32::from(db.0)]);
+    let databases = number.as_ref().map_or(Databases::All, |number| Databases::These(number));
+    judge(&Call {
+        command: CommandId(0),
+        is_free: true,
+        argument: None,
+        keys,
+        channels: &[],
+        databases,
+    })
 }
 
 /// What a new set of rights begins with.

@@ -1,0 +1,125 @@
+// Turns the counters of successive refreshes into rates, and keeps the last minutes for the charts.
+
+/** @import { Details, Point, Status } from "./types" */
+
+const KEPT_MS = 10 * 60_000;
+const STORAGE_KEY = "larder-points-1";
+
+export class History {
+  /** @type {Point[]} */
+  points = restore();
+  /** @type {Map<string, number>} Requests per second, by node ID. */
+  rates = new Map();
+  /** @type {Status | null} */
+  #last = null;
+
+  /** @param {Status} status */
+  add(status) {
+    const pairs = this.#last ? comparable(this.#last, status) : [];
+    const seconds = (status.time_ms - (this.#last?.time_ms ?? 0)) / 1000;
+    this.#last = status;
+    this.rates = new Map();
+    for (const { id, before, after } of pairs) {
+      const requests = growth(before.requests, after.requests);
+      if (requests !== null && seconds > 0) this.rates.set(id, requests / seconds);
+    }
+    const hits = sum(pairs.map(({ before, after }) => growth(before.hits, after.hits))) ?? 0;
+    const misses = sum(pairs.map(({ before, after }) => growth(before.misses, after.misses))) ?? 0;
+    const { nodes } = status.survey;
+    const lags = nodes.flatMap((node) => node.lag_bytes ?? []);
+    const latencies = latencyGrowth(pairs);
+    this.points = this.points.filter(({ time }) => time > status.time_ms - KEPT_MS && time < status.time_ms);
+    this.points.push({
+      time: status.time_ms,
+      requests: sum([...this.rates.values()]),
+      hitRatio: hits + misses > 0 ? hits / (hits + misses) : null,
+      p50: percentile(latencies, 0.5),
+      p99: percentile(latencies, 0.99),
+      memory: sum(nodes.map((node) => node.used_memory)),
+      lag: lags.length > 0 ? Math.max(...lags) : null,
+    });
+    store(this.points);
+  }
+}
+
+/**
+ * The sum of the known values; `null` if there is none.
+ * @param {(number | null | undefined)[]} values
+ */
+export function sum(values) {
+  const known = values.flatMap((value) => value ?? []);
+  return known.length > 0 ? known.reduce((total, value) => total + value) : null;
+}
+
+/**
+ * The nodes whose counters can be compared. A restart resets them, and a replica counts other commands than a primary.
+ * @param {Status} old
+ * @param {Status} now
+ */
+function comparable(old, now) {
+  const roles = new Map(old.survey.nodes.map((node) => [node.id, node.role]));
+  return now.survey.nodes.flatMap(({ id, role }) => {
+    const [before, after] = [old.details[id], now.details[id]];
+    return before && after && before.run_id === after.run_id && roles.get(id) === role ? [{ id, before, after }] : [];
+  });
+}
+
+/**
+ * @param {number | null} before
+ * @param {number | null} after
+ */
+function growth(before, after) {
+  return before === null || after === null || after < before ? null : after - before;
+}
+
+/**
+ * The new requests of all nodes by the upper bound of their run time, in ascending order.
+ * @param {{ before: Details, after: Details }[]} pairs
+ */
+function latencyGrowth(pairs) {
+  /** @type {Map<number, number>} */
+  const buckets = new Map();
+  for (const { before, after } of pairs) {
+    if (!before.latency || !after.latency) continue;
+    for (const [bound, calls] of Object.entries(after.latency)) {
+      const added = growth(before.latency[bound] ?? 0, calls) ?? 0;
+      buckets.set(Number(bound), (buckets.get(Number(bound)) ?? 0) + added);
+    }
+  }
+  return [...buckets].sort(([a], [b]) => a - b);
+}
+
+/**
+ * Interpolates within a bucket, which reaches from half of its bound to its bound.
+ * @param {[bound: number, calls: number][]} buckets
+ * @param {number} share
+ */
+function percentile(buckets, share) {
+  let rest = share * (sum(buckets.map(([, calls]) => calls)) ?? 0);
+  for (const [bound, calls] of buckets) {
+    if (calls > 0 && rest <= calls) return (bound / 2) * (1 + rest / calls);
+    rest -= calls;
+  }
+  return null;
+}
+
+/**
+ * The charts survive a reload of the tab, unless the browser forbids storage.
+ * @returns {Point[]}
+ */
+function restore() {
+  try {
+    return JSON.parse(sessionStorage.getItem(STORAGE_KEY) ?? "[]");
+  } catch {
+    return [];
+  }
+}
+
+/** @param {Point[]} points */
+function store(points) {
+  try {
+    sessionStorage.setItem(STORAGE_KEY, JSON.stringify(points));
+  } catch {
+    // The charts then start empty after a reload.
+  }
+}

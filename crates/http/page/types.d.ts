@@ -1,0 +1,122 @@
+// The document at /api/status (src/status.rs), and what the panels are given. Only the type checker reads this file.
+
+export type Verdict = "healthy" | "at risk" | "down";
+
+export interface ClusterNode {
+  id: string;
+  address: string;
+  zone: string | null;
+  role: "primary" | "replica";
+  primary: string | null;
+  health: "up" | "unready" | "unknown" | "suspected" | "failed";
+  error: string | null;
+  slots: [number, number][];
+  slot_count: number;
+  product: string | null;
+  keys: number | null;
+  used_memory: number | null;
+  maxmemory: number | null;
+  lag_bytes: number | null;
+}
+
+export interface Survey {
+  verdict: Verdict;
+  mode: "cluster" | "standalone";
+  findings: { kind: string; verdict: Verdict; text: string }[];
+  nodes: ClusterNode[];
+  moves: { slots: [number, number][]; from: string; to: string; atomic: boolean }[];
+}
+
+export interface Key {
+  name: string;
+  db: number;
+  kind: string;
+  amount: number;
+}
+
+export interface KeyStats {
+  hot: Key[];
+  big: Key[];
+  hot_slots: [slot: number, rate: number][];
+  ranges: [first: number, last: number, rate: number, keys: number, bytes: number][];
+  is_scanned: boolean;
+}
+
+export interface SlowCommand {
+  time_s: number;
+  micros: number;
+  words: (string | null)[];
+  client: string;
+  client_name: string;
+}
+
+export interface Details {
+  run_id: string;
+  clients: number | null;
+  hits: number | null;
+  misses: number | null;
+  requests: number | null;
+  latency: Record<string, number> | null;
+  keys: KeyStats | null;
+  slow: SlowCommand[];
+  fields: Record<string, string>;
+}
+
+export interface TimelineEvent {
+  time_ms: number;
+  kind: "failover" | "move" | "failure" | "recovery" | "change";
+  text: string;
+}
+
+export interface Status {
+  time_ms: number;
+  node: string;
+  survey: Survey;
+  has_verdict: boolean;
+  notice: string | null;
+  denied: string[];
+  details: Record<string, Details | undefined>;
+  events: TimelineEvent[];
+}
+
+/** The figures of the whole cluster between two refreshes. `null` stands for unknown. */
+export interface Point {
+  time: number;
+  requests: number | null;
+  hitRatio: number | null;
+  p50: number | null;
+  p99: number | null;
+  memory: number | null;
+  lag: number | null;
+}
+
+export interface Shard {
+  name: string;
+  color: string;
+  slots: [number, number][];
+  slotCount: number;
+  nodes: ClusterNode[];
+}
+
+export interface View {
+  status: Status;
+  points: Point[];
+  /** Requests per second, by node ID. */
+  rates: Map<string, number>;
+  shards: Shard[];
+}
+
+export type Child = Node | string | null | false | Child[];
+
+export interface Panel {
+  id: string;
+  title: string;
+  /** The share of a wide screen. */
+  width: "full" | "two-thirds" | "half" | "third";
+  /** The panel draws its own cards, and only screen readers get its title. */
+  isBare?: boolean;
+  /** The content; `null` hides the panel. */
+  render(view: View): Child;
+  /** Adds event listeners to the panel's element, once. */
+  listen?(element: HTMLElement, redraw: () => void): void;
+}

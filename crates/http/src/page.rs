@@ -1,0 +1,58 @@
+//! The files of the status page, built into the program. They are in the folder `page` of this crate.
+
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+macro_rules! files {
+    ($($name:literal: $content_type:expr,)*) => {
+        &[$(($name, $content_type, include_str!(concat!("../page/", $name))),)*]
+    };
+}
+
+const FILES: &[(&str, &str, &str)] = files! {
+    "index.html": "text/html; charset=utf-8",
+    "style.css": "text/css; charset=utf-8",
+    "icon.svg": "image/svg+xml",
+    "chart.js": SCRIPT,
+    "dom.js": SCRIPT,
+    "format.js": SCRIPT,
+    "history.js": SCRIPT,
+    "main.js": SCRIPT,
+    "shards.js": SCRIPT,
+    "panels/charts.js": SCRIPT,
+    "panels/keys.js": SCRIPT,
+
+    "panels/slots.js": SCRIPT,
+    "panels/slow.js": SCRIPT,
+    "panels/timeline.js": SCRIPT,
+    "panels/verdict.js": SCRIPT,
+    "panels/zones.js": SCRIPT,
+};
+
+/// The content type and the content of the file at a path.
+pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
+    let wanted = if path == "/" { "index.html" } else { path.strip_prefix('/')? };
+    let (_, content_type, content) = FILES.iter().find(|(name, ..)| *name == wanted)?;
+    Some((content_type, content))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_imported_module_is_served() {
+        for (name, _, content) in FILES {
+            let imports =
+                content.lines().filter_map(|line| line.strip_suffix("\";")?.split_once(" from \""));
+            for (_, import) in imports {
+                let folder = if name.starts_with("panels/") && import.starts_with("./") {
+                    "/panels/"
+                } else {
+                    "/"
+                };
+                let path = format!("{folder}{}", import.trim_start_matches(['.', '/']));
+                assert!(file(&path).is_some(), "{name} imports {import}");
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! The document behind the status page (/api/status). This node asks the others with the credentials of the viewer, so the
+//! page shows nothing that the viewer could not ask for.
+
+mod details;
+pub(crate) mod local;
+mod pools;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use larder_admin::{Access, Address, Pool, Survey, Value};
+use larder_cluster::NodeId;
+use serde::Serialize;
+
+use self::details::{Details, QUESTIONS};
+pub(crate) use self::pools::Pools;
+use crate::access::Admitted;
+use crate::host::{Host, Proof, Viewer};
+use crate::timeline::Event;
+
+#[derive(Serialize)]
+struct Status<'s> {
+    time_ms: u64,
+    /// The node that answers.
+    node: &'s str,
+    /// The same as `larder cluster status --json` prints.
+    survey: &'s Survey,
+    /// Whether the survey covers the whole cluster, so that its verdict means something.
+    has_verdict: bool,
+    /// Why the other nodes were not asked.
+    notice: Option<String>,
+    /// The commands that the viewer may not run.
+    denied: Vec<String>,
+    details: BTreeMap<String, Details>,
+    events: Vec<Event>,
+}
+
+/// One request for the status.
+pub(crate) struct Request {
+    pub admitted: Admitted,
+    /// The address at which the request arrived. The client port listens there, too.
+    pub local: IpAddr,
+    pub time_ms: u64,
+    pub events: Vec<Event>,
+}
+
+/// The status as JSON. It blocks while other nodes answer.
+pub(crate) fn read(host: &dyn Host, pools: &Pools, request: Request) -> Option<String> {
+    let viewer = &*request.admitted.viewer;
+    let own = local::survey(host, viewer, request.local)?;
+    let has_verdict =
+        !own.layout.is_standalone || own.info(own.seed)?.text("cluster_enabled") != "1";
+    let mut others = BTreeMap::new();
+    let surveyed = match has_verdict && !local::is_alone(&own) {
+        true => survey_all(host, pools, &request, &mut others).map(Some),
+        false if has_verdict => Ok(None),
+        false => Err("this node is starting, or this user may not run CLUSTER NODES".to_owned()),
+    };
+    let (survey, notice) = match surveyed {
+        Ok(survey) => (survey.unwrap_or(own), None),
+        Err(reason) => (own, Some(format!("The other nodes were not asked: {reason}."))),
+    };
+    others.insert(survey.seed, QUESTIONS.map(|question| viewer.read(question)));
+    let details = others.into_iter().filter_map(|(id, replies)| {
+        Some((id.to_string(), Details::new(survey.info(id)?, &replies, host, viewer)))
+    });
+    let denied = QUESTIONS.iter().filter(|question| !viewer.may_run(question));
+    let status = Status {
+        time_ms: request.time_ms,
+        node: survey.seed.as_str(),
+        survey: &survey,
+        has_verdict,
+        notice,
+        denied: denied.map(|question| details::command_name(question)).collect(),
+        details: details.collect(),
+        events: if has_verdict { request.events } else { Vec::new() },
+    };
+    serde_json::to_string(&status).ok()
+}
+
+/// A node's replies to [`QUESTIONS`]; `None` for a command that was not sent or failed.
+type Replies = [Option<Value>; QUESTIONS.len()];
+
+/// Surveys all nodes, and collects the replies of all but this one.
+fn survey_all(
+    host: &dyn Host,
+    pools: &Pools,
+    request: &Request,
+    replies: &mut BTreeMap<NodeId, Replies>,
+) -> Result<Survey, String> {
+    let Admitted { viewer, credentials } = &request.admitted;
+    if viewer.proof() == Proof::Certificate {
+        return Err("a login by certificate cannot be passed on to them".to_owned());
+    }
+    let (port, tls) = host.peer_port().ok_or(
+        "that needs a plain port, or tls-port together with tls-cluster or tls-replication",
+    )?;
+    let text =
+        |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| "the login is not UTF-8");
+    let user = credentials.as_ref().map(|login| text(&login.user)).transpose()?;
+    let password = credentials.as_ref().map(|login| text(&login.password)).transpose()?;
+    let seed = Address::new(request.local.to_canonical().to_string(), port);
+    pools.with(Access { user, password, tls }, |pool| {
+        let mut survey = pool.survey(&seed).map_err(|error| error.to_string())?;
+        // The survey starts from another node while this one does not answer clients.
+        survey.seed = host.id().filter(|id| survey.states.contains_key(id)).unwrap_or(survey.seed);
+        pool.retain(|address| {
+            *address == seed || survey.layout.nodes.iter().any(|node| node.address == *address)
+        });
+        replies.extend(ask_others(pool, &survey, &**viewer));
+        Ok(survey)
+    })
+}
+
+fn ask_others(pool: &mut Pool, survey: &Survey, viewer: &dyn Viewer) -> Vec<(NodeId, Replies)> {
+    let nodes = survey.layout.nodes.iter().filter(|node| node.id != survey.seed);
+    let nodes: Vec<_> = nodes.filter_map(|node| Some((node, survey.info(node.id)?))).collect();
+    let addresses: Vec<Address> = nodes.iter().map(|(node, _)| node.address.clone()).collect();
+    let allowed = QUESTIONS.map(|question| viewer.may_run(question));
+    let answers = pool.each(&addresses, |connection| {
+        let info = nodes.iter().find(|(node, _)| node.address == *connection.address());
+        let mut replies = Replies::default();
+        for ((question, reply), is_allowed) in QUESTIONS.iter().zip(&mut replies).zip(allowed) {
+            // An unknown command would show in the node's error counts on every refresh.
+            if is_allowed && info.is_none_or(|(_, info)| details::is_known(question, info)) {
+                *reply =
+                    connection.pipeline(&[question.to_vec()])?.pop().filter(|it| !it.is_error());
+            }
+        }
+        Ok(replies)
+    });
+    let answers = nodes.iter().zip(answers);
+    answers.filter_map(|((node, _), replies)| Some((node.id, replies.ok()?))).collect()
+}

@@ -1,0 +1,48 @@
+//! Runs the commands with which the status page reads this node. No worker takes part, so the page also works while a
+//! script, a pause or `maxclients` keeps clients out.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use larder_acl::User;
+use larder_base::rng::Rng;
+use larder_commands::Args;
+use larder_net::PeerAddr;
+use larder_protocol::response::{self, Value};
+
+use crate::client::session::{Remote, Session};
+use crate::control::table;
+use crate::dispatch::runner::{Call, CommandRunner};
+use crate::server::Server;
+use crate::system::clock::{Ticks, now};
+use crate::telemetry::stats::Stats;
+
+/// The reply of a control command that only reads; `None` if it fails. The caller has checked the user's permission.
+pub fn run(server: &Server, user: &Arc<User>, peer: SocketAddr, args: Args<'_>) -> Option<Value> {
+    let control = table::controls().of(server.registry.find(args.at(0))?)?;
+    assert!(!(control.exclusive)(args), "the status page runs nothing in the exclusive section");
+    if (control.reads_metrics)(args) {
+        let asked = Instant::now();
+        while !server.try_collect(asked) {}
+    }
+    let remote = Remote { address: PeerAddr::Tcp(peer), is_tls: false };
+    let mut session = Session::new(0, remote, true, now());
+    session.log_in(Arc::clone(user));
+    let mut runner = CommandRunner {
+        server,
+        worker: 0,
+        now: now(),
+        rng: &mut Rng::new(0),
+        stats: &mut Stats::default(),
+        commands: &mut Vec::new(),
+        ready: &mut Vec::new(),
+        clock: &mut Ticks::now(),
+        neighbours: None,
+        read_ahead: None,
+        connection: None,
+        controls: table::controls(),
+    };
+    (control.run)(&mut Call::new(&mut runner, &mut session, 0, None), args).ok()?;
+    Some(response::parse(&session.out).ok()??.0)
+}

@@ -1,0 +1,108 @@
+//! Scans the keyspace for big keys on a thread of its own, but only while somebody asks for them. It changes no key.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use larder_store::{DbIndex, RecordRef};
+
+use crate::observe::snapshot::TABLE_BYTES_PER_KEY;
+use crate::server::Server;
+use crate::system::clock::now;
+use crate::system::log::warning;
+use crate::telemetry::big_keys::Sizes;
+
+/// The scan ends when nobody has asked for this long.
+const LINGER: Duration = Duration::from_secs(60);
+/// Keys that are visited while their slot is locked.
+const STEP_KEYS: usize = 64;
+/// The scan works this long at a time, and then rests two hundred times as long as it has worked.
+const BURST: Duration = Duration::from_micros(250);
+const REST_FACTOR: u32 = 200;
+/// A burst that the scheduler has interrupted must not cause a longer rest than this.
+const REST_MAX: Duration = Duration::from_millis(250);
+/// The time between two passes.
+const PAUSE: Duration = Duration::from_secs(3);
+
+/// What the scan has found so far. It starts the scan if that is not running.
+pub fn read(server: &Server) -> Arc<Sizes> {
+    let mut state = server.key_stats.big.0.lock();
+    if state.wanted.replace(Instant::now()).is_none()
+        && let Some(server) = server.myself()
+    {
+        let thread = std::thread::Builder::new().name("key-scan".to_owned());
+        if let Err(error) = thread.spawn(move || run(&server)) {
+            warning(&format!("No thread to scan for big keys: {error}"));
+            state.wanted = None;
+        }
+    }
+    Arc::clone(&state.found)
+}
+
+fn run(server: &Server) {
+    while let Some(sizes) = pass(server) {
+        server.key_stats.big.0.lock().found = Arc::new(sizes);
+        sleep(PAUSE);
+        if !goes_on(server, None) {
+            return;
+        }
+    }
+}
+
+/// Whether the scan is still wanted. It publishes a partial result until there is a complete one.
+fn goes_on(server: &Server, partial: Option<&Sizes>) -> bool {
+    let mut state = server.key_stats.big.0.lock();
+    if state.wanted.is_none_or(|wanted| wanted.elapsed() > LINGER) || server.is_stopping() {
+        *state = Default::default();
+        return false;
+    }
+    if let Some(partial) = partial.filter(|_| !state.found.is_complete) {
+        state.found = Arc::new(partial.clone());
+    }
+    true
+}
+
+/// Visits every key once; `None` if the scan ends meanwhile.
+fn pass(server: &Server) -> Option<Sizes> {
+    let (sizes, mut began) = (RefCell::new(Sizes::default()), Instant::now());
+    for db in (0..=u8::MAX).take(server.keyspace.databases()).map(DbIndex) {
+        for slot in server.keyspace.occupied_slots(db) {
+            let mut cursor = Some(u64::from(slot));
+            while let Some(from) = cursor {
+                cursor = step(server, (db, slot), from, &sizes);
+                if began.elapsed() >= BURST {
+                    goes_on(server, Some(&sizes.borrow())).then_some(())?;
+                    sleep((began.elapsed() * REST_FACTOR).min(REST_MAX));
+                    began = Instant::now();
+                }
+            }
+        }
+    }
+    Some(Sizes { is_complete: true, ..sizes.into_inner() })
+}
+
+/// Visits some keys of a slot, and returns the cursor of the rest. A slot that a long command holds is left out.
+fn step(
+    server: &Server,
+    place: (DbIndex, u16),
+    cursor: u64,
+    sizes: &RefCell<Sizes>,
+) -> Option<u64> {
+    let ((db, slot), now) = (place, now());
+    let mut view = server.keyspace.view_none(&server.settings, db, now);
+    view.limit_wait(|| Duration::from_millis(10));
+    view.lock_slots(&[slot]);
+    if view.has_given_up() {
+        return None;
+    }
+    // No record is "wanted", because the scan would delete the expired ones among those.
+    let measure = |record: RecordRef<'_>| {
+        if record.deadline().is_none_or(|deadline| deadline > now) {
+            let bytes = record.memory_usage() + TABLE_BYTES_PER_KEY;
+            sizes.borrow_mut().add(place, record.key(), record.kind(), bytes);
+        }
+        false
+    };
+    Some(view.scan_until(slot, cursor, STEP_KEYS, measure, |_| {})).filter(|next| *next != 0)
+}

@@ -1,0 +1,42 @@
+# Unit tests of the alert rules whose conditions have exceptions: `promtool test rules alerts.test.yml`.
+rule_files:
+  - ../../packaging/monitoring/alerts.yml
+tests:
+  - name: only a full node that does not evict raises an alert
+    interval: 1m
+    input_series:
+      - { series: 'redis_instance_info{job="larder", instance="store", maxmemory_policy="noeviction"}', values: 1+0x10 }
+      - { series: 'redis_instance_info{job="larder", instance="cache", maxmemory_policy="allkeys-lru"}', values: 1+0x10 }
+      - { series: 'redis_instance_info{job="larder", instance="unlimited", maxmemory_policy="noeviction"}', values: 1+0x10 }
+      - { series: 'redis_memory_used_bytes{job="larder", instance="store"}', values: 95+0x10 }
+      - { series: 'redis_memory_used_bytes{job="larder", instance="cache"}', values: 95+0x10 }
+      - { series: 'redis_memory_used_bytes{job="larder", instance="unlimited"}', values: 95+0x10 }
+      - { series: 'redis_mem_not_counted_for_eviction_bytes{job="larder", instance="store"}', values: 0+0x10 }
+      - { series: 'redis_mem_not_counted_for_eviction_bytes{job="larder", instance="cache"}', values: 0+0x10 }
+      - { series: 'redis_mem_not_counted_for_eviction_bytes{job="larder", instance="unlimited"}', values: 0+0x10 }
+      - { series: 'redis_memory_max_bytes{job="larder", instance="store"}', values: 100+0x10 }
+      - { series: 'redis_memory_max_bytes{job="larder", instance="cache"}', values: 100+0x10 }
+      - { series: 'redis_memory_max_bytes{job="larder", instance="unlimited"}', values: 0+0x10 }
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: LarderMemoryAlmostFull
+        exp_alerts:
+          - exp_labels: { severity: warning, job: larder, instance: store }
+            exp_annotations: { summary: store uses 95% of maxmemory and does not evict. }
+
+  - name: one node that is cut off does not count as the cluster being down
+    interval: 1m
+    input_series:
+      - { series: 'redis_cluster_state{job="larder", instance="a"}', values: 0+0x10 }
+      - { series: 'redis_cluster_state{job="larder", instance="b"}', values: 1+0x4 0+0x5 }
+      - { series: 'redis_cluster_state{job="larder", instance="c"}', values: 1+0x10 }
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LarderClusterDown
+      - eval_time: 8m
+        alertname: LarderClusterDown
+        exp_alerts:
+          - exp_labels: { severity: critical, job: larder }
+            exp_annotations:
+              summary: At least half of the nodes of larder refuse requests.
+              description: "`larder cluster status` names the slots that are not served."
