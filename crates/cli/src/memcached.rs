@@ -44,7 +44,7 @@ pub struct Arguments {
     /// The most connections
     #[arg(short, long, default_value_t = 1024, value_name = "COUNT")]
     conn_limit: u32,
-    /// The most worker threads [default: one for each core]
+    /// The most worker threads [default: one for each core, up to 4]
     #[arg(short, long, value_name = "COUNT")]
     threads: Option<u16>,
     /// The length of the listen queue
@@ -216,6 +216,7 @@ mod tests {
             ("", "--memcached-port 11211 --memcached-tls-port 0"),
             ("", "--maxmemory 64mb --maxmemory-policy allkeys-lru"),
             ("-m 8 -m1024 -M", "--maxmemory 1024mb --maxmemory-policy noeviction"),
+            ("-m 2 -t 3", "--maxmemory 10mb"),
             ("-I 2M", "--memcached-item-size-max 2Mb"),
             (
                 "-l 10.0.0.1:5000,[::1]:5000",

@@ -6,7 +6,7 @@ use base64ct::{Base64, Encoding};
 
 use crate::KEY_BYTES_MAX;
 use crate::line::Line;
-use crate::number::{parse_flags, parse_length, parse_signed, parse_unsigned};
+use crate::number::{parse_exptime, parse_flags, parse_length, parse_unsigned};
 use crate::operation::{Operation, Options, Verb};
 use crate::progress::{Decoded, Limits, Progress};
 use crate::reply::Form;
@@ -49,7 +49,7 @@ impl<'a> Flags<'a> {
     }
 
     fn take(&mut self, letter: u8, token: &'a [u8]) -> Result<(), &'static str> {
-        let time = || parse_signed(token).map(Some).ok_or(BAD_TOKEN);
+        let time = || parse_exptime(token).map(Some).ok_or(BAD_TOKEN);
         let unsigned = |error| parse_unsigned(token).ok_or(error);
         let numbers = &mut self.numbers;
         match letter {
@@ -160,7 +160,7 @@ fn operation_of<'a>(
     if kind != b's' && operation.create.is_some() {
         // The later of N and T gives a created item its expiration time.
         let last = given.filter(|word| matches!(word.first(), Some(b'N' | b'T'))).last();
-        operation.create = last.and_then(|word| parse_signed(word.get(1..)?));
+        operation.create = last.and_then(|word| parse_exptime(word.get(1..)?));
     }
     let (verb, options) = match (kind, flags.mode) {
         (b'g', _) => read_verb(&flags),

@@ -1,7 +1,7 @@
 //! The replies of the meta commands, which repeat the flags of their request in its order.
 
 use crate::ITEM_OVERHEAD_BYTES;
-use crate::number::{self, RELATIVE_SECONDS_MAX, parse_signed};
+use crate::number::{self, RELATIVE_SECONDS_MAX, parse_exptime};
 use crate::outcome::{Facts, Outcome, Status};
 use crate::words::{NOT_NUMERIC, words};
 
@@ -79,7 +79,7 @@ fn ttl_at<'a>(at: usize, flags: impl Iterator<Item = &'a [u8]>, outcome: &Outcom
         match flag {
             [letter @ (b'T' | b'N'), time @ ..] if *letter == b'T' || is_created => {
                 match position < at {
-                    true => before = parse_signed(time),
+                    true => before = parse_exptime(time),
                     false => changes_later = true,
                 }
             }

@@ -30,6 +30,13 @@ pub fn parse_signed(text: &[u8]) -> Option<i64> {
     }
 }
 
+/// An expiration time in a line. memcached keeps 32 bits with a sign, and libmemcached relies on that: it writes -1 as 4294967295.
+#[inline]
+pub fn parse_exptime(text: &[u8]) -> Option<i64> {
+    let [a, b, c, d, ..] = parse_signed(text)?.to_le_bytes();
+    Some(i32::from_le_bytes([a, b, c, d]).into())
+}
+
 /// Client flags. memcached drops the bits above the 32nd.
 #[inline]
 pub fn parse_flags(text: &[u8]) -> Option<u32> {

@@ -107,6 +107,12 @@ fn a_failed_key_ends_its_line() {
 }
 
 #[test]
+fn an_expiration_time_has_32_bits_with_a_sign() {
+    assert_eq!(number::parse_exptime(b"4294967295"), Some(-1));
+    assert_eq!(number::parse_exptime(b"2147483647"), Some(2_147_483_647));
+}
+
+#[test]
 fn an_outcome_survives_its_journey() {
     assert_eq!(Outcome::parse(&[&HIT.head()[..], HIT.value].concat()), Some(HIT));
     assert_eq!(Outcome::parse(&[255; 60]), None);

@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 use crate::dump::DumpFormat;
 use crate::line::{Line, answer};
-use crate::number::{parse_flags, parse_length, parse_signed, parse_unsigned};
+use crate::number::{parse_exptime, parse_flags, parse_length, parse_unsigned};
 use crate::operation::{Operation, Options, Verb};
 use crate::progress::{Decoded, LOGIN_BYTES_MAX, Limits, Progress, State};
 use crate::reply::Form;
@@ -29,7 +29,7 @@ pub fn decode<'a>(progress: &mut Progress, line: &Line<'a>, limits: &Limits) -> 
     match command {
         b"get" | b"gets" => return read(progress, line, command, command == b"gets", None),
         b"gat" | b"gats" => {
-            return match rest.next().map(|word| (word, parse_signed(word))) {
+            return match rest.next().map(|word| (word, parse_exptime(word))) {
                 Some((word, exptime @ Some(_))) => {
                     read(progress, line, word, command == b"gats", exptime)
                 }
@@ -135,7 +135,7 @@ fn store<'a>(
     operation.compare = compare.and_then(parse_unsigned);
     let is_valid = key.len() <= KEY_BYTES_MAX && operation.compare.is_some() == compares;
     let (true, Some(flags), Some(exptime), Some(len)) =
-        (is_valid, parse_flags(flags), parse_signed(exptime), parse_length(len))
+        (is_valid, parse_flags(flags), parse_exptime(exptime), parse_length(len))
     else {
         return line.request(answer(BAD_FORMAT, noreply));
     };
@@ -168,7 +168,7 @@ fn change<'a>(command: &[u8], arguments: &[&'a [u8]], noreply: bool) -> Option<R
     let operation = match (command, rest) {
         (b"incr", [delta] | [delta, _]) => counter(Verb::Increment, delta),
         (b"decr", [delta] | [delta, _]) => counter(Verb::Decrement, delta),
-        (b"touch", [time] | [time, _]) => parse_signed(time).ok_or(BAD_EXPTIME).map(|time| {
+        (b"touch", [time] | [time, _]) => parse_exptime(time).ok_or(BAD_EXPTIME).map(|time| {
             (
                 Operation { exptime: Some(time), ..Operation::new(Verb::Touch, Options::NONE) },
                 "TOUCHED",
@@ -196,7 +196,7 @@ fn control<'a>(command: &[u8], arguments: &[&[u8]], noreply: bool) -> Option<Req
         (b"version", _) => Request { action: Action::Answer, form: Form::version() },
         (b"quit", _) => Request::silent(Action::Close),
         (b"flush_all", [] | [b"noreply"]) => ok(Action::Flush(0)),
-        (b"flush_all", [time] | [time, _]) => match parse_signed(time) {
+        (b"flush_all", [time] | [time, _]) => match parse_exptime(time) {
             Some(time) => ok(Action::Flush(time.max(0))),
             None => answer(BAD_EXPTIME, noreply),
         },

@@ -30,11 +30,12 @@ const WITHOUT_EFFECT: &[&str] = &[
     "ssl_kernel_tls",
 ];
 
-/// The server's options so far, and the flags that have no effect.
+/// The server's options so far, the flags that have no effect, and what else the user should know.
 #[derive(Default)]
 struct Options {
     words: Vec<String>,
     unused: Vec<String>,
+    notices: Vec<String>,
 }
 
 /// The arguments for the server, and what to tell the user.
@@ -53,7 +54,7 @@ pub fn translate(arguments: &Arguments) -> Result<(Vec<String>, Vec<String>), St
     options.add_users(arguments)?;
     options.words.extend(arguments.server.iter().cloned());
     let notice = |flag: &String| format!("{flag} has no effect in Larder.");
-    Ok((options.words, options.unused.iter().map(notice).collect()))
+    Ok((options.words, options.unused.iter().map(notice).chain(options.notices).collect()))
 }
 
 impl Options {
@@ -93,7 +94,19 @@ impl Options {
     fn add_cache(&mut self, arguments: &Arguments) {
         self.add("port", 0);
         self.add("save", "");
-        self.add("maxmemory", format!("{}mb", arguments.memory_limit));
+        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let threads =
+            arguments.threads.filter(|count| *count > 0).map_or(cores.min(4) as u64, u64::from);
+        self.add("workers", threads);
+        // `maxmemory` also counts the server's own buffers, which could leave no room for any item.
+        let (own_mib, mut limit_mib) = (2 + 2 * threads, arguments.memory_limit);
+        if limit_mib < own_mib + 2 {
+            limit_mib += own_mib;
+            self.notices.push(format!(
+                "-m is raised to {limit_mib}, because the server itself needs about {own_mib} MiB."
+            ));
+        }
+        self.add("maxmemory", format!("{limit_mib}mb"));
         self.add(
             "maxmemory-policy",
             if arguments.disable_evictions { "noeviction" } else { "allkeys-lru" },
@@ -106,9 +119,6 @@ impl Options {
         self.add("memcached-enable-shutdown", if arguments.enable_shutdown { "yes" } else { "no" });
         self.add("maxclients", arguments.conn_limit);
         self.add("tcp-backlog", arguments.listen_backlog);
-        if let Some(threads) = arguments.threads {
-            self.add("workers", threads);
-        }
         if arguments.enable_largepages {
             self.add("huge-pages", "yes");
         }

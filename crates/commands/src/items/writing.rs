@@ -112,6 +112,10 @@ pub(super) fn delete(ctx: &mut Context<'_>, call: &Call<'_>) -> Result<(), Statu
 pub(super) fn count(ctx: &mut Context<'_>, call: &Call<'_>) -> Result<(), Status> {
     let Call { operation, key, .. } = call;
     let now = ctx.keys.now();
+    // memcached refuses an empty value before it compares the CAS value.
+    if operation.compare.is_some() && find(ctx, key, false).is_some_and(|found| found.size == 0) {
+        return Err(Status::NotNumeric);
+    }
     let found = find_unchanged(ctx, call)?;
     let (status, count, when) = match found {
         Some(found) => {

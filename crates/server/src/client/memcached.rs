@@ -187,7 +187,7 @@ fn failure_of(expected: Expected, error: &[u8]) -> Failure<'_> {
         (Expected::Flush, b"NOPERM") => Failure::Denied(b"flush_all not allowed"),
         (_, b"NOPERM" | b"NOAUTH") => Failure::Denied(error),
         _ if error.starts_with(b"ERR unknown command") => Failure::Unavailable(
-            b"the node that owns the key does not run this command: upgrade it, or check its rename-command lines",
+            b"a node that owns the data does not run this command: upgrade it, or check its rename-command lines",
         ),
         _ => Failure::Unavailable(error),
     }

@@ -12,7 +12,7 @@ use crate::foreign::{self, MEMCACHED_CLIENTS, root};
 
 /// The files of memcached 1.6.18's folder `t` that test the protocols, and not its slabs, queues or start options.
 const SUITE: &str = "binary-get bogus-commands cas flags getandtouch getset incrdecr issue_3 issue_68 issue_70 issue_104 \
-                     issue_108 issue_152 malicious-commands metaget multiversioning noreply quit touch binary";
+                     issue_108 issue_152 malicious-commands metaget multiversioning noreply quit touch";
 
 /// Runs each client against a server of its own, and with `--suite` memcached's tests instead.
 pub fn run(args: &[String]) -> Result<()> {

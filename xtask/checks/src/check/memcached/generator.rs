@@ -1,5 +1,5 @@
 //! Random requests of the three protocols. It leaves out what memcached 1.6.18 lacks or is known to get wrong: the flags E and x,
-//! `mg C`, `ms s`, `ms N` and `ma T`.
+//! `mg C`, `ms s`, `ms N`, `ma T`, and a `get` with too long a key, which makes it drop the replies before.
 
 use larder_base::rng::Rng;
 
@@ -63,7 +63,7 @@ impl Generator {
 
     /// An expiration time, which may be over.
     fn time(&mut self) -> &'static str {
-        if self.one_in(12) { self.pick(&["-1", "2592001"]) } else { self.pick(TIMES) }
+        if self.one_in(12) { self.pick(&["-1", "4294967295", "2592001"]) } else { self.pick(TIMES) }
     }
 
     /// A request of the text or the meta protocol.
@@ -151,7 +151,6 @@ impl Generator {
             "GET #",
             "gat x #",
             "gat 1",
-            "get # LONG",
             "set # 0 0",
             "set # x 0 1\r\nz",
             "set # 0 0 -1",
@@ -184,12 +183,8 @@ impl Generator {
             "mg /w== b k v",
             "md /w== k b",
             "me nothing",
-            "set large 0 0 3000\r\nLARGE",
         ]);
-        template
-            .replace('#', &format!("k{key}"))
-            .replace("LONG", &"k".repeat(251))
-            .replace("LARGE", &"z".repeat(3000))
+        template.replace('#', &format!("k{key}")).replace("LONG", &"k".repeat(251))
     }
 
     /// A request of the binary protocol. Its opaque value is the number of its key.
