@@ -208,6 +208,8 @@ def add_and_remove_shard(cluster, data):
 
     change("add", old + new)
     change("remove", old)
+    # A node refuses to shut down while it rewrites its append-only file after a full sync.
+    until("the files are written", lambda: holds_on_all(new, lambda one: not one.info()["aof_rewrite_in_progress"]))
     for pod in new:
         pod.stop(orderly=True)
         cluster.start(pod)

@@ -16,6 +16,11 @@ fn log(folder: &Folder, port: u16) -> String {
     fs::read_to_string(folder.path(&format!("{port}/log"))).unwrap()
 }
 
+/// A replica refuses to shut down while it rewrites its append-only file after a full sync.
+fn shut_down(port: u16) {
+    until("it shuts down", || ask(port, "SHUTDOWN") == "closed");
+}
+
 fn is_primary(port: u16) -> bool {
     ask(port, "ROLE").starts_with("master")
 }
@@ -72,7 +77,7 @@ fn a_cluster_finds_itself_at_new_addresses_and_replaces_a_node_that_lost_its_fil
     // The key is in slot 3300, on the first node.
     assert_eq!(ask(old, "SET b kept"), "OK");
     for mut node in nodes.into_iter().rev() {
-        node.ask("SHUTDOWN");
+        shut_down(node.port);
         assert_eq!(node.ended(), Some(0));
         let home = |port: u16| folder.path(&port.to_string());
         fs::rename(home(node.port), home(node.port + 4)).unwrap();
@@ -124,7 +129,7 @@ fn a_replica_that_leaves_its_shard_is_still_empty_after_a_restart() {
         assert_eq!(ask(first, "SET b value"), "OK");
         until("it has the key", || ask(replica, "DBSIZE") == "1");
         assert_eq!(ask(replica, command), "OK");
-        ask(replica, "SHUTDOWN");
+        shut_down(replica);
         nodes[2].start_again().unwrap();
         assert_eq!(ask(replica, "DBSIZE"), "0", "{command}");
     }
