@@ -4,14 +4,15 @@ import glob
 import os
 import sys
 
+# The wheel of pylibmc brings a SASL library that does not know where this system has the mechanisms.
+os.environ.setdefault("SASL_PATH", ":".join(glob.glob("/usr/lib*/sasl2") + glob.glob("/usr/lib/*/sasl2")))
+
 import django
 import pylibmc
 from django.conf import settings
 from pymemcache import serde
 from pymemcache.client.base import Client
 
-# The wheel of pylibmc brings a SASL library that does not know where this system has the mechanisms.
-os.environ.setdefault("SASL_PATH", ":".join(glob.glob("/usr/lib*/sasl2") + glob.glob("/usr/lib/*/sasl2")))
 OPEN, CLOSED = (f"127.0.0.1:{port}" for port in sys.argv[1:3])
 VALUES = {"int": 42, "text": "grün", "bytes": b"\r\nEND\r\n", "object": {"a": [1.5, None]}, "large": "x" * 500_000}
 

@@ -34,6 +34,10 @@ fn both_protocols_see_the_same_strings() {
     assert_eq!(counts.map(|name| client.stat(name)), [5, 2, 4, 1, 1, 4]);
     assert!(server.ask("INFO stats")[0].contains("memcached_get_hits:5\r\n"));
     assert!(!server.ask("COMMAND LIST").contains(&"mc.get".to_owned()));
+    assert_eq!(
+        client.ask("incr a 18446744073709551573|incr a 3|decr a 5"),
+        "18446744073709551615|2|0"
+    );
     assert_eq!(client.ask("stats reset|flush_all"), "RESET|OK");
     assert_eq!((client.stat("get_hits"), server.ask("DBSIZE")), (0, vec!["0".to_owned()]));
 }

@@ -40,7 +40,7 @@ impl Generator {
     fn value(&mut self, key: usize) -> String {
         if key >= TEXTS {
             return self
-                .pick(&["0", "7", "99", "007", "18446744073709551615", "4294967296", "x", "", "-1"])
+                .pick(&["0", "7", "99", "007", "4611686018427387904", "4294967296", "x", "", "-1"])
                 .to_owned();
         }
         let len = self.pick(&[0, 1, 2, 9, 40, 300, 1500]);
@@ -57,8 +57,9 @@ impl Generator {
         self.pick(&[0, 0, 1, 16, u32::MAX])
     }
 
+    /// Counters stay below 2^63: memcached refuses a larger one now and then, depending on what lay in its memory before.
     fn delta(&mut self) -> u64 {
-        self.pick(&[0, 1, 1, 9, 1000, u64::MAX])
+        self.pick(&[0, 1, 1, 9, 1000, 1 << 40])
     }
 
     /// An expiration time, which may be over.
