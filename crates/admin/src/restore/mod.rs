@@ -48,7 +48,7 @@ pub fn restore(
 ) -> Result<Outcome, Failure> {
     session.operator.progress("Verifying the files.");
     let source = &Source::verify(paths, now()).map_err(|reason| {
-        Failure::new(format!("{reason}.")).advise("Nothing was written. Use other files.")
+        Failure::new(format!("{reason}.")).advise("Name a sound backup, or sound RDB files.")
     })?;
     session.lock()?;
     stamp::await_steady(session)?;
