@@ -14,7 +14,7 @@ use larder_admin::plan::FailoverMode;
 use larder_admin::{Access, Address};
 use larder_cluster::layout::Node;
 
-use crate::commands::finish;
+use crate::finish;
 use crate::login::{self, Login};
 use console::Conduct;
 

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 
-use crate::{check, cli, cluster, manual, memcached, tls_init, top, up};
+use crate::{check, cli, cluster, finish, manual, memcached, tls_init, top, up};
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
 
@@ -98,17 +98,6 @@ fn usage_status(subcommand: &str) -> u8 {
         // Their `status` exits with 1 and 2 for a cluster that is at risk or down.
         "cluster" | "geo" => 3,
         _ => 2,
-    }
-}
-
-/// Prints the error, if any, and returns the exit status 0 or 1.
-pub fn finish(result: Result<(), String>) -> ExitCode {
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(reason) => {
-            crate::complain(&reason);
-            ExitCode::from(1)
-        }
     }
 }
 

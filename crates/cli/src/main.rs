@@ -106,13 +106,12 @@ fn serve(base: Option<&Path>, args: Vec<OsString>) -> ExitCode {
             pages::start(alloc::used_memory);
         },
     };
-    match larder_server::startup::serve(&raw, memory) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(reason) => {
-            complain(&reason);
-            ExitCode::from(1)
-        }
-    }
+    finish(larder_server::startup::serve(&raw, memory))
+}
+
+/// Prints the error, if any, and returns the exit status 0 or 1.
+fn finish(result: Result<(), String>) -> ExitCode {
+    result.inspect_err(|reason| complain(reason)).map_or(ExitCode::from(1), |()| ExitCode::SUCCESS)
 }
 
 /// Says why it ends, where that can be said: the disk that is full may be this one, too.

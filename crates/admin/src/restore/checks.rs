@@ -1,11 +1,13 @@
 //! Whether a target can take the data, and whether a restore would destroy anything there. It must never write.
 
+use larder_cluster::layout::Node;
 use larder_persist::rdb;
 use larder_store::Thresholds;
 
 use super::source::Source;
 use super::{in_batches, primaries, values};
 use crate::backup::{counted, total};
+use crate::connection::Connection;
 use crate::info::Info;
 use crate::operation::{Failure, Session};
 use crate::replies;
@@ -14,71 +16,65 @@ use crate::replies;
 pub fn require_fit(session: &mut Session, source: &Source) -> Result<(), Failure> {
     let survey = session.survey().clone();
     for owner in survey.layout.owners() {
-        let (id, address) = (owner.id, &owner.address);
-        let refuse = |problem: String, advice: &str| Err(Failure::new(problem).advise(advice));
-        if survey.layout.is_standalone && survey.seed != id {
-            let problem = format!("Server {} is a replica of {address}.", session.seed());
-            return refuse(
-                problem,
-                "Name the primary, or promote the replica with REPLICAOF NO ONE.",
+        let address = &owner.address;
+        if survey.layout.is_standalone && survey.seed != owner.id {
+            let failure =
+                Failure::new(format!("Server {} is a replica of {address}.", session.seed()));
+            return Err(
+                failure.advise("Name the primary, or promote the replica with REPLICAOF NO ONE.")
             );
         }
-        let needed: u64 =
-            owner.slots.iter().filter_map(|slot| source.slot_bytes.get(slot.index())).sum();
-        if let Some(limit) =
-            survey.info(id).and_then(Info::memory_limit).filter(|limit| *limit < needed)
-        {
+        require_room(session, source, owner)?;
+        require_features(session.pool.connection(address)?, source)?;
+    }
+    Ok(())
+}
+
+fn require_room(session: &mut Session, source: &Source, owner: &Node) -> Result<(), Failure> {
+    let address = &owner.address;
+    let needed: u64 =
+        owner.slots.iter().filter_map(|slot| source.slot_bytes.get(slot.index())).sum();
+    let limit = session.survey().info(owner.id).and_then(Info::memory_limit);
+    if let Some(limit) = limit.filter(|limit| *limit < needed) {
+        let problem = format!(
+            "The keys for {address} need more than {needed} bytes, and its maxmemory is {limit}."
+        );
+        return Err(Failure::new(problem).advise("Raise maxmemory, or add shards."));
+    }
+    let (longest, key) = (source.longest.0, values::shown(&source.longest.1));
+    for option in ["proto-max-bulk-len", "client-query-buffer-limit"] {
+        // A server may refuse CONFIG. It then reports a string that is too long when the string arrives.
+        let limit = session.option(owner.id, option).ok().flatten();
+        if limit.and_then(|text| text.parse::<usize>().ok()).is_some_and(|limit| limit < longest) {
             let problem = format!(
-                "The keys for {address} need more than {needed} bytes, and its maxmemory is {limit}."
+                "The key '{key}' needs {longest} bytes in one piece, more than {address} accepts."
             );
-            return refuse(problem, "Raise maxmemory, or add shards.");
+            let advice = format!("Raise {option}, for example with `larder cluster config set`.");
+            return Err(Failure::new(problem).advise(advice));
         }
-        if let Some(db) = source.databases.last().filter(|db| **db != 0) {
-            let replies = session
-                .pool
-                .connection(address)?
-                .pipeline(&[vec!["SELECT", &db.to_string()], vec!["SELECT", "0"]])?;
-            if let Some(refusal) = replies.first().filter(|reply| reply.is_error()) {
-                let problem = format!(
-                    "The files have keys in database {db}, and {address} replies: {}",
-                    replies::text(refusal)
-                );
-                return refuse(
-                    problem,
-                    "Raise its option databases, or cluster-databases in a cluster.",
-                );
-            }
+    }
+    Ok(())
+}
+
+fn require_features(connection: &mut Connection, source: &Source) -> Result<(), Failure> {
+    let address = connection.address().clone();
+    if let Some(db) = source.databases.last().filter(|db| **db != 0) {
+        let replies =
+            connection.pipeline(&[vec!["SELECT", &db.to_string()], vec!["SELECT", "0"]])?;
+        if let Some(refusal) = replies.first().filter(|reply| reply.is_error()).map(replies::text) {
+            let problem =
+                format!("The files have keys in database {db}, and {address} replies: {refusal}");
+            let advice = "Raise its option databases, or cluster-databases in a cluster.";
+            return Err(Failure::new(problem).advise(advice));
         }
-        if source.has_field_ttl {
-            let found = session.call(id, &["COMMAND", "INFO", "HPEXPIREAT"])?;
-            if replies::items(&found).iter().all(|command| command.as_array().is_none()) {
-                let problem = format!(
-                    "Hash fields in the files have TTLs, which {address} does not support."
-                );
-                return refuse(
-                    problem,
-                    "Restore into Larder, Redis 7.4 or Valkey 9, or a later version.",
-                );
-            }
-        }
-        let (longest, key) = &source.longest;
-        for option in ["proto-max-bulk-len", "client-query-buffer-limit"] {
-            // A server may refuse CONFIG. It then reports a string that is too long when the string arrives.
-            let limit = session
-                .option(id, option)
-                .ok()
-                .flatten()
-                .and_then(|text| text.parse::<usize>().ok());
-            if limit.is_some_and(|limit| limit < *longest) {
-                let problem = format!(
-                    "The key '{}' needs {longest} bytes in one piece, more than {address} accepts.",
-                    values::shown(key)
-                );
-                return refuse(
-                    problem,
-                    &format!("Raise {option}, for example with `larder cluster config set`."),
-                );
-            }
+    }
+    if source.has_field_ttl {
+        let found = connection.call(&["COMMAND", "INFO", "HPEXPIREAT"])?;
+        if replies::items(&found).iter().all(|command| command.as_array().is_none()) {
+            let problem =
+                format!("Hash fields in the files have TTLs, which {address} does not support.");
+            let advice = "Restore into Larder, Redis 7.4 or Valkey 9, or a later version.";
+            return Err(Failure::new(problem).advise(advice));
         }
     }
     Ok(())

@@ -290,3 +290,19 @@ fn a_stored_backup_of_the_first_version_is_restored() {
     found.extend([found[0].clone(), found[0].clone()]);
     assert_holds(found, &tests.join("released/a25da2e/cluster"), "the backup");
 }
+
+#[test]
+fn a_target_that_evicts_restored_keys_fails_the_restore() {
+    let (from, to) = (Folder::new("backup-many"), Folder::new("backup-evicting"));
+    let source = lone(&from, &[]);
+    let script = "for i = 1, 800 do redis.call('SET', i, string.rep('x', 10000)) end";
+    assert_eq!(source.ask(&format!("EVAL \"{script}\" 0")), ["nil"]);
+    assert_eq!(source.ask("SAVE"), ["OK"]);
+    // The values alone would fit, so only the eviction shows that the server needs more.
+    let target = lone(
+        &to,
+        &["--maxmemory", "8100000", "--maxmemory-policy", "allkeys-lru", "--workers", "1"],
+    );
+    let said = tool("restore", target.port, &from.0, &[]).unwrap_err();
+    assert!(said.contains("it has evicted"), "{said}");
+}
