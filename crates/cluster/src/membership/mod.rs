@@ -63,6 +63,7 @@ mod slot_exports;
 mod slot_imports;
 mod state;
 mod stats;
+mod succession;
 mod tick;
 mod upkeep;
 mod upkeep_state;

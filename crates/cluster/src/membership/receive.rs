@@ -198,10 +198,12 @@ impl Core {
         }
         self.learn_about(key, extensions);
         let followed = self.members.get(key).and_then(Node::primary);
-        self.learn_role(key, header);
-        self.learn_claims(key, header, followed);
-        if kind == Kind::Pong {
-            self.delete_departed(key, header);
+        if !self.awaits_heir(key, header) {
+            self.learn_role(key, header);
+            self.learn_claims(key, header, followed);
+            if kind == Kind::Pong {
+                self.delete_departed(key, header);
+            }
         }
         self.leave_replica_chain();
         self.gossip_received(key, gossip);
@@ -447,6 +449,7 @@ impl Core {
         // A former primary gives up its slots; whoever has them now will claim them.
         if was_primary {
             node.had_replicas = false;
+            self.pass_slots_to_heir(key, header);
             self.members.release_slots(key);
             if had_slots {
                 self.topology_changed();

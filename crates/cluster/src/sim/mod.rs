@@ -19,5 +19,6 @@ mod replication;
 mod restarts;
 mod scenarios;
 mod stories;
+mod succession;
 mod upkeep;
 mod world;
