@@ -141,10 +141,13 @@ fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
     let view = view(connection)?;
     let is_serving =
         Info::parse(&connection.text(&["CLUSTER", "INFO"])?).text("cluster_state") == "ok";
-    let migrations = match connection.call(&["CLUSTER", "GETSLOTMIGRATIONS"]) {
-        Ok(reply) => Some(Migration::list(&reply)),
-        Err(error) if error.reply().is_some() => None,
-        Err(error) => return Err(error),
+    // Asking a server that lacks the command would raise its error counters with every survey.
+    let valkey = info.text("valkey_version").split('.').next().and_then(|it| it.parse().ok());
+    let may_know = !info.text("larder_version").is_empty() || valkey >= Some(9_u32);
+    let migrations = match may_know.then(|| connection.call(&["CLUSTER", "GETSLOTMIGRATIONS"])) {
+        Some(Ok(reply)) => Some(Migration::list(&reply)),
+        Some(Err(error)) if error.reply().is_none() => return Err(error),
+        _ => None,
     };
     Ok(NodeState {
         info: Some(info),

@@ -232,7 +232,7 @@ fn join(session: &mut Session) -> Result<(), Failure> {
             survey.layout.name(other)
         ))
     };
-    let begun = Instant::now();
+    let (begun, before) = (Instant::now(), session.layout().clone());
     loop {
         for (id, other) in strangers(session.survey()) {
             let address = session.node(other)?.address.clone();
@@ -246,7 +246,7 @@ fn join(session: &mut Session) -> Result<(), Failure> {
             session.call(id, &["CLUSTER", "MEET", &host, &address.port.to_string(), &bus_port])?;
         }
         match session.wait_at_most(Duration::from_secs(3), unmet) {
-            None => return Ok(()),
+            None => return require_same_addresses(session, &before),
             Some(problem) if begun.elapsed() > session.options.timeout => {
                 return Err(Failure::new(problem).advise(
                     "Check that the nodes reach each other's bus ports (the port plus 10000) and agree on tls-cluster and \
@@ -256,6 +256,23 @@ fn join(session: &mut Session) -> Result<(), Failure> {
             Some(_) => {}
         }
     }
+}
+
+/// Nodes learn each other's addresses from their connections. On a host with several addresses, that may be the wrong one.
+fn require_same_addresses(session: &Session, before: &Layout) -> Result<(), Failure> {
+    for old in before.nodes.iter().filter(|node| !node.health.is_down()) {
+        let now = &session.node(old.id)?.address;
+        if *now != old.address && session.survey().info(old.id).is_none() {
+            let problem = format!(
+                "The cluster knows node {} as {now}, where it does not answer.",
+                old.address
+            );
+            return Err(Failure::new(problem).advise(
+                "Set cluster-announce-ip on each node to the address that the others reach it at, and run the command again.",
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn replicate(session: &mut Session, id: NodeId, primary: NodeId) -> Result<(), Failure> {

@@ -1,14 +1,16 @@
 //! The operator's side of a command that changes a cluster: its plan, its question, its progress and its closing report. It
 //! must never know a particular command.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use larder_admin::operation::{Failure, Operator, Options, Outcome, Session};
 use larder_admin::{Access, Address, Pool};
+use larder_cluster::layout::Layout;
 
-use super::status;
 use crate::login;
+use crate::up::plural;
 
 /// A node that is silent for longer counts as unreachable.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -80,7 +82,7 @@ impl Conduct {
         let result = command(&mut session);
         session.dismiss_guests();
         let state = match session.refresh() {
-            Ok(()) => status::summary(session.layout()),
+            Ok(()) => summary(session.layout()),
             Err(_) => "The state of the cluster is unknown: no node answers.".to_owned(),
         };
         let has_begun = session.has_begun();
@@ -98,6 +100,21 @@ impl Conduct {
         session.operator.note(&ending);
         Ok(())
     }
+}
+
+/// The verdict and the size of a cluster in one line, followed by its findings.
+pub fn summary(layout: &Layout) -> String {
+    if !layout.is_standalone && layout.owners().next().is_none() {
+        return "No cluster has been created yet: no node owns a slot.".to_owned();
+    }
+    let zones: BTreeSet<_> = layout.nodes.iter().filter_map(|node| node.zone.as_ref()).collect();
+    let mut sizes = vec![plural(layout.nodes.len(), "node")];
+    sizes.extend((!layout.is_standalone).then(|| plural(layout.owners().count(), "shard")));
+    sizes.extend((!zones.is_empty()).then(|| plural(zones.len(), "zone")));
+    let subject = if layout.is_standalone { "standalone server" } else { "cluster" };
+    let head = format!("The {subject} is {}: {}.", layout.verdict().name(), sizes.join(", "));
+    let findings = layout.findings().into_iter().map(|it| format!("\n  - {}", it.sentence(layout)));
+    head + &findings.collect::<String>()
 }
 
 /// What is wrong, the state of the cluster, and how to go on.

@@ -1,16 +1,14 @@
 //! `larder cluster status`: a survey as a table or as JSON, and its verdict as the exit status. It must never judge a cluster
 //! itself.
 
-use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use larder_admin::operation::Failure;
 use larder_admin::{Access, Address, Info, Pool, Survey};
-use larder_cluster::layout::{Layout, Node, Verdict, ranges_text};
+use larder_cluster::layout::{Node, Verdict, ranges_text};
 
-use super::console::say;
-use crate::up::plural;
+use super::console::{say, summary};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The exit status when the state is not known, because the login or an option is wrong.
@@ -52,21 +50,6 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>) -> ExitCode {
         say(&format!("{}\n{}", table(&survey), summary(&survey.layout)));
     }
     ExitCode::from(survey.layout.verdict().exit_code())
-}
-
-/// The verdict and the size of a cluster in one line, followed by its findings.
-pub fn summary(layout: &Layout) -> String {
-    if !layout.is_standalone && layout.owners().next().is_none() {
-        return "No cluster has been created yet: no node owns a slot.".to_owned();
-    }
-    let zones: BTreeSet<_> = layout.nodes.iter().filter_map(|node| node.zone.as_ref()).collect();
-    let mut sizes = vec![plural(layout.nodes.len(), "node")];
-    sizes.extend((!layout.is_standalone).then(|| plural(layout.owners().count(), "shard")));
-    sizes.extend((!zones.is_empty()).then(|| plural(zones.len(), "zone")));
-    let subject = if layout.is_standalone { "standalone server" } else { "cluster" };
-    let head = format!("The {subject} is {}: {}.", layout.verdict().name(), sizes.join(", "));
-    let findings = layout.findings().into_iter().map(|it| format!("\n  - {}", it.sentence(layout)));
-    head + &findings.collect::<String>()
 }
 
 /// Shards in the order of their slots, each primary before its replicas.

@@ -1,6 +1,7 @@
 //! The `larder cluster` commands at work. `cargo xtask operate` runs their main sequence under checking clients.
 
 use std::fs;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -151,7 +152,7 @@ fn options_and_passwords_last_over_a_restart_by_command() {
     let restart = |cluster: &Operated, rest: &str| {
         let exec = format!("echo {{port}} >> {requests:?}; {rest}");
         let mut command = cluster.command("restart @0 --yes -a fresh --exec");
-        command.arg(exec).stdout(std::process::Stdio::null()).spawn().unwrap()
+        command.arg(exec).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
     };
     let stop = format!("{PROGRAM} cli -h {{host}} -p {{port}} -a fresh shutdown");
     // The first run fails at its second node, and the next one continues there.

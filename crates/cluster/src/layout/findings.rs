@@ -43,7 +43,7 @@ pub enum Finding {
 }
 
 impl Layout {
-    /// All findings, the worst first.
+    /// All findings, the worst first. Further losses are left out while the cluster is down.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
@@ -56,8 +56,15 @@ impl Layout {
                 findings.push(Finding::NoMajority(voters));
             }
         }
-        findings.extend(self.nodes.iter().filter_map(Finding::of_node));
-        findings.extend(self.losses().into_iter().map(Finding::Loss));
+        // While some slots are down, the other primaries refuse requests too. Only the cause is worth a sentence.
+        let has_cause = !findings.is_empty() || self.owners().any(|node| node.health.is_down());
+        let is_effect =
+            |node: &Node| has_cause && node.is_primary() && node.health == Health::Unready;
+        let nodes = self.nodes.iter().filter(|node| !is_effect(node));
+        findings.extend(nodes.filter_map(Finding::of_node));
+        if findings.iter().all(|finding| finding.verdict() != Verdict::Down) {
+            findings.extend(self.losses().into_iter().map(Finding::Loss));
+        }
         let disagreeing = self.nodes.iter().filter(|node| node.disagrees);
         let disagreeing: Vec<NodeId> = disagreeing.map(|node| node.id).collect();
         if !disagreeing.is_empty() {

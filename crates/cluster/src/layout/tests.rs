@@ -44,11 +44,12 @@ fn a_failover_can_put_a_healthy_cluster_at_risk() {
 }
 
 #[test]
-fn a_failed_primary_is_named_first() {
+fn a_failed_primary_is_named_without_its_consequences() {
     let mut layout = three_zones();
     layout.nodes[0].health = Health::Failed;
+    layout.nodes[1].health = Health::Unready;
     assert_eq!(layout.verdict(), Verdict::Down);
-    assert_eq!(sentences(&layout)[0], "Primary 127.0.0.1:7000 of slots 0-5460 does not answer.");
+    assert_eq!(sentences(&layout), ["Primary 127.0.0.1:7000 of slots 0-5460 does not answer."]);
 }
 
 #[test]
