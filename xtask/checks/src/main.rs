@@ -42,6 +42,7 @@ fn main() -> Result<()> {
         "flips" => check::flips::run(args),
         "manifests" => check::manifests::run(args),
         "monitoring" => check::monitoring::run(args),
+        "operate" => check::operate::run(args),
         "propagation" => check::propagation::run(args),
         "rdb-matrix" => check::rdb_matrix::run(args),
         "replication" => check::replication::run(args),

@@ -78,6 +78,7 @@ pub const CI: Tier = Tier {
         ),
         step("sentinel", &[REDIS_70, PythonPackages], &[Check("sentinel --rounds 1")]),
         step("restarts", &[], &[Check("restarts --rounds 3")]),
+        step("operate", &[], &[Check("operate --kills --keys 2000")]),
         step(
             "crashes",
             &[],
@@ -136,6 +137,15 @@ pub const LONG: Tier = Tier {
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --seed 2")]),
         step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
         step("manifests", &[Need::Namespaces], &[Check("manifests")]),
+        step(
+            "operate",
+            &[VALKEY_91],
+            &[
+                Check("operate"),
+                Check("operate --kills --seed 2 --rounds 8"),
+                Check("operate --kills --mixed"),
+            ],
+        ),
         step("flips", &[], &[Check("flips")]),
         step("prometheus", &[Node, Need::Prometheus], &[Check("monitoring prometheus")]),
         step("status-page", &[Node, Need::Chromium], &[Check("monitoring page")]),

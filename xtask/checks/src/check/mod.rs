@@ -17,6 +17,7 @@ pub mod installed;
 pub mod manifests;
 pub mod memcached;
 pub mod monitoring;
+pub mod operate;
 pub mod propagation;
 pub mod rdb_matrix;
 pub mod replication;
