@@ -52,7 +52,8 @@ impl Pool {
         Ok((node, state))
     }
 
-    fn survey_from(&mut self, seed: &Address) -> Result<Survey, Error> {
+    /// The same without a substitute, for callers that visit several clusters.
+    pub(crate) fn survey_from(&mut self, seed: &Address) -> Result<Survey, Error> {
         let connection = self.connection(seed)?;
         let first = inspect(connection)?;
         if let Some(info) = first.info.as_ref().filter(|info| info.is_forwarding_port()) {

@@ -60,6 +60,12 @@ impl Info {
             .collect()
     }
 
+    /// A part of a field such as `name=eu,state=up`.
+    #[must_use]
+    pub fn part(&self, field: &str, name: &str) -> Option<&str> {
+        part(self.text(field), name)
+    }
+
     /// The address of a replica's primary.
     #[must_use]
     pub fn primary(&self) -> Option<Address> {

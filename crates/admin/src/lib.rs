@@ -5,6 +5,7 @@
 //! - [`plan`]: the steps that lead from one layout to another, without I/O.
 //! - [`operation`]: the commands that confirm and take such steps.
 //! - [`backup`] and [`restore`]: the two commands that move all data between a cluster and files.
+//! - [`regions`]: the commands that join servers and clusters into active-active regions.
 
 pub mod backup;
 mod connection;
@@ -13,6 +14,7 @@ mod info;
 pub mod operation;
 pub mod plan;
 mod pool;
+pub mod regions;
 pub mod replies;
 mod report;
 pub mod restore;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 
-use crate::{check, cli, cluster, finish, manual, memcached, tls_init, top, up};
+use crate::{check, cli, cluster, finish, geo, manual, memcached, tls_init, top, up};
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
 
@@ -24,6 +24,8 @@ enum Command {
     Cluster(cluster::Arguments),
     /// Run a cache that takes memcached's flags and speaks its protocols
     Memcached(Box<memcached::Arguments>),
+    /// Join servers or clusters into active-active regions, and watch their links
+    Geo(geo::Arguments),
     /// Send commands to a server or a cluster, or open a prompt
     Cli(cli::Arguments),
     /// Show what a server or a whole cluster is doing
@@ -80,6 +82,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         Command::Server => return None,
         Command::Up(arguments) => finish(up::run(arguments, for_nodes)),
         Command::Memcached(arguments) => memcached::run(*arguments, args.get(1..)?),
+        Command::Geo(arguments) => geo::run(&arguments),
         Command::Cli(arguments) => cli::run(arguments),
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Top(arguments) => finish(top::run(&arguments)),

@@ -8,6 +8,7 @@ mod cli;
 mod cluster;
 mod commands;
 mod container;
+mod geo;
 mod hints;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 mod hosts;

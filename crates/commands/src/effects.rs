@@ -46,6 +46,11 @@ impl Effects {
         }
     }
 
+    /// The request that was sent is not repeated, whatever it has changed.
+    pub fn replace(&mut self) {
+        self.replaced = true;
+    }
+
     /// As `replicate_as`, but only if the command turns out to have changed something.
     #[inline]
     pub fn replicate_as_if_changed(&mut self, request: &[&[u8]]) {

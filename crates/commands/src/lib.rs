@@ -27,6 +27,7 @@ pub mod list;
 #[cfg(test)]
 mod models;
 mod pops;
+pub mod regions;
 pub mod set;
 pub mod sort;
 pub mod sorted_set;
@@ -60,6 +61,7 @@ pub fn families() -> impl Iterator<Item = &'static Command> {
         lcs::COMMANDS,
         lease::COMMANDS,
         list::COMMANDS,
+        regions::COMMANDS,
         set::COMMANDS,
         sorted_set::COMMANDS,
         sort::COMMANDS,

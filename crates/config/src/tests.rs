@@ -98,8 +98,8 @@ fn options_of_other_servers_load_or_say_what_is_missing() {
     assert!(config.cluster_slot_stats_enabled && config.notices().is_empty());
     assert_eq!(load("array-slice-size 8192").notices().len(), 1);
     for (line, reason) in [
-        ("active-replica yes", "active replication is not implemented"),
-        ("multi-master yes", "active replication is not implemented"),
+        ("active-replica yes", "larder geo create"),
+        ("multi-master yes", "larder geo create"),
         ("storage-provider flash /data", "no flash storage"),
         ("tls-allowlist a.example b.example", "tls-auth-clients-user"),
         ("aof-load-corrupt-tail-max-size 4096", "never dropped"),

@@ -380,6 +380,16 @@ config! {
     primaryauth: Secret = "masterauth",
     /// User for the primary.
     primaryuser: Option<String> = "masteruser",
+    /// File with the settings of this region.
+    region_config_file: String = "region-config-file",
+    /// User for links to other regions.
+    region_user: Option<String> = "region-user",
+    /// Password for links to other regions; empty = that for the primary.
+    region_auth: Secret = "region-auth",
+    /// Links to other regions use TLS.
+    tls_regions: bool = "tls-regions",
+    /// Seconds for which a tombstone outlasts its delivery.
+    region_tombstone_margin: u32 = "region-tombstone-margin",
     /// A replica answers while it has no link to its primary.
     replica_serve_stale_data: bool = "replica-serve-stale-data",
     /// A replica refuses writes.

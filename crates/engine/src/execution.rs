@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use crate::Engine;
 use crate::counts::Counts;
 use crate::record::{self, Copies, Unit};
+use crate::region_writes;
 use crate::reporting::{self, Ready};
 use crate::request::Request;
 use crate::restrictions::Restriction;
@@ -176,7 +177,12 @@ impl<'e, 'a> Execution<'e, 'a> {
             true => expiry_mode(engine, command),
             false => ExpiryMode::Keep,
         });
-        let outcome = handler(context, request.args);
+        let outcome = match engine.restrictions.has(Restriction::Region) {
+            true if own && *origin != Origin::Server && command.flags.has(Flags::WRITE) => {
+                region_writes::run(engine, context, unit.as_mut(), request, handler)
+            }
+            _ => handler(context, request.args),
+        };
         let ok = matches!(outcome, Ok(Outcome::Done));
         if context.effects.are_wanted() {
             if let Some(unit) = unit {

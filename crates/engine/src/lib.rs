@@ -13,6 +13,8 @@ pub mod journal;
 pub mod own_deadlines;
 pub mod pubsub;
 pub mod record;
+mod region_writes;
+pub mod regions;
 pub mod registry;
 pub mod reporting;
 pub mod request;
@@ -34,6 +36,7 @@ use journal::Journal;
 use own_deadlines::OwnDeadlines;
 use pubsub::PubSub;
 use record::EffectLog;
+use regions::Regions;
 use registry::Registry;
 use restrictions::Restrictions;
 use tracking::Tracking;
@@ -67,6 +70,8 @@ pub struct Engine {
     pub events: AtomicU32,
     /// What holds requests back now.
     pub restrictions: Restrictions,
+    /// The settings and marks of this region.
+    pub regions: Arc<Regions>,
     /// The program around it.
     pub host: Arc<dyn Host>,
 }
@@ -92,6 +97,7 @@ impl Engine {
             tracking: Tracking::default(),
             events: AtomicU32::new(0),
             restrictions: Restrictions::default(),
+            regions: Arc::default(),
             host,
         }
     }

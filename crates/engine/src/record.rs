@@ -37,7 +37,7 @@ impl EffectLog<'_> {
     }
 
     /// Records effects on one key.
-    fn append_for_key(&self, db: DbIndex, key: &[u8], bytes: &[u8]) {
+    pub fn append_for_key(&self, db: DbIndex, key: &[u8], bytes: &[u8]) {
         let scope = || {
             let mut scope = Scope::none();
             scope.add_key(key);

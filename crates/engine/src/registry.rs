@@ -73,6 +73,9 @@ impl Registry {
         for (command, control) in data.chain(own) {
             registry.add_command(command, control, renamed);
         }
+        // Only streams may use it, so it has no name by which a client could call it.
+        let apply = &crate::regions::APPLY;
+        registry.add_command(apply, None, &[(apply.name.to_owned(), String::new())]);
         registry
     }
 
@@ -182,7 +185,7 @@ impl Registry {
     /// commands have everywhere, whatever this one calls them.
     pub fn find_recorded(&self, name: &[u8]) -> Option<Entry> {
         let is = |entry: &&Entry| entry.command.name.as_bytes().eq_ignore_ascii_case(name);
-        self.find(name).or_else(|| self.all.iter().find(is).copied())
+        self.find(name).or_else(|| self.all.iter().rev().find(is).copied())
     }
 
     /// A command, or a subcommand by its full name (`config|get`); before it the name of its parent, if any.

@@ -25,6 +25,8 @@ pub enum Restriction {
     AofFailing,
     /// A client is in MONITOR.
     Monitored,
+    /// The server is one of several regions, so writes to some keys must travel.
+    Region,
 }
 
 impl Restriction {

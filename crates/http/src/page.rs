@@ -21,6 +21,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "panels/charts.js": SCRIPT,
     "panels/keys.js": SCRIPT,
 
+    "panels/regions.js": SCRIPT,
     "panels/slots.js": SCRIPT,
     "panels/slow.js": SCRIPT,
     "panels/timeline.js": SCRIPT,

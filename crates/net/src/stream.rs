@@ -155,6 +155,11 @@ impl Stream {
         self.tls.as_ref()?.lock().names(field)
     }
 
+    /// Whether the peer has shown a certificate that lists this host name or IP address.
+    pub fn certificate_is_for(&self, host: &str) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.lock().is_issued_for(host))
+    }
+
     /// Whether what it carries is encrypted.
     pub fn is_tls(&self) -> bool {
         self.tls.is_some()

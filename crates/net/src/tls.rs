@@ -80,6 +80,15 @@ impl TlsState {
         shown.map(|shown| certificate::names(shown, field))
     }
 
+    /// Whether the peer's certificate lists this host name or IP address.
+    pub(crate) fn is_issued_for(&self, host: &str) -> bool {
+        let shown = self.connection.peer_certificates().and_then(<[_]>::first);
+        let (Some(shown), Ok(name)) = (shown, ServerName::try_from(host)) else { return false };
+        let leaf = leaf::Leaf::new(shown);
+        webpki::EndEntityCert::try_from(&leaf.certificate)
+            .is_ok_and(|certificate| certificate.verify_is_valid_for_subject_name(&name).is_ok())
+    }
+
     pub(crate) fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
     }

@@ -10,6 +10,7 @@ pub mod forwarding;
 mod http;
 pub mod node;
 pub mod observe;
+pub mod regions;
 pub mod replication;
 pub mod server;
 pub mod startup;

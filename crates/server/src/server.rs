@@ -41,6 +41,7 @@ use crate::node::memory::{MemoryMarks, MemoryProbe};
 use crate::node::settings::settings_of;
 use crate::node::spread::Spread;
 use crate::node::worker_messages::WorkerHandle;
+use crate::regions::host::RegionLinks;
 use crate::replication::Replication;
 use crate::system::clock::now;
 use crate::telemetry::commandlog::CommandLog;
@@ -68,6 +69,8 @@ pub struct Server {
     pub replication: Replication,
     /// The server's part in a cluster.
     pub cluster: Cluster,
+    /// The server's links to other regions.
+    pub region_links: RegionLinks,
     /// The server itself, for threads that outlive a command.
     myself: OnceLock<Weak<Server>>,
     /// How much memory it took.
@@ -138,6 +141,7 @@ impl Server {
             memory_marks: MemoryMarks::default(),
             replication: Replication::new(restrictions),
             cluster: Cluster::new(config.cluster_enabled),
+            region_links: RegionLinks::default(),
             myself: OnceLock::new(),
             snapshot_memory: Mutex::default(),
             spread: Spread::default(),
@@ -308,6 +312,8 @@ impl Server {
     /// only where this server decides it, and leaves what is due to the primary that it follows. Only in the
     /// exclusive section.
     pub fn set_journal(&self, mode: Mode, from: Option<Offset>) {
+        // Links to other regions read the journal, and may start at any time.
+        let mode = if mode == Mode::Off && self.regions.is_on() { Mode::Own } else { mode };
         if !self.journal.is_active() {
             self.replication.begin_history();
         }

@@ -24,6 +24,7 @@ use crate::node::certificates;
 use crate::node::listening::BoundListeners;
 use crate::node::memory::MemoryProbe;
 use crate::node::worker_messages::WorkerHandle;
+use crate::regions;
 use crate::replication::lifecycle;
 use crate::server::{Server, acl_file, shutdown};
 use crate::system::descriptors::clients_possible;
@@ -103,6 +104,7 @@ fn run(
     let has_loaded = load_unless_ended(&server, &signalled, &mut workers)?;
     let mut bus = None;
     if has_loaded {
+        regions::begin(&*server)?;
         // Before `lifecycle::begin` ends the loading state: a node that answers PING must know its cluster.
         bus = server
             .cluster
@@ -251,6 +253,7 @@ fn keep_running(server: &Arc<Server>, signalled: &AtomicUsize) {
         }
         lifecycle::tick(&**server);
         crate::server::delayed_flush::tick(server);
+        regions::tick(&(Arc::clone(server) as _));
         server.sample_applier_rates();
         std::thread::sleep(ROUND);
         if server.stopping.load(Ordering::Acquire) {

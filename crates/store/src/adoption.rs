@@ -4,7 +4,7 @@
 use std::mem::take;
 use std::sync::atomic::Ordering;
 
-use crate::keyspace::{DbIndex, Keyspace};
+use crate::keyspace::Keyspace;
 
 impl Keyspace {
     /// An empty keyspace of the same form, whose keys this one can take over.
@@ -18,7 +18,7 @@ impl Keyspace {
         // No record is left here, so that the newcomers may say which bits are those of a saved one: no snapshot has to
         // save any of them. What was flushed keeps its own.
         self.snapshots().adopt(other.lanes());
-        for db in (0..self.databases()).filter_map(|db| u8::try_from(db).ok()).map(DbIndex) {
+        for db in self.stored_databases() {
             let counts = (self.expiring_hashes_counter(db), other.expiring_hashes_counter(db));
             if let (Some(ours), Some(theirs)) = counts {
                 ours.store(theirs.swap(0, Ordering::Relaxed), Ordering::Relaxed);
@@ -49,6 +49,7 @@ mod tests {
     use larder_base::time::Millis;
 
     use super::*;
+    use crate::keyspace::DbIndex;
     use crate::settings::Settings;
     use crate::snapshot::Item;
     use crate::value::Value;

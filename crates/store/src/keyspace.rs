@@ -27,6 +27,12 @@ use crate::trash::Trash;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct DbIndex(pub u8);
 
+impl DbIndex {
+    /// The hidden database with the stamps and tombstones of regions. Snapshots include it, but nothing in it expires or is
+    /// evicted, and [`Keyspace::databases`] does not count it. With 256 databases it is an ordinary one.
+    pub const SHADOW: DbIndex = DbIndex(u8::MAX);
+}
+
 /// The kinds of clients that want to hear of changes in a slot (bits).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Interest(pub u8);
@@ -117,6 +123,8 @@ pub struct Keyspace {
     /// Which physical database a logical one is: SWAPDB exchanges two entries.
     order: Vec<AtomicU8>,
     databases: Vec<Database>,
+    /// How many databases clients see. The shadow database lies behind them.
+    visible: usize,
     /// Every change is to be reported, whatever the slots' interests say.
     observed: AtomicBool,
     /// Copies of the data are told what goes of itself.
@@ -134,11 +142,18 @@ pub struct Keyspace {
 impl Keyspace {
     /// An empty keyspace with this many databases (at most 256). The hasher's key must be random per process.
     pub fn new(hasher: KeyHasher, databases: usize) -> Keyspace {
-        let all = || (0..=u8::MAX).take(databases);
+        let visible = databases.min(256);
+        let physical = |db: u8| match DbIndex(db) {
+            _ if usize::from(db) < visible => db,
+            DbIndex::SHADOW => u8::try_from(visible).unwrap_or(db),
+            // Beyond the last physical database.
+            _ => u8::MAX,
+        };
         Keyspace {
             hasher,
-            order: all().map(AtomicU8::new).collect(),
-            databases: all().map(|_| Database::default()).collect(),
+            order: (0..=u8::MAX).map(physical).map(AtomicU8::new).collect(),
+            databases: (0..=u8::MAX).take(visible + 1).map(|_| Database::default()).collect(),
+            visible,
             observed: AtomicBool::new(false),
             journaled: AtomicBool::new(false),
             passive: AtomicBool::new(false),
@@ -156,7 +171,18 @@ impl Keyspace {
 
     /// Number of databases.
     pub fn databases(&self) -> usize {
-        self.databases.len()
+        self.visible
+    }
+
+    /// Whether there is room for [`DbIndex::SHADOW`].
+    pub fn has_shadow(&self) -> bool {
+        self.databases.len() > self.visible
+    }
+
+    /// All databases that can hold records, the shadow database last.
+    pub fn stored_databases(&self) -> impl Iterator<Item = DbIndex> + Clone + use<> {
+        let shadow = self.has_shadow().then_some(DbIndex::SHADOW);
+        (0..=u8::MAX).take(self.visible).map(DbIndex).chain(shadow)
     }
 
     /// Slot and hash of a key.
@@ -469,7 +495,7 @@ impl Keyspace {
 
     /// The tick at which something is to be looked at next, in any database.
     pub fn next_due(&self) -> Tick {
-        let due = self.databases.iter().filter_map(|database| database.due.get());
+        let due = self.databases.iter().take(self.visible).filter_map(|db| db.due.get());
         let ticks = due.flatten().map(|due| due.load(Ordering::Relaxed));
         Tick(ticks.min().unwrap_or(i64::MAX))
     }

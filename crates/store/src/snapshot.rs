@@ -359,8 +359,10 @@ pub struct Busy;
 #[derive(Debug)]
 pub struct Snapshot {
     lane: usize,
-    /// The database that clients saw as n was this one, physically, at the cut.
-    order: Vec<DbIndex>,
+    /// Each database as clients saw it at the cut, with the physical one behind it.
+    order: Vec<(DbIndex, DbIndex)>,
+    /// The settings and the marks of a region at the cut, for the writer to save with the data.
+    pub region_state: Option<[Vec<u8>; 2]>,
     /// Where the walk is: physical database, slot, bucket.
     at: (usize, u16, usize),
     current: Option<Big>,
@@ -397,11 +399,12 @@ impl Keyspace {
         // Every record has this lane's present bit: turning it makes all of them unsaved. The other lane may end at this
         // very moment.
         snapshots.lanes.fetch_xor(0b101 << lane, Ordering::AcqRel);
-        let dbs = (0..self.databases()).filter_map(|db| u8::try_from(db).ok()).map(DbIndex);
+        let dbs = self.stored_databases();
         let keys_at_cut = dbs.clone().map(|db| self.len(db)).sum();
         Ok(Snapshot {
             lane,
-            order: dbs.map(|db| self.physical(db)).collect(),
+            order: dbs.map(|db| (db, self.physical(db))).collect(),
+            region_state: None,
             at: (0, 0, 0),
             current: None,
             waiting: Vec::new(),
@@ -513,8 +516,7 @@ impl Snapshot {
     }
 
     fn logical(&self, physical: DbIndex) -> DbIndex {
-        let at = self.order.iter().position(|db| *db == physical);
-        at.and_then(|at| u8::try_from(at).ok()).map_or(physical, DbIndex)
+        self.order.iter().find(|pair| pair.1 == physical).map_or(physical, |pair| pair.0)
     }
 
     /// The next part of a slot's table; false when all slots are done.
@@ -525,10 +527,7 @@ impl Snapshot {
         visit: &mut dyn FnMut(Item<'_>),
     ) -> bool {
         let (db, slot, bucket) = self.at;
-        let Some(physical) = self.order.iter().map(|db| usize::from(db.0)).nth(db) else {
-            return false;
-        };
-        let physical = DbIndex(u8::try_from(physical).unwrap_or(u8::MAX));
+        let Some((_, physical)) = self.order.get(db).copied() else { return false };
         let next_slot = |from: u16| keyspace.physical_occupied_from(physical, from);
         let found = if bucket > 0 { Some(slot) } else { next_slot(slot) };
         let Some(slot) = found else {

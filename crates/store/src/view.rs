@@ -250,6 +250,11 @@ impl<'k> View<'k> {
         self.expiry_mode == ExpiryMode::Delete
     }
 
+    /// What the view does with what is due.
+    pub fn expiry_mode(&self) -> ExpiryMode {
+        self.expiry_mode
+    }
+
     /// Says what is to become of what is due; of itself a view deletes, or hides if its keyspace is passive.
     pub fn set_expiry_mode(&mut self, expiry_mode: ExpiryMode) {
         self.expiry_mode = expiry_mode;
@@ -680,6 +685,10 @@ impl<'k> View<'k> {
     #[cold]
     fn queue_newborn(&self, at: Located) -> bool {
         let keyspace = self.keyspace;
+        if usize::from(self.db.0) >= keyspace.databases() {
+            // Nothing is evicted from the shadow database.
+            return false;
+        }
         let keys = || {
             let dbs = (0..keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
             dbs.map(|db| keyspace.len(DbIndex(db))).sum()

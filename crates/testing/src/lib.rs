@@ -5,11 +5,13 @@
 mod folder;
 mod peer;
 mod ports;
+mod relay;
 mod server;
 mod wait;
 
 pub use folder::Folder;
 pub use peer::{Peer, SKIPPED_VARIABLE, is_ci};
 pub use ports::{free_port, free_ports};
+pub use relay::Relay;
 pub use server::{Probe, Server, probe};
 pub use wait::{PATIENCE, TIMING_VARIABLE, checks_timing, until};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use larder_base::Slot;
 use larder_cluster::SlotSet;
 use larder_persist::rdb::{Entry, Item, Reader};
-use larder_store::Thresholds;
+use larder_store::{DbIndex, Thresholds};
 use sha2::{Digest, Sha256};
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -36,10 +36,16 @@ impl Snapshot {
         let source = BufReader::with_capacity(BUFFER_BYTES, file);
         let mut reader =
             Reader::new(source, &Thresholds::default()).map_err(|error| named(&error))?;
-        let mut slots = self.slots.clone();
+        let (mut slots, mut is_region) = (self.slots.clone(), false);
         let items = std::iter::from_fn(move || reader.next_item().transpose());
         Ok(items.filter_map(move |item| match item {
             Err(error) => Some(Err(named(&error))),
+            Ok(Item::Aux(name, _)) => {
+                is_region |= name == b"larder-regions";
+                None
+            }
+            // A region keeps its stamps there. Restored keys are new writes, and get new ones.
+            Ok(Item::Entry(entry)) if is_region && entry.db == u64::from(DbIndex::SHADOW.0) => None,
             Ok(Item::Entry(entry)) => {
                 slots.contains(Slot::of_key(&entry.key)).then_some(Ok(Content::Key(entry)))
             }

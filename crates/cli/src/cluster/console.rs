@@ -46,6 +46,19 @@ pub fn pool(access: Access) -> Pool {
 }
 
 impl Conduct {
+    /// The options of a command, and the terminal as its operator.
+    pub fn operator(&self) -> (Options, Box<dyn Operator>) {
+        let timeout = Duration::from_secs(self.timeout.into());
+        let options = Options { dry_run: self.dry_run, timeout, key_by_key: false };
+        let console = Console {
+            says_yes: self.yes,
+            is_terminal: io::stdout().is_terminal(),
+            printed: Instant::now(),
+            shows_progress: false,
+        };
+        (options, Box::new(console))
+    }
+
     /// Runs a command against the cluster of `seed`, and reports how it ended.
     ///
     /// # Errors
@@ -69,15 +82,8 @@ impl Conduct {
         seed: &Address,
         command: impl FnOnce(&mut Session) -> Result<Outcome, Failure>,
     ) -> Result<(), String> {
-        let timeout = Duration::from_secs(self.timeout.into());
-        let options = Options { dry_run: self.dry_run, timeout, key_by_key: false };
-        let console = Console {
-            says_yes: self.yes,
-            is_terminal: io::stdout().is_terminal(),
-            printed: Instant::now(),
-            shows_progress: false,
-        };
-        let mut session = Session::open(pool, seed, options, Box::new(console))
+        let (options, console) = self.operator();
+        let mut session = Session::open(pool, seed, options, console)
             .map_err(|failure| explain(&failure, "Nothing was changed."))?;
         let result = command(&mut session);
         session.dismiss_guests();

@@ -37,6 +37,7 @@ mod persistence;
 mod pipelines;
 mod promises;
 mod redis_cli;
+mod regions;
 mod released;
 mod replicas;
 mod replies;

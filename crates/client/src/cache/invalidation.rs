@@ -90,11 +90,16 @@ impl Store {
 
     /// Replaces a value that is older than the tombstone.
     pub(super) async fn bury(&self, key: &[u8], tombstone: Tombstone) -> Result<()> {
-        let mut entry = Vec::new();
-        Head { version: tombstone.version, ..Head::new(Kind::Buried) }.encode(&mut entry);
+        let entry = marker(tombstone);
         let buried = self.change(key, &Change::Bury { entry: &entry, ttl: tombstone.ttl }).await;
         self.forget(key);
-        buried.map(|_| ())
+        buried?;
+        self.bury_elsewhere(key, tombstone).await
+    }
+
+    /// Replaces the value in the other regions with the tombstone.
+    pub(super) async fn bury_elsewhere(&self, key: &[u8], tombstone: Tombstone) -> Result<()> {
+        self.invalidate_elsewhere(key, Some((&marker(tombstone), tombstone.ttl))).await
     }
 
     /// Deletes the keys that begin with `prefix`, in the slots that `chosen` accepts.
@@ -156,6 +161,13 @@ impl Store {
             Err(error) => tracing::debug!(%error, "cannot repeat invalidations yet"),
         }
     }
+}
+
+/// The entry that keeps values out which are older than the tombstone.
+fn marker(tombstone: Tombstone) -> Vec<u8> {
+    let mut entry = Vec::new();
+    Head { version: tombstone.version, ..Head::new(Kind::Buried) }.encode(&mut entry);
+    entry
 }
 
 /// A letter of a name as it stands in a pattern.

@@ -163,6 +163,7 @@ impl<V: Cached> CacheOptions<V> {
     }
 
     /// Whether to use Larder's commands or Lua scripts where the server has them (the default), or always `WATCH`.
+    /// Without those commands, `put`, `write_through` and `invalidate_older` do not reach other regions.
     pub fn scripts(mut self, yes: bool) -> Self {
         self.scripts = yes;
         self

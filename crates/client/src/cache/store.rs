@@ -152,6 +152,31 @@ impl Store {
         }
     }
 
+    /// Deletes a key in the other regions, if the server is one of several, or replaces it there with an entry and its TTL.
+    pub(super) async fn invalidate_elsewhere(
+        &self,
+        key: &[u8],
+        marker: Option<(&[u8], u64)>,
+    ) -> Result<()> {
+        let slot = Some(Slot::of_key(key));
+        let is_refused = |node: Arc<Node>| node.regionless_until.load(Ordering::Relaxed) > clock();
+        if self.only_watch || self.server(slot).is_some_and(is_refused) {
+            return Ok(());
+        }
+        let mut command = Command::write("REGION.INVALIDATE", key).repeatable();
+        if let Some((entry, ttl)) = marker {
+            command = command.arg(entry).arg(ttl);
+        }
+        // A missing right is logged.
+        match (self.run(&command).await, self.server(slot)) {
+            (Err(error), Some(node)) if is_lacking(&error) => {
+                node.regionless_until.store(clock() + LEASELESS, Ordering::Relaxed);
+                Ok(())
+            }
+            (outcome, _) => outcome.map(drop),
+        }
+    }
+
     /// The server that has a slot, as far as is known.
     fn server(&self, slot: Option<Slot>) -> Option<Arc<Node>> {
         let map = self.client.inner.topology.load();

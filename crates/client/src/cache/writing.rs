@@ -80,11 +80,10 @@ impl<V: Cached> Cache<V> {
     /// [`tag_scope`](super::CacheOptions::tag_scope).
     pub async fn invalidate_tag(&self, tag: &str) -> Result<(), CacheError> {
         let (store, key) = (&self.shared.store, self.shared.tag_key(tag));
-        // A tag without a stamp matches no entry, so a deletion repeats this.
+        // A tag without a stamp matches no entry. Unlike a new stamp, a deletion also reaches other regions.
         let owed = Owed { prefix: self.shared.tag_key(""), delete: true, ..Owed::default() };
         let duty = Duty::keys(&store.client, vec![(key.clone(), owed)]);
-        let set = Command::write("SET", &key).arg(self.shared.new_stamp()).repeatable();
-        store.client.run(&set).await?;
+        store.client.run(&Command::write("DEL", &key).repeatable()).await?;
         store.forget(&key);
         duty.done();
         Ok(())
@@ -110,13 +109,15 @@ impl<V: Cached> Cache<V> {
         policy: &Policy,
     ) -> Result<bool, CacheError> {
         // If the new value is not stored, the old one must at least go.
-        let duty = self.duty(&[key], Some(Tombstone { version, ttl: ttl_millis(policy.ttl) }));
+        let tombstone = Tombstone { version, ttl: ttl_millis(policy.ttl) };
+        let duty = self.duty(&[key], Some(tombstone));
         let whole = self.shared.key(key, 0);
         let encoded = self.encode(&Loaded { value: Some(value), version, ttl: None }, policy)?;
         let stamps = self.shared.stamps(policy).await?;
         let (entry, ttl) = self.entry(encoded, policy, stamps, Duration::ZERO).await?;
         let changed = self.shared.store.change(&whole, &Change::Put { entry: &entry, ttl }).await?;
         self.forget(&whole);
+        self.shared.store.bury_elsewhere(&whole, tombstone).await?;
         self.delete(&self.shared.copy_keys(key)).await?;
         duty.done();
         Ok(changed == Changed::Yes)
@@ -160,8 +161,9 @@ impl<V: Cached> Cache<V> {
                 Err(_) => false,
             };
         // Another write may have come in between, and nobody knows which one the database has last.
-        if !stored {
-            self.delete(std::slice::from_ref(&whole)).await?;
+        match stored {
+            true => store.invalidate_elsewhere(&whole, None).await?,
+            false => self.delete(std::slice::from_ref(&whole)).await?,
         }
         self.forget(&whole);
         self.delete(&self.shared.copy_keys(key)).await?;

@@ -23,6 +23,7 @@ mod near;
 mod outages;
 mod queue;
 mod races;
+mod regions;
 mod released;
 mod reshard;
 mod sentinel;

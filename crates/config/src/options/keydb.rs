@@ -2,7 +2,8 @@
 
 use super::{INT, Kind, LONG, Row};
 
-const ONE_PRIMARY: &str = "each key has one primary; active replication is not implemented";
+const ONE_PRIMARY: &str =
+    "for writes in several places, join the servers with `larder geo create`; see docs/regions.md";
 const IN_MEMORY: &str = "data and backlog are kept in memory only";
 const PLACEMENT: &str = "'spread-connections' says how connections are dealt out to the workers";
 const INTERNALS: &str = "it tunes a mechanism that only KeyDB has";

@@ -11,6 +11,7 @@ mod memory;
 mod network;
 mod persistence;
 mod redis8;
+mod regions;
 mod replication;
 mod users;
 
@@ -221,6 +222,7 @@ pub static THEMES: &[(&str, &[Row])] = &[
     ("Cluster", cluster::ROWS),
     ("Forwarding", forwarding::ROWS),
     ("memcached", memcached::ROWS),
+    ("Regions", regions::ROWS),
     ("Options of Redis 8", redis8::ROWS),
     ("Options of KeyDB", keydb::ROWS),
 ];

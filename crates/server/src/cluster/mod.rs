@@ -28,6 +28,7 @@ pub mod moves;
 pub mod operators;
 pub mod outbox;
 pub mod peer;
+mod region_moves;
 pub mod reporting;
 pub mod resolver;
 pub mod settings;

@@ -241,6 +241,7 @@ impl<'s> Export<'s> {
         // The target is silent until it has heard this.
         self.send(&word("ACK"))?;
         self.share_functions();
+        self.send(&super::region_moves::settings_record(self.server))?;
         let reader = self.send_snapshot()?;
         self.send(&word("SNAPSHOT-EOF"))?;
         self.job.enter(Stage::Replicating);
@@ -316,6 +317,7 @@ impl<'s> Export<'s> {
                 }
                 Stage::Paused => {
                     if paused_at.take_if(|end| reader.position() >= *end).is_some() {
+                        self.send(&super::region_moves::marks_record(server, &job.about.slots))?;
                         self.send(&word("PAUSED"))?;
                     }
                     if self.wants.slots {

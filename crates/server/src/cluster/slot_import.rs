@@ -24,9 +24,10 @@ use super::host::ClusterHost;
 use super::slot_jobs::{SlotJob, Stage};
 use super::slot_stream::{Garbled, Requests};
 use super::slot_words::word;
-use super::{moves, slot_export, slots};
+use super::{moves, region_moves, slot_export, slots};
 use crate::client::connection::Client;
 use crate::config::AppendFsync;
+use crate::durability::region_state;
 use crate::execution::{Caller, Execution, Origin};
 use crate::request::Request;
 use crate::system::clock::{Ticks, now};
@@ -224,10 +225,13 @@ impl<'s> Import<'s> {
         if !matches!(self.job.stage(), Stage::ReceivingSnapshot | Stage::WaitingForPaused) {
             return End::because("The source node sends data out of turn");
         }
+        if args.is(0, region_state::RECORD) {
+            return region_moves::import(&**self.server, args, &self.job.about.slots).map_err(End);
+        }
         if args.is(0, "SELECT") {
             let number = larder_base::number::parse_u64(args.at(1));
             let db = number.and_then(|number| u8::try_from(number).ok());
-            let db = db.filter(|db| usize::from(*db) < self.server.keyspace.databases());
+            let db = db.filter(|db| region_state::can_select(self.server, *db));
             self.db = DbIndex(db.ok_or_else(|| {
                 End("This node has fewer databases (cluster-databases)".to_owned())
             })?);

@@ -72,8 +72,14 @@ fn delete_while(
     may_go: impl Fn(&RoutingTable, Slot) -> bool,
 ) {
     for slot in gone.iter() {
-        for db in (0..server.keyspace.databases()).filter_map(|db| u8::try_from(db).ok()) {
-            delete_in(server, DbIndex(db), slot, &may_go);
+        if server.regions.is_on() {
+            let _applier_state = server.applier_state.lock();
+            if !server.is_replica() && may_go(&server.cluster().table(), slot) {
+                crate::durability::region_state::reset_slot(server, slot.get());
+            }
+        }
+        for db in server.keyspace.stored_databases() {
+            delete_in(server, db, slot, &may_go);
         }
     }
 }

@@ -82,6 +82,10 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
     if !call.sees_cluster() {
         return Err(DISABLED);
     }
+    if args.is(1, "SETSLOT") && (args.is(3, "MIGRATING") || args.is(3, "IMPORTING")) {
+        let cure = "use CLUSTER MIGRATESLOTS or `larder cluster`, which move tombstones too";
+        crate::regions::setup::refuse_in_region(server, "Moving a slot key by key", cure)?;
+    }
     let name = super::named(args, rows::SUBCOMMANDS);
     match name {
         "keyslot" => {

@@ -12,6 +12,7 @@ use larder_protocol::reply::{Reply, Version};
 use crate::cluster::peer::Peer;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::node::worker_messages::WorkerMessage;
+use crate::regions::setup::refuse_in_region;
 use crate::observe;
 use crate::server::Server;
 use crate::system::clock::now;
@@ -63,6 +64,7 @@ fn flush(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     if call.session.db.0 != 0 {
         return Err(CommandError::text("ERR memcached's items are in database 0"));
     }
+    refuse_in_region(call.runner.server, "flush_all", "delete the items one by one")?;
     let now = call.runner.now;
     let later = larder_memcached::deadline(args.i64(1)?, now).filter(|when| *when > now);
     *call.runner.server.memcached.flush_at.lock() = later;

@@ -21,6 +21,7 @@ pub mod observe;
 mod operator;
 pub mod persistence;
 pub mod pubsub;
+mod regions;
 pub mod replication;
 pub mod scripting;
 pub mod server;

@@ -248,6 +248,11 @@ fn psync(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
 
     let is_backup =
         call.session.replication.replica_state.as_ref().is_some_and(|state| state.snapshot_only);
+    let state = call.session.replication.replica_state.as_ref();
+    if !is_backup && !state.is_some_and(|state| state.is_larder) {
+        let cure = "only Larder can apply its stream";
+        crate::regions::setup::refuse_in_region(server, "A replica that is not Larder", cure)?;
+    }
     if !is_backup && server.cluster.is_recovering() {
         return Err(CommandError::new(NotReady::Recovering.to_string()));
     }

@@ -13,6 +13,7 @@ use crate::dispatch::runner::{Call, ControlCommand};
 use crate::durability::save_state::SaveError;
 use crate::durability::{databases, record, save};
 use crate::observe::{self, info};
+use crate::regions::setup::refuse_in_region;
 use crate::server::shutdown;
 use crate::server::shutdown_state::ShutdownOptions;
 
@@ -167,6 +168,9 @@ pub(super) fn flush(
         return Err(CommandError::SYNTAX);
     }
     let server = call.runner.server;
+    if all || call.session.db == DbIndex(0) {
+        refuse_in_region(server, "A flush of database 0", "delete the keys with SCAN and UNLINK")?;
+    }
     // As Redis with lazyfree-lazy-user-flush yes, the default of Valkey 8.
     let at_once = args.is(1, "SYNC");
     let count = if all { server.keyspace.databases() } else { 1 };
@@ -218,6 +222,9 @@ fn swapdb(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
         index.map(DbIndex).ok_or(CommandError::text("ERR DB index is out of range"))
     };
     let (a, b) = (index(a)?, index(b)?);
+    if a.min(b) == DbIndex(0) {
+        refuse_in_region(server, "SWAPDB with database 0", "its keys are tied to other regions")?;
+    }
     databases::swap(server, a, b, call.runner.now, call.runner.ready);
     call.runner.stats.dirty += 1;
     record::record_request(server.effect_log(), call.session.db, args);

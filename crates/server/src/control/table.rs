@@ -8,7 +8,7 @@ use larder_engine::registry::Registry;
 
 use super::{
     acl, client, cluster, command, connection, debug, functions, key_stats, latency, memory,
-    migrate, modules, observe, persistence, pubsub, replication, scripting, server, transactions,
+    migrate, modules, observe, persistence, pubsub, regions, replication, scripting, server, transactions,
 };
 use crate::dispatch::runner::{ControlCommand, ControlTable};
 use crate::server::CommandSet;
@@ -32,6 +32,7 @@ pub fn commands() -> impl Iterator<Item = &'static ControlCommand> {
         observe::COMMANDS,
         persistence::COMMANDS,
         pubsub::COMMANDS,
+        regions::COMMANDS,
         replication::COMMANDS,
         scripting::COMMANDS,
         transactions::COMMANDS,

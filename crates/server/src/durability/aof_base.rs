@@ -39,6 +39,9 @@ pub fn write(
     let mut base = Base::new(&server.staged);
     let mut pace = Pace::of(server.config().rdb_key_save_delay);
     let step = if pace.is_slow() { 1 } else { STEP };
+    if let Some([settings, marks]) = &snapshot.region_state {
+        sink.write_all(&super::region_state::record([settings, marks]))?;
+    }
     let libraries = server.functions.read(|all| all.libraries().cloned().collect::<Vec<_>>());
     for library in libraries {
         let mut command = Vec::new();

@@ -17,8 +17,8 @@ use larder_store::{DbIndex, Settings};
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
-use super::databases;
 use super::host::DurabilityHost;
+use super::{databases, region_state};
 use crate::durability::save;
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::client_slots::WorkerState;
@@ -145,6 +145,9 @@ impl<'s> Applier<'s> {
             return Ok(if args.is(1, "GETACK") { Applied::GetAck } else { Applied::Ping });
         }
         let Some(entry) = self.server.registry.find_recorded(args.at(0)) else {
+            if args.is(0, region_state::RECORD) && self.queue.is_none() {
+                return self.replay_region_state(applier_state, args, raw);
+            }
             return Err(ApplyError::Unknown(String::from_utf8_lossy(args.at(0)).into_owned()));
         };
         let name = entry.command.name;
@@ -194,7 +197,26 @@ impl<'s> Applier<'s> {
     fn index(&self, text: &[u8]) -> Option<DbIndex> {
         let number = larder_base::number::parse_i64(text)?;
         let db = u8::try_from(number).ok()?;
-        (usize::from(db) < self.server.keyspace.databases()).then_some(DbIndex(db))
+        region_state::can_select(self.server, db).then_some(DbIndex(db))
+    }
+
+    fn replay_region_state(
+        &mut self,
+        applier_state: &mut ApplierGuard<'_>,
+        args: Args<'_>,
+        raw: &[u8],
+    ) -> Result<Applied, ApplyError> {
+        let replay = |this: &mut Self, _: &mut WorkerState| {
+            let replayed = region_state::replay(this.server, args);
+            this.record(raw);
+            replayed.map_err(|reason| ApplyError::Failed { name: region_state::RECORD, reason })
+        };
+        // Marks alone change twice a second, and need no exclusive section.
+        match args.at(1).is_empty() {
+            true => replay(self, applier_state)?,
+            false => self.exclusively(applier_state, replay)?,
+        }
+        Ok(Applied::Done)
     }
 
     fn records(&self) -> bool {

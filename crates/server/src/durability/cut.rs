@@ -7,6 +7,7 @@ use larder_store::DbIndex;
 use larder_store::snapshot::{Busy, Snapshot};
 
 use super::journal::Reader;
+use super::region_state;
 use crate::node::Node;
 
 /// See the head of this file.
@@ -23,7 +24,8 @@ pub struct Cut {
 
 impl Cut {
     /// Where the journal is when this snapshot begins. Only in the exclusive section.
-    pub fn of(server: &Node, snapshot: Snapshot) -> Cut {
+    pub fn of(server: &Node, mut snapshot: Snapshot) -> Cut {
+        snapshot.region_state = region_state::of(server);
         let journal = &server.journal;
         if journal.records_effects() {
             // A reader that begins here knows no database.
@@ -49,8 +51,10 @@ pub fn cut(server: &Node) -> Result<Cut, Busy> {
 /// `Busy` if there are as many snapshots already as there can be, or while data is loading: a part of it is worth less
 /// than what is there.
 pub fn whole(server: &Node) -> Result<Snapshot, Busy> {
-    match server.restrictions.has(Restriction::Loading) {
-        true => Err(Busy),
-        false => server.keyspace.begin_snapshot(),
+    if server.restrictions.has(Restriction::Loading) {
+        return Err(Busy);
     }
+    let mut snapshot = server.keyspace.begin_snapshot()?;
+    snapshot.region_state = region_state::of(server);
+    Ok(snapshot)
 }

@@ -10,6 +10,7 @@ use larder_store::view::{Change, View, What};
 use larder_store::{DbIndex, Keyspace};
 
 use super::host::DurabilityHost;
+use super::region_state;
 
 /// Empties a database; what was in it is freed in the background, or `at_once`. Returns how many keys it had.
 pub fn flush(server: &dyn DurabilityHost, db: DbIndex, now: Millis, at_once: bool) -> u64 {
@@ -38,6 +39,7 @@ fn share_of(server: &dyn DurabilityHost, db: DbIndex) -> usize {
 
 /// Empties all databases. Returns how many keys there were.
 pub fn flush_all(server: &dyn DurabilityHost, now: Millis, at_once: bool) -> u64 {
+    region_state::flush(server, at_once);
     let numbers = (0..server.keyspace.databases()).filter_map(|number| u8::try_from(number).ok());
     let keys = numbers.map(|number| flush(server, DbIndex(number), now, at_once)).sum();
     tell_flushed(server);
@@ -55,8 +57,8 @@ pub fn replace(server: &dyn DurabilityHost, with: &Keyspace, now: Millis, at_onc
 
 /// Lets go what was gathered beside and is not wanted.
 pub fn give_up(server: &dyn DurabilityHost, beside: &Keyspace) {
-    for number in (0..beside.databases()).filter_map(|number| u8::try_from(number).ok()) {
-        server.background.free_tables(beside.flush(DbIndex(number)), 0, false);
+    for db in beside.stored_databases() {
+        server.background.free_tables(beside.flush(db), 0, false);
     }
 }
 

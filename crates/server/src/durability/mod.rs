@@ -18,6 +18,7 @@ mod pace;
 pub mod point;
 pub mod progress;
 pub mod rdb_file;
+pub mod region_state;
 mod rewrite;
 pub mod save;
 pub mod save_state;

@@ -24,6 +24,7 @@ use super::changed::KeyFingerprint;
 use super::host::DurabilityHost;
 use super::pace::Pace;
 use super::point::Point;
+use super::region_state;
 use super::save_state::SaveError;
 use super::staged::{Held, Staged};
 use crate::node::functions;
@@ -103,6 +104,9 @@ fn write_keys(
     let staging = Staging(Arc::new(Mutex::new(Staged::new(&server.staged))));
     let refusals = server.durability().saves.refusals();
     let mut writer = Writer::new(staging.clone(), options)?;
+    for (name, note) in region_state::NOTES.iter().zip(snapshot.region_state.iter().flatten()) {
+        writer.aux(name.as_bytes(), note)?;
+    }
     write_notes(server, &mut writer, only, notes)?;
     let (mut selected, mut failed) = (None, None);
     let mut wanted = true;
@@ -258,6 +262,15 @@ impl Loaded {
         found.map(|(_, text)| text.as_slice())
     }
 
+    /// The settings and marks of the region that wrote the data.
+    pub fn region_notes(&self) -> [Option<&[u8]>; 2] {
+        region_state::NOTES.map(|name| self.note(name))
+    }
+
+    fn is_of_region(&self) -> bool {
+        matches!(self.region_notes(), [Some(_), _])
+    }
+
     fn keep_note(&mut self, name: Vec<u8>, text: Vec<u8>) {
         /// More than any program writes.
         const NOTES_MAX: usize = 64;
@@ -336,10 +349,11 @@ fn load_keys(
             result
         })
     };
-    match putting.failed.into_inner() {
-        Some(reason) => Err(reason),
-        None => result,
+    let loaded = putting.failed.into_inner().map_or(result, Err)?;
+    if std::ptr::eq(keyspace, &server.keyspace) {
+        region_state::load(server, loaded.region_notes(), server.is_replica())?;
     }
+    Ok(loaded)
 }
 
 /// Reads a source to its end, and hands its entries on in batches.
@@ -366,7 +380,8 @@ fn read(
         let Some(entry) = entry_of(server, item, due, changes, putting, &mut loaded) else {
             continue;
         };
-        if entry.deadline.is_some_and(|when| when <= moment) {
+        // In a region, an expiry needs a tombstone, and a tombstone's deadline is none.
+        if entry.deadline.is_some_and(|when| when <= moment) && !loaded.is_of_region() {
             loaded.expired += 1;
             match due {
                 Due::Keep => {}
@@ -377,7 +392,8 @@ fn read(
                 }
             }
         }
-        if usize::try_from(entry.db).map_or(true, |db| db >= server.keyspace.databases()) {
+        let is_shadow = entry.db == u64::from(DbIndex::SHADOW.0) && loaded.is_of_region();
+        if entry.db >= server.keyspace.databases() as u64 && !is_shadow {
             return Err(format!("database {} at byte {}: too many", entry.db, entry.offset));
         }
         batch.push(entry);
@@ -457,8 +473,7 @@ fn remove_keys(server: &dyn DurabilityHost, note: &[u8]) {
     for of_slot in tags.chunk_by(|a, b| a.slot() == b.slot()) {
         let Some(slot) = of_slot.first().map(|tag| tag.slot()) else { continue };
         let gone: HashSet<KeyFingerprint> = of_slot.iter().copied().collect();
-        let dbs = (0..server.keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
-        for db in dbs.map(DbIndex).filter(|db| !server.keyspace.is_empty(*db)) {
+        for db in server.keyspace.stored_databases().filter(|db| !server.keyspace.is_empty(*db)) {
             let keyspace = &server.keyspace;
             let mut view = keyspace.view_slots(&server.settings, db, &[slot], now());
             view.remove_where(slot, |key| gone.contains(&KeyFingerprint::of(key)));

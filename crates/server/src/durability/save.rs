@@ -324,6 +324,7 @@ pub fn reload(
         save_now(server, dirty).map_err(|error| error.to_string())?;
     }
     if empties {
+        super::region_state::flush(server, true);
         for db in (0..server.keyspace.databases()).filter_map(|db| u8::try_from(db).ok()) {
             server.background.free_tables(server.keyspace.flush(DbIndex(db)), 0, true);
         }

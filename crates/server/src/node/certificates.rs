@@ -101,7 +101,7 @@ impl Certificates {
 }
 
 fn is_wanted(config: &Config) -> bool {
-    has_tls_port(config) || config.tls_replication || config.tls_cluster
+    has_tls_port(config) || config.tls_replication || config.tls_cluster || config.tls_regions
 }
 
 fn paths(config: &Config) -> Vec<PathBuf> {
@@ -165,7 +165,7 @@ pub fn read(config: &Config) -> Result<Option<TlsConfig>, String> {
             TlsAuthClients::Optional => ClientCertificates::Optional,
             TlsAuthClients::Yes => ClientCertificates::Required,
         },
-        links: config.tls_replication || config.tls_cluster,
+        links: config.tls_replication || config.tls_cluster || config.tls_regions,
         protocols: config.tls_protocols.clone(),
         ciphers: config.tls_ciphers.clone(),
         suites: config.tls_ciphersuites.clone(),

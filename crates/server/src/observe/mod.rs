@@ -15,6 +15,7 @@ pub mod metric;
 pub mod metrics;
 mod paused;
 pub mod persistence;
+pub mod regions;
 pub mod replication;
 pub mod replication_status;
 pub mod sections;

@@ -3,7 +3,7 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    caching, forwarding, lists, memcached, memory, metrics, persistence, replication, turns,
+    caching, forwarding, lists, memcached, memory, metrics, persistence, regions, replication, turns,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -64,6 +64,7 @@ pub const SECTIONS: &[Section] = &[
     section("Errorstats", Shown::Usually, &[&lists::ERRORS]),
     section("Latencystats", Shown::WithAll, &[&lists::LATENCIES]),
     section("Cluster", Shown::Usually, &[&metrics::CLUSTER]),
+    section("Regions", Shown::Usually, &[&regions::REGION, &regions::PEERS]),
     section("Keyspace", Shown::Usually, &[&lists::DATABASES]),
     section("TLS", Shown::WithAll, &[&lists::CERTIFICATES]),
     section("Eviction", Shown::WithAll, &[&lists::EVICTIONS]),

@@ -23,6 +23,7 @@ pub fn tick(server: &Server) {
         // A replica's data is its primary's to change.
         if server.memcached.flush_at.lock().take_if(is_due).is_none()
             || server.replication.is_replica()
+            || server.regions.is_on()
         {
             return;
         }

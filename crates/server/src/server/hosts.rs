@@ -20,6 +20,7 @@ use crate::config::Config;
 use crate::durability::host::{Durability, DurabilityHost};
 use crate::durability::point::Point;
 use crate::node::client_slots::Others;
+use crate::regions::host::{RegionHost, RegionLinks};
 use crate::replication::host::ReplicationHost;
 use crate::replication::{Replication, history, roles};
 use crate::telemetry::stats::Stats;
@@ -129,6 +130,12 @@ impl ReplicationHost for Server {
 
     fn check_full_sync(&self) -> Result<(), SyncRefusal> {
         self.cluster.check_full_sync()
+    }
+}
+
+impl RegionHost for Server {
+    fn links(&self) -> &RegionLinks {
+        &self.region_links
     }
 }
 

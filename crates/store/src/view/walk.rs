@@ -114,6 +114,15 @@ impl View<'_> {
         marked.filter_map(|(record, _)| record.deadline()).take(max).collect()
     }
 
+    /// The keys of a locked slot whose deadlines are at or before `until`.
+    pub fn keys_due_by(&self, slot: u16, until: Millis) -> Vec<Vec<u8>> {
+        let data = self.held(self.db, slot).and_then(|index| self.guards.get(index));
+        let data = data.map(|(_, _, data)| data).filter(|data| data.volatile > 0);
+        let records = data.into_iter().flat_map(|data| data.table.marked());
+        let due = records.filter(|(record, mark)| *mark != 0 && is_due(*record, until));
+        due.map(|(record, _)| record.key().to_vec()).collect()
+    }
+
     /// Removes the keys of a locked slot that are unwanted, alive or due; reports nothing. Returns how many.
     pub fn remove_where(&mut self, slot: u16, unwanted: impl Fn(&[u8]) -> bool) -> usize {
         let data = self.guard(slot).and_then(|index| self.guards.get(index));

@@ -88,6 +88,7 @@ fn flush_slot(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
         return Err(CommandError::text("ERR FLUSHSLOT is not allowed in transactions"));
     }
     let server = call.runner.server;
+    crate::regions::setup::refuse_in_region(server, "FLUSHSLOT", "delete the keys with UNLINK")?;
     let (Some(entry), Some(shared)) = (server.registry.find(args.at(0)), server.myself()) else {
         return Ok(());
     };

@@ -21,6 +21,7 @@ use crate::config::DisklessLoad;
 use crate::durability::apply::Applier;
 use crate::durability::journal::Mode;
 use crate::durability::rdb_file::{self, Due, Loaded};
+use crate::durability::region_state;
 use crate::durability::{databases, leftovers};
 use crate::replication::host::ReplicationHost;
 use crate::replication::primary::LinkState;
@@ -277,12 +278,15 @@ impl<'s> Call<'s, '_> {
             let result = match (&loaded, failed) {
                 (_, Some(end)) => Err(end),
                 (Err(reason), None) => Err(End::Snapshot(reason.clone())),
-                (Ok(loaded), None) => self.check().map(|()| {
+                (Ok(loaded), None) => self.check().and_then(|()| {
                     if let Some(beside) = beside {
                         server.replication().replicas.close_all();
                         databases::replace(server, beside, now(), at_once);
+                        region_state::load(server, loaded.region_notes(), true)
+                            .map_err(End::Snapshot)?;
                     }
                     self.adopt(copying, loaded);
+                    Ok(())
                 }),
             };
             if result.is_err() && beside.is_none() {

@@ -36,7 +36,8 @@ fn rules_and_requests_mean_the_same_commands() {
         }
         seen += 1 + entry.command.subcommands.len();
     }
-    assert_eq!(seen, registry.numbers());
+    // REGION.APPLY has a number, but no name that a client could use.
+    assert_eq!(seen + 1, registry.numbers());
     // A rule about what is missing here is kept.
     let text = user("+@all -@scripting -cluster|migration").describe(catalog());
     assert!(text.ends_with(b"+@all -@scripting -cluster|migration"));

@@ -1,0 +1,339 @@
+//! `create`, `add-region` and `remove-region`. Each works out the settings that all regions are to have, and sends them to the
+//! primaries that lack them.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant, SystemTime};
+
+use larder_regions::{Member, Mode, RegionId, Settings};
+
+use super::{NamedRegion, Primary, Status, addresses_of, group_at, primaries};
+use crate::operation::{Failure, Operator, Options, Outcome};
+use crate::{Address, Pool, replies};
+
+const POLL: Duration = Duration::from_millis(100);
+/// A link that is down for this long at the end of a command will not come up by itself.
+const DOWN_MAX: Duration = Duration::from_secs(15);
+
+/// One run of a command.
+pub struct Operation<'a> {
+    /// The connections.
+    pub pool: Pool,
+    /// How the command runs.
+    pub options: Options,
+    /// The person who runs it.
+    pub operator: &'a mut dyn Operator,
+    /// Whether any server has been changed.
+    pub has_begun: bool,
+}
+
+/// A region with the primaries that were found.
+struct Found {
+    name: String,
+    primaries: Vec<Primary>,
+}
+
+/// The settings of a new group, under the name of its first region.
+///
+/// # Errors
+/// The names or the prefixes are not acceptable.
+pub fn found_group(
+    regions: &[NamedRegion],
+    mut prefixes: Vec<(Vec<u8>, Mode)>,
+) -> Result<Settings, Failure> {
+    prefixes.sort();
+    let own_name = regions.first().map(|region| region.name.clone()).unwrap_or_default();
+    let (group, epoch) = (RandomState::new().hash_one(0), next_epoch(0));
+    let mut settings = Settings { group, epoch, own_name, members: Vec::new(), prefixes };
+    for region in regions {
+        settings.members.push(new_member(&settings, region));
+    }
+    checked(settings)
+}
+
+impl Operation<'_> {
+    /// Joins servers or clusters into a group of regions.
+    ///
+    /// # Errors
+    /// A region is unreachable, belongs to another group, or refuses.
+    pub fn create(
+        &mut self,
+        regions: &[NamedRegion],
+        prefixes: Vec<(Vec<u8>, Mode)>,
+    ) -> Result<Outcome, Failure> {
+        let mut group = found_group(regions, prefixes)?;
+        let mut found = Vec::new();
+        for NamedRegion { name, addresses } in regions {
+            found.push(Found {
+                name: name.clone(),
+                primaries: primaries(&mut self.pool, addresses)?,
+            });
+        }
+        let is_same = |old: &Settings| {
+            let shape = |member: &Member| (member.name.clone(), member.addresses.clone());
+            old.prefixes == group.prefixes
+                && old.members.iter().map(shape).eq(group.members.iter().map(shape))
+        };
+        match all_settings(&found).find(|old| old.own().is_some() && is_same(old)) {
+            Some(begun) => group = begun.clone(),
+            None => {
+                group.epoch = next_epoch(newest_epoch(&found));
+                group.members.iter_mut().for_each(|member| member.joined = group.epoch);
+            }
+        }
+        let has_keys = |region: &&Found| region.primaries.iter().any(|it| it.info.keys() > 0);
+        let mut warnings = Vec::new();
+        if found.iter().filter(has_keys).count() > 1 && !group.patterns(Mode::Shared).is_empty() {
+            warnings.push(
+                "Several regions hold keys. Where they hold different values under one shared key, only one value stays."
+                    .to_owned(),
+            );
+        }
+        let seed = regions.first().and_then(|region| region.addresses.first());
+        self.apply(&group, &found, warnings, seed)
+    }
+
+    /// Adds an empty region to the group of the server at `seed`, or gives a member new addresses.
+    ///
+    /// # Errors
+    /// A region is unreachable, or the new one holds keys that travel.
+    pub fn add_region(&mut self, seed: &Address, new: &NamedRegion) -> Result<Outcome, Failure> {
+        let (mut group, mut found) = self.find_members(seed, std::slice::from_ref(&new.name))?;
+        let primaries = primaries(&mut self.pool, &new.addresses)?;
+        if primaries.iter().all(|primary| primary.settings.own().is_none()) {
+            primaries.iter().try_for_each(|primary| self.check_empty(primary, &group))?;
+        }
+        // The others list it first, so that they keep their tombstones for it.
+        found.push(Found { name: new.name.clone(), primaries });
+        let addresses: Vec<String> = new.addresses.iter().map(Address::to_string).collect();
+        if group.member(&new.name).is_none_or(|member| member.addresses != addresses) {
+            group.epoch = next_epoch(newest_epoch(&found));
+            match group.members.iter_mut().find(|member| member.name == new.name) {
+                Some(member) => member.addresses = addresses,
+                None => group.members.push(new_member(&group, new)),
+            }
+        }
+        self.apply(&checked(group)?, &found, Vec::new(), Some(seed))
+    }
+
+    /// Removes regions from the group of the server at `seed`. They may be unreachable.
+    ///
+    /// # Errors
+    /// A region that stays is unreachable.
+    pub fn remove_regions(&mut self, seed: &Address, names: &[String]) -> Result<Outcome, Failure> {
+        let (mut group, mut found) = self.find_members(seed, names)?;
+        let (staying, mut warnings) = (found.len(), Vec::new());
+        // The seed may belong to a region that was removed while it was unreachable.
+        for name in names.iter().filter(|it| group.member(it).is_some() || **it == group.own_name) {
+            let mut left = primaries(&mut self.pool, &addresses_of(&group, name, seed));
+            if let Ok(primaries) = &mut left {
+                primaries
+                    .retain(|it| it.settings.group == group.group && it.settings.own_name == *name);
+            }
+            match left {
+                Ok(primaries) => found.push(Found { name: name.clone(), primaries }),
+                Err(failure) => warnings.push(format!(
+                    "{failure} Writes that no other region has received from {name} are lost. If it comes back, its links are refused."
+                )),
+            }
+        }
+        if names.iter().any(|name| group.member(name).is_some()) {
+            group.members.retain(|member| !names.contains(&member.name));
+            group.epoch = next_epoch(newest_epoch(&found));
+        }
+        let first = found.first().filter(|_| staying > 0).and_then(|it| it.primaries.first());
+        let outcome =
+            self.apply(&group, &found, warnings, first.map(|primary| &primary.address))?;
+        if outcome == Outcome::NothingToDo {
+            self.operator.note(&format!("The group has no region {}.", names.join(" or ")));
+        }
+        Ok(outcome)
+    }
+
+    /// The newest settings of a group, and all its members but these.
+    fn find_members(
+        &mut self,
+        seed: &Address,
+        except: &[String],
+    ) -> Result<(Settings, Vec<Found>), Failure> {
+        let mut group = group_at(&mut self.pool, seed)?;
+        loop {
+            let mut found = Vec::new();
+            for name in group.members.iter().map(|it| &it.name).filter(|it| !except.contains(it)) {
+                let primaries = primaries(&mut self.pool, &addresses_of(&group, name, seed));
+                let advice = "All regions that stay in the group must be reachable.";
+                found.push(Found {
+                    name: name.clone(),
+                    primaries: primaries.map_err(|it| it.advise(advice))?,
+                });
+            }
+            let is_newer = |it: &&Settings| it.group == group.group && it.epoch > group.epoch;
+            let Some(newer) = all_settings(&found).find(is_newer) else {
+                return Ok((group, found));
+            };
+            group = Settings { own_name: group.own_name.clone(), ..newer.clone() };
+        }
+    }
+
+    fn check_empty(&mut self, primary: &Primary, group: &Settings) -> Result<(), Failure> {
+        let (address, mut cursor) = (&primary.address, "0".to_owned());
+        loop {
+            let reply = self.pool.call(address, &["SCAN", &cursor, "COUNT", "1000"])?;
+            let [next, keys] = replies::items(&reply) else { return Ok(()) };
+            let mut keys = replies::items(keys).iter().filter_map(|key| key.as_bytes());
+            if keys.any(|key| group.mode_of(key).is_some()) {
+                let failure =
+                    Failure::new(format!("{address} holds keys with the group's prefixes."));
+                return Err(
+                    failure.advise("A region joins empty: delete those keys, or run FLUSHALL.")
+                );
+            }
+            replies::text(next).clone_into(&mut cursor);
+            if matches!(&*cursor, "0" | "") {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Sends the settings to the primaries that lack them, and waits for the links of the group at `seed`.
+    fn apply(
+        &mut self,
+        group: &Settings,
+        found: &[Found],
+        warnings: Vec<String>,
+        seed: Option<&Address>,
+    ) -> Result<Outcome, Failure> {
+        check_distinct(found)?;
+        let mut steps = Vec::new();
+        for Found { name, primaries } in found {
+            let settings = Settings { own_name: name.clone(), ..group.clone() };
+            let lacking: Vec<_> = primaries.iter().filter(|it| it.settings != settings).collect();
+            lacking.iter().try_for_each(|primary| check_free(primary, &settings))?;
+            if !lacking.is_empty() {
+                steps.push((describe(&settings, &lacking), settings.to_string(), lacking));
+            }
+        }
+        if steps.is_empty() {
+            return Ok(Outcome::NothingToDo);
+        }
+        let texts: Vec<&str> = steps.iter().map(|step| step.0.as_str()).collect();
+        self.operator.show_plan(&texts, &warnings);
+        if self.options.dry_run {
+            return Ok(Outcome::DryRun);
+        }
+        if !self.operator.confirm("Go ahead?") {
+            let failure = Failure::new("The plan was not confirmed.");
+            return Err(failure.advise("Run the command again and answer yes, or add --yes."));
+        }
+        for (number, (text, settings, primaries)) in (1..).zip(&steps) {
+            self.operator.begin_step(number, steps.len(), text);
+            for primary in primaries {
+                self.pool.call(&primary.address, &["REGION", "CONFIGURE", settings])?;
+                self.has_begun = true;
+            }
+        }
+        seed.map_or(Ok(()), |seed| self.wait_for_links(seed)).map(|()| Outcome::Done)
+    }
+
+    fn wait_for_links(&mut self, seed: &Address) -> Result<(), Failure> {
+        let (mut progressed, mut last) = (Instant::now(), (String::new(), 0));
+        loop {
+            let status = Status::of(&mut self.pool, seed)?;
+            if status.state() == "up" {
+                return Ok(());
+            }
+            let (problems, is_down) = (status.problems(), status.state() == "down");
+            let now = (problems.concat(), status.regions.iter().map(|it| it.keys).sum());
+            if !is_down && now != last {
+                (progressed, last) = (Instant::now(), now);
+            }
+            let timeout =
+                if is_down { self.options.timeout.min(DOWN_MAX) } else { self.options.timeout };
+            if progressed.elapsed() > timeout {
+                let failure =
+                    Failure::new(format!("The links are not up.\n{}", problems.join("\n")));
+                return Err(failure.advise(
+                    "The settings are in place, and the regions keep trying. Remove the cause, and check with `larder geo status`.",
+                ));
+            }
+            self.operator.progress(problems.first().map_or("", String::as_str));
+            std::thread::sleep(POLL);
+        }
+    }
+}
+
+fn all_settings(found: &[Found]) -> impl Iterator<Item = &Settings> {
+    found.iter().flat_map(|region| &region.primaries).map(|primary| &primary.settings)
+}
+
+fn newest_epoch(found: &[Found]) -> u64 {
+    all_settings(found).map(|settings| settings.epoch).max().unwrap_or(0)
+}
+
+/// Epochs follow the time, so they also exceed those of servers that cannot be asked.
+fn next_epoch(newest: u64) -> u64 {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    u64::try_from(now).unwrap_or(0).max(newest.saturating_add(1))
+}
+
+fn new_member(group: &Settings, region: &NamedRegion) -> Member {
+    let is_free = |id: &RegionId| group.members.iter().all(|member| member.id != *id);
+    Member {
+        name: region.name.clone(),
+        id: (0..).map_while(RegionId::new).find(is_free).unwrap_or_default(),
+        joined: group.epoch,
+        addresses: region.addresses.iter().map(Address::to_string).collect(),
+    }
+}
+
+fn checked(settings: Settings) -> Result<Settings, Failure> {
+    let refused =
+        |error| Failure::new(format!("Not possible: {error}.")).advise("Correct the arguments.");
+    settings.check().map_err(refused).map(|()| settings)
+}
+
+fn check_distinct(found: &[Found]) -> Result<(), Failure> {
+    let mut names = std::collections::BTreeMap::new();
+    for Found { name, primaries } in found {
+        for Primary { address, info, .. } in primaries {
+            if let Some(other) = names.insert(info.text("run_id"), name).filter(|it| *it != name) {
+                let failure = Failure::new(format!("{address} would be both {other} and {name}."));
+                return Err(failure.advise("Each region needs servers of its own."));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn check_free(primary: &Primary, settings: &Settings) -> Result<(), Failure> {
+    let (address, old) = (&primary.address, &primary.settings);
+    match (old.own(), settings.own()) {
+        (Some(own), Some(_)) if old.identity() != settings.identity() => {
+            let name = &own.name;
+            Err(Failure::new(format!("{address} is already region {name}, with other settings."))
+                .advise(format!(
+                    "Take it out of its group first: larder geo remove-region {address} {name}"
+                )))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn describe(settings: &Settings, primaries: &[&Primary]) -> String {
+    let addresses: Vec<String> = primaries.iter().map(|it| it.address.to_string()).collect();
+    let (name, addresses) = (&settings.own_name, addresses.join(", "));
+    if settings.own().is_none() {
+        return format!("Take {name} ({addresses}) out of the group; it keeps its data");
+    }
+    let peers: Vec<&str> = settings.peers().map(|peer| &*peer.name).collect();
+    let mut text = match peers.is_empty() {
+        true => format!("Leave {name} ({addresses}) as the only region"),
+        false => format!("Link {name} ({addresses}) with {}", peers.join(", ")),
+    };
+    for mode in [Mode::Shared, Mode::Invalidate] {
+        let patterns = settings.patterns(mode);
+        text.extend(
+            (!patterns.is_empty()).then(|| format!("; {} {}", mode.name(), patterns.join(" "))),
+        );
+    }
+    text
+}

@@ -1,0 +1,152 @@
+//! The state of all regions of a group, from the INFO of their primaries.
+
+use larder_regions::Mode;
+use serde::Serialize;
+
+use super::{Primary, addresses_of, group_at, primaries};
+use crate::operation::Failure;
+use crate::{Address, Info, Pool};
+
+/// The states of a link, the best first.
+const STATES: [&str; 3] = ["up", "syncing", "down"];
+
+/// A group of regions.
+#[derive(Debug, Serialize)]
+pub struct Status {
+    /// The prefixes of shared keys, each followed by `*`.
+    pub shared: Vec<String>,
+    /// The prefixes of keys whose deletions travel.
+    pub invalidate: Vec<String>,
+    /// The regions.
+    pub regions: Vec<RegionStatus>,
+}
+
+/// One region.
+#[derive(Debug, Default, Serialize)]
+pub struct RegionStatus {
+    /// Its name.
+    pub name: String,
+    /// The addresses that other regions dial.
+    pub addresses: Vec<String>,
+    /// Why its state is unknown, or what is wrong with its settings.
+    pub error: Option<String>,
+    /// The keys of all its primaries.
+    pub keys: u64,
+    /// The keys with tombstones.
+    pub tombstones: u64,
+    /// Its links to the other regions.
+    pub links: Vec<LinkStatus>,
+}
+
+/// The links between the primaries of a region and another region. The worst one counts.
+#[derive(Debug, Serialize)]
+pub struct LinkStatus {
+    /// The other region.
+    pub peer: String,
+    /// `up`, `syncing` or `down`.
+    pub state: &'static str,
+    /// How long the writes of the other region take to arrive.
+    pub lag_ms: Option<u64>,
+    /// The slots that are still to be compared.
+    pub slots_to_compare: u64,
+    /// Why a link is down.
+    pub error: Option<String>,
+}
+
+impl Status {
+    /// Asks all regions of the group that the server at `seed` belongs to.
+    ///
+    /// # Errors
+    /// That server is unreachable, or is not a region.
+    pub fn of(pool: &mut Pool, seed: &Address) -> Result<Status, Failure> {
+        let group = group_at(pool, seed)?;
+        let mut regions = Vec::new();
+        for member in &group.members {
+            let (name, addresses) = (member.name.clone(), member.addresses.clone());
+            let mut region = RegionStatus { name, addresses, ..RegionStatus::default() };
+            match primaries(pool, &addresses_of(&group, &member.name, seed)) {
+                Ok(primaries) => region.read(&primaries),
+                Err(failure) => region.error = Some(failure.problem),
+            }
+            regions.push(region);
+        }
+        let [shared, invalidate] = [Mode::Shared, Mode::Invalidate].map(|it| group.patterns(it));
+        Ok(Status { shared, invalidate, regions })
+    }
+
+    /// The state of the worst link. A region that cannot be asked counts as down.
+    #[must_use]
+    pub fn state(&self) -> &'static str {
+        let links = self.regions.iter().flat_map(|region| &region.links).map(|link| link.state);
+        let failed = self.regions.iter().filter(|region| region.error.is_some()).map(|_| "down");
+        links.chain(failed).max_by_key(|state| rank(state)).unwrap_or("up")
+    }
+
+    /// One sentence for each region or link that is not up.
+    #[must_use]
+    pub fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        for RegionStatus { name, error, links, .. } in &self.regions {
+            problems.extend(error.iter().map(|error| format!("Region {name}: {error}")));
+            for link in links.iter().filter(|link| link.state != "up") {
+                let comparing = || format!("{} slots to compare", link.slots_to_compare);
+                let reason = link.error.clone().unwrap_or_else(comparing);
+                problems.push(format!("{name} to {} is {}: {reason}.", link.peer, link.state));
+            }
+        }
+        problems
+    }
+}
+
+impl RegionStatus {
+    fn read(&mut self, primaries: &[Primary]) {
+        for Primary { address, info, settings } in primaries {
+            self.keys += info.keys();
+            self.tombstones += info.number("region_tombstones").unwrap_or(0);
+            // A new node without slots gets the settings with its first slot.
+            let is_spare = info.text("cluster_enabled") == "1" && info.keys() == 0;
+            match settings.own() {
+                Some(own) if own.name == self.name => {}
+                Some(own) => self.error = Some(format!("{address} is region {}.", own.name)),
+                None if is_spare && primaries.len() > 1 => {}
+                None => self.error = Some(format!("{address} is not a region.")),
+            }
+        }
+        self.links = links_of(primaries.iter().map(|primary| &primary.info));
+    }
+}
+
+/// The links of these servers of one region, combined for each other region.
+pub fn links_of<'i>(infos: impl Iterator<Item = &'i Info>) -> Vec<LinkStatus> {
+    let mut links: Vec<LinkStatus> = Vec::new();
+    for link in infos.flat_map(links_in) {
+        let Some(known) = links.iter_mut().find(|known| known.peer == link.peer) else {
+            links.push(link);
+            continue;
+        };
+        known.lag_ms = known.lag_ms.max(link.lag_ms);
+        known.slots_to_compare += link.slots_to_compare;
+        if rank(link.state) > rank(known.state) {
+            (known.state, known.error) = (link.state, link.error);
+        }
+    }
+    links
+}
+
+fn links_in(info: &Info) -> impl Iterator<Item = LinkStatus> {
+    (0..larder_regions::REGIONS_MAX).filter_map(|number| {
+        let line = format!("region_peer{number}");
+        let figure = |name| info.part(&line, name)?.parse::<u64>().ok();
+        Some(LinkStatus {
+            peer: info.part(&line, "name")?.to_owned(),
+            state: STATES.into_iter().find(|state| info.part(&line, "state") == Some(state))?,
+            lag_ms: figure("lag_ms"),
+            slots_to_compare: figure("slots_to_compare").unwrap_or(0),
+            error: info.part(&line, "error").map(str::to_owned),
+        })
+    })
+}
+
+fn rank(state: &str) -> Option<usize> {
+    STATES.iter().position(|known| *known == state)
+}

@@ -1,0 +1,42 @@
+//! `larder geo`: creating a group, its status, and regions that join and leave.
+
+use super::{Site, geo, pair, set_cut, settle};
+
+#[test]
+fn regions_join_and_leave() {
+    let ((a, mut b), c) = (pair("--invalidate c:"), Site::start(&[]));
+    let (seed, new) = (a.address(), c.address());
+    let again = geo(&format!("create --yes --invalidate c: r0={seed} r1={}", b.address()));
+    assert_eq!(again, (0, "Nothing to do.\n".to_owned()));
+    let other = geo(&format!("create --yes --invalidate d: r0={seed} r1={}", b.address()));
+    assert!(other.0 == 1 && other.1.contains("already region r0"), "{other:?}");
+
+    c.ask("SET c:old x");
+    assert!(geo(&format!("add-region --yes {seed} r2={new}")).1.contains("joins empty"));
+    c.ask("FLUSHALL");
+    assert!(geo(&format!("add-region --dry-run {seed} r2={new}")).1.contains("dry run"));
+    assert_eq!(c.field("regions_enabled"), "0");
+    assert_eq!(geo(&format!("add-region --yes {seed} r2={new}")).0, 0);
+    let (status, text) = geo(&format!("status {new}"));
+    assert!(status == 0 && text.contains("Invalidate: c:*") && text.contains("r2 up"), "{text}");
+
+    // The settings last without any saved data.
+    b.restart();
+    b.until_link("state=up");
+    set_cut(&[&b], true);
+    a.ask("SET c:k a");
+    c.ask("DEL c:k");
+    a.until("GET c:k", "nil");
+    let (status, text) = geo(&format!("status --json {seed}"));
+    assert!(status == 2 && text.contains("\"down\""), "{text}");
+    let (status, text) = geo(&format!("remove-region --yes {seed} r1"));
+    assert!(status == 0 && text.contains("Warning"), "{text}");
+    settle(&[&a, &c]);
+
+    set_cut(&[&b], false);
+    b.until_link("it was removed");
+    assert_eq!(geo(&format!("remove-region --yes {} r1", b.address())).0, 0);
+    b.restart();
+    assert_eq!((b.field("regions_enabled"), b.ask("FLUSHALL")), ("0".into(), "OK".into()));
+    assert_eq!(geo(&format!("status {seed}")).0, 0);
+}

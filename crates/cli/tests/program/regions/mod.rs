@@ -1,0 +1,141 @@
+//! Active-active regions between real servers. Other regions reach each server through a relay, which tests can cut.
+
+mod bad_input;
+mod invalidate;
+mod members;
+
+use std::time::Duration;
+
+use larder_testing::{Relay, free_port};
+
+use crate::harness::{PROGRAM, Server, run, until};
+
+/// A server, and the way to it.
+struct Site {
+    server: Server,
+    relay: Relay,
+}
+
+impl Site {
+    fn start(options: &[&str]) -> Site {
+        Site::distant(Duration::ZERO, options)
+    }
+
+    fn distant(delay: Duration, options: &[&str]) -> Site {
+        let port = free_port();
+        let relay = Relay::to(port, delay).unwrap();
+        let words = format!(
+            "--port {port} --cluster-announce-client-port {0} --replica-announce-port {0} --logfile log --workers 1 \
+             --region-tombstone-margin 1 --enable-debug-command yes --repl-diskless-sync-delay 0",
+            relay.port
+        );
+        let args: Vec<&str> =
+            words.split(' ').chain(["--save", ""]).chain(options.iter().copied()).collect();
+        Site { server: Server::start(PROGRAM, &args, port, None), relay }
+    }
+
+    fn replica_of(primary: &Site, options: &[&str]) -> Site {
+        let port = primary.server.port.to_string();
+        let replica = Site::start(&[&["--replicaof", "127.0.0.1", &port], options].concat());
+        until("the replica is in sync", || replica.field("master_link_status") == "up");
+        replica
+    }
+
+    fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.relay.port)
+    }
+
+    fn ask(&self, line: &str) -> String {
+        self.server.ask(line).join(" ")
+    }
+
+    fn field(&self, name: &str) -> String {
+        let info = self.ask("INFO");
+        let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        line.unwrap_or_default().to_owned()
+    }
+
+    #[track_caller]
+    fn until(&self, line: &str, reply: &str) {
+        until(&format!("{line} gives {reply}"), || self.ask(line) == reply);
+    }
+
+    #[track_caller]
+    fn until_link(&self, words: &str) {
+        until(&format!("the link shows '{words}'"), || self.field("region_peer0").contains(words));
+    }
+
+    fn restart(&mut self) {
+        self.server.kill().unwrap();
+        self.server.start_again().unwrap();
+    }
+}
+
+/// Runs `larder geo`, and returns its exit status and all its output.
+fn geo(line: &str) -> (i32, String) {
+    let output = run(&["geo"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
+    (
+        output.status.code().unwrap(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}
+
+/// Joins the sites as the regions r0, r1 and so on.
+fn create(prefixes: &str, sites: &[&Site]) {
+    let named: Vec<_> =
+        (0..).zip(sites).map(|(at, site)| format!("r{at}={}", site.address())).collect();
+    let (status, output) = geo(&format!("create --yes {prefixes} {}", named.join(" ")));
+    assert_eq!(status, 0, "{output}");
+}
+
+fn pair(prefixes: &str) -> (Site, Site) {
+    let (a, b) = (Site::start(&[]), Site::start(&[]));
+    create(prefixes, &[&a, &b]);
+    (a, b)
+}
+
+fn set_cut(sites: &[&Site], is_cut: bool) {
+    sites.iter().for_each(|site| site.relay.set_cut(is_cut));
+}
+
+/// Waits until every region has received all that was written so far, and has collected its tombstones.
+#[track_caller]
+fn settle(sites: &[&Site]) {
+    let begun = std::time::Instant::now();
+    until("all writes have settled", || {
+        sites.iter().all(|site| {
+            let waited = begun.elapsed().as_millis();
+            site.field("region_settled_age_ms").parse().is_ok_and(|age: u128| age < waited)
+                && site.field("region_tombstones") == "0"
+        })
+    });
+}
+
+/// A cluster with equal shards and no replicas.
+fn cluster(shards: u16, delay: Duration, options: &[&str]) -> Vec<Site> {
+    let options = [&["--cluster-enabled", "yes"], options].concat();
+    let sites: Vec<Site> = (0..shards).map(|_| Site::distant(delay, &options)).collect();
+    let end = |shard: u16| 16_384 * u32::from(shard) / u32::from(shards);
+    for (shard, site) in (0..).zip(&sites) {
+        site.ask(&format!("CLUSTER SET-CONFIG-EPOCH {}", shard + 1));
+        site.ask(&format!("CLUSTER ADDSLOTSRANGE {} {}", end(shard), end(shard + 1) - 1));
+    }
+    for site in &sites[1..] {
+        site.ask(&format!("CLUSTER MEET 127.0.0.1 {}", sites[0].server.port));
+    }
+    until("the cluster serves", || {
+        sites.iter().all(|it| it.ask("CLUSTER INFO").contains("state:ok"))
+    });
+    sites
+}
+
+/// Moves whole slots, given as `first last`.
+fn move_slots(from: &Site, to: &Site, range: &str) {
+    let id = to.ask("CLUSTER MYID");
+    assert_eq!(from.ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {range} NODE {id}")), "OK");
+    until("the slots have moved", || {
+        let moves = from.ask("CLUSTER GETSLOTMIGRATIONS");
+        assert!(!moves.contains("failed"), "{moves}");
+        moves.matches(" state ").count() == moves.matches(" state success").count()
+    });
+}

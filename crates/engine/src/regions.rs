@@ -1,0 +1,87 @@
+//! The data plane of active-active regions: the settings and marks that belong to the data, and the states of keys in the
+//! shadow database. The merge rules are in the crate `regions`, and the links are in the server.
+
+mod effect;
+mod shadow;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use larder_base::time::Millis;
+use larder_regions::{Clock, Head, Mark, Marks, MarksUpdate, Settings, Slots, Stamp};
+use parking_lot::RwLock;
+
+pub use self::effect::{APPLY, Effect};
+pub use self::shadow::KeyState;
+use crate::versions::Versions;
+
+/// What a server knows of its region.
+pub struct Regions {
+    /// The settings. They change only in the exclusive section, or while data is loading.
+    pub settings: Versions<Settings>,
+    /// The source of stamps.
+    pub clock: Clock,
+    /// Memory is full and tombstones cannot be collected, so no more may be added for absent keys.
+    pub refuses_tombstones: AtomicBool,
+    marks: RwLock<Marks>,
+    resets: AtomicU64,
+}
+
+impl Default for Regions {
+    fn default() -> Regions {
+        Regions {
+            settings: Versions::new(Settings::default()),
+            clock: Clock::default(),
+            refuses_tombstones: AtomicBool::new(false),
+            marks: RwLock::default(),
+            resets: AtomicU64::new(0),
+        }
+    }
+}
+
+impl Regions {
+    /// Whether the server is a member of a group of regions.
+    pub fn is_on(&self) -> bool {
+        self.settings.own().is_some()
+    }
+
+    /// The stamp for a write to a key with this head.
+    pub fn stamp(&self, now: Millis, head: &Head) -> Stamp {
+        let own = self.settings.own().map(|own| own.id).unwrap_or_default();
+        self.clock.next(now, own, head.made)
+    }
+
+    /// The marks of all slots.
+    pub fn marks(&self) -> Marks {
+        self.marks.read().clone()
+    }
+
+    /// The marks of one slot.
+    pub fn mark(&self, slot: u16) -> Mark {
+        self.marks.read().get(slot)
+    }
+
+    /// These marks for these slots, in the form in which they are stored and sent.
+    pub fn update_of(&self, slots: Slots, marks: Marks) -> MarksUpdate {
+        MarksUpdate { identity: self.settings.identity(), slots, marks }
+    }
+
+    /// Replaces marks, unless they are those of another region.
+    pub fn update_marks(&self, update: &MarksUpdate) {
+        if update.identity == self.settings.identity() {
+            let newest = update.marks.values_in(&update.slots).map(|mark| mark.have).max();
+            self.clock.observe(newest.unwrap_or_default());
+            update.apply(&mut self.marks.write());
+        }
+    }
+
+    /// Must be called before the data is dropped or replaced, since the marks would claim that nothing is missing.
+    pub fn reset_marks(&self) {
+        self.resets.fetch_add(1, Ordering::AcqRel);
+        *self.marks.write() = Marks::default();
+    }
+
+    /// How often the marks were reset.
+    pub fn resets(&self) -> u64 {
+        self.resets.load(Ordering::Acquire)
+    }
+}

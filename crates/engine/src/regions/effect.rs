@@ -1,0 +1,72 @@
+//! `REGION.APPLY key action payload`, the form in which changes of a key's state stand in the journal. Replicas, the AOF and
+//! slot moves replay it, and links pick this region's own deltas out of it.
+
+use larder_commands::{Args, Command, CommandError, Context, Flags, Group, KeySpec, Outcome};
+use larder_regions::{Malformed, Stamp, State};
+
+use super::shadow::KeyState;
+
+const NAME: &str = "REGION.APPLY";
+const OWN: &str = "own";
+
+/// The row of the command.
+pub const APPLY: Command = Command {
+    name: "region.apply",
+    arity: 4,
+    flags: Flags::WRITE,
+    keys: &[KeySpec::one(1, "RW update")],
+    ..Command::data(Group::Generic, replay)
+};
+
+/// A change of a key's state.
+#[derive(Clone, Copy)]
+pub enum Effect<'a> {
+    /// The delta of a write in this region.
+    Own(&'a State),
+    /// A state from another region, after screening.
+    Received(&'a State),
+    /// The tombstones up to this stamp were forgotten.
+    Forget(Stamp),
+}
+
+impl Effect<'_> {
+    /// Calls `record` with each request that replays the change.
+    pub fn requests(self, key: &[u8], mut record: impl FnMut(&[&[u8]])) {
+        let mut request = |action: &str, payload: &[u8]| {
+            record(&[NAME.as_bytes(), key, action.as_bytes(), payload]);
+        };
+        match self {
+            Effect::Own(delta) => delta.encode_pieces(|piece| request(OWN, piece)),
+            Effect::Received(state) => state.encode_pieces(|piece| request("received", piece)),
+            Effect::Forget(settled) => request("forget", &settled.0.to_le_bytes()),
+        }
+    }
+
+    /// The key and the encoded delta, if a request from the journal is a write of this region.
+    pub fn own_delta(args: Args<'_>) -> Option<(&[u8], &[u8])> {
+        (args.is(0, NAME) && args.is(2, OWN)).then(|| (args.at(1), args.at(3)))
+    }
+}
+
+fn replay(context: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    let malformed = |error: Malformed| CommandError::new(format!("ERR {error}"));
+    if !context.keys.keyspace().has_shadow() {
+        return Err(CommandError::text("ERR regions need 'databases' below 256"));
+    }
+    let (mut state, payload) = (KeyState::lock(&mut context.keys, args.at(1)), args.at(3));
+    let replayed = match args.at(2) {
+        b"own" => State::decode(payload).and_then(|delta| state.record_own(delta)),
+        b"received" => State::decode(payload).and_then(|other| state.merge_received(other)),
+        b"forget" => match payload.as_array() {
+            Some(settled) => state.forget(Stamp(u64::from_le_bytes(*settled))).map(drop),
+            None => Err(Malformed),
+        },
+        _ => Err(Malformed),
+    };
+    drop(state);
+    replayed.map_err(malformed)?;
+    // A slot import journals only the commands that count as changes.
+    context.keys.tally.dirty += 1;
+    context.reply.ok();
+    Ok(Outcome::Done)
+}

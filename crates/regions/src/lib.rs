@@ -1,0 +1,20 @@
+//! Active-active regions without I/O: stamps, the state of a key and its merge, the marks that say what may be
+//! forgotten, and both ends of a link. Time is an argument, and data is reached through [`link::Node`].
+
+mod bytes;
+pub mod link;
+mod marks;
+mod settings;
+#[cfg(test)]
+mod sim;
+mod slot_map;
+mod stamp;
+mod state;
+mod variant;
+
+pub use bytes::Malformed;
+pub use marks::{Mark, Marks, MarksUpdate};
+pub use settings::{InvalidSettings, Member, Mode, REGIONS_MAX, Settings};
+pub use slot_map::{SlotMap, Slots};
+pub use stamp::{Clock, RegionId, Stamp};
+pub use state::{Cell, Cells, Head, Kind, Placeholder, Received, Share, State};

@@ -1,0 +1,220 @@
+//! The receiving end of a link. It checks everything that arrives, answers comparisons, and repairs stale slots: those whose
+//! data is older than tombstones that the sender has already forgotten.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use larder_base::Slot;
+
+use super::{Arrival, CLOCK_OFFSET_MS_MAX, Ledger, LinkError, Message, Node, ROUNDS_MAX, Survey};
+use crate::settings::{Member, Mode, Settings};
+use crate::slot_map::{SlotMap, Slots};
+use crate::stamp::Stamp;
+use crate::state::{Kind, State, fingerprint};
+use crate::variant::Variant;
+
+/// The receiving end of a link from one server.
+pub struct Receiver {
+    settings: Settings,
+    from: Member,
+    sender: u64,
+    /// The link's number in the ledger, once it has started.
+    id: Option<u64>,
+    slots: Slots,
+    rounds: VecDeque<Round>,
+    findings: Findings,
+}
+
+struct Round {
+    slots: Slots,
+    stale: Slots,
+    /// The sender's marks.
+    settled: SlotMap<Stamp>,
+}
+
+/// What the messages of a frame have revealed.
+#[derive(Default)]
+struct Findings {
+    repaired_keys: u64,
+    /// The slots in which the sender holds dead writes.
+    for_sender: BTreeSet<u16>,
+    /// The slots in which third regions may differ.
+    for_others: BTreeSet<u16>,
+}
+
+impl Receiver {
+    /// A receiver for a sender whose [`Hello`](super::Hello) has been checked.
+    pub fn new(settings: Settings, from: Member, sender: u64) -> Receiver {
+        let (slots, rounds, findings) = Default::default();
+        Receiver { settings, from, sender, id: None, slots, rounds, findings }
+    }
+
+    /// The connection has ended.
+    pub fn stop(&mut self, ledger: &mut Ledger) {
+        self.report(ledger);
+        if let Some(id) = self.id.take() {
+            ledger.close(id);
+        }
+    }
+
+    /// Handles the encoded messages of one frame, and appends the answers. The frames of a server's links must be
+    /// handled one at a time.
+    pub fn handle(
+        &mut self,
+        mut frame: &[u8],
+        node: &mut impl Node,
+        out: &mut Vec<u8>,
+    ) -> Result<(), LinkError> {
+        let now = node.now();
+        if let Some(id) = self.id {
+            node.ledger(|ledger| ledger.note_input(id, now))?;
+        }
+        while !frame.is_empty() {
+            match (Message::decode(&mut frame)?, self.id) {
+                (Message::Start { slots, resumed }, None) => {
+                    let claim = (&slots, &resumed);
+                    let id = node.ledger(|it| it.admit(&self.from, self.sender, claim, now))?;
+                    (self.id, self.slots) = (Some(id), slots);
+                    Message::Ack(0).encode(out);
+                }
+                (Message::Change(key, state), Some(_)) => {
+                    self.merge(key, state, Arrival::Streamed, node)?;
+                }
+                (Message::Repair(key, state), Some(_)) => {
+                    self.merge(key, state, Arrival::Compared, node)?;
+                }
+                (Message::Compare { slots, settled, digests }, Some(id)) => {
+                    self.compare(id, &slots, settled, digests, node)?.encode(out);
+                }
+                (Message::Prune(slot, keys), Some(_)) => self.prune(slot, keys, node)?,
+                (Message::Done, Some(_)) => {
+                    self.finish_round(node)?;
+                    Message::Finished.encode(out);
+                }
+                (Message::Ping(offset), Some(_)) => Message::Ack(offset).encode(out),
+                (Message::Mark(clock, have), Some(id)) => {
+                    self.observe(clock, node)?;
+                    node.ledger(|ledger| {
+                        self.report(ledger);
+                        ledger.note_mark(id, clock, &have, now);
+                    });
+                }
+                _ => return Err(LinkError::out_of_turn()),
+            }
+        }
+        Ok(())
+    }
+
+    fn observe(&self, stamp: Stamp, node: &mut impl Node) -> Result<(), LinkError> {
+        let ahead = stamp.time().since(node.now());
+        if ahead > CLOCK_OFFSET_MS_MAX {
+            return Err(LinkError(format!(
+                "region '{}' sends stamps that are {ahead} ms ahead of the clock of '{}': synchronize the clocks",
+                self.from.name, self.settings.own_name
+            )));
+        }
+        node.observe(stamp);
+        Ok(())
+    }
+
+    fn merge(
+        &mut self,
+        key: &[u8],
+        state: &[u8],
+        how: Arrival,
+        node: &mut impl Node,
+    ) -> Result<(), LinkError> {
+        let (slot, state) = (Slot::of_key(key).get(), State::decode(state)?);
+        if state == State::default() {
+            // The sender forgot the key after it had compared it.
+            return Ok(());
+        }
+        let is_agreed = match self.settings.mode_of(key) {
+            Some(Mode::Invalidate) => state.head.kind == Kind::Invalidation,
+            Some(Mode::Shared) => state.head.kind != Kind::Invalidation,
+            None => false,
+        };
+        if !is_agreed || !self.slots.get(slot) {
+            return Err(LinkError::new("the peer sent a key outside the agreed prefixes or slots"));
+        }
+        self.observe(state.head.made, node)?;
+        let received = node.receive(key, state, how)?;
+        if received.had_dead_writes {
+            self.findings.for_sender.insert(slot);
+        }
+        if how == Arrival::Compared && received.changed {
+            self.findings.repaired_keys += 1;
+            self.findings.for_others.extend(received.regained.then_some(slot));
+        }
+        Ok(())
+    }
+
+    fn compare(
+        &mut self,
+        id: u64,
+        slots: &Slots,
+        settled: SlotMap<Stamp>,
+        digests: Vec<(u16, u64)>,
+        node: &mut impl Node,
+    ) -> Result<Message<'static>, LinkError> {
+        if self.rounds.len() == ROUNDS_MAX || !slots.without(&self.slots).is_empty() {
+            return Err(LinkError::out_of_turn());
+        }
+        self.observe(settled.values_in(slots).max().unwrap_or_default(), node)?;
+        let is_stale = |have: Stamp, settled| have < settled && !Variant::NoStaleCheck.is_on();
+        let stale = node.marks().zip(&settled, |own, theirs| is_stale(own.have, theirs)).and(slots);
+        if !stale.is_empty() {
+            node.ledger(|ledger| ledger.begin_repair(id, &self.slots));
+        }
+        let mut survey = Survey::take(node, slots, &settled);
+        let (own, theirs) = (BTreeSet::from_iter(survey.digests()), BTreeSet::from_iter(digests));
+        let differing: BTreeSet<u16> = own.symmetric_difference(&theirs).map(|it| it.0).collect();
+        let slots = survey.slots.clone();
+        let list = |slot: u16| {
+            let present = survey.remove(slot).into_iter().filter(|key| key.digest != 0);
+            (slot, present.map(|key| (key.fingerprint, key.digest)).collect())
+        };
+        let lists = differing.into_iter().filter(|slot| slots.get(*slot)).map(list).collect();
+        self.rounds.push_back(Round { slots: slots.clone(), stale: stale.and(&slots), settled });
+        Ok(Message::Lists { slots, lists })
+    }
+
+    fn prune(
+        &mut self,
+        slot: u16,
+        keys: Vec<(u64, Vec<u64>)>,
+        node: &mut impl Node,
+    ) -> Result<(), LinkError> {
+        let round = self.rounds.front().filter(|round| round.slots.get(slot));
+        let settled = round.ok_or_else(LinkError::out_of_turn)?.settled.get(slot);
+        let keys = BTreeMap::from_iter(keys);
+        for key in node.keys(slot) {
+            if let Some(parts) = keys.get(&fingerprint(&key))
+                && node.prune(&key, settled, parts)?
+            {
+                self.findings.repaired_keys += 1;
+                self.findings.for_others.insert(slot);
+            }
+        }
+        Ok(())
+    }
+
+    fn finish_round(&mut self, node: &mut impl Node) -> Result<(), LinkError> {
+        let Round { stale, settled, .. } =
+            self.rounds.pop_front().ok_or_else(LinkError::out_of_turn)?;
+        if !stale.is_empty() {
+            node.recover(&stale, &settled)?;
+        }
+        node.ledger(|ledger| {
+            ledger.recheck(&stale, Some(self.from.id));
+            self.report(ledger);
+        });
+        Ok(())
+    }
+
+    fn report(&mut self, ledger: &mut Ledger) {
+        let Findings { repaired_keys, for_sender, for_others } = std::mem::take(&mut self.findings);
+        let slots = |set: BTreeSet<u16>| Slots::of_ranges(set.into_iter().map(|slot| slot..=slot));
+        ledger.note_repairs(self.from.id, repaired_keys, &slots(for_sender));
+        ledger.recheck(&slots(for_others), Some(self.from.id));
+    }
+}

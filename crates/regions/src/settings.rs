@@ -1,0 +1,248 @@
+//! What the regions of a group agree on: the members and the key prefixes. The text form is used in regions.conf, in
+//! snapshots, in the replication stream and on links.
+
+use std::fmt::{self, Write};
+use std::str::FromStr;
+
+use crate::stamp::RegionId;
+
+/// The most regions in one group.
+pub const REGIONS_MAX: usize = 5;
+const PREFIXES_MAX: usize = 256;
+const HEADER: &str = "larder-regions 1";
+
+/// How the keys of a prefix travel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mode {
+    /// Each region fills its own cache, and only deletions travel.
+    Invalidate,
+    /// Every region takes writes, and all converge.
+    Shared,
+}
+
+impl Mode {
+    const ALL: [Mode; 2] = [Mode::Invalidate, Mode::Shared];
+
+    /// The word for the mode in settings and messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            Mode::Invalidate => "invalidate",
+            Mode::Shared => "shared",
+        }
+    }
+}
+
+/// One region of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// The name that the operator chose.
+    pub name: String,
+    /// The number in its stamps.
+    pub id: RegionId,
+    /// The epoch at which it joined. A region that is removed and added again is another member.
+    pub joined: u64,
+    /// The `host:port` addresses that other regions dial.
+    pub addresses: Vec<String>,
+}
+
+/// The settings of one region. The default is that of a server that has never been a region.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// A random number that names the group.
+    pub group: u64,
+    /// The version of the settings. It grows with every change, also from one group to the next.
+    pub epoch: u64,
+    /// The name of this region. If no member has it, the region has left its group.
+    pub own_name: String,
+    /// All regions, this one included.
+    pub members: Vec<Member>,
+    /// The prefixes of keys in database 0 that travel, in ascending order. The longest match decides.
+    pub prefixes: Vec<(Vec<u8>, Mode)>,
+}
+
+/// The reason why settings are refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidSettings(String);
+
+impl Settings {
+    /// This region, unless the server is none.
+    pub fn own(&self) -> Option<&Member> {
+        self.member(&self.own_name)
+    }
+
+    /// The region with this name.
+    pub fn member(&self, name: &str) -> Option<&Member> {
+        self.members.iter().find(|member| member.name == name)
+    }
+
+    /// The other regions.
+    pub fn peers(&self) -> impl Iterator<Item = &Member> {
+        let is_member = self.own().is_some();
+        self.members.iter().filter(move |member| is_member && member.name != self.own_name)
+    }
+
+    /// A number that stands for this region's present membership of this group.
+    pub fn identity(&self) -> u64 {
+        self.own().map_or(0, |own| self.group ^ (own.joined << 3 | u64::from(own.id.get())))
+    }
+
+    /// How a key of database 0 travels; `None` if it stays local.
+    #[inline]
+    pub fn mode_of(&self, key: &[u8]) -> Option<Mode> {
+        // Among the prefixes of one key, the longest sorts last.
+        self.prefixes.iter().rev().find(|(prefix, _)| key.starts_with(prefix)).map(|row| row.1)
+    }
+
+    /// Checks the rules that the types do not express.
+    pub fn check(&self) -> Result<(), InvalidSettings> {
+        let refuse = |text: String| Err(InvalidSettings(text));
+        if self.members.len() > REGIONS_MAX {
+            return refuse(format!("a group has at most {REGIONS_MAX} regions"));
+        }
+        let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        for name in self.members.iter().map(|member| &member.name).chain([&self.own_name]) {
+            if !(1..=64).contains(&name.len()) || !name.bytes().all(is_letter) {
+                return refuse(format!(
+                    "'{name}' is not a region name: use up to 64 letters, digits, '-', '_' or '.'"
+                ));
+            }
+        }
+        for (at, member) in self.members.iter().enumerate() {
+            let (name, mut earlier) = (&member.name, self.members.iter().take(at));
+            if earlier.any(|other| other.name == *name || other.id == member.id) {
+                return refuse(format!("the region '{name}' is listed twice"));
+            }
+            if member.addresses.is_empty() || !member.addresses.iter().all(|it| is_address(it)) {
+                return refuse(format!("the region '{name}' needs an address as host:port"));
+            }
+        }
+        if !(1..=PREFIXES_MAX).contains(&self.prefixes.len()) {
+            return refuse(format!("a group needs 1 to {PREFIXES_MAX} prefixes"));
+        }
+        if !self.prefixes.is_sorted_by(|a, b| a.0 < b.0) {
+            return refuse("a prefix is listed twice".to_owned());
+        }
+        Ok(())
+    }
+
+    /// The prefixes of one mode for people to read, each followed by `*`.
+    pub fn patterns(&self, mode: Mode) -> Vec<String> {
+        let of_mode = self.prefixes.iter().filter(|row| row.1 == mode);
+        of_mode.map(|(prefix, _)| pattern(prefix)).collect()
+    }
+
+    fn read_line(&mut self, line: &str) -> Option<()> {
+        match *line.split(' ').collect::<Vec<_>>() {
+            ["group", number] => self.group = u64::from_str_radix(number, 16).ok()?,
+            ["epoch", number] => self.epoch = number.parse().ok()?,
+            ["self", name] => name.clone_into(&mut self.own_name),
+            ["region", name, id, joined, addresses] => self.members.push(Member {
+                name: name.to_owned(),
+                id: RegionId::new(id.parse().ok()?)?,
+                joined: joined.parse().ok()?,
+                addresses: addresses.split(',').map(str::to_owned).collect(),
+            }),
+            [mode, pattern] => {
+                let mode = Mode::ALL.into_iter().find(|known| known.name() == mode)?;
+                self.prefixes.push((prefix_of(pattern)?, mode));
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}
+
+impl fmt::Display for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Settings { group, epoch, own_name, .. } = self;
+        writeln!(f, "{HEADER}\ngroup {group:016x}\nepoch {epoch}\nself {own_name}")?;
+        for Member { name, id, joined, addresses } in &self.members {
+            writeln!(f, "region {name} {} {joined} {}", id.get(), addresses.join(","))?;
+        }
+        let mut prefixes = self.prefixes.iter();
+        prefixes.try_for_each(|(prefix, mode)| writeln!(f, "{} {}", mode.name(), pattern(prefix)))
+    }
+}
+
+impl FromStr for Settings {
+    type Err = InvalidSettings;
+
+    fn from_str(text: &str) -> Result<Settings, InvalidSettings> {
+        let mut lines = text.lines();
+        if lines.next() != Some(HEADER) {
+            return Err(InvalidSettings(format!("region settings must begin with '{HEADER}'")));
+        }
+        let mut settings = Settings::default();
+        for line in lines {
+            let unknown = || InvalidSettings(format!("cannot read the line '{line:.80}'"));
+            settings.read_line(line).ok_or_else(unknown)?;
+        }
+        settings.prefixes.sort();
+        settings.check().map(|()| settings)
+    }
+}
+
+/// Whether a text is a `host:port` that is safe in a line of settings.
+pub(crate) fn is_address(text: &str) -> bool {
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
+    let has_port = |(host, port): (&str, &str)| !host.is_empty() && port.parse::<u16>().is_ok();
+    is_plain && text.len() <= 300 && text.rsplit_once(':').is_some_and(has_port)
+}
+
+/// A prefix with percent escapes and a final `*`, which keeps the empty prefix visible.
+fn pattern(prefix: &[u8]) -> String {
+    let mut text = String::new();
+    for byte in prefix {
+        if byte.is_ascii_graphic() && !b"%*,".contains(byte) {
+            text.push(char::from(*byte));
+        } else {
+            // Writing into a String cannot fail.
+            let _ = write!(text, "%{byte:02x}");
+        }
+    }
+    text + "*"
+}
+
+fn prefix_of(pattern: &str) -> Option<Vec<u8>> {
+    let mut parts = pattern.strip_suffix('*')?.split('%');
+    let mut prefix = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        prefix.push(u8::from_str_radix(digits, 16).ok()?);
+        prefix.extend_from_slice(rest.as_bytes());
+    }
+    Some(prefix)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SAMPLE: &str = include_str!("../tests/data/regions-1.conf");
+
+    #[test]
+    fn the_sample_file_is_read_and_written_unchanged() {
+        let settings: Settings = SAMPLE.parse().unwrap();
+        assert_eq!(settings.to_string(), SAMPLE);
+        assert_eq!(settings.peers().map(|peer| &*peer.name).collect::<Vec<_>>(), ["us"]);
+        assert_eq!(settings.mode_of(b"a b%:1"), Some(Mode::Invalidate));
+        assert_eq!(settings.mode_of(b"page:count:1"), Some(Mode::Shared));
+        assert_eq!(settings.mode_of(b"a"), None);
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (line, reason) in [
+            ("region us 2 1 h:1", "'us' is listed twice"),
+            ("region asia 1 1 h:1", "'asia' is listed twice"),
+            ("region asia 2 1 h", "host:port"),
+            ("region a/b 2 1 h:1", "not a region name"),
+            ("invalidate page:*", "prefix is listed twice"),
+            ("invalidate %f*", "cannot read"),
+        ] {
+            let error = format!("{SAMPLE}{line}").parse::<Settings>().unwrap_err().to_string();
+            assert!(error.contains(reason), "{line}: {error}");
+        }
+    }
+}

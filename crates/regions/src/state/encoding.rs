@@ -1,0 +1,162 @@
+//! The binary form of states, used in the journal, on links and in the shadow database. It begins with a version.
+
+use larder_base::time::Millis;
+
+use super::{Cell, Cells, Head, Kind, Share, State};
+use crate::bytes::{Input, Malformed, put_bytes, put_list, put_number, put_word, require};
+use crate::stamp::Stamp;
+
+/// The upper four bits of a head's first byte.
+const VERSION: u8 = 0x10;
+const HAS_DEADLINE: u8 = 0x08;
+const KINDS: [Kind; 7] = [
+    Kind::None,
+    Kind::Invalidation,
+    Kind::String,
+    Kind::Hash,
+    Kind::Set,
+    Kind::SortedSet,
+    Kind::HyperLogLog,
+];
+
+// The flags in a cell's first byte.
+const HAS_VALUE: u8 = 1;
+const HAS_SHARES: u8 = 2;
+/// The cell's stamp is the one that the reader is given, and is not written.
+const HAS_USUAL_STAMP: u8 = 4;
+
+/// The cells or the bytes of values after which a piece of a big key ends.
+const PIECE_CELLS: usize = 1024;
+const PIECE_BYTES: usize = 256 << 10;
+
+impl State {
+    /// Appends the binary form.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.head.encode(out);
+        for (name, cell) in &self.cells {
+            put_bytes(out, name);
+            cell.encode(out, self.head.top);
+        }
+    }
+
+    /// Calls `each` with the binary forms of smaller states whose merge is this one.
+    pub fn encode_pieces(&self, mut each: impl FnMut(&[u8])) {
+        let mut cells = self.cells.iter().peekable();
+        let mut out = Vec::new();
+        while out.is_empty() || cells.peek().is_some() {
+            out.clear();
+            self.head.encode(&mut out);
+            for (name, cell) in cells.by_ref().take(PIECE_CELLS) {
+                put_bytes(&mut out, name);
+                cell.encode(&mut out, self.head.top);
+                if out.len() >= PIECE_BYTES {
+                    break;
+                }
+            }
+            each(&out);
+        }
+    }
+
+    /// Reads the binary form, and checks all that the merge relies on.
+    pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
+        let mut input = Input(bytes);
+        let (head, mut cells) = (Head::read(&mut input)?, Cells::new());
+        let has_members = matches!(head.kind, Kind::Hash | Kind::Set | Kind::SortedSet);
+        while !input.0.is_empty() {
+            let (name, cell) = (input.bytes()?, Cell::read(&mut input, head.top)?);
+            require(has_members || name.is_empty())?;
+            require(cell.fits(head.kind) && !cell.is_blank() && cell.stamp <= head.top)?;
+            require(cell.shares.iter().all(|share| share.last <= head.top))?;
+            require(cells.insert(name.to_vec(), cell).is_none())?;
+        }
+        Ok(State { head, cells })
+    }
+}
+
+impl Head {
+    /// Appends the binary form, which is also that of a state without cells.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let has_deadline = if self.deadline.is_some() { HAS_DEADLINE } else { 0 };
+        out.push(VERSION | has_deadline | self.kind as u8);
+        put_word(out, self.made.0);
+        for stamp in [self.floor, self.top, self.dated] {
+            // Most stamps equal `made`, and the floor can exceed it by one.
+            let distance = self.made.0.wrapping_add(2).wrapping_sub(stamp.0);
+            put_number(out, if stamp == Stamp::NONE { 0 } else { distance });
+        }
+        if let Some(deadline) = self.deadline {
+            put_number(out, deadline.0.cast_unsigned());
+        }
+    }
+
+    /// Reads the head at the start of a state's binary form.
+    pub fn decode(bytes: &[u8]) -> Result<Head, Malformed> {
+        Head::read(&mut Input(bytes))
+    }
+
+    fn read(input: &mut Input<'_>) -> Result<Head, Malformed> {
+        let (first, made) = (input.byte()?, Stamp(input.word()?));
+        require(first & 0xf0 == VERSION)?;
+        let kind = *KINDS.get(usize::from(first & 7)).ok_or(Malformed)?;
+        let mut stamp = || match input.number()? {
+            0 => Ok(Stamp::NONE),
+            distance => {
+                let stamp = made.0.checked_add(2).and_then(|end| end.checked_sub(distance));
+                stamp.map(Stamp).ok_or(Malformed)
+            }
+        };
+        let (floor, top, dated) = (stamp()?, stamp()?, stamp()?);
+        let deadline = (first & HAS_DEADLINE != 0).then(|| input.number()).transpose()?;
+        let deadline = deadline.map(|time| Millis(time.cast_signed()));
+        require(top <= made && dated <= made && (kind == Kind::None) == (top == Stamp::NONE))?;
+        require(deadline.is_none() || dated != Stamp::NONE)?;
+        Ok(Head { floor, top, kind, dated, deadline, made })
+    }
+}
+
+impl Cell {
+    /// Appends the binary form. The stamp takes no room if it is `usual`.
+    pub fn encode(&self, out: &mut Vec<u8>, usual: Stamp) {
+        let flag = |flag: u8, on: bool| if on { flag } else { 0 };
+        out.push(
+            flag(HAS_VALUE, self.value.is_some())
+                | flag(HAS_SHARES, !self.shares.is_empty())
+                | flag(HAS_USUAL_STAMP, self.stamp == usual),
+        );
+        if self.stamp != usual {
+            put_word(out, self.stamp.0);
+        }
+        if let Some(value) = &self.value {
+            put_bytes(out, value);
+        }
+        if !self.shares.is_empty() {
+            put_list(out, &self.shares, |out, share| {
+                put_word(out, share.first.0);
+                put_number(out, share.last.0.wrapping_sub(share.first.0));
+                put_bytes(out, &share.amount);
+            });
+        }
+    }
+
+    /// Reads what [`Cell::encode`] wrote with the same `usual` stamp.
+    pub fn decode(bytes: &[u8], usual: Stamp) -> Result<Cell, Malformed> {
+        let mut input = Input(bytes);
+        let cell = Cell::read(&mut input, usual)?;
+        input.finish(cell)
+    }
+
+    fn read(input: &mut Input<'_>, usual: Stamp) -> Result<Cell, Malformed> {
+        let flags = input.byte()?;
+        let stamp = if flags & HAS_USUAL_STAMP != 0 { usual } else { Stamp(input.word()?) };
+        let value = (flags & HAS_VALUE != 0).then(|| input.bytes()).transpose()?;
+        let share = |input: &mut Input<'_>| {
+            let first = input.word()?;
+            let last = first.checked_add(input.number()?).ok_or(Malformed)?;
+            Ok(Share { first: Stamp(first), last: Stamp(last), amount: input.bytes()?.to_vec() })
+        };
+        let shares = if flags & HAS_SHARES != 0 { input.list(share)? } else { Vec::new() };
+        require(flags < 8 && (value.is_none() || stamp != Stamp::NONE))?;
+        require(shares.is_sorted_by(|a, b| a.first.region() < b.first.region()))?;
+        Ok(Cell { stamp, value: value.map(<[u8]>::to_vec), shares })
+    }
+}

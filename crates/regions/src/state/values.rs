@@ -1,0 +1,122 @@
+//! What clients see of a cell, and the forms of the amounts in shares.
+
+use std::borrow::Cow;
+
+use larder_base::number;
+use larder_base::time::Millis;
+
+use super::{Cell, Kind, State};
+
+/// The registers of a HyperLogLog.
+const REGISTERS: usize = 1 << 14;
+const REGISTER_MAX: u8 = 63;
+
+/// A short-lived value that an invalidation leaves in the place of the deleted one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Placeholder<'a> {
+    /// The string.
+    pub value: &'a [u8],
+    /// Its expiry time.
+    pub deadline: Millis,
+}
+
+impl State {
+    /// The placeholder of the newest invalidation, if it has one.
+    pub fn placeholder(&self) -> Option<Placeholder<'_>> {
+        let newest = self.cells.values().flat_map(|cell| &cell.shares).max()?;
+        let (deadline, value) = newest.amount.split_first_chunk()?;
+        Some(Placeholder { value, deadline: Millis(i64::from_le_bytes(*deadline)) })
+    }
+}
+
+impl Cell {
+    /// The value plus the shares: a string, the bits of a score, or a list of registers. A value that is no number hides
+    /// its shares.
+    pub fn visible(&self, kind: Kind) -> Option<Cow<'_, [u8]>> {
+        let value = self.value.as_deref();
+        if self.shares.is_empty() {
+            return value.map(Cow::Borrowed);
+        }
+        let amounts = self.shares.iter().map(|share| &share.amount[..]);
+        Some(Cow::Owned(match kind {
+            Kind::String | Kind::Hash => {
+                let Some(base) = value.map_or(Some(0), number::parse_i64) else {
+                    return value.map(Cow::Borrowed);
+                };
+                let sum = amounts.map(integer).fold(base, i64::wrapping_add);
+                number::decimal_i64(sum).as_bytes().to_vec()
+            }
+            Kind::SortedSet => self.score().to_le_bytes().to_vec(),
+            Kind::HyperLogLog => greatest_registers(amounts),
+            Kind::None | Kind::Invalidation | Kind::Set => return value.map(Cow::Borrowed),
+        }))
+    }
+
+    /// The score of a member of a sorted set.
+    pub fn score(&self) -> f64 {
+        let base = self.base_score();
+        let mut score = base;
+        for (at, share) in self.shares.iter().enumerate() {
+            let (from, total) = floats(&share.amount);
+            // The increments of a single region round as they do on a plain server.
+            let continues = at == 0 && from.to_bits() == base.to_bits();
+            score = if continues { total } else { score + (total - from) };
+        }
+        if score.is_nan() { base } else { score }
+    }
+
+    pub(super) fn base_score(&self) -> f64 {
+        self.value.as_deref().map_or(0.0, float)
+    }
+
+    /// Whether the value and the shares have the form that the type demands.
+    pub(super) fn fits(&self, kind: Kind) -> bool {
+        let value = self.value.as_deref();
+        let mut amounts = self.shares.iter().map(|share| &share.amount[..]);
+        match kind {
+            Kind::None => false,
+            Kind::Invalidation => value.is_none() && amounts.all(|it| !(1..8).contains(&it.len())),
+            Kind::String | Kind::Hash => amounts.all(|amount| amount.len() == 8),
+            Kind::Set => value.is_none_or(<[u8]>::is_empty) && self.shares.is_empty(),
+            Kind::SortedSet => {
+                value.is_none_or(|value| value.len() == 8 && !float(value).is_nan())
+                    && amounts.all(|amount| amount.len() == 16)
+            }
+            Kind::HyperLogLog => value.is_none() && amounts.all(is_register_list),
+        }
+    }
+}
+
+pub(super) fn integer(amount: &[u8]) -> i64 {
+    amount.first_chunk().copied().map_or(0, i64::from_le_bytes)
+}
+
+fn float(bytes: &[u8]) -> f64 {
+    bytes.first_chunk().copied().map_or(0.0, f64::from_le_bytes)
+}
+
+/// The share of a score: the score that the region started from, and that score plus its increments.
+pub(super) fn floats(amount: &[u8]) -> (f64, f64) {
+    (float(amount), float(amount.get(8..).unwrap_or_default()))
+}
+
+/// A list of registers has three bytes for each that is not zero: its index, high byte first, and its value.
+fn is_register_list(list: &[u8]) -> bool {
+    let (entries, rest) = list.as_chunks::<3>();
+    let fits = |[high, low, value]: &[u8; 3]| {
+        usize::from(u16::from_be_bytes([*high, *low])) < REGISTERS
+            && (1..=REGISTER_MAX).contains(value)
+    };
+    let ascends = entries.is_sorted_by(|[a, b, _], [c, d, _]| (a, b) < (c, d));
+    rest.is_empty() && ascends && entries.iter().all(fits)
+}
+
+/// The greatest value of each register in these lists.
+pub(super) fn greatest_registers<'a>(lists: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
+    let mut entries: Vec<[u8; 3]> =
+        lists.into_iter().flat_map(|list| list.as_chunks().0).copied().collect();
+    // The stable sort merges runs that are in order already.
+    entries.sort();
+    let same_register = |[a, b, _]: &[u8; 3], [c, d, _]: &[u8; 3]| (a, b) == (c, d);
+    entries.chunk_by(same_register).filter_map(<[_]>::last).flatten().copied().collect()
+}

@@ -1,0 +1,59 @@
+//! What a move of whole slots carries between the nodes of a region: the settings before the keys, and the marks after them.
+
+use larder_cluster::slot_set::SlotSet;
+use larder_commands::Args;
+use larder_regions::{MarksUpdate, Slots};
+
+use super::host::ClusterHost;
+use crate::durability::region_state;
+use crate::node::Node;
+use crate::replication::history::keep_history;
+
+/// The record that makes the target a node of this region; nothing if this is no region.
+pub fn settings_record(server: &Node) -> Vec<u8> {
+    let record = |[settings, _]: [Vec<u8>; 2]| region_state::record([&settings, b""]);
+    region_state::of(server).map(record).unwrap_or_default()
+}
+
+/// The record with the marks of these slots; nothing if this is no region.
+pub fn marks_record(server: &Node, slots: &SlotSet) -> Vec<u8> {
+    let regions = &server.regions;
+    if !regions.is_on() {
+        return Vec::new();
+    }
+    let update = regions.update_of(Slots::of_ranges(slots.ranges()), regions.marks());
+    region_state::record([b"", &update.encode()])
+}
+
+/// Applies either record on the target of a move of these slots.
+///
+/// # Errors
+/// The record is malformed, or the target belongs to another region.
+pub fn import(server: &dyn ClusterHost, args: Args<'_>, slots: &SlotSet) -> Result<(), String> {
+    let demoted = || Err("A failover occurred during slot import".to_owned());
+    if args.at(1).is_empty() {
+        let mut update = MarksUpdate::decode(args.at(2)).map_err(|error| error.to_string())?;
+        update.slots = update.slots.and(&Slots::of_ranges(slots.ranges()));
+        let _applier_state = server.applier_state.lock();
+        if server.is_replica() {
+            return demoted();
+        }
+        region_state::change_marks(server, &update);
+        return Ok(());
+    }
+    let settings = region_state::parse_settings(server, args.at(1))?;
+    server.exclusively(|_| {
+        let own = &*server.regions.settings;
+        if server.is_replica() {
+            return demoted();
+        }
+        if own.own().is_some() && own.identity() != settings.identity() {
+            return Err(format!("This node belongs to another region, '{}'", own.own_name));
+        }
+        if own.own().is_none() || own.epoch < settings.epoch {
+            keep_history(server);
+            region_state::change_settings(server, &settings);
+        }
+        Ok(())
+    })
+}

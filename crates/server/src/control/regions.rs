@@ -1,0 +1,82 @@
+//! REGION: the settings of active-active regions, and the start of a link. `larder geo` and other regions send these.
+
+use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_regions::link::PROTOCOL;
+
+use super::named;
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::regions::{incoming, setup};
+
+const ADMIN: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_MULTI);
+const BASE: Command = Command { since: "0.1.0", ..Command::control(Group::Server) };
+
+/// The rows. The command is Larder's own, and `since` is its version.
+pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
+    Command {
+        name: "region",
+        arity: -2,
+        complexity: "Depends on subcommand.",
+        summary: "Active-active regions.",
+        subcommands: REGION,
+        ..BASE
+    },
+    run,
+    |args| args.is(1, "CONFIGURE"),
+)];
+
+const REGION: &[Command] = &[
+    Command {
+        name: "configure",
+        arity: 3,
+        flags: ADMIN.or(Flags::MAY_REPLICATE),
+        complexity: "O(N) where N is the number of keys, when the server joins a group.",
+        summary: "Sets the members and prefixes of this server's group of regions.",
+        usage: "settings",
+        ..BASE
+    },
+    Command::help(Group::Server, "0.1.0"),
+    Command {
+        name: "link",
+        arity: 3,
+        flags: ADMIN,
+        summary: "Turns the connection into a link from another region.",
+        usage: "protocol",
+        ..BASE
+    },
+    Command {
+        name: "settings",
+        arity: 2,
+        flags: ADMIN,
+        summary: "Returns the members and prefixes of this server's group of regions.",
+        ..BASE
+    },
+];
+
+fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    if call.in_exec {
+        return Err(CommandError::text("ERR Command not allowed inside a transaction"));
+    }
+    match named(args, REGION) {
+        "configure" => {
+            let refused = |reason| CommandError::new(format!("ERR {reason}"));
+            setup::configure(server, args.at(2)).map_err(refused)?;
+            call.runner.stats.dirty += 1;
+            call.reply().ok();
+        }
+        "link" => {
+            if !args.is(2, PROTOCOL) {
+                return Err(CommandError::new(format!(
+                    "ERR this server speaks version {PROTOCOL} of the link protocol"
+                )));
+            }
+            if let Some(shared) = server.myself() {
+                call.depart(Box::new(move |client| incoming::take_over(&(shared as _), client)))?;
+            }
+            call.reply().ok();
+        }
+        _ if server.regions.settings.epoch == 0 => call.reply().null(),
+        _ => call.reply().bulk(server.regions.settings.to_string().as_bytes()),
+    }
+    Ok(())
+}

@@ -1,0 +1,131 @@
+//! The settings and marks of a region as a part of the data: two notes in a snapshot, and `REGION.STATE settings marks` in the
+//! AOF, the replication stream and slot moves. Either argument may be empty. It knows no link.
+
+use larder_commands::Args;
+use larder_engine::journal::Scope;
+use larder_engine::restrictions::Restriction;
+use larder_protocol::encode::encode_command;
+use larder_regions::{Mark, Marks, MarksUpdate, Mode, Settings, Slots};
+use larder_store::DbIndex;
+
+use crate::node::Node;
+
+/// The name of the record in streams.
+pub const RECORD: &str = "REGION.STATE";
+/// The names of the notes in a snapshot, in the order of the record's arguments.
+pub const NOTES: [&str; 2] = ["larder-regions", "larder-region-marks"];
+
+/// The present settings and marks, if the server is a region.
+pub fn of(server: &Node) -> Option<[Vec<u8>; 2]> {
+    let regions = &server.regions;
+    let marks = || regions.update_of(Slots::filled(true), regions.marks()).encode();
+    regions.is_on().then(|| [regions.settings.to_string().into_bytes(), marks()])
+}
+
+/// The record with these arguments.
+pub fn record([settings, marks]: [&[u8]; 2]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode_command(&mut bytes, &[RECORD.as_bytes(), settings, marks]);
+    bytes
+}
+
+/// Whether a stream may select this database.
+pub fn can_select(server: &Node, db: u8) -> bool {
+    usize::from(db) < server.keyspace.databases()
+        || (DbIndex(db) == DbIndex::SHADOW && server.regions.is_on())
+}
+
+/// Reads settings.
+///
+/// # Errors
+/// They are malformed, or this server cannot be a region.
+pub fn parse_settings(server: &Node, text: &[u8]) -> Result<Settings, String> {
+    let settings = String::from_utf8_lossy(text).parse::<Settings>();
+    match settings.map_err(|error| error.to_string())? {
+        _ if !server.keyspace.has_shadow() => Err("regions need 'databases' below 256".to_owned()),
+        settings if !settings.patterns(Mode::Shared).is_empty() => {
+            Err("this version of Larder has no shared prefixes: use --invalidate".to_owned())
+        }
+        settings => Ok(settings),
+    }
+}
+
+/// Lets settings take effect. Only in the exclusive section, or while data is loading.
+pub fn install(server: &Node, settings: &Settings) {
+    let regions = &server.regions;
+    if regions.settings.identity() != settings.identity() {
+        let was_on = regions.is_on();
+        regions.reset_marks();
+        if was_on {
+            // The stamps of another membership mean nothing now.
+            server.background.free_tables(server.keyspace.flush(DbIndex::SHADOW), 0, false);
+        }
+    }
+    regions.settings.set(settings);
+    server.restrictions.set(Restriction::Region, regions.is_on());
+}
+
+/// Replays a record, under the same condition as [`install`].
+///
+/// # Errors
+/// It is malformed.
+pub fn replay(server: &Node, args: Args<'_>) -> Result<(), String> {
+    apply(server, [args.at(1), args.at(2)])
+}
+
+/// Takes over the notes of a snapshot that was loaded completely. A primary that reloads its file keeps its settings.
+///
+/// # Errors
+/// They are malformed.
+pub fn load(server: &Node, notes: [Option<&[u8]>; 2], is_replica: bool) -> Result<(), String> {
+    let [settings, marks] = notes.map(Option::unwrap_or_default);
+    if settings.is_empty() && is_replica {
+        install(server, &Settings::default());
+    }
+    let keeps_settings = !is_replica && server.regions.settings.epoch > 0;
+    apply(server, [if keeps_settings { b"" } else { settings }, marks])
+}
+
+fn apply(server: &Node, [settings, marks]: [&[u8]; 2]) -> Result<(), String> {
+    if !settings.is_empty() {
+        install(server, &parse_settings(server, settings)?);
+    }
+    if !marks.is_empty() {
+        server.regions.update_marks(&MarksUpdate::decode(marks).map_err(|it| it.to_string())?);
+    }
+    Ok(())
+}
+
+/// Installs and journals new settings on a primary. Only in the exclusive section.
+pub fn change_settings(server: &Node, settings: &Settings) {
+    install(server, settings);
+    if server.journal.records_effects() {
+        server.journal.append(DbIndex(0), &record([settings.to_string().as_bytes(), b""]));
+    }
+}
+
+/// Sets and journals marks on a primary. The caller holds the applier's state.
+pub fn change_marks(server: &Node, update: &MarksUpdate) {
+    server.regions.update_marks(update);
+    if server.journal.records_effects() {
+        // No reply depends on marks, so no reader has to wait until they are on disk.
+        let bytes = record([b"", &update.encode()]);
+        server.journal.append_marked(DbIndex(0), &bytes, &[], Scope::none);
+    }
+}
+
+/// Resets the marks of a slot whose keys are about to be deleted. The caller holds the applier's state.
+pub fn reset_slot(server: &Node, slot: u16) {
+    if server.regions.mark(slot) != Mark::default() {
+        let slots = Slots::of_ranges([slot..=slot]);
+        change_marks(server, &server.regions.update_of(slots, Marks::default()));
+    }
+}
+
+/// Drops the shadow database and the marks, before all other data goes. Only in the exclusive section.
+pub fn flush(server: &Node, at_once: bool) {
+    server.regions.reset_marks();
+    if server.keyspace.has_shadow() {
+        server.background.free_tables(server.keyspace.flush(DbIndex::SHADOW), 0, at_once);
+    }
+}

@@ -1,0 +1,240 @@
+//! The thread `region-dial`, one for each other region. It finds the primaries whose slots overlap this server's, and starts
+//! a link to each. On a replica it only keeps the list of that region's servers fresh, for the time after a failover.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use larder_cluster::layout::Address;
+use larder_net::{ReadOutcome, Stream, Until};
+use larder_protocol::encode::encode_command;
+use larder_protocol::response::{self, Value};
+use larder_regions::Slots;
+use larder_regions::link::{Hello, LinkError, Message, NodeAddress, PROTOCOL, Welcome};
+
+use super::host::{Peer, RegionHost};
+use super::outgoing::{self, Session};
+use super::wire::{HANDSHAKE, Wire};
+use crate::system::clock::now;
+
+const TICK: Duration = Duration::from_millis(50);
+/// The longest pause between two attempts.
+const RETRY: Duration = Duration::from_millis(500);
+/// How often the list of servers is fetched while no link is missing.
+const DISCOVERY: Duration = Duration::from_secs(5);
+/// Longer answers to the login are not from a Redis-compatible server.
+const REPLY_BYTES_MAX: usize = 4096;
+/// The most servers of another region that are remembered.
+const NODES_MAX: usize = 4096;
+
+struct Dialer<'s> {
+    server: &'s Arc<dyn RegionHost>,
+    peer: &'s Arc<Peer>,
+    /// The running links, by the incarnation of their receivers.
+    links: BTreeMap<u64, Link>,
+    /// The sessions of links that have ended and can resume.
+    parked: BTreeMap<u64, Session>,
+}
+
+struct Link {
+    slots: Slots,
+    stop: Arc<AtomicBool>,
+    thread: JoinHandle<Session>,
+}
+
+/// Runs until the region is dropped or the server shuts down.
+pub fn run(server: &Arc<dyn RegionHost>, peer: &Arc<Peer>) {
+    let mut dialer = Dialer { server, peer, links: BTreeMap::new(), parked: BTreeMap::new() };
+    let (mut dialed, mut pause) = (None::<Instant>, TICK);
+    while !server.is_stopping() && !peer.is_dropped.load(Ordering::Acquire) {
+        let links = dialer.links.iter();
+        let ended: Vec<u64> =
+            links.filter(|it| it.1.thread.is_finished()).map(|it| *it.0).collect();
+        ended.into_iter().for_each(|receiver| dialer.park(receiver));
+        dialer.parked.retain(|_, session| session.can_resume(&**server));
+        let is_complete = dialer.unlinked().is_empty();
+        if dialed.is_none_or(|then| then.elapsed() >= if is_complete { DISCOVERY } else { pause }) {
+            let was_quiet = dialed.is_some_and(|then| then.elapsed() > RETRY * 2);
+            pause = if was_quiet { TICK } else { RETRY.min(pause * 2) };
+            dialer.dial_all();
+            dialed = Some(Instant::now());
+        }
+        std::thread::sleep(TICK);
+    }
+    dialer.links.values().for_each(|link| link.stop.store(true, Ordering::Release));
+}
+
+impl Dialer<'_> {
+    fn unlinked(&self) -> Slots {
+        let owned = self.server.links().ledger.lock().owned().clone();
+        self.links.values().fold(owned, |left, link| left.without(&link.slots))
+    }
+
+    /// Ends a link, and keeps its session.
+    fn park(&mut self, receiver: u64) {
+        let Some(link) = self.links.remove(&receiver) else { return };
+        link.stop.store(true, Ordering::Release);
+        self.parked.extend(link.thread.join().ok().map(|session| (receiver, session)));
+    }
+
+    /// Tries one server after the other, until one has answered and no link is missing.
+    fn dial_all(&mut self) {
+        let (mut tried, mut failure) = (Vec::new(), None);
+        while let Some(address) = self.next_address(&tried) {
+            match self.dial(&address) {
+                Ok(()) if self.unlinked().is_empty() => return,
+                Ok(()) => {}
+                Err(error) => _ = failure.get_or_insert(format!("{address}: {error}")),
+            }
+            tried.push(address);
+        }
+        let unlinked = self.unlinked().len();
+        if unlinked > 0 {
+            let unserved = || format!("no server there is the primary of {unlinked} slots");
+            self.peer.note_failure(failure.unwrap_or_else(unserved));
+        }
+    }
+
+    /// The operator's addresses come first, then the servers that are believed to own the missing slots.
+    fn next_address(&self, tried: &[String]) -> Option<String> {
+        let (unlinked, state) = (self.unlinked(), self.peer.state.lock());
+        let owners = state.nodes.iter().filter(|node| node.slots.overlaps(&unlinked));
+        let named = owners.chain(&state.nodes).map(|node| &node.address);
+        self.peer.member.addresses.iter().chain(named).find(|it| !tried.contains(it)).cloned()
+    }
+
+    fn dial(&mut self, address: &str) -> Result<(), LinkError> {
+        let stream = self.connect(address)?;
+        self.log_in(&stream)?;
+        let incarnation = self.server.links().ledger.lock().incarnation();
+        let welcome = self.greet(&stream, incarnation)?;
+        self.remember(address, &welcome);
+        if !welcome.owned.overlaps(&self.unlinked()) {
+            return Ok(());
+        }
+        let (server, receiver) = (self.server, welcome.incarnation);
+        self.park(receiver);
+        let parked = self.parked.remove(&receiver);
+        let mut session = match parked.filter(|it| it.incarnation == incarnation) {
+            Some(session) => session,
+            None => Session::new(&**server, self.peer.member.id, incarnation)?,
+        };
+        let start = session.start(&**server, &welcome)?;
+        let (slots, stop) = (session.sender.slots().clone(), Arc::new(AtomicBool::new(false)));
+        self.parked.values_mut().for_each(|other| other.sender.release(&slots));
+        let link = outgoing::Link {
+            server: Arc::clone(server),
+            peer: Arc::clone(self.peer),
+            address: address.to_owned(),
+            receiver,
+            stop: Arc::clone(&stop),
+        };
+        let thread = std::thread::Builder::new().name("region-out".to_owned());
+        let thread = thread.spawn(move || link.run(&stream, session, start));
+        let thread = thread.map_err(|error| LinkError(format!("no thread: {error}")))?;
+        self.links.insert(receiver, Link { slots, stop, thread });
+        Ok(())
+    }
+
+    fn connect(&self, address: &str) -> Result<Stream, LinkError> {
+        let parse = |text: &str| text.parse::<Address>().map_err(|it| LinkError(it.to_string()));
+        let failed = |error: std::io::Error| LinkError(error.to_string());
+        let Address { host, port } = parse(address)?;
+        let stream = Stream::connect(&host, port, None, HANDSHAKE).map_err(failed)?;
+        if !self.server.config().tls_regions {
+            return Ok(stream);
+        }
+        let tls = self.server.certificates.current();
+        let tls = tls.ok_or_else(|| LinkError::new("'tls-regions' needs certificates"))?;
+        let stream = stream.connect_tls(&tls, HANDSHAKE).map_err(failed)?;
+        // The nodes of a cluster often share a certificate for the region's name, and announce IP addresses.
+        let configured = self.peer.member.addresses.iter().filter_map(|text| parse(text).ok());
+        let mut names = configured.map(|address| address.host).chain([host.clone()]);
+        match names.any(|name| stream.certificate_is_for(&name)) {
+            true => Ok(stream),
+            false => Err(LinkError(format!("its certificate does not list the name {host}"))),
+        }
+    }
+
+    fn log_in(&self, stream: &Stream) -> Result<(), LinkError> {
+        let config = self.server.config();
+        let (user, password) = match config.region_auth.reveal() {
+            "" => (&config.primaryuser, config.primaryauth.reveal()),
+            password => (&config.region_user, password),
+        };
+        if !password.is_empty() {
+            let login = ["AUTH", user.as_deref().unwrap_or("default"), password];
+            // A server without a password refuses AUTH and takes the link all the same.
+            let refusal = ask(stream, &login)?.filter(|text| text.starts_with("WRONGPASS"));
+            if let Some(text) = refusal {
+                return Err(LinkError(format!("check 'region-user' and 'region-auth': {text}")));
+            }
+        }
+        let Some(text) = ask(stream, &["REGION", "LINK", PROTOCOL])? else { return Ok(()) };
+        Err(LinkError(match text.split(' ').next() {
+            Some("NOAUTH") => "it needs a password: set 'region-auth' on this server".to_owned(),
+            Some("NOPERM") => format!("the link's user needs the right +region|link: {text}"),
+            _ if text.starts_with("ERR unknown command") => {
+                "it is not Larder, or a version without regions".to_owned()
+            }
+            _ => text,
+        }))
+    }
+
+    fn greet(&self, stream: &Stream, incarnation: u64) -> Result<Welcome, LinkError> {
+        let (settings, to) = (self.server.regions.settings.clone(), self.peer.member.name.clone());
+        let (mut wire, time) = (Wire::new(stream, &[]), now());
+        wire.send_message(&Message::Hello(Box::new(Hello { settings, to, time, incarnation })))?;
+        let welcome = match Message::decode(&mut &wire.expect(HANDSHAKE)?[..])? {
+            Message::Welcome(welcome) => *welcome,
+            Message::Refused(reason) => return Err(LinkError::new(reason)),
+            _ => return Err(LinkError::new("the peer sent a message out of turn")),
+        };
+        let halfway = time.saturating_add(now().since(time) / 2);
+        self.peer.state.lock().clock_offset_ms = Some(welcome.time.since(halfway));
+        Ok(welcome)
+    }
+
+    fn remember(&self, address: &str, welcome: &Welcome) {
+        if welcome.nodes.is_empty() && welcome.owned.is_empty() {
+            // The replica of a lone server knows no others.
+            return;
+        }
+        let mut nodes: Vec<_> = welcome.nodes.iter().take(NODES_MAX).cloned().collect();
+        if !self.peer.member.addresses.iter().any(|known| known == address) {
+            nodes.push(NodeAddress { address: address.to_owned(), slots: welcome.owned.clone() });
+        }
+        nodes.sort_by(|a, b| a.address.cmp(&b.address));
+        self.peer.state.lock().nodes = nodes;
+    }
+}
+
+/// Sends a command, and returns the text of its error if it fails.
+fn ask(stream: &Stream, words: &[&str]) -> Result<Option<String>, LinkError> {
+    let foreign = || LinkError::new("it is not Larder, or 'tls-regions' does not fit its port");
+    let (mut bytes, mut buffer, begun) = (Vec::new(), [0; 512], Instant::now());
+    encode_command(&mut bytes, words);
+    Wire::new(stream, &[]).send_raw(&bytes)?;
+    bytes.clear();
+    while bytes.len() < REPLY_BYTES_MAX {
+        match response::parse(&bytes).map_err(|_| foreign())? {
+            Some((Value::Error(text), _)) => {
+                return Ok(Some(String::from_utf8_lossy(&text).into()));
+            }
+            Some(_) => return Ok(None),
+            None if begun.elapsed() > HANDSHAKE => {
+                return Err(LinkError::new("it does not answer"));
+            }
+            None => stream.wait(Until::Readable, HANDSHAKE),
+        }
+        match stream.read(&mut buffer) {
+            ReadOutcome::Bytes(count) => bytes.extend(buffer.iter().take(count)),
+            ReadOutcome::WouldBlock => {}
+            ReadOutcome::Closed => return Err(LinkError::new("it closed the connection")),
+            ReadOutcome::Failed(error) => return Err(LinkError(error.to_string())),
+        }
+    }
+    Err(foreign())
+}

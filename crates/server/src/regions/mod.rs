@@ -1,0 +1,23 @@
+//! This server as a region. The crate `regions` has the rules, and the engine keeps the states of keys. This runtime adds the
+//! threads, the sockets and the settings file:
+//!
+//! - [`host`]: the runtime's state;
+//! - `primary`: the data as links see it;
+//! - `timekeeper`: the thread that advances the marks and collects tombstones;
+//! - `dialer`, `outgoing`, [`incoming`], `wire`: finding the servers of other regions, and both ends of a link;
+//! - `file`: regions.conf;
+//! - [`setup`]: changes of the settings;
+//! - [`status`]: the figures for INFO.
+
+mod dialer;
+mod file;
+pub mod host;
+pub mod incoming;
+mod outgoing;
+mod primary;
+pub mod setup;
+pub mod status;
+mod timekeeper;
+mod wire;
+
+pub use self::setup::{begin, tick};

@@ -1,0 +1,249 @@
+//! The data of this server as links see it. Every change checks that the server is still the primary of the slot, and is
+//! journaled under the slot's lock, as a client's write is.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use larder_base::Slot;
+use larder_base::rng::Rng;
+use larder_base::time::Millis;
+use larder_cluster::routing::ClusterState;
+use larder_engine::counts::Counts;
+use larder_engine::regions::{Effect, KeyState};
+use larder_engine::reporting;
+use larder_engine::restrictions::Restriction;
+use larder_protocol::encode::encode_command;
+use larder_regions::link::{Arrival, Ledger, LinkError, Node};
+use larder_regions::{Malformed, Mark, Marks, Mode, Received, SlotMap, Slots, Stamp, State};
+use larder_store::{DbIndex, EventClass, ExpiryMode, View};
+use parking_lot::MutexGuard;
+
+use super::host::{RegionHost, Situation};
+use crate::durability::region_state;
+use crate::node::client_slots::WorkerState;
+use crate::system::clock::now;
+
+const DB: DbIndex = DbIndex(0);
+
+/// One thread's access to the data.
+pub struct Primary<'s> {
+    server: &'s dyn RegionHost,
+    situation: Situation,
+    /// A key whose state could not be read. Nothing that was concluded since may be sent.
+    damaged: Option<LinkError>,
+    rng: Rng,
+    effects: Vec<u8>,
+}
+
+/// Brings the ledger up to date with the role, the data and the slots of the server.
+pub fn refresh(server: &dyn RegionHost) -> Situation {
+    let links = server.links();
+    let mut known = links.situation.lock();
+    let (situation, owned) = (situation(server), owned_slots(server));
+    let mut ledger = links.ledger.lock();
+    if known.replace(situation) != Some(situation) {
+        let random = getrandom::u64().unwrap_or_else(|_| now().0.cast_unsigned());
+        ledger.restart(random.max(1), server.regions.settings.peers().map(|peer| peer.id));
+    }
+    ledger.set_owned(owned);
+    situation
+}
+
+/// Whether writes are held back, so that the journal must not grow.
+pub fn is_paused(server: &dyn RegionHost) -> bool {
+    server.restrictions.has(Restriction::Paused) && server.is_paused(true, now())
+}
+
+fn situation(server: &dyn RegionHost) -> Situation {
+    let (epoch, resets) = (server.regions.settings.epoch, server.regions.resets());
+    Situation { epoch, primary_generation: server.primary_generation(), resets }
+}
+
+fn is_serving(server: &dyn RegionHost) -> bool {
+    server.journal.records_effects()
+        && server.cluster().is_before_deadline(now())
+        && !server.restrictions.has(Restriction::Loading)
+        && !server.is_stopping()
+}
+
+fn owned_slots(server: &dyn RegionHost) -> Slots {
+    let is_serving = is_serving(server) && server.regions.is_on();
+    if !is_serving || !server.cluster().is_on() {
+        return Slots::filled(is_serving);
+    }
+    let table = server.cluster().table();
+    Slots::of_ranges(table.own_slots.ranges().filter(|_| table.state == ClusterState::Ok))
+}
+
+impl<'s> Primary<'s> {
+    pub fn new(server: &'s dyn RegionHost) -> Primary<'s> {
+        let (situation, rng) = (refresh(server), Rng::new(now().0.cast_unsigned()));
+        Primary { server, situation, damaged: None, rng, effects: Vec::new() }
+    }
+
+    /// Fails if a state that was read was damaged.
+    pub fn check(&mut self) -> Result<(), LinkError> {
+        self.damaged.take().map_or(Ok(()), Err)
+    }
+
+    /// Forgets the tombstones of a slot that have settled.
+    pub fn collect(&mut self, slot: u16) -> Result<(), LinkError> {
+        let (server, settled) = (self.server, self.server.regions.mark(slot).settled);
+        let shadow = server.keyspace.view_slots(&server.settings, DbIndex::SHADOW, &[slot], now());
+        let due = shadow.keys_due_by(slot, settled.time());
+        drop(shadow);
+        due.iter().try_for_each(|key| {
+            self.change(key, |keys, record| {
+                if KeyState::lock(keys, key).forget(settled)? {
+                    record(Effect::Forget(settled));
+                }
+                Ok(())
+            })
+        })
+    }
+
+    /// The applier's state, once writes are not paused, if this server may still change the slot.
+    fn enter(&self, slot: u16) -> Result<MutexGuard<'s, WorkerState>, LinkError> {
+        let server = self.server;
+        loop {
+            let state = server.applier_state.lock();
+            let is_own = is_serving(server) && server.cluster().is_open(slot);
+            if !is_own || situation(server) != self.situation {
+                return Err(LinkError::new("the server there is no longer the primary of a slot"));
+            }
+            if !is_paused(server) {
+                return Ok(state);
+            }
+            drop(state);
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Runs `work` on a locked key, journals the effects that it records, and notifies the key's clients.
+    fn change<R>(
+        &mut self,
+        key: &[u8],
+        work: impl FnOnce(&mut View<'_>, &mut dyn FnMut(Effect<'_>)) -> Result<R, Malformed>,
+    ) -> Result<R, LinkError> {
+        let (server, at) = (self.server, self.server.keyspace.locate(key));
+        let mut state = self.enter(at.slot)?;
+        let (moment, mut ready) = (now(), Vec::new());
+        let mut keys = server.keyspace.view_none(&server.settings, DB, moment);
+        keys.lock_key(key, at);
+        let effects = &mut self.effects;
+        let result = work(&mut keys, &mut |effect| {
+            effect.requests(key, |words| encode_command(effects, words));
+        });
+        if !effects.is_empty() {
+            server.cluster().note_write();
+            server.effect_log().append_for_key(DB, key, effects);
+            keys.tally.dirty = keys.tally.dirty.max(1);
+            effects.clear();
+            effects.shrink_to(64 << 10);
+        }
+        state.stats.count(&keys.tally);
+        reporting::publish_changes(server, &mut keys, 0, &mut ready);
+        if !ready.is_empty() {
+            server.serve_ready(&mut ready, moment, &mut state.stats, &mut self.rng);
+        }
+        result.map_err(|_| damaged(key))
+    }
+
+    /// Deletes the `invalidate` keys of a slot here only.
+    fn drop_cached(&mut self, slot: Slot) -> Result<(), LinkError> {
+        let server = self.server;
+        for key in server.keyspace.keys_in_slot(DB, slot, usize::MAX) {
+            if server.regions.settings.mode_of(&key) != Some(Mode::Invalidate) {
+                continue;
+            }
+            encode_command(&mut self.effects, &[&b"UNLINK"[..], &key]);
+            self.change(&key, |keys, _| {
+                keys.set_expiry_mode(ExpiryMode::Keep);
+                if keys.remove(&key) {
+                    keys.signal(&key, EventClass::Generic, "del");
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+}
+
+fn damaged(key: &[u8]) -> LinkError {
+    LinkError(format!(
+        "the region data of the key '{:.100}' is damaged",
+        String::from_utf8_lossy(key)
+    ))
+}
+
+impl Node for Primary<'_> {
+    fn now(&self) -> Millis {
+        now()
+    }
+
+    fn ledger<R>(&mut self, work: impl FnOnce(&mut Ledger) -> R) -> R {
+        work(&mut self.server.links().ledger.lock())
+    }
+
+    fn marks(&self) -> Marks {
+        self.server.regions.marks()
+    }
+
+    fn next_occupied(&self, from: u16) -> Option<u16> {
+        self.server.keyspace.occupied_from(DbIndex::SHADOW, from)
+    }
+
+    fn keys(&mut self, slot: u16) -> Vec<Vec<u8>> {
+        let keys = |slot| self.server.keyspace.keys_in_slot(DbIndex::SHADOW, slot, usize::MAX);
+        Slot::new(slot).map(keys).unwrap_or_default()
+    }
+
+    fn state(&mut self, key: &[u8]) -> State {
+        let (server, at) = (self.server, self.server.keyspace.locate(key));
+        let mut keys = server.keyspace.view_none(&server.settings, DB, Millis(0));
+        keys.lock_key(key, at);
+        let state = KeyState::lock(&mut keys, key).read();
+        state.unwrap_or_else(|_| {
+            self.damaged = Some(damaged(key));
+            State::default()
+        })
+    }
+
+    fn observe(&mut self, stamp: Stamp) {
+        self.server.regions.clock.observe(stamp);
+    }
+
+    fn receive(&mut self, key: &[u8], mut new: State, how: Arrival) -> Result<Received, LinkError> {
+        let regions = &self.server.regions;
+        let own = regions.settings.own().map(|own| own.id).unwrap_or_default();
+        self.change(key, |keys, record| {
+            let settled = regions.mark(Slot::of_key(key).get()).settled;
+            let mut state = KeyState::lock(keys, key);
+            let received = state.screen(&mut new, how, own, settled)?;
+            if received.changed {
+                record(Effect::Received(&new));
+                state.merge_received(new)?;
+            }
+            Ok(received)
+        })
+    }
+
+    fn prune(&mut self, _: &[u8], _: Stamp, _: &[u64]) -> Result<bool, LinkError> {
+        // Invalidations are never pruned.
+        Ok(false)
+    }
+
+    fn recover(&mut self, slots: &Slots, settled: &SlotMap<Stamp>) -> Result<(), LinkError> {
+        let server = self.server;
+        for slot in slots.ranges().flatten().filter_map(Slot::new) {
+            self.drop_cached(slot)?;
+        }
+        let Some(first) = slots.ranges().flatten().next() else { return Ok(()) };
+        let _applier_state = self.enter(first)?;
+        let slots = slots.and(&owned_slots(server));
+        server.links().stale_slots.fetch_add(slots.len() as u64, Ordering::Relaxed);
+        let marks = server.regions.marks().zip(settled, Mark::raised_to);
+        region_state::change_marks(server, &server.regions.update_of(slots, marks));
+        Ok(())
+    }
+}

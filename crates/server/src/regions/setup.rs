@@ -1,0 +1,122 @@
+//! How a server becomes a region, changes its settings and leaves its group, and what a region refuses to do.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use larder_commands::CommandError;
+use larder_engine::journal::Mode;
+use larder_regions::Settings;
+
+use super::host::RegionHost;
+use super::{file, timekeeper};
+use crate::durability::region_state;
+use crate::node::Node;
+use crate::replication::history::keep_history;
+use crate::system::log::{notice, warning};
+
+/// Takes the settings from regions.conf, unless those in the loaded data are newer. No client is served yet.
+///
+/// # Errors
+/// The file cannot be read.
+pub fn begin(server: &dyn RegionHost) -> Result<(), String> {
+    let saved = file::read(server)?;
+    server.exclusively(|_| {
+        let loaded = &*server.regions.settings;
+        if let Some(saved) = saved.filter(|saved| saved.epoch >= loaded.epoch && saved != loaded) {
+            region_state::change_settings(server, &saved);
+        }
+        if server.regions.is_on() && !server.is_replica() && !server.journal.is_active() {
+            server.set_journal(Mode::Own, None);
+        }
+    });
+    Ok(())
+}
+
+/// Starts the runtime once the server has settings, which may also come from its primary or with a slot. The main thread
+/// calls this on its timer.
+pub fn tick(server: &Arc<dyn RegionHost>) {
+    if server.regions.settings.epoch == 0 || server.links().is_running.swap(true, Ordering::AcqRel)
+    {
+        return;
+    }
+    let theirs = Arc::clone(server);
+    let thread = std::thread::Builder::new().name("regions".to_owned());
+    if let Err(error) = thread.spawn(move || timekeeper::run(&theirs)) {
+        warning(&format!("No thread for the links to other regions: {error}"));
+        server.links().is_running.store(false, Ordering::Release);
+    }
+}
+
+/// Applies the settings that an operator has sent. Only in the exclusive section.
+///
+/// # Errors
+/// Why this server cannot take them.
+pub fn configure(server: &dyn RegionHost, text: &[u8]) -> Result<(), String> {
+    let (settings, old) = (region_state::parse_settings(server, text)?, &*server.regions.settings);
+    if server.is_replica() {
+        return Err("this server is a replica, and gets its region from its primary".to_owned());
+    }
+    if settings == *old {
+        return Ok(());
+    }
+    if settings.epoch <= old.epoch {
+        return Err(format!("this server has other settings of epoch {}", old.epoch));
+    }
+    match (old.own(), settings.own()) {
+        (Some(own), Some(_)) if old.identity() != settings.identity() => {
+            return Err(format!(
+                "this server is already region '{}': run `larder geo remove-region` first",
+                own.name
+            ));
+        }
+        (Some(_), Some(_)) if old.prefixes != settings.prefixes => {
+            return Err("the prefixes of a group of regions cannot be changed".to_owned());
+        }
+        (None, Some(_)) => check_fitness(server)?,
+        (Some(_), _) | (None, None) => {}
+    }
+    file::write(server, &settings)?;
+    if settings.own().is_some() {
+        keep_history(server);
+    }
+    region_state::change_settings(server, &settings);
+    notice(&describe(&settings));
+    Ok(())
+}
+
+fn check_fitness(server: &dyn RegionHost) -> Result<(), String> {
+    for replica in server.replication().replicas.all() {
+        let state = replica.replica_state.lock();
+        if !state.is_larder && !state.snapshot_only {
+            let (host, port) = (replica.host(&state), state.port);
+            return Err(format!("the replica {host}:{port} is not Larder, which regions need"));
+        }
+    }
+    let table = server.cluster().table();
+    let is_moving = !table.migrating.is_empty() || !table.importing.is_empty();
+    if is_moving || !table.imports.is_empty() {
+        return Err("slots are being moved: try again when that has finished".to_owned());
+    }
+    Ok(())
+}
+
+fn describe(settings: &Settings) -> String {
+    let peers: Vec<&str> = settings.peers().map(|peer| &*peer.name).collect();
+    match settings.own() {
+        Some(own) => {
+            format!("This is region '{}'; the others are [{}]", own.name, peers.join(", "))
+        }
+        None => "This server has left its group of regions".to_owned(),
+    }
+}
+
+/// Refuses something that would make regions differ.
+///
+/// # Errors
+/// The server is a region.
+pub fn refuse_in_region(server: &Node, what: &str, cure: &str) -> Result<(), CommandError> {
+    match server.regions.is_on() {
+        true => Err(CommandError::new(format!("ERR {what} is not allowed in a region: {cure}"))),
+        false => Ok(()),
+    }
+}
