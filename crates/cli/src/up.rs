@@ -9,6 +9,7 @@ mod layout;
 mod network;
 mod options;
 mod process;
+mod regions;
 mod restarts;
 mod watch;
 
@@ -36,6 +37,9 @@ use crate::tls_init;
 pub fn run(mut wanted: Arguments, for_nodes: Vec<String>) -> Result<(), String> {
     wanted.options = for_nodes;
     let wanted = &wanted;
+    if let Some(count) = regions::count(wanted)? {
+        return regions::run(wanted, count, &*watch_signals()?);
+    }
     let mut options = Options::new(wanted)?;
     let ended = watch_signals()?;
     let layout = prepare(wanted, &mut options)?;

@@ -492,6 +492,22 @@ fn pfmerge(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
     Ok(Outcome::Done)
 }
 
+// ---- for regions, which merge registers ----
+
+/// The value of each register of a string; `None` if it is no valid HyperLogLog.
+pub fn registers_of(bytes: &[u8]) -> Option<Box<[u8]>> {
+    let mut registers = Registers::new();
+    registers.merge(check(bytes).ok()?).ok()?;
+    Some(registers.0)
+}
+
+/// The string with these registers, given by index and value.
+pub fn with_registers(raised: impl Iterator<Item = (u16, u8)>, sparse_max: usize) -> Vec<u8> {
+    let mut registers = Registers::new();
+    raised.for_each(|(index, value)| _ = registers.raise(index.into(), value));
+    registers.encode(sparse_max)
+}
+
 // ---- for developers ----
 
 /// Makes a key's HyperLogLog dense; true if it was not.

@@ -178,8 +178,14 @@ impl<'e, 'a> Execution<'e, 'a> {
             false => ExpiryMode::Keep,
         });
         let outcome = match engine.restrictions.has(Restriction::Region) {
-            true if own && *origin != Origin::Server && command.flags.has(Flags::WRITE) => {
-                region_writes::run(engine, context, unit.as_mut(), request, handler)
+            true if own && command.flags.has(Flags::WRITE) => {
+                region_writes::expire_due(engine, &mut context.keys, unit.as_mut(), request);
+                // The server's own deletions drop keys that have moved to another node.
+                let travels = *origin != Origin::Server;
+                match travels {
+                    true => region_writes::run(engine, context, unit.as_ref(), request, handler),
+                    false => handler(context, request.args),
+                }
             }
             _ => handler(context, request.args),
         };

@@ -84,6 +84,9 @@ impl Engine {
         registry: Registry,
         host: Arc<dyn Host>,
     ) -> Engine {
+        let regions = Arc::new(Regions::default());
+        let guard = Arc::clone(&regions);
+        keyspace.guard_expiry(Box::new(move |db, key, deadline| guard.keeps(db, key, deadline)));
         Engine {
             keyspace,
             settings: Versions::new(settings),
@@ -97,7 +100,7 @@ impl Engine {
             tracking: Tracking::default(),
             events: AtomicU32::new(0),
             restrictions: Restrictions::default(),
-            regions: Arc::default(),
+            regions,
             host,
         }
     }
@@ -105,7 +108,7 @@ impl Engine {
     /// Where effects are recorded.
     #[inline]
     pub fn effect_log(&self) -> EffectLog<'_> {
-        EffectLog { journal: &self.journal, changed: &self.changed }
+        EffectLog { journal: &self.journal, changed: &self.changed, regions: &self.regions }
     }
 }
 

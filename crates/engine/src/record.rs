@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use crate::changed::{Changed, KeyFingerprint};
 use crate::journal::{Journal, Scope, StreamOnly};
+use crate::regions::Regions;
 use crate::request::Request;
 
 /// Where effects are recorded: the journal, and beside it which keys they changed.
@@ -19,6 +20,8 @@ pub struct EffectLog<'b> {
     pub journal: &'b Journal,
     /// The keys.
     pub changed: &'b Changed,
+    /// The regions, for which the end of a shared key is a write.
+    pub regions: &'b Regions,
 }
 
 impl EffectLog<'_> {
@@ -34,6 +37,15 @@ impl EffectLog<'_> {
         let mut bytes = Vec::new();
         encode_command(&mut bytes, &[deletion(gone.lazily), &gone.key]);
         self.append_for_key(gone.db, &gone.key, &bytes);
+    }
+
+    /// Appends the request that repeats the end of a key whose slot the view still holds.
+    fn encode_gone(&self, view: &mut View<'_>, gone: &Gone, out: &mut Vec<u8>) {
+        if !(self.regions.is_shared(gone.db, &gone.key)
+            && self.regions.expire(view, &gone.key, out))
+        {
+            encode_command(out, &[deletion(gone.lazily), &gone.key]);
+        }
     }
 
     /// Records effects on one key.
@@ -108,7 +120,7 @@ impl<'b> Unit<'b> {
                 self.gone.push(gone);
                 continue;
             }
-            encode_command(&mut self.bytes, &[deletion(gone.lazily), &gone.key]);
+            self.log.encode_gone(view, &gone, &mut self.bytes);
             self.count += 1;
             self.scope.add_key(&gone.key);
             if self.noted {
@@ -265,7 +277,9 @@ impl<'b> Transaction<'b> {
 /// Records what a view let go and no command has recorded: a sweep, a read, a transaction that was given up.
 pub fn record_gone(log: EffectLog<'_>, view: &mut View<'_>) {
     for gone in std::mem::take(&mut view.events.gone) {
-        log.record_gone(&gone);
+        let mut bytes = Vec::new();
+        log.encode_gone(view, &gone, &mut bytes);
+        log.append_for_key(gone.db, &gone.key, &bytes);
     }
     for gone in std::mem::take(&mut view.events.gone_members) {
         let mut words: Vec<&[u8]> = vec![b"HDEL", &gone.key];

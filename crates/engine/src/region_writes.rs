@@ -1,13 +1,18 @@
 //! Write commands on a server that is a region. The handler runs unchanged, and what it did to keys that travel then becomes
 //! deltas in the shadow database and in the journal.
 
+mod deltas;
+mod rules;
+
 use std::sync::atomic::Ordering;
 
-use larder_commands::{CommandError, Context, Handler, Outcome, regions};
+use larder_commands::{Access, CommandError, Context, Effects, Handler, Outcome, regions};
 use larder_regions::{Malformed, Mode, Placeholder, State};
-use larder_store::DbIndex;
+use larder_store::{DbIndex, View};
 use smallvec::SmallVec;
 
+use self::deltas::SharedWrite;
+use self::rules::{Invalidates, Rule};
 use crate::Engine;
 use crate::record::{self, Copies, Unit};
 use crate::regions::{Effect, KeyState};
@@ -21,24 +26,25 @@ const NO_ROOM: CommandError = CommandError::text(
     "OOM memory is full, and tombstones cannot be collected while a region is unreachable. Restore the link, raise 'maxmemory', or run `larder geo remove-region`.",
 );
 
-/// When a command invalidates its keys in the other regions.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Invalidates {
-    /// Even if the key is absent here, since another region may hold it.
-    Always,
-    /// If it has removed the key here.
-    IfRemoved,
-    Never,
-}
+type Keys<'r> = SmallVec<[&'r [u8]; 2]>;
 
-impl Invalidates {
-    fn of(command: &str) -> Invalidates {
-        match command {
-            "del" | "unlink" | "getdel" | "mc.delete" | "region.invalidate" => Invalidates::Always,
-            "delex" | "delifeq" | "expire" | "expireat" | "pexpire" | "pexpireat" | "getex"
-            | "rename" | "renamenx" | "move" => Invalidates::IfRemoved,
-            _ => Invalidates::Never,
+/// Deletes the shared keys of a write command that are due, and journals that before the command's own effects.
+#[inline(never)]
+pub fn expire_due(
+    engine: &Engine,
+    keys: &mut View<'_>,
+    unit: Option<&mut Unit<'_>>,
+    request: &Request<'_>,
+) {
+    for key in &request.keys {
+        if engine.regions.is_shared(keys.db(), key.name) {
+            keys.expire_now(key.name);
         }
+    }
+    match unit {
+        _ if keys.events.gone.is_empty() => {}
+        Some(unit) => unit.add_gone(keys),
+        None => record::record_gone(engine.effect_log(), keys),
     }
 }
 
@@ -47,20 +53,25 @@ impl Invalidates {
 pub fn run(
     engine: &Engine,
     context: &mut Context<'_>,
-    unit: Option<&mut Unit<'_>>,
+    unit: Option<&Unit<'_>>,
     request: &Request<'_>,
     handler: Handler,
 ) -> Result<Outcome, CommandError> {
-    let (settings, rule) = (&*engine.regions.settings, Invalidates::of(request.entry.command.name));
-    let mut invalidated: SmallVec<[&[u8]; 2]> = SmallVec::new();
-    if context.keys.db() == DbIndex(0) && rule != Invalidates::Never {
-        let names = request.keys.iter().map(|key| key.name);
-        invalidated.extend(names.filter(|key| settings.mode_of(key) == Some(Mode::Invalidate)));
+    let (settings, command) = (&*engine.regions.settings, request.entry.command);
+    rules::check_databases(settings, context.keys.db(), request)?;
+    let (mut shared, mut invalidated, mut has_others) = (Keys::new(), Keys::new(), false);
+    let invalidates = Invalidates::of(command.name);
+    for key in request.keys.iter().filter(|key| key.access.has(Access::WRITE)) {
+        let mode = settings.mode_of(key.name).filter(|_| context.keys.db() == DbIndex(0));
+        has_others |= mode != Some(Mode::Shared);
+        match (mode, invalidates) {
+            (Some(Mode::Shared), _) => shared.push(key.name),
+            (None, _) | (_, Invalidates::Never) => {}
+            (_, Invalidates::IfRemoved) if !context.keys.contains(key.name) => {}
+            (Some(Mode::Invalidate), _) => invalidated.push(key.name),
+        }
     }
-    if rule == Invalidates::IfRemoved {
-        invalidated.retain(|key| context.keys.contains(key));
-    }
-    if invalidated.is_empty() {
+    if shared.is_empty() && invalidated.is_empty() {
         return handler(context, request.args);
     }
     if !context.effects.are_wanted() {
@@ -69,19 +80,29 @@ pub fn run(
     if unit.is_some_and(|unit| unit.copies != Copies::All) {
         return Err(NOT_PROPAGATED);
     }
-    if engine.regions.refuses_tombstones.load(Ordering::Relaxed)
-        && !invalidated.iter().any(|key| context.keys.contains(key))
+    if invalidates == Invalidates::Always
+        && engine.regions.refuses_tombstones.load(Ordering::Relaxed)
+        && !request.keys.iter().any(|key| context.keys.contains(key.name))
     {
         return Err(NO_ROOM);
     }
+    let rule =
+        if shared.is_empty() { Rule::Replace } else { Rule::of(&mut context.keys, request)? };
+    let write =
+        SharedWrite::prepare(engine, context, request.args, rule, shared).map_err(damaged)?;
     let before = record::changes(&context.keys);
     let outcome = handler(context, request.args)?;
-    // The command's own effects come first.
     let changes = record::changes(&context.keys).saturating_sub(before);
-    context.effects.close(changes, request.args.all());
+    if has_others {
+        // The command's own effects come first.
+        context.effects.close(changes, request.args.all());
+    } else {
+        context.effects = Effects::new(true);
+    }
     context.effects.replace();
+    write.finish(engine, context, changes > 0).map_err(damaged)?;
     for key in invalidated {
-        if rule == Invalidates::Always || !context.keys.contains(key) {
+        if invalidates == Invalidates::Always || !context.keys.contains(key) {
             invalidate(engine, context, request, key)?;
         }
     }
@@ -102,13 +123,14 @@ fn invalidate(
     let placeholder = placeholder.map(|(value, deadline)| Placeholder { value, deadline });
     // A tombstone is a change that save points wait for.
     context.keys.tally.dirty += 1;
-    let mut state = KeyState::lock(&mut context.keys, key);
-    let stamp = engine.regions.stamp(now, &state.head().map_err(damaged)?);
-    let delta = State::invalidation(stamp, placeholder);
+    let mut state = KeyState::lock(&mut context.keys, key, Mode::Invalidate);
+    let known = state.read().map_err(damaged)?;
+    let delta = State::invalidation(engine.regions.stamp(now, &known.head), placeholder);
     Effect::Own(&delta).requests(key, |words| context.effects.replicate_as(words));
-    state.record_own(delta).map_err(damaged)
+    state.record_own(known, delta);
+    Ok(())
 }
 
-fn damaged(_: Malformed) -> CommandError {
-    CommandError::text("ERR the region data of this key is damaged")
+fn damaged(error: Malformed) -> CommandError {
+    CommandError::new(format!("ERR {error} for this key"))
 }

@@ -3,11 +3,15 @@
 
 mod effect;
 mod shadow;
+pub mod values;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use larder_base::Slot;
 use larder_base::time::Millis;
-use larder_regions::{Clock, Head, Mark, Marks, MarksUpdate, Settings, Slots, Stamp};
+use larder_protocol::encode::encode_command;
+use larder_regions::{Clock, Head, Mark, Marks, MarksUpdate, Mode, Settings, Slots, Stamp, State};
+use larder_store::{DbIndex, View};
 use parking_lot::RwLock;
 
 pub use self::effect::{APPLY, Effect};
@@ -42,6 +46,29 @@ impl Regions {
     /// Whether the server is a member of a group of regions.
     pub fn is_on(&self) -> bool {
         self.settings.own().is_some()
+    }
+
+    /// Whether every region may write this key.
+    #[inline]
+    pub fn is_shared(&self, db: DbIndex, key: &[u8]) -> bool {
+        db == DbIndex(0) && self.settings.mode_of(key) == Some(Mode::Shared) && self.is_on()
+    }
+
+    /// Whether a key that is due must be kept, because another region's extension of its TTL may be on its way.
+    pub(crate) fn keeps(&self, db: DbIndex, key: &[u8], deadline: Millis) -> bool {
+        self.is_shared(db, key) && self.mark(Slot::of_key(key).get()).have.time() < deadline
+    }
+
+    /// Leaves a tombstone for a shared key that has just expired or been evicted, and appends its effect. Returns false if
+    /// the key's state is damaged, which its links report.
+    pub(crate) fn expire(&self, keys: &mut View<'_>, key: &[u8], out: &mut Vec<u8>) -> bool {
+        let now = keys.now();
+        let mut state = KeyState::lock(keys, key, Mode::Shared);
+        let Ok(head) = state.stored_head().map(Option::unwrap_or_default) else { return false };
+        let delta = State::expiry(self.stamp(now, &head), &head);
+        Effect::Own(&delta).requests(key, |words| encode_command(out, words));
+        state.record_own(State { head, ..State::default() }, delta);
+        true
     }
 
     /// The stamp for a write to a key with this head.

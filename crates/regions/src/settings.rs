@@ -66,6 +66,15 @@ pub struct Settings {
 pub struct InvalidSettings(String);
 
 impl Settings {
+    /// Begins a line of regions.conf that holds a region's name and the address of one of its servers.
+    pub const SEEN: &str = "seen ";
+
+    /// Reads regions.conf, which holds the settings and lines that begin with [`Settings::SEEN`].
+    pub fn from_file(text: &str) -> Result<Settings, InvalidSettings> {
+        let lines: Vec<&str> = text.lines().filter(|it| !it.starts_with(Settings::SEEN)).collect();
+        lines.join("\n").parse()
+    }
+
     /// This region, unless the server is none.
     pub fn own(&self) -> Option<&Member> {
         self.member(&self.own_name)

@@ -15,6 +15,7 @@ use larder_base::time::Millis;
 pub use self::history::Received;
 pub(crate) use self::history::fingerprint;
 pub use self::values::Placeholder;
+use crate::settings::Mode;
 use crate::stamp::{RegionId, Stamp};
 use crate::variant::Variant;
 
@@ -36,6 +37,13 @@ pub enum Kind {
     SortedSet,
     /// One unnamed cell without a value. Its shares are lists of registers.
     HyperLogLog,
+}
+
+impl Kind {
+    /// Whether its cells have names.
+    pub fn has_members(self) -> bool {
+        matches!(self, Kind::Hash | Kind::Set | Kind::SortedSet)
+    }
 }
 
 /// The part of a state that concerns the key as a whole.
@@ -105,6 +113,11 @@ impl State {
             cell.drop_dead(floor);
             !cell.is_blank()
         });
+    }
+
+    /// The mode of the keys that can have this state.
+    pub fn mode(&self) -> Mode {
+        if self.head.kind == Kind::Invalidation { Mode::Invalidate } else { Mode::Shared }
     }
 
     /// Whether clients see a value. All cells must be present.

@@ -26,7 +26,9 @@ impl Defragmenter {
     /// Works on one slot for as long as `may_go_on` says, which is asked after every few allocations. False at the end of the
     /// walk.
     pub fn step(&mut self, keyspace: &Keyspace, mut may_go_on: impl FnMut() -> bool) -> bool {
-        let Some(db) = u8::try_from(self.db).ok().filter(|_| self.db < keyspace.stored_databases().count()) else {
+        let Some(db) =
+            u8::try_from(self.db).ok().filter(|_| self.db < keyspace.stored_databases().count())
+        else {
             return false;
         };
         let db = DbIndex(db);

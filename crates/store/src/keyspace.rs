@@ -19,6 +19,7 @@ use crate::eviction::bits::Moment;
 use crate::eviction::s3fifo::S3Fifo;
 use crate::expiry::{Calendar, Tick};
 use crate::lock::{Brief, BriefGuard};
+use crate::record::RecordRef;
 use crate::snapshot::{Aside, Lanes, Snapshots};
 use crate::table::Table;
 use crate::trash::Trash;
@@ -117,6 +118,9 @@ pub struct Located {
     pub hash: u64,
 }
 
+/// Decides whether a key that is due must be kept, from its database, its name and its deadline.
+pub type ExpiryGuard = Box<dyn Fn(DbIndex, &[u8], Millis) -> bool + Send + Sync>;
+
 /// All databases of a server.
 pub struct Keyspace {
     hasher: KeyHasher,
@@ -131,6 +135,7 @@ pub struct Keyspace {
     journaled: AtomicBool,
     /// Nothing expires by itself: see [`Keyspace::suspend_expiry`].
     passive: AtomicBool,
+    expiry_guard: OnceLock<ExpiryGuard>,
     /// Held by whoever locks slots as it comes to them, and keeps them.
     explorer: Mutex<()>,
     /// Bit per slot: see [`Keyspace::hide`].
@@ -157,6 +162,7 @@ impl Keyspace {
             observed: AtomicBool::new(false),
             journaled: AtomicBool::new(false),
             passive: AtomicBool::new(false),
+            expiry_guard: OnceLock::new(),
             explorer: Mutex::default(),
             hidden: [const { AtomicU64::new(0) }; Slot::COUNT / 64],
             snapshots: Snapshots::default(),
@@ -233,6 +239,18 @@ impl Keyspace {
     /// other one says that it goes. Only in the exclusive section.
     pub fn suspend_expiry(&self, on: bool) {
         self.passive.store(on, Ordering::Release);
+    }
+
+    /// Lets a guard delay the deletion of keys that are due. Such a key is hidden, and only eviction and
+    /// [`View::expire_now`](crate::View::expire_now) delete it. The latter must precede every write to it.
+    pub fn guard_expiry(&self, guard: ExpiryGuard) {
+        assert!(self.expiry_guard.set(guard).is_ok(), "a keyspace has one expiry guard");
+    }
+
+    /// Whether the guard keeps a record that is due.
+    pub(crate) fn keeps_due(&self, db: DbIndex, record: RecordRef<'_>) -> bool {
+        let guarded = self.expiry_guard.get().zip(record.deadline());
+        guarded.is_some_and(|(keeps, deadline)| keeps(db, record.key(), deadline))
     }
 
     /// Whether it follows another keyspace.

@@ -406,8 +406,9 @@ impl<'k> View<'k> {
 
     // ---- inside ----
 
+    /// The slot and the hash of a key, without hashing it again if it is one of the command's keys.
     #[inline]
-    fn locate(&self, key: &[u8]) -> Located {
+    pub fn locate(&self, key: &[u8]) -> Located {
         // Commands look at a key several times, and at their keys in order.
         let last = self.hinted.get();
         for number in last..last + 2 {
@@ -474,7 +475,7 @@ impl<'k> View<'k> {
         let spot = Spot { guard, place, hash: at.hash };
         if data.volatile > 0 && is_due(data.table.at(spot.place), self.gone_by()) {
             if self.expiry_mode == ExpiryMode::Delete {
-                self.expire(spot, key);
+                self.expire_unless_kept(spot, key);
             }
             return None;
         }

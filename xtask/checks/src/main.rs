@@ -55,6 +55,7 @@ fn main() -> Result<()> {
         "hit-ratio" => hit_ratio::run(args),
         "memory" => memory::run(args),
         "overcommit" => overcommit::run(args),
+        "regions" => measure::regions::run(args),
         "resync" => resync::run(args),
         "saving" => saving::run(args),
         "stall" => stall::run(args),

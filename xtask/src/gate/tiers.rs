@@ -176,6 +176,18 @@ pub const LONG: Tier = Tier {
             )],
         ),
         step(
+            "regions",
+            &[],
+            &[
+                Cargo(
+                    "LARDER_SIM_SEEDS=10000 test --release --package larder-regions --lib -- random_faults",
+                ),
+                Cargo(
+                    "LARDER_REGION_SECONDS=60 test --workspace --test program -- regions::faults",
+                ),
+            ],
+        ),
+        step(
             "client-tls",
             &[REDIS_70],
             &[Cargo(

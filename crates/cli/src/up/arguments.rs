@@ -8,7 +8,7 @@ use clap::value_parser;
 
 pub const DEFAULT_FOLDER: &str = "larder-cluster";
 
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 #[command(override_usage = "larder up [CONFIG-FILE] [OPTIONS] [--SERVER-OPTION VALUE ...]")]
 #[command(
     after_help = "The file and all other options go to each node as `larder server` takes them. Ports count up from node \
@@ -36,6 +36,11 @@ pub struct Arguments {
     /// Leave a node down after it has exited
     #[arg(long)]
     pub no_restart: bool,
+    /// Run this many clusters as active-active regions, 100 ports apart [default prefixes: --shared '' --invalidate cache:]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(2..=5))]
+    pub regions: Option<u16>,
+    #[command(flatten)]
+    pub prefixes: crate::geo::Prefixes,
     /// Arguments for `larder server`.
     #[arg(skip)]
     pub options: Vec<String>,

@@ -59,7 +59,7 @@ fn bash_completes_by_the_script() {
     assert_eq!(complete("larder server --maxmemory-policy allkeys-l"), "allkeys-lru allkeys-lfu");
     assert_eq!(
         complete("larder up --sh"),
-        "--shards --shutdown-timeout --shutdown-on-sigint --shutdown-on-sigterm"
+        "--shards --shared --shutdown-timeout --shutdown-on-sigint --shutdown-on-sigterm"
     );
     assert_eq!(complete("larder top --k"), "--key --key-pass");
     assert_eq!(complete("larder completions z"), "zsh");

@@ -2,7 +2,8 @@
 //! slot moves replay it, and links pick this region's own deltas out of it.
 
 use larder_commands::{Args, Command, CommandError, Context, Flags, Group, KeySpec, Outcome};
-use larder_regions::{Malformed, Stamp, State};
+use larder_regions::{Malformed, Mode, Stamp, State};
+use larder_store::View;
 
 use super::shadow::KeyState;
 
@@ -27,6 +28,8 @@ pub enum Effect<'a> {
     Received(&'a State),
     /// The tombstones up to this stamp were forgotten.
     Forget(Stamp),
+    /// The writes up to this stamp were dropped, apart from these parts.
+    Prune(Stamp, &'a [u64]),
 }
 
 impl Effect<'_> {
@@ -39,6 +42,10 @@ impl Effect<'_> {
             Effect::Own(delta) => delta.encode_pieces(|piece| request(OWN, piece)),
             Effect::Received(state) => state.encode_pieces(|piece| request("received", piece)),
             Effect::Forget(settled) => request("forget", &settled.0.to_le_bytes()),
+            Effect::Prune(settled, parts) => {
+                let words = [&settled.0].into_iter().chain(parts);
+                request("prune", &words.flat_map(|word| word.to_le_bytes()).collect::<Vec<_>>());
+            }
         }
     }
 
@@ -53,20 +60,28 @@ fn replay(context: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandE
     if !context.keys.keyspace().has_shadow() {
         return Err(CommandError::text("ERR regions need 'databases' below 256"));
     }
-    let (mut state, payload) = (KeyState::lock(&mut context.keys, args.at(1)), args.at(3));
-    let replayed = match args.at(2) {
-        b"own" => State::decode(payload).and_then(|delta| state.record_own(delta)),
-        b"received" => State::decode(payload).and_then(|other| state.merge_received(other)),
-        b"forget" => match payload.as_array() {
-            Some(settled) => state.forget(Stamp(u64::from_le_bytes(*settled))).map(drop),
-            None => Err(Malformed),
-        },
-        _ => Err(Malformed),
-    };
-    drop(state);
-    replayed.map_err(malformed)?;
+    apply(&mut context.keys, args.at(1), args.at(2), args.at(3)).map_err(malformed)?;
     // A slot import journals only the commands that count as changes.
     context.keys.tally.dirty += 1;
     context.reply.ok();
     Ok(Outcome::Done)
+}
+
+fn apply(keys: &mut View<'_>, key: &[u8], action: &[u8], payload: &[u8]) -> Result<(), Malformed> {
+    if let b"own" | b"received" = action {
+        let other = State::decode(payload)?;
+        let mut state = KeyState::lock(keys, key, other.mode());
+        return if action == b"own" {
+            state.replay_own(other)
+        } else {
+            state.replay_received(other)
+        };
+    }
+    let words: Vec<u64> = payload.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
+    let mut state = KeyState::lock(keys, key, Mode::Shared);
+    match (action, words.split_first()) {
+        (b"forget", Some((settled, []))) => state.forget(Stamp(*settled)).map(drop),
+        (b"prune", Some((settled, parts))) => state.prune(Stamp(*settled), parts).map(drop),
+        _ => Err(Malformed),
+    }
 }

@@ -1,98 +1,300 @@
-//! The state of one key as it is stored: a record of the same name in the shadow database. The deadline of that record is
-//! the time at which it can be collected, so the store counts the tombstones and finds them without reading other records.
+//! The state of one key as it is stored. Its values are those in database 0, and the rest is a record of the same name in the
+//! shadow database: a string with the encoded state, or for a collection a hash with the head and a field for each cell.
+//!
+//! A shadow's deadline is the time at which it has something to collect, so the store counts the tombstones and finds them
+//! without reading other records. A value or member without a shadow is older than the region.
+
+use std::collections::BTreeMap;
 
 use larder_base::time::Millis;
 use larder_regions::link::Arrival;
-use larder_regions::{Head, Malformed, Received, RegionId, Stamp, State};
-use larder_store::{DbIndex, Deadline, EventClass, ExpiryMode, Text, View};
+use larder_regions::{Cell, Cells, Head, Kind, Malformed, Mode, Received, RegionId, Stamp, State};
+use larder_store::{DbIndex, Deadline, EventClass, ExpiryMode, Hash, Text, View};
+
+use super::values;
+
+/// The field of the head. The fields of cells begin with `CELL`.
+const HEAD: &[u8] = b"";
+const CELL: u8 = b'c';
+/// Collecting reads all cells of a key, so it waits a millisecond for every so many.
+const CELLS_PER_MS: usize = 10;
 
 /// Access to a key and its shadow. The shadow's slot is locked after the key's, and nothing is locked under it.
 pub struct KeyState<'v, 'k> {
     keys: &'v mut View<'k>,
     shadow: View<'k>,
     key: &'v [u8],
+    mode: Mode,
     /// The expiry mode that `keys` gets back.
     expiry_mode: ExpiryMode,
 }
 
 impl<'v, 'k> KeyState<'v, 'k> {
     /// Locks the shadow of a key whose slot is locked in `keys`.
-    pub fn lock(keys: &'v mut View<'k>, key: &'v [u8]) -> KeyState<'v, 'k> {
-        let keyspace = keys.keyspace();
-        let mut shadow = keyspace.view_none(keys.settings(), DbIndex::SHADOW, keys.now());
+    pub fn lock(keys: &'v mut View<'k>, key: &'v [u8], mode: Mode) -> KeyState<'v, 'k> {
+        let mut shadow = keys.keyspace().view_none(keys.settings(), DbIndex::SHADOW, keys.now());
         shadow.set_expiry_mode(ExpiryMode::Keep);
         shadow.no_touch = true;
-        shadow.lock_key(key, keyspace.locate(key));
+        shadow.lock_key(key, keys.locate(key));
         let expiry_mode = keys.expiry_mode();
         keys.set_expiry_mode(ExpiryMode::Keep);
-        KeyState { keys, shadow, key, expiry_mode }
+        KeyState { keys, shadow, key, mode, expiry_mode }
+    }
+
+    /// The view with the key's value. It shows the value even if that is due.
+    pub fn keys(&mut self) -> &mut View<'k> {
+        self.keys
     }
 
     /// The head of the state.
     pub fn head(&mut self) -> Result<Head, Malformed> {
-        self.text()?.map_or(Ok(Head::default()), Head::decode)
+        if let Some(head) = self.stored_head()? {
+            return Ok(head);
+        }
+        let record = self.keys.record(self.key).filter(|_| self.mode == Mode::Shared);
+        let found = record.and_then(|record| Some((values::kind_of(record)?, record.deadline())));
+        Ok(found.map_or(Head::default(), |(kind, deadline)| {
+            let dated = if deadline.is_some() { Stamp::OLDEST } else { Stamp::NONE };
+            Head {
+                floor: Stamp::NONE,
+                top: Stamp::OLDEST,
+                kind,
+                dated,
+                deadline,
+                made: Stamp::OLDEST,
+            }
+        }))
+    }
+
+    /// The head in the shadow, if there is one.
+    pub fn stored_head(&mut self) -> Result<Option<Head>, Malformed> {
+        let Some(record) = self.shadow.record(self.key) else { return Ok(None) };
+        let text = record.text_value().or_else(|| record.get::<Hash>()?.get(HEAD, Millis(0)));
+        text.ok_or(Malformed)?.with_bytes(Head::decode).map(Some)
+    }
+
+    /// One cell of the key with this head.
+    pub fn cell(&mut self, head: &Head, name: &[u8]) -> Result<Cell, Malformed> {
+        let record = self.shadow.record(self.key);
+        let stored = match record.map(|record| (record.text_value(), record.get::<Hash>())) {
+            Some((Some(text), _)) => text.with_bytes(State::decode)?.cells.remove(name),
+            Some((_, Some(hash))) => hash.get(&field(name), Millis(0)).map(decode).transpose()?,
+            _ => None,
+        };
+        if let Some(cell) = stored.as_ref().filter(|it| it.value.is_none() || !it.shares.is_empty())
+        {
+            return Ok(cell.clone());
+        }
+        Ok(with_value(head, stored, values::one(self.keys, self.key, head.kind, name)))
     }
 
     /// The whole state.
     pub fn read(&mut self) -> Result<State, Malformed> {
-        self.text()?.map_or(Ok(State::default()), State::decode)
+        let head = self.head()?;
+        if !head.kind.has_members() {
+            return self.read_cells(head, [&b""[..]].into_iter());
+        }
+        let mut cells = Cells::new();
+        let stored = self.shadow.record(self.key).and_then(|record| record.get::<Hash>());
+        for (field, cell, _) in stored.into_iter().flat_map(Hash::entries) {
+            if let Some(name) = field.to_vec().strip_prefix(&[CELL]) {
+                cells.insert(name.to_vec(), decode(cell)?);
+            }
+        }
+        let record =
+            self.keys.record(self.key).filter(|it| values::kind_of(*it) == Some(head.kind));
+        let mut shown: BTreeMap<_, _> = record.into_iter().flat_map(values::all).collect();
+        for (name, cell) in &mut cells {
+            let value = shown.remove(name).flatten();
+            if cell.value.is_some() && cell.shares.is_empty() {
+                *cell = with_value(&head, Some(std::mem::take(cell)), value);
+            }
+        }
+        cells.extend(shown.into_iter().map(|(name, value)| (name, with_value(&head, None, value))));
+        cells.retain(|_, cell| !cell.is_blank() && (cell.is_live() || cell.stamp >= head.floor));
+        Ok(State { head, cells })
     }
 
-    /// Merges the delta of a write in this region.
-    pub fn record_own(&mut self, delta: State) -> Result<(), Malformed> {
-        let mut state = self.read()?;
-        state.merge(delta);
-        self.store(&state);
+    /// Stores the delta of a write that a handler has just made. `known` holds the head, and the cells as they were before
+    /// if the delta counts in them.
+    pub fn record_own(&mut self, mut known: State, delta: State) {
+        let old = known.head;
+        known.merge(delta);
+        if known.head.kind == Kind::SortedSet {
+            // The shares of several regions can round otherwise than the handler did.
+            for (name, cell) in known.cells.iter().filter(|(_, cell)| !cell.shares.is_empty()) {
+                values::put_member(self.keys, self.key, Kind::SortedSet, name, cell);
+            }
+        }
+        let replaces = known.head.floor > old.top;
+        self.store(known, &Cells::new(), replaces);
+    }
+
+    /// Repeats the delta of a write that was made on the primary.
+    pub fn replay_own(&mut self, delta: State) -> Result<(), Malformed> {
+        let before = self.read_for(&delta)?;
+        match self.mode {
+            Mode::Invalidate => self.record_own(before, delta),
+            Mode::Shared => self.merge(before, delta),
+        }
         Ok(())
     }
 
-    /// Screens a state from another region, and says whether [`KeyState::merge_received`] would change anything.
-    pub fn screen(
-        &mut self,
-        incoming: &mut State,
-        how: Arrival,
-        own: RegionId,
-        settled: Stamp,
-    ) -> Result<Received, Malformed> {
-        let local = self.read()?;
-        let received = local.screen(incoming, own, settled);
-        let mut merged = local.clone();
-        merged.merge(incoming.clone());
-        // After a failover, a new deletion can have a lower stamp than an earlier one.
-        Ok(Received { changed: how == Arrival::Streamed || merged != local, ..received })
+    /// Repeats the merge of a state that the primary has received and screened.
+    pub fn replay_received(&mut self, other: State) -> Result<(), Malformed> {
+        self.read_for(&other).map(|before| self.merge(before, other))
     }
 
-    /// Merges a state from another region. An invalidation deletes whatever the key holds, since even a newer value may
-    /// come from a database that lags.
-    pub fn merge_received(&mut self, other: State) -> Result<(), Malformed> {
+    /// Screens and merges a state from another region. If it changes anything, `record` first gets what remains of it.
+    pub fn receive(
+        &mut self,
+        mut other: State,
+        how: Arrival,
+        (own, settled): (RegionId, Stamp),
+        record: impl FnOnce(&State),
+    ) -> Result<Received, Malformed> {
+        let before = self.read_for(&other)?;
+        let mut received = before.screen(&mut other, own, settled);
+        // After a failover, a new invalidation can have a lower stamp than an earlier one.
+        received.changed = how == Arrival::Streamed || {
+            let mut after = before.clone();
+            after.merge(other.clone());
+            after != before
+        };
+        if received.changed {
+            record(&other);
+            self.merge(before, other);
+        }
+        Ok(received)
+    }
+
+    /// Applies [`State::prune`], and returns whether that changed the key.
+    pub fn prune(&mut self, settled: Stamp, parts: &[u64]) -> Result<bool, Malformed> {
+        let before = self.read()?;
+        let mut after = before.clone();
+        after.prune(settled, parts);
+        let is_changed = after != before;
+        if is_changed {
+            values::show(self.keys, self.key, [&before, &after], false);
+            self.store(after, &before.cells, false);
+        }
+        Ok(is_changed)
+    }
+
+    /// Forgets the tombstones that have settled, as [`State::forget`] does. Returns whether the shadow has changed.
+    pub fn forget(&mut self, settled: Stamp) -> Result<bool, Malformed> {
+        let Some(head) = self.stored_head()? else { return Ok(false) };
+        let has_value = head.kind != Kind::Invalidation && self.keys.contains(self.key);
+        if !has_value && head.made <= settled {
+            return Ok(self.shadow.remove(self.key));
+        }
+        let Ok(Some(mut hash)) = self.shadow.write_hash(self.key) else { return Ok(false) };
+        let (mut fields, mut oldest) = (Vec::new(), (!has_value).then_some(head.made));
+        for (field, cell, _) in hash.entries().filter(|(field, ..)| !field.is_empty()) {
+            match decode(cell)? {
+                cell if cell.is_live() => {}
+                cell if cell.stamp <= settled => fields.push(field.to_vec()),
+                cell => oldest = Some(oldest.map_or(cell.stamp, |known| known.min(cell.stamp))),
+            }
+        }
+        fields.iter().for_each(|field| _ = hash.remove(field, Millis(0)));
+        let pause = i64::try_from(hash.len() / CELLS_PER_MS).unwrap_or(0);
+        drop(hash);
+        let next = oldest.map(|stamp| collectable(stamp).max(settled.time().saturating_add(pause)));
+        Ok(self.shadow.set_deadline(self.key, next))
+    }
+
+    /// The head and the cells that a merge of `other` can change. Cells that it replaces altogether are left out.
+    fn read_for(&mut self, other: &State) -> Result<State, Malformed> {
+        let head = self.head()?;
+        let mut merged = head;
+        merged.merge(&other.head);
+        if merged.floor > head.top {
+            Ok(State { head, cells: Cells::new() })
+        } else if merged.floor > head.floor {
+            self.read()
+        } else {
+            self.read_cells(head, other.cells.keys().map(Vec::as_slice))
+        }
+    }
+
+    fn read_cells<'n>(
+        &mut self,
+        head: Head,
+        names: impl Iterator<Item = &'n [u8]>,
+    ) -> Result<State, Malformed> {
+        let mut cells = Cells::new();
+        // The shadow of a string is written as a whole, so its one cell is always read.
+        let whole = (!head.kind.has_members()).then_some(&b""[..]);
+        for name in names.filter(|_| whole.is_none()).chain(whole) {
+            let cell = self.cell(&head, name)?;
+            cells.extend((!cell.is_blank()).then(|| (name.to_vec(), cell)));
+        }
+        Ok(State { head, cells })
+    }
+
+    /// Merges a state into what [`KeyState::read_for`] gave for it, and shows the result.
+    fn merge(&mut self, before: State, other: State) {
+        if self.mode == Mode::Invalidate {
+            self.invalidate(&other);
+            return self.record_own(before, other);
+        }
+        let mut after = before.clone();
+        after.merge(other);
+        let replaces = after.head.floor > before.head.top;
+        values::show(self.keys, self.key, [&before, &after], replaces);
+        self.store(after, &before.cells, replaces);
+    }
+
+    /// Deletes whatever the key holds, since even a newer value may come from a database that lags.
+    fn invalidate(&mut self, invalidation: &State) {
         let (keys, key) = (&mut *self.keys, self.key);
         if keys.remove(key) {
             keys.signal(key, EventClass::Generic, "del");
         }
-        if let Some(placeholder) = other.placeholder() {
+        if let Some(placeholder) = invalidation.placeholder() {
             keys.set_string(key, placeholder.value, Deadline::At(placeholder.deadline));
             keys.signal(key, EventClass::String, "set");
         }
-        self.record_own(other)
     }
 
-    /// Forgets the tombstones that have settled, and returns whether there were any.
-    pub fn forget(&mut self, settled: Stamp) -> Result<bool, Malformed> {
-        Ok(self.head()?.made <= settled && self.shadow.remove(self.key))
-    }
-
-    fn text(&mut self) -> Result<Option<&[u8]>, Malformed> {
-        match self.shadow.record(self.key).map(|record| record.text_value()) {
-            None => Ok(None),
-            Some(Some(Text::Bytes(bytes))) => Ok(Some(bytes)),
-            Some(_) => Err(Malformed),
+    /// Writes the head and the cells of a state whose values database 0 shows. Those of `old` that it lacks are removed.
+    fn store(&mut self, mut state: State, old: &Cells, replaces: bool) {
+        let (key, head) = (self.key, state.head);
+        let is_whole = replaces || !head.kind.has_members();
+        let has_value = state.has_value() || (!is_whole && self.keys.contains(key));
+        let mut due = (!has_value).then(|| collectable(head.made));
+        for cell in state.cells.values_mut().filter(|cell| cell.shares.is_empty()) {
+            // Without shares, the value is the one that clients see.
+            cell.value.iter_mut().for_each(Vec::clear);
         }
-    }
-
-    fn store(&mut self, state: &State) {
-        let mut text = Vec::new();
-        state.encode(&mut text);
-        self.shadow.set_text(self.key, &text, Deadline::At(collectable(state.head.made)), false);
+        let mut text = Vec::with_capacity(64);
+        if !head.kind.has_members() || head.floor > head.top {
+            state.encode(&mut text);
+            let deadline = due.map_or(Deadline::None, Deadline::At);
+            return self.shadow.set_text(key, &text, deadline, false);
+        }
+        if replaces || self.shadow.peek::<Hash>(key).is_err() {
+            self.shadow.remove(key);
+        }
+        let (limits, old_due) =
+            (&self.shadow.settings().thresholds, self.shadow.deadline(key).flatten());
+        let Ok(mut hash) = self.shadow.write_or_create_hash(key) else { return };
+        head.encode(&mut text);
+        hash.set(HEAD, &text, Millis(0), limits);
+        for (name, cell) in &state.cells {
+            text.clear();
+            cell.encode(&mut text, Stamp::NONE);
+            hash.set(&field(name), &text, Millis(0), limits);
+            due = due.into_iter().chain((!cell.is_live()).then(|| collectable(cell.stamp))).min();
+        }
+        for name in old.keys().filter(|name| !state.cells.contains_key(*name)) {
+            hash.remove(&field(name), Millis(0));
+        }
+        drop(hash);
+        if old_due.is_none() && due.is_some() {
+            self.shadow.set_deadline(key, due);
+        }
     }
 }
 
@@ -102,6 +304,25 @@ impl Drop for KeyState<'_, '_> {
         if !self.shadow.events.trash.is_empty() {
             self.keys.events.trash.append(&mut self.shadow.events.trash);
         }
+    }
+}
+
+fn field(name: &[u8]) -> Vec<u8> {
+    [&[CELL], name].concat()
+}
+
+fn decode(cell: Text<'_>) -> Result<Cell, Malformed> {
+    cell.with_bytes(|bytes| Cell::decode(bytes, Stamp::NONE))
+}
+
+/// A cell without shares, from what the shadow has of it and the value that clients see.
+fn with_value(head: &Head, stored: Option<Cell>, value: Option<Vec<u8>>) -> Cell {
+    match stored {
+        Some(cell) => Cell { value, ..cell },
+        None if value.is_some() && head.floor <= Stamp::OLDEST => {
+            Cell { stamp: Stamp::OLDEST, value, shares: Vec::new() }
+        }
+        None => Cell::default(),
     }
 }
 

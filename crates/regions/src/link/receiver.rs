@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use larder_base::Slot;
 
 use super::{Arrival, CLOCK_OFFSET_MS_MAX, Ledger, LinkError, Message, Node, ROUNDS_MAX, Survey};
-use crate::settings::{Member, Mode, Settings};
+use crate::settings::{Member, Settings};
 use crate::slot_map::{SlotMap, Slots};
 use crate::stamp::Stamp;
-use crate::state::{Kind, State, fingerprint};
+use crate::state::{State, fingerprint};
 use crate::variant::Variant;
 
 /// The receiving end of a link from one server.
@@ -128,12 +128,7 @@ impl Receiver {
             // The sender forgot the key after it had compared it.
             return Ok(());
         }
-        let is_agreed = match self.settings.mode_of(key) {
-            Some(Mode::Invalidate) => state.head.kind == Kind::Invalidation,
-            Some(Mode::Shared) => state.head.kind != Kind::Invalidation,
-            None => false,
-        };
-        if !is_agreed || !self.slots.get(slot) {
+        if self.settings.mode_of(key) != Some(state.mode()) || !self.slots.get(slot) {
             return Err(LinkError::new("the peer sent a key outside the agreed prefixes or slots"));
         }
         self.observe(state.head.made, node)?;

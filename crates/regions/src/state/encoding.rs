@@ -61,10 +61,9 @@ impl State {
     pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
         let mut input = Input(bytes);
         let (head, mut cells) = (Head::read(&mut input)?, Cells::new());
-        let has_members = matches!(head.kind, Kind::Hash | Kind::Set | Kind::SortedSet);
         while !input.0.is_empty() {
             let (name, cell) = (input.bytes()?, Cell::read(&mut input, head.top)?);
-            require(has_members || name.is_empty())?;
+            require(head.kind.has_members() || name.is_empty())?;
             require(cell.fits(head.kind) && !cell.is_blank() && cell.stamp <= head.top)?;
             require(cell.shares.iter().all(|share| share.last <= head.top))?;
             require(cells.insert(name.to_vec(), cell).is_none())?;

@@ -52,6 +52,12 @@ impl Cell {
         }))
     }
 
+    /// The index and the value of each register of a HyperLogLog that is not zero.
+    pub fn registers(&self) -> impl Iterator<Item = (u16, u8)> {
+        let entries = self.shares.iter().flat_map(|share| share.amount.as_chunks().0);
+        entries.map(|[high, low, value]| (u16::from_be_bytes([*high, *low]), *value))
+    }
+
     /// The score of a member of a sorted set.
     pub fn score(&self) -> f64 {
         let base = self.base_score();

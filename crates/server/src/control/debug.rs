@@ -380,6 +380,8 @@ fn pause_cron(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
 }
 
 fn populate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let cure = "its keys would have no stamps";
+    crate::regions::setup::refuse_in_region(call.runner.server, "DEBUG POPULATE", cure)?;
     let natural =
         |at| args.i64(at).ok().filter(|value| *value >= 0).ok_or(CommandError::NOT_POSITIVE);
     let count = natural(2)?;

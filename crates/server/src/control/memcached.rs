@@ -12,8 +12,8 @@ use larder_protocol::reply::{Reply, Version};
 use crate::cluster::peer::Peer;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::node::worker_messages::WorkerMessage;
-use crate::regions::setup::refuse_in_region;
 use crate::observe;
+use crate::regions::setup::refuse_in_region;
 use crate::server::Server;
 use crate::system::clock::now;
 

@@ -37,6 +37,12 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
 
 fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let wanted = read(args)?;
+    let regions = &call.runner.server.regions;
+    if wanted.keys.iter().any(|key| regions.is_shared(call.session.db, key)) {
+        return Err(CommandError::text(
+            "ERR MIGRATE cannot move keys that are shared between regions: use DUMP and RESTORE",
+        ));
+    }
     if call.in_exec {
         return run_in_transaction(call, &wanted);
     }

@@ -8,7 +8,8 @@ use larder_engine::registry::Registry;
 
 use super::{
     acl, client, cluster, command, connection, debug, functions, key_stats, latency, memory,
-    migrate, modules, observe, persistence, pubsub, regions, replication, scripting, server, transactions,
+    migrate, modules, observe, persistence, pubsub, regions, replication, scripting, server,
+    transactions,
 };
 use crate::dispatch::runner::{ControlCommand, ControlTable};
 use crate::server::CommandSet;

@@ -5,7 +5,7 @@ use larder_commands::Args;
 use larder_engine::journal::Scope;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::encode::encode_command;
-use larder_regions::{Mark, Marks, MarksUpdate, Mode, Settings, Slots};
+use larder_regions::{Mark, Marks, MarksUpdate, Settings, Slots};
 use larder_store::DbIndex;
 
 use crate::node::Node;
@@ -40,14 +40,17 @@ pub fn can_select(server: &Node, db: u8) -> bool {
 /// # Errors
 /// They are malformed, or this server cannot be a region.
 pub fn parse_settings(server: &Node, text: &[u8]) -> Result<Settings, String> {
-    let settings = String::from_utf8_lossy(text).parse::<Settings>();
-    match settings.map_err(|error| error.to_string())? {
-        _ if !server.keyspace.has_shadow() => Err("regions need 'databases' below 256".to_owned()),
-        settings if !settings.patterns(Mode::Shared).is_empty() => {
-            Err("this version of Larder has no shared prefixes: use --invalidate".to_owned())
-        }
-        settings => Ok(settings),
-    }
+    check_room(server)?;
+    String::from_utf8_lossy(text).parse::<Settings>().map_err(|error| error.to_string())
+}
+
+/// Checks that there is room for the shadow database.
+///
+/// # Errors
+/// There is none.
+pub fn check_room(server: &Node) -> Result<(), String> {
+    let lacking = || "regions need 'databases' below 256".to_owned();
+    server.keyspace.has_shadow().then_some(()).ok_or_else(lacking)
 }
 
 /// Lets settings take effect. Only in the exclusive section, or while data is loading.

@@ -3,7 +3,8 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    caching, forwarding, lists, memcached, memory, metrics, persistence, regions, replication, turns,
+    caching, forwarding, lists, memcached, memory, metrics, persistence, regions, replication,
+    turns,
 };
 
 /// When INFO prints a section that was not asked for by name.

@@ -9,10 +9,9 @@ use larder_regions::link::NodeAddress;
 use larder_regions::{Settings, Slots};
 
 use super::host::RegionHost;
-use crate::durability::region_state::parse_settings;
+use crate::durability::region_state::check_room;
 
-/// Begins a line with a region's name and the address of one of its servers.
-const SEEN: &str = "seen ";
+const SEEN: &str = Settings::SEEN;
 
 /// Reads the file, if there is one.
 pub fn read(server: &dyn RegionHost) -> Result<Option<Settings>, String> {
@@ -21,8 +20,8 @@ pub fn read(server: &dyn RegionHost) -> Result<Option<Settings>, String> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text.map_err(|error| format!("Cannot read {path}: {error}"))?,
     };
-    let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with(SEEN)).collect();
-    let settings = parse_settings(server, lines.join("\n").as_bytes());
+    let settings = Settings::from_file(&text).map_err(|error| error.to_string());
+    let settings = settings.and_then(|settings| check_room(server).map(|()| settings));
     *server.links().saved.lock() = text;
     settings.map(Some).map_err(|reason| format!("Cannot use {path}: {reason}"))
 }

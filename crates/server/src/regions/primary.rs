@@ -88,18 +88,42 @@ impl<'s> Primary<'s> {
 
     /// Forgets the tombstones of a slot that have settled.
     pub fn collect(&mut self, slot: u16) -> Result<(), LinkError> {
-        let (server, settled) = (self.server, self.server.regions.mark(slot).settled);
-        let shadow = server.keyspace.view_slots(&server.settings, DbIndex::SHADOW, &[slot], now());
-        let due = shadow.keys_due_by(slot, settled.time());
-        drop(shadow);
+        let settled = self.server.regions.mark(slot).settled;
+        let due = self.tombstones(slot, settled.time());
         due.iter().try_for_each(|key| {
             self.change(key, |keys, record| {
-                if KeyState::lock(keys, key).forget(settled)? {
+                if KeyState::lock(keys, key, Mode::Shared).forget(settled)? {
                     record(Effect::Forget(settled));
                 }
                 Ok(())
             })
         })
+    }
+
+    /// The keys of a slot whose tombstones can be collected once this time has settled.
+    fn tombstones(&self, slot: u16, until: Millis) -> Vec<Vec<u8>> {
+        let (keyspace, settings) = (&self.server.keyspace, &self.server.settings);
+        keyspace.view_slots(settings, DbIndex::SHADOW, &[slot], now()).keys_due_by(slot, until)
+    }
+
+    fn has_shared_keys(&self) -> bool {
+        self.server.regions.settings.prefixes.iter().any(|(_, mode)| *mode == Mode::Shared)
+    }
+
+    /// Evicts keys for a value from another region. If that fails, a part more than `maxmemory` is still taken: the marks
+    /// that let tombstones be collected come behind the values.
+    fn make_room(&mut self, key: &[u8]) -> Result<(), LinkError> {
+        const OVERDRAFT_SHARE: usize = 4;
+        let (server, mut state) = (self.server, self.enter(Slot::of_key(key).get())?);
+        let has_room = server.make_room(now(), &mut self.rng, &mut state.stats, &mut Vec::new());
+        let overdraft = server.maxmemory.load(Ordering::Relaxed) / OVERDRAFT_SHARE;
+        match has_room || server.memory_excess() <= overdraft {
+            true => Ok(()),
+            false => Err(LinkError(format!(
+                "the memory of region '{}' is full: raise 'maxmemory' there, or delete keys",
+                server.regions.settings.own_name
+            ))),
+        }
     }
 
     /// The applier's state, once writes are not paused, if this server may still change the slot.
@@ -190,19 +214,32 @@ impl Node for Primary<'_> {
     }
 
     fn next_occupied(&self, from: u16) -> Option<u16> {
-        self.server.keyspace.occupied_from(DbIndex::SHADOW, from)
+        let databases = [DbIndex::SHADOW].into_iter().chain(self.has_shared_keys().then_some(DB));
+        databases.filter_map(|db| self.server.keyspace.occupied_from(db, from)).min()
     }
 
+    /// Every key with a state either has a value or is a tombstone.
     fn keys(&mut self, slot: u16) -> Vec<Vec<u8>> {
-        let keys = |slot| self.server.keyspace.keys_in_slot(DbIndex::SHADOW, slot, usize::MAX);
-        Slot::new(slot).map(keys).unwrap_or_default()
+        let server = self.server;
+        let all = Slot::new(slot).filter(|_| self.has_shared_keys());
+        let mut keys =
+            all.map(|it| server.keyspace.keys_in_slot(DB, it, usize::MAX)).unwrap_or_default();
+        keys.retain(|key| server.regions.is_shared(DB, key));
+        let tombstones = self.tombstones(slot, Millis::MAX);
+        if !tombstones.is_empty() {
+            keys.extend(tombstones);
+            keys.sort_unstable();
+            keys.dedup();
+        }
+        keys
     }
 
     fn state(&mut self, key: &[u8]) -> State {
         let (server, at) = (self.server, self.server.keyspace.locate(key));
         let mut keys = server.keyspace.view_none(&server.settings, DB, Millis(0));
         keys.lock_key(key, at);
-        let state = KeyState::lock(&mut keys, key).read();
+        let mode = server.regions.settings.mode_of(key).unwrap_or(Mode::Invalidate);
+        let state = KeyState::lock(&mut keys, key, mode).read();
         state.unwrap_or_else(|_| {
             self.damaged = Some(damaged(key));
             State::default()
@@ -213,24 +250,30 @@ impl Node for Primary<'_> {
         self.server.regions.clock.observe(stamp);
     }
 
-    fn receive(&mut self, key: &[u8], mut new: State, how: Arrival) -> Result<Received, LinkError> {
+    fn receive(&mut self, key: &[u8], new: State, how: Arrival) -> Result<Received, LinkError> {
         let regions = &self.server.regions;
+        if self.server.is_out_of_memory() && new.has_value() {
+            self.make_room(key)?;
+        }
         let own = regions.settings.own().map(|own| own.id).unwrap_or_default();
         self.change(key, |keys, record| {
-            let settled = regions.mark(Slot::of_key(key).get()).settled;
-            let mut state = KeyState::lock(keys, key);
-            let received = state.screen(&mut new, how, own, settled)?;
-            if received.changed {
-                record(Effect::Received(&new));
-                state.merge_received(new)?;
-            }
-            Ok(received)
+            let settled = regions.mark(keys.locate(key).slot).settled;
+            let mut state = KeyState::lock(keys, key, new.mode());
+            state.receive(new, how, (own, settled), |screened| record(Effect::Received(screened)))
         })
     }
 
-    fn prune(&mut self, _: &[u8], _: Stamp, _: &[u64]) -> Result<bool, LinkError> {
-        // Invalidations are never pruned.
-        Ok(false)
+    fn prune(&mut self, key: &[u8], settled: Stamp, parts: &[u64]) -> Result<bool, LinkError> {
+        if !self.server.regions.is_shared(DB, key) {
+            return Ok(false);
+        }
+        self.change(key, |keys, record| {
+            let is_changed = KeyState::lock(keys, key, Mode::Shared).prune(settled, parts)?;
+            if is_changed {
+                record(Effect::Prune(settled, parts));
+            }
+            Ok(is_changed)
+        })
     }
 
     fn recover(&mut self, slots: &Slots, settled: &SlotMap<Stamp>) -> Result<(), LinkError> {

@@ -5,13 +5,16 @@ use std::sync::atomic::Ordering;
 
 use larder_commands::CommandError;
 use larder_engine::journal::Mode;
+use larder_engine::regions::values;
 use larder_regions::Settings;
+use larder_store::DbIndex;
 
 use super::host::RegionHost;
 use super::{file, timekeeper};
 use crate::durability::region_state;
 use crate::node::Node;
 use crate::replication::history::keep_history;
+use crate::system::clock::now;
 use crate::system::log::{notice, warning};
 
 /// Takes the settings from regions.conf, unless those in the loaded data are newer. No client is served yet.
@@ -72,7 +75,7 @@ pub fn configure(server: &dyn RegionHost, text: &[u8]) -> Result<(), String> {
         (Some(_), Some(_)) if old.prefixes != settings.prefixes => {
             return Err("the prefixes of a group of regions cannot be changed".to_owned());
         }
-        (None, Some(_)) => check_fitness(server)?,
+        (None, Some(_)) => check_fitness(server, &settings)?,
         (Some(_), _) | (None, None) => {}
     }
     file::write(server, &settings)?;
@@ -84,7 +87,7 @@ pub fn configure(server: &dyn RegionHost, text: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-fn check_fitness(server: &dyn RegionHost) -> Result<(), String> {
+fn check_fitness(server: &dyn RegionHost, settings: &Settings) -> Result<(), String> {
     for replica in server.replication().replicas.all() {
         let state = replica.replica_state.lock();
         if !state.is_larder && !state.snapshot_only {
@@ -97,7 +100,22 @@ fn check_fitness(server: &dyn RegionHost) -> Result<(), String> {
     if is_moving || !table.imports.is_empty() {
         return Err("slots are being moved: try again when that has finished".to_owned());
     }
-    Ok(())
+    let mut unmergeable = None;
+    if !settings.patterns(larder_regions::Mode::Shared).is_empty() {
+        let mut view = server.keyspace.view_all(&server.settings, DbIndex(0), now());
+        view.for_each_key(|key, record| {
+            if values::kind_of(record).is_none()
+                && settings.mode_of(key) == Some(larder_regions::Mode::Shared)
+            {
+                unmergeable.get_or_insert_with(|| String::from_utf8_lossy(key).into_owned());
+            }
+        });
+    }
+    unmergeable.map_or(Ok(()), |key| {
+        Err(format!(
+            "the key '{key:.100}' is a list, a stream or a hash with field TTLs, which cannot be shared: delete or rename it"
+        ))
+    })
 }
 
 fn describe(settings: &Settings) -> String {

@@ -143,6 +143,13 @@ impl View<'_> {
                 data.table.set_mark(place, 0);
                 false
             }
+            Some(when) if is_due(record, now) && self.keyspace.keeps_due(self.db, record) => {
+                // The longer a key has been kept, the less often it is looked at.
+                let again = now.saturating_add((now.since(when) / 4).clamp(250, 10_000));
+                data.table.set_mark(place, expiry::mark(Some(again), now));
+                note(data, place, Tick::after(again), cut);
+                false
+            }
             Some(_) if is_due(record, now) => {
                 self.expire_at(guard, place);
                 true
@@ -152,6 +159,25 @@ impl View<'_> {
                 self.expire_members(&key);
                 false
             }
+        }
+    }
+
+    /// Deletes a key if it is due, even if the keyspace's expiry guard would keep it.
+    pub fn expire_now(&mut self, key: &[u8]) {
+        if self.expiry_mode != ExpiryMode::Delete {
+            return;
+        }
+        self.expiry_mode = ExpiryMode::Keep;
+        let spot = self.live(key);
+        self.expiry_mode = ExpiryMode::Delete;
+        if let Some(spot) = spot.filter(|it| self.at(*it).is_some_and(|it| is_due(it, self.now))) {
+            self.expire(spot, key);
+        }
+    }
+
+    pub(super) fn expire_unless_kept(&mut self, spot: Spot, key: &[u8]) {
+        if !self.at(spot).is_some_and(|record| self.keyspace.keeps_due(self.db, record)) {
+            self.expire(spot, key);
         }
     }
 

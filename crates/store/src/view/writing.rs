@@ -236,7 +236,10 @@ impl View<'_> {
     /// Deletes a key to make room, and reports it. How many bytes go with it, or will go; `None` if it is not there, or
     /// if the policy may not take it (any more).
     pub fn evict(&mut self, key: &[u8]) -> Option<usize> {
-        let spot = self.live(key)?;
+        let Some(spot) = self.live(key) else {
+            self.expire_now(key);
+            return None;
+        };
         // It was chosen a while ago: its deadline may have been removed since.
         if self.settings.eviction.is_some_and(|eviction| eviction.volatile_only)
             && self.at(spot)?.deadline().is_none()

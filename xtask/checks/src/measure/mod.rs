@@ -6,6 +6,7 @@ pub mod hit_ratio;
 pub mod memcached;
 pub mod memory;
 pub mod overcommit;
+pub mod regions;
 pub mod resync;
 pub mod saving;
 pub mod stall;

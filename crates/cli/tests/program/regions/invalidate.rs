@@ -52,7 +52,11 @@ fn a_memcached_delete_travels_and_ends_a_lease() {
     create(PREFIX, &[&a, &b]);
     let token = b.server.ask("CACHE.GET c:k LEASE 600000").remove(2);
     let mut client = Client::to(port);
-    assert_eq!(client.ask("delete c:k"), ["OT_FOUND"], "the harness takes the first letter for a type");
+    assert_eq!(
+        client.ask("delete c:k"),
+        ["OT_FOUND"],
+        "the harness takes the first letter for a type"
+    );
     assert!(client.ask("flush_all 100")[0].contains("_ERROR"));
     b.until("EXISTS c:k", "0");
     b.ask(&format!("CACHE.SET c:k old TTL 100000 TOKEN {token}"));

@@ -1,8 +1,10 @@
 //! Active-active regions between real servers. Other regions reach each server through a relay, which tests can cut.
 
 mod bad_input;
+mod faults;
 mod invalidate;
 mod members;
+mod shared;
 
 use std::time::Duration;
 

@@ -1,0 +1,276 @@
+//! The deltas of one command on shared keys: what must be noted before its handler runs, and what is recorded afterwards.
+
+use std::sync::atomic::Ordering;
+
+use larder_base::Slot;
+use larder_base::number::{parse_f64, parse_i64};
+use larder_commands::{Args, Context, Run, hyperloglog};
+use larder_protocol::response::{self, Value};
+use larder_regions::{Cell, Head, Kind, Malformed, Mode, Stamp, State};
+use larder_store::{Deadline, Text, View};
+use smallvec::SmallVec;
+
+use super::rules::Rule;
+use crate::Engine;
+use crate::regions::{Effect, KeyState, values};
+
+/// A command that is about to write to shared keys.
+pub struct SharedWrite<'r> {
+    rule: Rule,
+    args: Args<'r>,
+    keys: SmallVec<[(&'r [u8], Before); 1]>,
+    /// Where the command's reply begins.
+    reply_start: usize,
+}
+
+/// What the handler overwrites and the delta needs.
+#[derive(Default)]
+struct Before {
+    existed: bool,
+    /// The cell that is counted in.
+    cell: Cell,
+    /// The values of the named members, the names in a range, or the string of a HyperLogLog.
+    values: Vec<Option<Vec<u8>>>,
+}
+
+impl<'r> SharedWrite<'r> {
+    pub fn prepare(
+        engine: &Engine,
+        context: &mut Context<'_>,
+        args: Args<'r>,
+        mut rule: Rule,
+        shared: impl IntoIterator<Item = &'r [u8]>,
+    ) -> Result<SharedWrite<'r>, Malformed> {
+        if let Rule::Members { is_unconditional, .. } = &mut rule {
+            // Removals of absent members are not refused when memory is full, so they must add nothing then.
+            *is_unconditional &= !engine.regions.refuses_tombstones.load(Ordering::Relaxed);
+        }
+        let mut write = SharedWrite { rule, args, keys: SmallVec::new(), reply_start: 0 };
+        for key in shared {
+            let before = write.note(engine, context, key)?;
+            write.keys.push((key, before));
+        }
+        write.reply_start = context.reply.len();
+        if let Rule::Pop { .. } = rule {
+            // The reply names what was removed, so it must be complete.
+            context.reply_max = usize::MAX;
+        }
+        Ok(write)
+    }
+
+    /// Stores and journals the deltas. `has_changed` says whether the handler changed any key.
+    pub fn finish(
+        mut self,
+        engine: &Engine,
+        context: &mut Context<'_>,
+        has_changed: bool,
+    ) -> Result<(), Malformed> {
+        let is_unconditional =
+            matches!(self.rule, Rule::Delete | Rule::Members { is_unconditional: true, .. });
+        if !has_changed && !is_unconditional {
+            return Ok(());
+        }
+        // A stamp is a change that save points wait for.
+        context.keys.tally.dirty += u64::from(!has_changed);
+        let popped = match self.rule {
+            Rule::Pop { .. } => strings_of(context.reply.written_since(self.reply_start)),
+            _ => Vec::new(),
+        };
+        let now = context.keys.now();
+        for (key, mut before) in std::mem::take(&mut self.keys) {
+            let mut state = KeyState::lock(&mut context.keys, key, Mode::Shared);
+            let mut known = State { head: state.head()?, ..State::default() };
+            let stamp = engine.regions.stamp(now, &known.head);
+            if let Rule::Date = self.rule
+                && !known.head.kind.has_members()
+            {
+                // The shadow of a string is written as a whole.
+                known = state.read()?;
+            }
+            if let Rule::Raise = self.rule
+                && known.head.kind == Kind::HyperLogLog
+            {
+                before.cell = state.cell(&known.head, b"")?;
+            }
+            if let Some((_, name)) = self.counted().filter(|_| !before.cell.is_blank()) {
+                known.cells.insert(name.to_vec(), before.cell.clone());
+            }
+            let existed = before.existed;
+            let Some(mut delta) =
+                self.delta(state.keys(), key, (stamp, &known.head), before, &popped)
+            else {
+                continue;
+            };
+            if !existed && delta.has_value() {
+                let settled = engine.regions.mark(Slot::of_key(key).get()).settled;
+                delta = delta.creating(&known.head, settled);
+            }
+            Effect::Own(&delta).requests(key, |words| context.effects.replicate_as(words));
+            state.record_own(known, delta);
+        }
+        Ok(())
+    }
+
+    /// The type and the name of the cell whose share the command changes.
+    fn counted(&self) -> Option<(Kind, &'r [u8])> {
+        match self.rule {
+            Rule::Count(Kind::Hash) => Some((Kind::Hash, self.args.at(2))),
+            Rule::Count(kind) => Some((kind, b"")),
+            Rule::Score(at) => Some((Kind::SortedSet, self.args.at(at + 1))),
+            Rule::Raise => Some((Kind::HyperLogLog, b"")),
+            _ => None,
+        }
+    }
+
+    fn names(&self, (first, step): (usize, usize)) -> impl Iterator<Item = &'r [u8]> + use<'r> {
+        self.args.from(first).iter().step_by(step).copied()
+    }
+
+    fn note(
+        &self,
+        engine: &Engine,
+        context: &mut Context<'_>,
+        key: &[u8],
+    ) -> Result<Before, Malformed> {
+        let keys = &mut context.keys;
+        let is_whole = matches!(self.rule, Rule::Replace | Rule::Delete);
+        let mut before = Before { existed: is_whole || keys.contains(key), ..Before::default() };
+        match (self.rule, self.counted()) {
+            (Rule::Members { kind, names, is_unconditional: false }, _) => {
+                before.values =
+                    self.names(names).map(|it| values::one(keys, key, kind, it)).collect();
+            }
+            (Rule::Range(reader), _) if before.existed => {
+                before.values = list_range(engine, context, reader, self.args);
+            }
+            (Rule::Raise, _) => before.values.push(values::one(keys, key, Kind::String, b"")),
+            (_, Some((kind, name))) => {
+                let mut state = KeyState::lock(keys, key, Mode::Shared);
+                let head = state.head()?;
+                if head.kind == kind {
+                    before.cell = state.cell(&head, name)?;
+                }
+            }
+            (_, None) => {}
+        }
+        Ok(before)
+    }
+
+    /// The delta for one key; `None` if the command has left that key alone.
+    fn delta(
+        &self,
+        keys: &mut View<'_>,
+        key: &[u8],
+        (stamp, head): (Stamp, &Head),
+        before: Before,
+        popped: &[Vec<u8>],
+    ) -> Option<State> {
+        let mut written =
+            |kind: Kind, name: &[u8]| (name.to_vec(), values::one(keys, key, kind, name));
+        let delta = match (self.rule, self.counted()) {
+            (Rule::Members { kind, names, is_unconditional }, _) => {
+                let mut old = before.values.into_iter();
+                let cells = self.names(names).map(|name| written(kind, name));
+                let cells =
+                    cells.filter(|(_, new)| is_unconditional || old.next().flatten() != *new);
+                State::writing(stamp, kind, cells)
+            }
+            (Rule::Pop { kind, names_key }, _) => {
+                let (named, members) = popped.split_at_checked(usize::from(names_key))?;
+                let members = members.iter().step_by(if kind == Kind::Set { 1 } else { 2 });
+                let members = members.filter(|_| named.iter().all(|named| named == key));
+                State::writing(stamp, kind, members.map(|name| (name.clone(), None)))
+            }
+            (Rule::Range(_), _) => {
+                let names = before.values.into_iter().flatten();
+                State::writing(stamp, Kind::SortedSet, names.map(|name| (name, None)))
+            }
+            (Rule::Count(_), Some((kind, name))) => {
+                let number = |text: Option<&[u8]>| text.and_then(parse_i64).unwrap_or(0);
+                let old = number(before.cell.visible(kind).as_deref());
+                let step = number(written(kind, name).1.as_deref()).wrapping_sub(old);
+                State::counting(stamp, kind, name, before.cell, step)
+            }
+            (Rule::Score(at), Some((kind, name))) => {
+                let step = parse_f64(self.args.at(at));
+                let shared = step.and_then(|step| State::scoring(stamp, name, before.cell, step));
+                shared.unwrap_or_else(|| State::writing(stamp, kind, [written(kind, name)]))
+            }
+            (Rule::Raise, _) => {
+                let is_new = head.kind != Kind::HyperLogLog;
+                let old = before.values.into_iter().flatten().next().filter(|_| !is_new);
+                let new = written(Kind::String, b"").1;
+                let raised = raised_registers(old.as_deref(), new.as_deref());
+                let raising =
+                    |raised: Vec<_>| State::raising(stamp, before.cell, raised.into_iter());
+                raised.map_or_else(|| replacement(keys, key, stamp), raising)
+            }
+            (Rule::Date, _) => {
+                let deadline = keys.deadline(key);
+                return Some(
+                    deadline.map_or(State::deletion(stamp), |it| State::dating(stamp, it)),
+                );
+            }
+            _ => return Some(replacement(keys, key, stamp)),
+        };
+        (!delta.cells.is_empty()).then_some(delta)
+    }
+}
+
+/// The delta that replaces a key with what it holds now.
+fn replacement(keys: &mut View<'_>, key: &[u8], stamp: Stamp) -> State {
+    let Some(record) = keys.record(key) else { return State::deletion(stamp) };
+    let Some(kind) = values::kind_of(record) else {
+        debug_assert!(false, "the rules refuse what cannot be merged");
+        keys.remove(key);
+        return State::deletion(stamp);
+    };
+    let delta = State::writing(stamp, kind, values::all(record)).replacing(record.deadline());
+    if let Some(text) = record.note().and(record.text_value()).map(Text::to_vec) {
+        // The flags of a memcached item that was renamed or restored here would not reach the other regions.
+        let deadline = record.deadline().map_or(Deadline::None, Deadline::At);
+        keys.remove(key);
+        keys.set_string(key, &text, deadline);
+    }
+    delta
+}
+
+/// The registers that are greater in `new`; `None` if either string is damaged.
+fn raised_registers(old: Option<&[u8]>, new: Option<&[u8]>) -> Option<Vec<(u16, u8)>> {
+    let old = old.map_or(Some(Box::default()), hyperloglog::registers_of)?;
+    let new = hyperloglog::registers_of(new?)?;
+    let old = old.iter().copied().chain(std::iter::repeat(0));
+    let pairs = (0..).zip(new.iter().copied()).zip(old);
+    Some(pairs.filter_map(|((index, new), old)| (new > old).then_some((index, new))).collect())
+}
+
+/// The members that a read command lists for the arguments of a removal. Wrong arguments are left for the removal to report.
+fn list_range(
+    engine: &Engine,
+    context: &mut Context<'_>,
+    reader: &str,
+    args: Args<'_>,
+) -> Vec<Option<Vec<u8>>> {
+    let entry = engine.registry.find_recorded(reader.as_bytes());
+    let Some(Run::Data(handler)) = entry.map(|entry| entry.command.run) else { return Vec::new() };
+    let (start, tally) = (context.reply.len(), context.keys.tally);
+    let reply_max = std::mem::replace(&mut context.reply_max, usize::MAX);
+    let names = handler(context, args).map(|_| strings_of(context.reply.written_since(start)));
+    context.reply.truncate(start);
+    (context.keys.tally, context.reply_max) = (tally, reply_max);
+    names.into_iter().flatten().map(Some).collect()
+}
+
+/// The leaves of a reply in their order, in either version of the protocol. Those that are no strings are empty.
+fn strings_of(reply: &[u8]) -> Vec<Vec<u8>> {
+    fn collect(value: &Value, strings: &mut Vec<Vec<u8>>) {
+        match value.as_array() {
+            Some(items) => items.iter().for_each(|item| collect(item, strings)),
+            None => strings.push(value.as_bytes().unwrap_or_default().to_vec()),
+        }
+    }
+    let (parsed, mut strings) = (response::parse(reply).ok().flatten(), Vec::new());
+    debug_assert!(parsed.is_some(), "a handler writes one whole reply");
+    parsed.iter().for_each(|(value, _)| collect(value, &mut strings));
+    strings
+}
