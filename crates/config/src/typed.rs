@@ -10,7 +10,8 @@ use super::split::split_words;
 use super::values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, FromValue,
     KeyspaceEvents, LogLevel, MemcachedProtocol, MemoryLimit, OomScoreAdj, OutputLimits,
-    Permission, PubsubDefault, Reason, Secret, Supervision, TlsAuthClients, TlsUser, Value, parse,
+    Permission, PubsubDefault, Reason, Secret, Supervision, TlsAuthClients, TlsUser, Value,
+    ValueCompression, parse,
 };
 
 macro_rules! config {
@@ -130,6 +131,10 @@ config! {
     maxmemory_samples: u32 = "maxmemory-samples",
     /// 0 to 100.
     maxmemory_eviction_tenacity: u32 = "maxmemory-eviction-tenacity",
+    /// How strings are compressed in memory.
+    value_compression: ValueCompression = "value-compression",
+    /// Shorter ones are not.
+    value_compression_min_size: usize = "value-compression-min-size",
     /// Whether data is moved to give memory back.
     activedefrag: bool = "activedefrag",
     /// Waste below which nothing is moved.

@@ -180,6 +180,17 @@ choice! {
     }
 }
 choice! {
+    /// `value-compression`.
+    ValueCompression {
+        /// Strings are stored as they are.
+        No = "no",
+        /// Smaller.
+        Zstd = "zstd",
+        /// Faster.
+        Lz4 = "lz4",
+    }
+}
+choice! {
     /// `rdb-field-ttl-format`.
     FieldTtlFormat {
         /// Redis 7.4 and later read it.

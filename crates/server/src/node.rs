@@ -3,7 +3,9 @@
 
 pub mod background;
 pub mod certificates;
+pub mod chores;
 pub mod client_slots;
+pub mod compression;
 pub mod defragmentation;
 pub mod evictions;
 pub mod functions;

@@ -89,8 +89,9 @@ fn run(
     }
     save::start(&(Arc::clone(&server) as _))
         .map_err(|error| format!("No thread to save: {error}"))?;
-    crate::node::defragmentation::start(&server)
-        .map_err(|error| format!("No thread to defragment: {error}"))?;
+    // The first figure is `used_memory_startup`, which must not include data.
+    server.note_memory();
+    start_chores(&server).map_err(|error| format!("No thread to tend the memory: {error}"))?;
     server.durability.load_progress.begin(0);
     server.restrictions.set(Restriction::Loading, true);
     lifecycle::prepare(&*server);
@@ -181,6 +182,12 @@ fn open(
     let server = Server::new(config, raw.path.clone(), commands, listeners, workers, memory, seed);
     server.certificates.set(&mut server.certificates.hold(), stamps, tls);
     Ok((server.share(), reactors))
+}
+
+fn start_chores(server: &Arc<Server>) -> std::io::Result<()> {
+    crate::node::defragmentation::start(server)?;
+    crate::node::compression::start(server)?;
+    crate::observe::sizing::start(server)
 }
 
 /// Gives the process the memory and the score that are configured.

@@ -3,19 +3,15 @@
 //! Moving changes no key, so it needs no view, and neither snapshots nor the journal hear of it. A record that the walk misses
 //! because its table changed only keeps its chunk until the next walk.
 
-use larder_base::slot::Slot;
-
-use crate::keyspace::{DbIndex, Keyspace, Located, SlotData};
-use crate::lock::BriefGuard;
+use crate::cursor::Cursor;
+use crate::keyspace::{Keyspace, Located};
+use crate::table::Table;
 use crate::value::Progress;
 
 /// Where a walk stands.
 #[derive(Default)]
 pub struct Defragmenter {
-    /// A physical database.
-    db: usize,
-    slot: u16,
-    bucket: usize,
+    cursor: Cursor,
     /// Large collections in the bucket before, which are moved part by part, the last one first.
     large: Vec<(Located, Box<[u8]>, Progress)>,
     /// Keys whose record was moved, and the others.
@@ -25,45 +21,16 @@ pub struct Defragmenter {
 impl Defragmenter {
     /// Works on one slot for as long as `may_go_on` says, which is asked after every few allocations. False at the end of the
     /// walk.
-    pub fn step(&mut self, keyspace: &Keyspace, mut may_go_on: impl FnMut() -> bool) -> bool {
-        let Some(db) =
-            u8::try_from(self.db).ok().filter(|_| self.db < keyspace.stored_databases().count())
-        else {
-            return false;
-        };
-        let db = DbIndex(db);
-        let Some(slot) = keyspace.physical_occupied_from(db, self.slot) else {
-            self.go_to(Slot::COUNT);
-            return true;
-        };
-        if slot != self.slot {
-            self.go_to(slot.into());
-        }
-        // A script may hold the slot for long. It is passed over then.
-        if let Some(mut data) = keyspace.lock_physical_soon(db, slot) {
-            while self.move_next(keyspace, &mut data) {
-                if !may_go_on() {
-                    BriefGuard::unlock_fair(data);
-                    return true;
-                }
-            }
-        }
-        self.go_to(usize::from(slot) + 1);
-        true
-    }
-
-    fn go_to(&mut self, slot: usize) {
-        match u16::try_from(slot).ok().filter(|_| slot < Slot::COUNT) {
-            Some(slot) => self.slot = slot,
-            None => (self.db, self.slot) = (self.db + 1, 0),
-        }
-        self.bucket = 0;
-        self.large.clear();
+    pub fn step(&mut self, keyspace: &Keyspace, may_go_on: impl FnMut() -> bool) -> bool {
+        let mut cursor = std::mem::take(&mut self.cursor);
+        let goes_on = cursor
+            .step(keyspace, may_go_on, |table, bucket| self.move_next(keyspace, table, bucket));
+        self.cursor = cursor;
+        goes_on
     }
 
     /// Moves a bucket of keys, or a part of a large collection. False when the slot is done.
-    fn move_next(&mut self, keyspace: &Keyspace, data: &mut SlotData) -> bool {
-        let table = &mut data.table;
+    fn move_next(&mut self, keyspace: &Keyspace, table: &mut Table, bucket: &mut usize) -> bool {
         if let Some((at, key, progress)) = self.large.last_mut() {
             let value = table.find(at.hash, key).and_then(|place| table.at_mut(place).into_value());
             if !value.is_some_and(|mut value| value.relocate_part(progress)) {
@@ -71,13 +38,11 @@ impl Defragmenter {
             }
             return true;
         }
-        let [moved, left] = &mut self.keys;
-        let mut moved_records = 0;
-        if !table.relocate(self.bucket, |_| moved_records += 1) {
+        let (mut moved, mut all) = (0, 0);
+        if !table.relocate(*bucket, |_| moved += 1) {
             return false;
         }
-        let mut all = 0;
-        table.walk(self.bucket, 0, |mut record| {
+        table.walk(*bucket, 0, |mut record| {
             all += 1;
             if record.value_mut().is_some_and(|mut value| value.relocate()) {
                 let key = Box::<[u8]>::from(record.as_ref().key());
@@ -85,8 +50,8 @@ impl Defragmenter {
             }
             1
         });
-        (*moved, *left) = (*moved + moved_records, *left + all - moved_records);
-        self.bucket += 1;
+        self.keys = [self.keys[0] + moved, self.keys[1] + all - moved];
+        *bucket += 1;
         true
     }
 }
@@ -98,7 +63,7 @@ mod tests {
     use larder_heap::Compaction;
 
     use super::*;
-    use crate::{Deadline, End, Hash, List, Set, Settings, SortedSet, Text, View};
+    use crate::{DbIndex, Deadline, End, Hash, List, Set, Settings, SortedSet, Text, View};
 
     const NOW: Millis = Millis(1000);
     const ROUNDS: usize = 5000;

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 
 use crate::eviction::bits::Moment;
 use crate::eviction::s3fifo::S3Fifo;
+use crate::eviction::sampling::Sampler;
 use crate::expiry::{Calendar, Tick};
 use crate::lock::{Brief, BriefGuard};
 use crate::record::RecordRef;
@@ -142,6 +143,9 @@ pub struct Keyspace {
     hidden: [AtomicU64; Slot::COUNT / 64],
     snapshots: Snapshots,
     s3fifo: S3Fifo,
+    sampler: Sampler,
+    /// The heat of an encoded record has risen.
+    heated: AtomicBool,
 }
 
 impl Keyspace {
@@ -167,6 +171,8 @@ impl Keyspace {
             hidden: [const { AtomicU64::new(0) }; Slot::COUNT / 64],
             snapshots: Snapshots::default(),
             s3fifo: S3Fifo::default(),
+            sampler: Sampler::default(),
+            heated: AtomicBool::new(false),
         }
     }
 
@@ -379,6 +385,25 @@ impl Keyspace {
 
     pub(crate) fn s3fifo(&self) -> &S3Fifo {
         &self.s3fifo
+    }
+
+    /// The sample of keys from which the hit ratio at other sizes is estimated.
+    #[inline]
+    pub fn sampler(&self) -> &Sampler {
+        &self.sampler
+    }
+
+    #[inline]
+    pub(crate) fn note_heated(&self) {
+        // A store on every read would move the cache line between the workers.
+        if !self.heated.load(Ordering::Relaxed) {
+            self.heated.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a string that is or was compressed has been read since the last call.
+    pub fn take_heated(&self) -> bool {
+        self.heated.swap(false, Ordering::Relaxed)
     }
 
     /// The present, as eviction bits hold it.

@@ -2,6 +2,8 @@
 //! protocol, no file and no clock; time and randomness come in as arguments.
 
 mod adoption;
+pub mod compression;
+mod cursor;
 pub mod defragment;
 pub mod eviction;
 pub mod expiry;

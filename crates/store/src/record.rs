@@ -5,19 +5,21 @@
 //! slots, clocks or policies; it only stores and returns bytes. [`head`] describes the layout.
 #![allow(unsafe_code)]
 
+pub(crate) mod encoded;
 mod head;
+mod word;
 
 use std::marker::PhantomData;
 use std::ptr::{self, NonNull};
-use std::sync::Arc;
 
 use larder_base::time::Millis;
 
 use crate::note::Note;
-use crate::value::{Hash, Kind, List, Set, SortedSet, Stream, Text, Value, ValueMut, ValueRef};
+use crate::value::{Kind, Text, Value, ValueMut, ValueRef};
+use encoded::{Encoded, PLAIN};
 use head::{
-    EVICTION_SHIFT, FORM_BOXED, FORM_INT, FORM_MASK, FORM_TEXT, HAS_DEADLINE, HAS_NOTE, LANES,
-    LANES_SHIFT, LENGTHS_OFFSET, Parts, RAW, VALUE_OFFSET, WIDE, kind,
+    EVICTION_SHIFT, FORM_BOXED, FORM_ENCODED, FORM_INT, FORM_MASK, FORM_TEXT, HAS_DEADLINE,
+    HAS_NOTE, LANES, LANES_SHIFT, LENGTHS_OFFSET, Parts, RAW, VALUE_OFFSET, WIDE, kind,
 };
 
 /// What a record carries besides its key.
@@ -108,19 +110,36 @@ impl Raw {
 
     #[inline]
     fn payload<'a>(self) -> Payload<'a> {
+        if let Some(value) = self.value() {
+            return Payload::Boxed(value);
+        }
+        let bytes = self.payload_bytes();
+        match (self.meta() & FORM_MASK, bytes.first_chunk()) {
+            (FORM_TEXT, _) => Payload::Text(bytes),
+            (FORM_INT, Some(number)) => Payload::Int(i64::from_ne_bytes(*number)),
+            _ => {
+                let encoded = Encoded::of(bytes);
+                assert!(encoded.code == PLAIN, "a compressed record is read through `with_plain`");
+                Payload::Text(encoded.bytes)
+            }
+        }
+    }
+
+    #[inline]
+    fn value<'a>(self) -> Option<ValueRef<'a>> {
         let meta = self.meta();
-        if meta & FORM_MASK == FORM_BOXED {
-            // SAFETY: it is a boxed record.
-            return Payload::Boxed(unsafe { word::borrow(self.word(), kind(meta)) });
-        }
+        // SAFETY: it is a boxed record.
+        (meta & FORM_MASK == FORM_BOXED).then(|| unsafe { word::borrow(self.word(), kind(meta)) })
+    }
+
+    /// What follows the key.
+    #[inline]
+    fn payload_bytes<'a>(self) -> &'a [u8] {
         let parts = self.parts();
-        let start = self.at.as_ptr().wrapping_add(parts.payload);
-        if meta & FORM_MASK == FORM_INT {
-            // SAFETY: integer payloads are 8 bytes, unaligned.
-            return Payload::Int(unsafe { ptr::read_unaligned(start.cast::<i64>()) });
-        }
         // SAFETY: the constructor wrote `payload_len` bytes there.
-        Payload::Text(unsafe { std::slice::from_raw_parts(start, parts.payload_len) })
+        unsafe {
+            std::slice::from_raw_parts(self.at.as_ptr().add(parts.payload), parts.payload_len)
+        }
     }
 
     /// Where a boxed record has its value.
@@ -255,6 +274,12 @@ impl<'a> RecordRef<'a> {
         self.raw.payload()
     }
 
+    /// The boxed value, if it has one.
+    #[inline]
+    pub fn value(self) -> Option<ValueRef<'a>> {
+        self.raw.value()
+    }
+
     /// The inline text; empty for other payloads. For members and fields, whose payload is always text.
     #[inline]
     pub fn inline_text(self) -> &'a [u8] {
@@ -311,21 +336,20 @@ impl<'a> RecordRef<'a> {
     }
 
     fn copy_with(self, key: &[u8], deadline: Option<Millis>, note: Option<Note>) -> Record {
-        match (self.payload(), note) {
-            (Payload::Text(text), None) => Record::text(key, text, deadline, self.is_raw()),
-            (Payload::Int(value), None) => Record::integer(key, value, deadline),
-            (Payload::Text(text), Some(note)) => {
-                let record = Record::noted_text(key, Text::Bytes(text), deadline, note);
-                record.raw.set_meta(record.raw.meta() | self.raw.meta() & RAW);
-                record
-            }
-            (Payload::Int(value), Some(note)) => {
-                Record::noted_text(key, Text::Int(value), deadline, note)
-            }
-            (Payload::Boxed(value), _) => {
-                Record::noted_boxed(key, value.to_value(), deadline, note)
-            }
+        if let Some(value) = self.value() {
+            return Record::noted_boxed(key, value.to_value(), deadline, note);
         }
+        let (form, bytes) = (self.raw.meta() & (FORM_MASK | RAW), self.raw.payload_bytes());
+        let mut copy =
+            Record::shell(form | note.map_or(0, |_| HAS_NOTE), key, bytes.len(), deadline);
+        copy.raw.write_payload(bytes);
+        if let Some(note) = note {
+            copy.as_mut().overwrite_note(note);
+        }
+        if let Some(encoded) = self.encoded() {
+            encoded.retain();
+        }
+        copy
     }
 }
 
@@ -562,9 +586,9 @@ impl Record {
         let bits = self.as_ref().eviction_bits();
         let lanes = self.as_ref().lanes();
         let name = key.unwrap_or(self.raw.key());
-        let fresh = match self.raw.payload() {
-            Payload::Text(_) | Payload::Int(_) => self.as_ref().copy_with(name, deadline, note),
-            Payload::Boxed(_) => {
+        let fresh = match self.raw.value() {
+            None => self.as_ref().copy_with(name, deadline, note),
+            Some(_) => {
                 let name = name.to_vec();
                 Record::noted_boxed(&name, self.move_value_out(), deadline, note)
             }
@@ -582,6 +606,17 @@ impl Record {
             let value = word::read(raw.word(), kind(raw.meta()));
             raw.free();
             value
+        }
+    }
+
+    /// The payload of a new shell, to be filled.
+    fn zeroed_payload(&mut self) -> &mut [u8] {
+        let parts = self.raw.parts();
+        // SAFETY: the allocation has that room, which is initialised here; we are borrowed exclusively.
+        unsafe {
+            let start = self.raw.at.as_ptr().add(parts.payload);
+            start.write_bytes(0, parts.payload_len);
+            std::slice::from_raw_parts_mut(start, parts.payload_len)
         }
     }
 
@@ -616,93 +651,6 @@ impl Record {
     }
 }
 
-/// A value in the one word that each type takes, apart from the type itself, which the meta word says.
-mod word {
-    use super::{Arc, Hash, Kind, List, Set, SortedSet, Stream, Value, ValueMut, ValueRef, ptr};
-
-    type Shared = Arc<Vec<u8>>;
-
-    const fn is_a_word<T>() -> bool {
-        size_of::<T>() == 8 && align_of::<T>() <= 8
-    }
-    const _: () = assert!(
-        is_a_word::<Shared>()
-            && is_a_word::<List>()
-            && is_a_word::<Set>()
-            && is_a_word::<Hash>()
-            && is_a_word::<SortedSet>()
-            && is_a_word::<Stream>()
-    );
-
-    /// # Safety
-    /// `at` is aligned to 8 and may be written to.
-    #[inline]
-    pub unsafe fn write(at: *mut u8, value: Value) {
-        // SAFETY: by contract there is room for a word.
-        unsafe {
-            match value {
-                Value::Text(text) => ptr::write(at.cast::<Shared>(), text),
-                Value::List(list) => ptr::write(at.cast::<List>(), list),
-                Value::Set(set) => ptr::write(at.cast::<Set>(), set),
-                Value::Hash(hash) => ptr::write(at.cast::<Hash>(), hash),
-                Value::SortedSet(sorted) => ptr::write(at.cast::<SortedSet>(), sorted),
-                Value::Stream(stream) => ptr::write(at.cast::<Stream>(), stream),
-            }
-        }
-    }
-
-    /// # Safety
-    /// A value of this type was written there, and is nobody else's from now on.
-    #[inline]
-    pub unsafe fn read(at: *mut u8, kind: Kind) -> Value {
-        // SAFETY: as the contract says.
-        unsafe {
-            match kind {
-                Kind::String => Value::Text(ptr::read(at.cast::<Shared>())),
-                Kind::List => Value::List(ptr::read(at.cast::<List>())),
-                Kind::Set => Value::Set(ptr::read(at.cast::<Set>())),
-                Kind::Hash => Value::Hash(ptr::read(at.cast::<Hash>())),
-                Kind::SortedSet => Value::SortedSet(ptr::read(at.cast::<SortedSet>())),
-                Kind::Stream => Value::Stream(ptr::read(at.cast::<Stream>())),
-            }
-        }
-    }
-
-    /// # Safety
-    /// A value of this type was written there, and nobody changes or drops it during `'a`.
-    #[inline]
-    pub unsafe fn borrow<'a>(at: *mut u8, kind: Kind) -> ValueRef<'a> {
-        // SAFETY: as the contract says.
-        unsafe {
-            match kind {
-                Kind::String => ValueRef::Text(&*at.cast::<Shared>()),
-                Kind::List => ValueRef::List(&*at.cast::<List>()),
-                Kind::Set => ValueRef::Set(&*at.cast::<Set>()),
-                Kind::Hash => ValueRef::Hash(&*at.cast::<Hash>()),
-                Kind::SortedSet => ValueRef::SortedSet(&*at.cast::<SortedSet>()),
-                Kind::Stream => ValueRef::Stream(&*at.cast::<Stream>()),
-            }
-        }
-    }
-
-    /// # Safety
-    /// A value of this type was written there, and nobody else touches it during `'a`.
-    #[inline]
-    pub unsafe fn borrow_mut<'a>(at: *mut u8, kind: Kind) -> ValueMut<'a> {
-        // SAFETY: as the contract says.
-        unsafe {
-            match kind {
-                Kind::String => ValueMut::Text(&mut *at.cast::<Shared>()),
-                Kind::List => ValueMut::List(&mut *at.cast::<List>()),
-                Kind::Set => ValueMut::Set(&mut *at.cast::<Set>()),
-                Kind::Hash => ValueMut::Hash(&mut *at.cast::<Hash>()),
-                Kind::SortedSet => ValueMut::SortedSet(&mut *at.cast::<SortedSet>()),
-                Kind::Stream => ValueMut::Stream(&mut *at.cast::<Stream>()),
-            }
-        }
-    }
-}
-
 impl Drop for Record {
     fn drop(&mut self) {
         let meta = self.raw.meta();
@@ -710,6 +658,8 @@ impl Drop for Record {
         unsafe {
             if meta & FORM_MASK == FORM_BOXED {
                 drop(word::read(self.raw.word(), kind(meta)));
+            } else if meta & FORM_MASK == FORM_ENCODED {
+                Encoded::of(self.raw.payload_bytes()).release();
             }
             self.raw.free();
         }
@@ -727,10 +677,12 @@ impl std::fmt::Debug for Record {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::Thresholds;
-    use crate::value::End;
     use crate::value::stream::StreamId;
+    use crate::value::{End, Hash, List, Set, SortedSet, Stream};
 
     /// Small enough for Miri: a value of each type goes into a record, is seen, changed, moved and freed.
     #[test]

@@ -1,6 +1,8 @@
 //! The part of the configuration that the data itself depends on. Who reads configuration files, and
 //! how the values got here, is not known here.
 
+use larder_compression::Method;
+
 use crate::eviction::Eviction;
 use crate::value::Thresholds;
 
@@ -28,6 +30,15 @@ pub struct Lazily {
     pub aside: bool,
 }
 
+/// How strings are compressed in memory: see [`crate::compression`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Compression {
+    /// `value-compression`
+    pub method: Method,
+    /// `value-compression-min-size`
+    pub min_bytes: usize,
+}
+
 /// Data-relevant settings of one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -45,6 +56,8 @@ pub struct Settings {
     pub text_max: usize,
     /// Bytes above which a sparse HyperLogLog becomes dense (`hll-sparse-max-bytes`).
     pub hll_sparse_max: usize,
+    /// How strings are compressed; `None` = not at all.
+    pub compression: Option<Compression>,
     /// How copies free what goes.
     pub lazily: Lazily,
     /// Payloads hold TTLs of hash fields in the form of Valkey 9 instead of Redis 7.4's (`rdb-field-ttl-format`).
@@ -65,6 +78,7 @@ impl Default for Settings {
             lfu_decay_minutes: 1,
             text_max: 512 << 20,
             hll_sparse_max: 3000,
+            compression: None,
             lazily: Lazily { expired: true, evicted: true, aside: true },
             field_ttl_as_valkey: false,
             skip_checksums: false,

@@ -597,7 +597,7 @@ impl Snapshot {
                 }
                 (Some(bytes), _) => {
                     *seen += 1;
-                    visit(Item::Record(logical, record.as_ref()));
+                    record.as_ref().with_plain(|plain| visit(Item::Record(logical, plain)));
                     cost_of(bytes)
                 }
             };
@@ -644,8 +644,9 @@ impl Snapshot {
         for record in showing.records.iter().skip(showing.shown) {
             showing.shown += 1;
             self.seen += 1;
-            visit(Item::Record(logical, record.as_ref()));
-            bytes += record.as_ref().memory_usage();
+            record.as_ref().with_plain(|plain| visit(Item::Record(logical, plain)));
+            let record = record.as_ref();
+            bytes += record.memory_usage() + record.encoded().map_or(0, |encoded| encoded.len);
             if bytes >= PART_BYTES {
                 break;
             }

@@ -19,7 +19,7 @@ use larder_heap::Heap;
 
 use self::addressing::{bucket_of, scan_step, twin_of};
 use self::bucket::Bucket;
-use crate::record::{Payload, Raw, Record, RecordMut, RecordRef};
+use crate::record::{Raw, Record, RecordMut, RecordRef};
 
 const ADDRESS: u64 = (1 << 48) - 1;
 const MARK_SHIFT: u32 = 48;
@@ -143,7 +143,7 @@ impl Table {
         }
         let word = bucket.get(candidates.trailing_zeros() as usize);
         // SAFETY: the table owns the record and is borrowed.
-        if let Payload::Boxed(value) = unsafe { raw_of(word).borrow() }.payload() {
+        if let Some(value) = unsafe { raw_of(word).borrow() }.value() {
             let at = value.address();
             prefetch(at);
             prefetch(at.wrapping_add(64));
@@ -325,6 +325,25 @@ impl Table {
                     moved(new.borrow());
                     old.free();
                 }
+            }
+        }
+        true
+    }
+
+    /// Lets `judge` see each record of a bucket, and give another with the same key for it. False if there is no such bucket.
+    pub(crate) fn exchange(
+        &mut self,
+        index: usize,
+        mut judge: impl FnMut(RecordMut<'_>) -> Option<Record>,
+    ) -> bool {
+        if index >= self.buckets() {
+            return false;
+        }
+        self.bucket(index).iter().for_each(prefetch_word);
+        for word in 0..self.bucket(index).len() {
+            let place = Place { bucket: index, word };
+            if let Some(record) = judge(self.at_mut(place)) {
+                drop(self.replace(place, record, self.mark(place)));
             }
         }
         true

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use crate::flushed::Flushed;
-use crate::record::{Payload, Record, RecordRef};
+use crate::record::{Record, RecordRef};
 use crate::table::Table;
-use crate::value::Remains;
+use crate::value::{Remains, ValueRef};
 
 /// Values of fewer allocations than this are freed at one go.
 const PIECE: usize = 64;
@@ -119,10 +119,7 @@ impl Trash {
 
 /// About how many allocations a record has besides its own.
 fn cost(record: RecordRef<'_>) -> usize {
-    match record.payload() {
-        Payload::Boxed(value) => value.free_cost(),
-        Payload::Text(_) | Payload::Int(_) => 0,
-    }
+    record.value().map_or(0, ValueRef::free_cost)
 }
 
 #[cfg(test)]

@@ -30,9 +30,10 @@ pub use self::hashes::HashMut;
 pub use self::items::FastRead;
 pub use self::sweep::{SWEPT_TOGETHER, Stop};
 pub use self::walk::SLOT_BITS;
+use crate::eviction::sampling::Access;
 use crate::expiry;
 use crate::keyspace::{DbIndex, Interest, Keyspace, Located, SlotData, SlotGuard};
-use crate::record::{Payload, Record, RecordRef};
+use crate::record::{Record, RecordRef};
 use crate::settings::{EvictionBits, Settings};
 use crate::table::Place;
 pub use crate::value::Text;
@@ -106,6 +107,8 @@ pub struct View<'k> {
     pub no_touch: bool,
     /// A text among the command's arguments that may become a value without being copied.
     offered: Option<Arc<Vec<u8>>>,
+    /// The decompressed copy of the record that was lent last.
+    decompressed: Option<Record>,
     /// Counts for the statistics.
     pub tally: Tally,
     /// What it leaves behind.
@@ -193,6 +196,7 @@ impl<'k> View<'k> {
             hinted: Cell::new(0),
             no_touch: false,
             offered: None,
+            decompressed: None,
             tally: Tally::default(),
             events: Events::default(),
         }
@@ -378,8 +382,14 @@ impl<'k> View<'k> {
         keys.iter().map(find).collect()
     }
 
-    /// The record of a live key, without counting or touching.
+    /// The record of a live key with its value readable, without counting or touching.
     pub fn record(&mut self, key: &[u8]) -> Option<RecordRef<'_>> {
+        let spot = self.live(key)?;
+        self.plain_at(spot)
+    }
+
+    /// The same as it lies in memory, where its value may be compressed. So are those of `consult`, `read_all` and the walks.
+    pub fn stored_record(&mut self, key: &[u8]) -> Option<RecordRef<'_>> {
         let spot = self.live(key)?;
         self.at(spot)
     }
@@ -488,13 +498,26 @@ impl<'k> View<'k> {
             Some(spot) => {
                 self.tally.hits += 1;
                 self.touch(spot);
+                self.sample(spot.hash, || self.at(spot).map(Access::Hit));
                 Some(spot)
             }
             None => {
                 self.tally.misses += 1;
+                self.sample(self.locate(key).hash, || Some(Access::Miss));
                 self.notify(key, EventClass::KeyMiss, "keymiss");
                 None
             }
+        }
+    }
+
+    /// Tells the estimator of the hit ratio, if the key is in its sample.
+    #[inline]
+    fn sample<'r>(&self, hash: u64, access: impl FnOnce() -> Option<Access<RecordRef<'r>>>) {
+        let sampler = self.keyspace.sampler();
+        if sampler.has(hash)
+            && let Some(access) = access()
+        {
+            sampler.note(self.db, hash, self.now, access);
         }
     }
 
@@ -519,10 +542,7 @@ impl<'k> View<'k> {
 
     #[inline]
     fn typed<T: Typed>(&self, spot: Spot) -> Result<Option<&T>, WrongType> {
-        match self.at(spot).map(RecordRef::payload) {
-            Some(Payload::Boxed(value)) => T::of(value).map(Some).ok_or(WrongType),
-            _ => Err(WrongType),
-        }
+        self.at(spot).and_then(RecordRef::get).map(Some).ok_or(WrongType)
     }
 
     #[inline]
@@ -534,12 +554,25 @@ impl<'k> View<'k> {
     }
 
     #[inline]
-    fn text_at(&self, spot: Spot) -> Result<Text<'_>, WrongType> {
-        self.at(spot).and_then(RecordRef::text_value).ok_or(WrongType)
+    fn plain_at(&mut self, spot: Spot) -> Option<RecordRef<'_>> {
+        let record = self.guards.get(spot.guard)?.2.table.at(spot.place);
+        if record.is_compressed() {
+            return Some(self.decompressed.insert(record.decompressed()).as_ref());
+        }
+        Some(record)
+    }
+
+    #[inline]
+    fn text_at(&mut self, spot: Spot) -> Result<Text<'_>, WrongType> {
+        self.plain_at(spot).and_then(RecordRef::text_value).ok_or(WrongType)
     }
 
     fn replace(&mut self, spot: Spot, mut record: Record) {
         self.preserve(spot);
+        if let Some(compression) = self.settings.compression {
+            record = compression.on_write(record, self.at(spot));
+        }
+        self.sample(spot.hash, || Some(Access::Write(record.as_ref())));
         let (db, now, keyspace, settings) = (self.db, self.now, self.keyspace, self.settings);
         let (when, wake) = (record.deadline(), wake(record.as_ref()));
         if wake.is_some() {
@@ -566,6 +599,10 @@ impl<'k> View<'k> {
 
     fn add(&mut self, mut record: Record) -> Option<Spot> {
         let at = self.locate(record.key());
+        if let Some(compression) = self.settings.compression {
+            record = compression.on_write(record, None);
+        }
+        self.sample(at.hash, || Some(Access::Write(record.as_ref())));
         let bits = self.fresh_bits(at, record.deadline().is_some());
         record.as_mut().set_eviction_bits(bits);
         record.as_mut().set_lanes(self.keyspace.lanes().saved());
@@ -619,7 +656,7 @@ impl<'k> View<'k> {
                 Err(record) => record,
             }
         };
-        if let Payload::Boxed(value) = record.as_ref().payload()
+        if let Some(value) = record.as_ref().value()
             && value.free_cost() > FREE_COST_MAX
         {
             self.events.trash.push(record);
@@ -670,7 +707,7 @@ impl<'k> View<'k> {
         }
         let (moment, settings) = (self.keyspace.moment(self.now), self.settings);
         if let Some((_, _, data)) = self.guards.get_mut(spot.guard) {
-            data.touch(spot.place, moment, settings);
+            data.touch(spot.place, moment, self.keyspace, settings);
         }
     }
 
@@ -708,9 +745,9 @@ impl<'k> View<'k> {
 #[inline]
 fn wake(record: RecordRef<'_>) -> Option<Millis> {
     let own = record.deadline();
-    match record.payload() {
-        Payload::Boxed(ValueRef::Hash(hash)) => own.into_iter().chain(hash.earliest_expiry()).min(),
-        Payload::Boxed(_) | Payload::Text(_) | Payload::Int(_) => own,
+    match record.value() {
+        Some(ValueRef::Hash(hash)) => own.into_iter().chain(hash.earliest_expiry()).min(),
+        _ => own,
     }
 }
 

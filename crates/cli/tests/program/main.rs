@@ -55,5 +55,6 @@ mod top;
 mod up;
 mod upkeep;
 mod users;
+mod value_compression;
 mod waits;
 mod whole_slots;

@@ -45,7 +45,7 @@ pub(super) fn list(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Com
         count.set(count.get() + 1);
         true
     };
-    let next = ctx.keys.scan(cursor, STEP, visit, |_| {});
+    let next = ctx.keys.scan(cursor, STEP, |record| record.with_plain(visit), |_| {});
     ctx.reply
         .bulk(&[&next.to_le_bytes()[..], &count.get().to_le_bytes(), &lines.borrow()].concat());
     Ok(Outcome::Done)

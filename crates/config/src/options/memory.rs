@@ -156,6 +156,18 @@ pub(super) static ROWS: &[Row] = &[
     Row::new("activerehashing", Kind::Bool, "yes", "Spends idle time on growing tables.")
         .harmless("tables grow step by step with each write"),
     Row::new(
+        "value-compression",
+        Kind::Choice(&["no", "zstd", "lz4"]),
+        "no",
+        "Compresses strings of up to 60 KiB in memory.",
+    ),
+    Row::new(
+        "value-compression-min-size",
+        Kind::Memory(64, 60 << 10),
+        "128",
+        "Shorter strings are not compressed.",
+    ),
+    Row::new(
         "activedefrag",
         Kind::Bool,
         "yes",

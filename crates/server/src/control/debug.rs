@@ -230,7 +230,7 @@ fn digest(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> 
         if keyspace.len(DbIndex(db)) > 0 {
             digest.then(&u32::from(db).to_be_bytes());
             view.select(DbIndex(db));
-            view.for_each_key(|_, record| digest.add_record(record, now));
+            view.for_each_key(|_, record| record.with_plain(|plain| digest.add_record(plain, now)));
         }
     }
     drop(view);

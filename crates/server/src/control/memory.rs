@@ -254,7 +254,7 @@ fn usage(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     let db = call.session.db;
     let at = server.keyspace.locate(args.at(2));
     let Some(mut view) = call.lock([(db, at)]) else { return Ok(()) };
-    let usage = view.record(args.at(2)).map(|record| record.memory_usage());
+    let usage = view.stored_record(args.at(2)).map(|record| record.memory_usage());
     larder_engine::reporting::publish_changes(
         server,
         &mut view,

@@ -2,9 +2,9 @@
 //! `activedefrag` it empties sparse ones by moving their data. It knows no key.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use larder_heap::{CHUNK, Compaction, Usage};
@@ -12,15 +12,13 @@ use larder_store::defragment::Defragmenter;
 use parking_lot::Mutex;
 
 use super::Node;
+use super::chores::{self, HOLD};
 use crate::config::Config;
-use crate::system::thread_priority::{self, Share};
 
 /// Between two looks at the heap.
 const LOOK: Duration = Duration::from_millis(100);
 /// An empty chunk may be needed again soon, so they are looked for only this often.
 const RELEASE_EVERY: Duration = Duration::from_secs(1);
-/// A slot is locked for about this long at most.
-const HOLD: Duration = Duration::from_micros(100);
 /// After a pass that gained nothing, the next waits so long, unless the waste grows.
 const BACK_OFF: Duration = Duration::from_secs(30);
 
@@ -51,19 +49,9 @@ impl Defragmentation {
 ///
 /// # Errors
 /// If the system has no thread.
-pub fn start<S: std::ops::Deref<Target = Node> + Send + Sync + 'static>(
-    server: &Arc<S>,
-) -> io::Result<()> {
-    let server: Weak<S> = Arc::downgrade(server);
-    let work = move || {
-        thread_priority::give_way(Share::Quarter);
-        let mut watch = Watch { released: (Instant::now(), 0), futile: None };
-        while let Some(server) = server.upgrade().filter(|server| !server.stopping.load(Relaxed)) {
-            watch.look(&server);
-            std::thread::sleep(LOOK);
-        }
-    };
-    std::thread::Builder::new().name("defrag".to_owned()).spawn(work).map(drop)
+pub fn start<S: chores::Owner>(server: &Arc<S>) -> io::Result<()> {
+    let mut watch = Watch { released: (Instant::now(), 0), futile: None };
+    chores::start("defrag", LOOK, server, move |server| watch.look(server))
 }
 
 fn waste(usage: Usage) -> usize {

@@ -15,6 +15,8 @@ const POLICIES: usize = 10;
 
 /// What was evicted, by policy.
 pub struct Evictions {
+    /// The estimated hit ratios with other amounts of memory.
+    pub hit_ratios: Mutex<Option<[f64; larder_store::eviction::estimate::SIZES.len()]>>,
     pub(crate) pool: Mutex<Pool>,
     pub(crate) by_policy: [Book; POLICIES],
     excess: Mutex<Excess>,
@@ -38,7 +40,12 @@ impl Default for Evictions {
         let book =
             || Book { count: AtomicU64::new(0), ages: std::array::from_fn(|_| AtomicU64::new(0)) };
         let by_policy = std::array::from_fn(|_| book());
-        Evictions { pool: Mutex::default(), by_policy, excess: Mutex::default() }
+        Evictions {
+            hit_ratios: Mutex::default(),
+            pool: Mutex::default(),
+            by_policy,
+            excess: Mutex::default(),
+        }
     }
 }
 

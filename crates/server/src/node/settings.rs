@@ -2,13 +2,14 @@
 
 use larder_base::hash::KeyHasher;
 use larder_persist::limits::TEXT_BYTES_MAX;
+use larder_store::compression::Method;
 use larder_store::eviction::Eviction;
-use larder_store::settings::{EvictionBits, Lazily};
+use larder_store::settings::{Compression, EvictionBits, Lazily};
 use larder_store::value::{HASH_PACKED_BYTES, SHARDED_ENTRIES};
 use larder_store::{Settings, Thresholds};
 
 use super::evictions::eviction_of;
-use crate::config::{Config, FieldTtlFormat};
+use crate::config::{Config, FieldTtlFormat, ValueCompression};
 
 /// The part of the configuration that the data depends on.
 pub(crate) fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
@@ -37,6 +38,12 @@ pub(crate) fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
         lfu_decay_minutes: config.lfu_decay_time,
         text_max: config.proto_max_bulk_len.min(longest),
         hll_sparse_max: config.hll_sparse_max_bytes,
+        compression: match config.value_compression {
+            ValueCompression::No => None,
+            ValueCompression::Zstd => Some(Method::Zstd),
+            ValueCompression::Lz4 => Some(Method::Lz4),
+        }
+        .map(|method| Compression { method, min_bytes: config.value_compression_min_size }),
         lazily: Lazily {
             expired: config.lazyfree_lazy_expire,
             evicted: config.lazyfree_lazy_eviction,

@@ -19,6 +19,7 @@ pub mod regions;
 pub mod replication;
 pub mod replication_status;
 pub mod sections;
+pub mod sizing;
 pub mod snapshot;
 #[cfg(test)]
 mod tests;

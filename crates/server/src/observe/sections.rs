@@ -4,7 +4,7 @@ use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
     caching, forwarding, lists, memcached, memory, metrics, persistence, regions, replication,
-    turns,
+    sizing, turns,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -47,7 +47,7 @@ const fn section(name: &'static str, shown: Shown, rows: &'static [&'static dyn 
 pub const SECTIONS: &[Section] = &[
     section("Server", Shown::Usually, &[&metrics::SERVER, &lists::LISTENERS]),
     section("Clients", Shown::Usually, &[&metrics::CLIENTS]),
-    section("Memory", Shown::Usually, &[&memory::MEMORY]),
+    section("Memory", Shown::Usually, &[&memory::MEMORY, &sizing::COMPRESSION]),
     section("Persistence", Shown::Usually, &[&persistence::PERSISTENCE]),
     section(
         "Stats",
@@ -68,6 +68,6 @@ pub const SECTIONS: &[Section] = &[
     section("Regions", Shown::Usually, &[&regions::REGION, &regions::PEERS]),
     section("Keyspace", Shown::Usually, &[&lists::DATABASES]),
     section("TLS", Shown::WithAll, &[&lists::CERTIFICATES]),
-    section("Eviction", Shown::WithAll, &[&lists::EVICTIONS]),
+    section("Eviction", Shown::WithAll, &[&lists::EVICTIONS, &sizing::ESTIMATES]),
     section("Debug", Shown::Alone, &[&turns::DEBUG]),
 ];

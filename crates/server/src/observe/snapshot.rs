@@ -106,7 +106,7 @@ pub fn ratio(a: usize, b: usize) -> f64 {
 }
 
 /// Bytes that the table spends on a key besides its record.
-pub const TABLE_BYTES_PER_KEY: usize = 15;
+pub const TABLE_BYTES_PER_KEY: usize = 12;
 
 impl<'s> Snapshot<'s> {
     /// Collects the figures of all workers, and waits briefly for those in the middle of a loop turn. A worker that stays

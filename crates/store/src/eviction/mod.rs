@@ -5,7 +5,10 @@
 //! them kept in a small pool over many rounds.
 
 pub mod bits;
+pub mod estimate;
+mod miniature;
 pub(crate) mod s3fifo;
+pub mod sampling;
 
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
@@ -313,21 +316,31 @@ impl Choice<'_> {
         let moment = self.keyspace.moment(self.now);
         let meaning = self.settings.eviction_bits;
         let idle_ms = meaning.idle_ms(bits, moment);
-        let score = match self.eviction.policy {
-            Policy::Random => 0,
-            Policy::LeastRecent => idle_ms,
-            Policy::LeastFrequent => {
-                u64::from(255 - bits::decayed(bits, self.now, self.settings).min(255))
-            }
-            Policy::NextToExpire => {
-                let when = record.deadline().map_or(i64::MAX, |when| when.0);
-                u64::MAX - u64::try_from(when).unwrap_or(0)
-            }
-            Policy::S3Fifo => bits::worth_keeping(bits, moment),
-        };
+        let score = score(self.eviction.policy, bits, record.deadline(), moment, self.settings);
         let key: Box<[u8]> = Box::from(record.key());
         let at = Located { slot, hash: self.keyspace.hasher().hash(&key) };
         Victim { db, at, key, score, idle_ms }
+    }
+}
+
+/// The higher, the sooner a record with these eviction bits and this deadline goes.
+fn score(
+    policy: Policy,
+    bits: u32,
+    deadline: Option<Millis>,
+    moment: bits::Moment<'_>,
+    settings: &Settings,
+) -> u64 {
+    match policy {
+        Policy::Random => 0,
+        Policy::LeastRecent => settings.eviction_bits.idle_ms(bits, moment),
+        Policy::LeastFrequent => {
+            u64::from(255 - bits::decayed(bits, moment.now, settings).min(255))
+        }
+        Policy::NextToExpire => {
+            u64::MAX - u64::try_from(deadline.map_or(i64::MAX, |when| when.0)).unwrap_or(0)
+        }
+        Policy::S3Fifo => bits::worth_keeping(bits, moment),
     }
 }
 

@@ -17,14 +17,14 @@ use super::{Choice, Victim};
 use crate::keyspace::{DbIndex, Located};
 
 /// The small queue aims at this share of the keys.
-const SMALL_SHARE: usize = 10;
+pub(super) const SMALL_SHARE: usize = 10;
 /// Uses in the small queue that earn a place in the main one.
-const USES_MIN: u32 = 1;
+pub(super) const USES_MIN: u32 = 1;
 const SHARDS: usize = 8;
 /// Recent ticks whose beginning is known.
 const TIMES: usize = 4096;
 /// Ticks in the time in which as many keys are born as there are.
-const TICKS_A_ROUND: u64 = 1024;
+pub(super) const TICKS_A_ROUND: u64 = 1024;
 /// One turn of the cache in units of the logical clock.
 const ROUND: u64 = 1 << 30;
 
@@ -208,13 +208,13 @@ type Set = [u16; 8];
 
 /// Fingerprints of about as many keys as there are, first in first out within a set of eight.
 #[derive(Default)]
-struct Ghost {
+pub(super) struct Ghost {
     sets: Vec<Set>,
 }
 
 impl Ghost {
     /// Remembers a key that goes. Grows with the number of keys, forgetting all then.
-    fn add(&mut self, hash: u64, keys: usize) {
+    pub(super) fn add(&mut self, hash: u64, keys: usize) {
         let wanted = (keys / size_of::<Set>().div_euclid(2)).max(8).next_power_of_two();
         if self.sets.len() < wanted || self.sets.len() > wanted.saturating_mul(4) {
             self.sets = vec![Set::default(); wanted];
@@ -229,7 +229,7 @@ impl Ghost {
     }
 
     /// Whether a key is remembered; it is forgotten then.
-    fn take(&mut self, hash: u64) -> bool {
+    pub(super) fn take(&mut self, hash: u64) -> bool {
         let wanted = fingerprint(hash);
         let Some(set) = self.set(hash) else { return false };
         let Some(found) = set.iter_mut().find(|known| **known == wanted) else { return false };

@@ -25,9 +25,8 @@
 //! A record without one of the following two things is not a byte longer for it.
 //!
 //! - A *note* holds what memcached keeps beside a string: the CAS value (8 bytes), the flags (4) and marks (1).
-//! - No command creates an *encoded* record yet. Its payload starts with one byte that gives the value's kind and says how to get the value:
-//!   by decompressing the bytes that follow, or by reading it from the place on disk that they name. Its key, deadline,
-//!   note and meta bits lie where they do in any other record, so expiry, eviction and SCAN never decode it.
+//! - An *encoded* record holds a string that is or may be compressed (`super::encoded`). Its key, deadline, note and meta
+//!   bits lie where they do in any other record, so expiry, eviction and SCAN never decode it.
 
 use crate::note::Note;
 use crate::value::Kind;
@@ -36,6 +35,7 @@ pub const FORM_MASK: u32 = 0b11;
 pub const FORM_TEXT: u32 = 0;
 pub const FORM_INT: u32 = 1;
 pub const FORM_BOXED: u32 = 2;
+pub const FORM_ENCODED: u32 = 3;
 pub const HAS_DEADLINE: u32 = 1 << 2;
 pub const WIDE: u32 = 1 << 3;
 pub const RAW: u32 = 1 << 4;

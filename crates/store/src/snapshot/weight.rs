@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::record::{Payload, RecordMut, RecordRef};
+use crate::record::{RecordMut, RecordRef};
 use crate::value::ValueRef;
 
 /// Bytes that are there for snapshots alone: they count in the sum of all for as long as this lives.
@@ -44,11 +44,10 @@ pub(super) fn bytes_at_once(record: &mut RecordMut<'_>) -> Option<usize> {
 pub(super) fn is_long(record: RecordRef<'_>, bytes: usize) -> bool {
     const TEXT_MAX: usize = 4096;
     const PACKED_MAX: usize = 64 << 10;
-    match record.payload() {
-        Payload::Boxed(ValueRef::Text(text)) => text.len() > TEXT_MAX,
-        Payload::Boxed(value) => value.is_shared_by_copies() || bytes > PACKED_MAX,
-        Payload::Text(text) => text.len() > TEXT_MAX,
-        Payload::Int(_) => false,
+    match record.value() {
+        Some(ValueRef::Text(text)) => text.len() > TEXT_MAX,
+        Some(value) => value.is_shared_by_copies() || bytes > PACKED_MAX,
+        None => record.encoded().map_or(bytes, |encoded| encoded.len) > TEXT_MAX,
     }
 }
 
@@ -60,8 +59,5 @@ pub(crate) fn cost_of(bytes: usize) -> usize {
 
 /// Where the content of a record lies, if a copy shares it.
 pub(super) fn shared_content(record: RecordRef<'_>) -> Option<usize> {
-    match record.payload() {
-        Payload::Boxed(value) => value.is_shared_by_copies().then(|| value.address().addr()),
-        Payload::Text(_) | Payload::Int(_) => None,
-    }
+    record.value().filter(|value| value.is_shared_by_copies()).map(|value| value.address().addr())
 }

@@ -10,6 +10,7 @@ use crate::table::Place;
 use crate::value::Text;
 
 use crate::eviction::bits::Moment;
+use crate::eviction::sampling::Access;
 
 impl Keyspace {
     /// Lends the string at a key, touched as by any read. `None`, and nothing has happened, where there is more to it: no
@@ -29,18 +30,31 @@ impl Keyspace {
         if data.volatile > 0 && is_due(record, now) {
             return None;
         }
-        record.text_value()?;
-        data.touch(place, self.moment(now), settings);
-        data.table.at(place).text_value().map(see)
+        let seen = record.with_plain(|plain| plain.text_value().map(see))?;
+        if self.sampler().has(at.hash) {
+            self.sampler().note(db, at.hash, now, Access::Hit(record));
+        }
+        data.touch(place, self.moment(now), self, settings);
+        Some(seen)
     }
 }
 
 impl SlotData {
-    /// Notes a use of a record for the eviction policy.
+    /// Notes a use of a record for the eviction policy, and for compression.
     #[inline]
-    pub(super) fn touch(&mut self, place: Place, moment: Moment<'_>, settings: &Settings) {
+    pub(super) fn touch(
+        &mut self,
+        place: Place,
+        moment: Moment<'_>,
+        keyspace: &Keyspace,
+        settings: &Settings,
+    ) {
         let SlotData { table, draws, .. } = self;
         let mut record = table.at_mut(place);
+        if let Some(heat) = record.as_ref().encoded().map(|encoded| encoded.heat) {
+            record.set_heat(heat.saturating_add(1));
+            keyspace.note_heated();
+        }
         let old = record.as_ref().eviction_bits();
         let bits = settings.eviction_bits.touched(old, moment, settings, draws);
         if bits != old {

@@ -4,11 +4,12 @@ use larder_base::number;
 use larder_base::time::Millis;
 
 use super::{INLINE_TEXT_MAX, View, is_due};
+use crate::eviction::sampling::Access;
 use crate::keyspace::{DbIndex, Keyspace, Located};
 use crate::note::Note;
 use crate::record::{Record, RecordMut, RecordRef};
 use crate::settings::Settings;
-use crate::value::Text;
+use crate::value::{Kind, Text};
 
 /// What a read without a view found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,15 +36,23 @@ impl Keyspace {
     ) -> FastRead {
         let Some(mut data) = self.try_lock(db, at.slot) else { return FastRead::Declined };
         let Some(place) = data.table.find(at.hash, key) else {
-            return if self.observed() { FastRead::Declined } else { FastRead::Miss };
+            return if self.observed() || self.sampler().has(at.hash) {
+                FastRead::Declined
+            } else {
+                FastRead::Miss
+            };
         };
         let record = data.table.at(place);
-        let Some(text) = record.text_value().filter(|_| !is_due(record, now)) else {
+        let note = record.note().unwrap_or_default();
+        let show = |plain: RecordRef<'_>| plain.text_value().map(|text| see(text, note));
+        if is_due(record, now) || record.with_plain(show).is_none() {
             return FastRead::Declined;
-        };
-        see(text, record.note().unwrap_or_default());
+        }
+        if self.sampler().has(at.hash) {
+            self.sampler().note(db, at.hash, now, Access::Hit(record));
+        }
         add_marks(data.table.at_mut(place), Note::FETCHED);
-        data.touch(place, self.moment(now), settings);
+        data.touch(place, self.moment(now), self, settings);
         FastRead::Hit
     }
 }
@@ -55,7 +64,8 @@ impl View<'_> {
         let spot = self.live(key);
         if let Some(spot) = spot {
             self.preserve(spot);
-            if self.redate_in_place(spot, when)
+            if !self.may_compress(text)
+                && self.redate_in_place(spot, when)
                 && let Some(mut record) = self.at_mut(spot)
                 && record.overwrite_noted(integer.map_or(Text::Bytes(text), Text::Int), note)
             {
@@ -78,7 +88,7 @@ impl View<'_> {
     /// Gives the string at a key this note. Does nothing to a key of another type.
     pub fn set_note(&mut self, key: &[u8], note: Note) {
         let Some(spot) = self.live(key) else { return };
-        if self.at(spot).and_then(RecordRef::text_value).is_none() {
+        if self.at(spot).map(RecordRef::kind) != Some(Kind::String) {
             return;
         }
         self.preserve_shared(spot);

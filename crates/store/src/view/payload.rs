@@ -6,10 +6,7 @@ use crate::value::{Kind, Text, Typed, ValueRef};
 impl RecordRef<'_> {
     /// The type that clients see.
     pub fn kind(self) -> Kind {
-        match self.payload() {
-            Payload::Text(_) | Payload::Int(_) => Kind::String,
-            Payload::Boxed(value) => value.kind(),
-        }
+        self.value().map_or(Kind::String, ValueRef::kind)
     }
 }
 
@@ -27,15 +24,15 @@ impl<'a> RecordRef<'a> {
 
     /// The collection, if the record holds this type.
     pub fn get<T: Typed>(self) -> Option<&'a T> {
-        match self.payload() {
-            Payload::Boxed(value) => T::of(value),
-            Payload::Text(_) | Payload::Int(_) => None,
-        }
+        T::of(self.value()?)
     }
 
     /// How OBJECT ENCODING calls the form of the value.
     pub fn encoding_name(self) -> &'static str {
         const EMBSTR_MAX: usize = 44;
+        if self.is_compressed() {
+            return "raw";
+        }
         match self.payload() {
             Payload::Int(_) => "int",
             Payload::Text(text) if text.len() <= EMBSTR_MAX && !self.is_raw() => "embstr",
@@ -51,10 +48,6 @@ impl<'a> RecordRef<'a> {
 
     /// The same, without those texts and chunks of lists that more than so many owners share.
     pub fn memory_owned(self, owners: usize) -> usize {
-        let inner = match self.payload() {
-            Payload::Boxed(value) => value.memory_owned(owners),
-            Payload::Text(_) | Payload::Int(_) => 0,
-        };
-        self.shallow_size() + inner
+        self.shallow_size() + self.value().map_or(0, |value| value.memory_owned(owners))
     }
 }

@@ -8,9 +8,10 @@ use larder_base::number;
 use larder_base::time::Millis;
 
 use super::{Deadline, EventClass, Gone, INLINE_TEXT_MAX, Spot, View, WrongType, wake};
+use crate::eviction::sampling::Access;
 use crate::expiry;
 use crate::note::Note;
-use crate::record::{Payload, Record, RecordRef};
+use crate::record::{Record, RecordRef};
 use crate::value::{Kind, Typed, Value, ValueMut};
 
 impl View<'_> {
@@ -47,10 +48,7 @@ impl View<'_> {
     /// Removes the key if its collection is empty, and reports `del`. True if it did.
     pub fn remove_if_empty(&mut self, key: &[u8]) -> bool {
         let Some(spot) = self.live(key) else { return false };
-        let empty = self.at(spot).is_some_and(|record| match record.payload() {
-            Payload::Boxed(value) => value.is_empty(),
-            Payload::Text(_) | Payload::Int(_) => false,
-        });
+        let empty = self.at(spot).and_then(RecordRef::value).is_some_and(|value| value.is_empty());
         if empty && let Some(record) = self.take_at(spot) {
             self.discard(record);
             self.notify(key, EventClass::Generic, "del");
@@ -212,6 +210,8 @@ impl View<'_> {
 
     /// Removes a live key; big values are freed by the background. Reports nothing.
     pub fn remove(&mut self, key: &[u8]) -> bool {
+        // With more memory, a key that is not here might be.
+        self.sample(self.locate(key).hash, || Some(Access::Delete));
         let Some(spot) = self.live(key) else { return false };
         if let Some(record) = self.take_at(spot) {
             self.discard(record);
@@ -313,6 +313,7 @@ impl View<'_> {
         let when = self.resolve(spot, deadline);
         self.preserve(spot);
         if !raw
+            && !self.may_compress(text)
             && self.redate_in_place(spot, when)
             && let Some(mut record) = self.at_mut(spot)
             && record.overwrite_text(text)
@@ -333,6 +334,12 @@ impl View<'_> {
             Some(offered) => Arc::clone(offered),
             None => Arc::new(text.to_vec()),
         })
+    }
+
+    /// Such a text is not written over an old one in place.
+    #[inline]
+    pub(super) fn may_compress(&self, text: &[u8]) -> bool {
+        self.settings.compression.is_some_and(|compression| text.len() >= compression.min_bytes)
     }
 
     fn resolve(&self, spot: Spot, deadline: Deadline) -> Option<Millis> {

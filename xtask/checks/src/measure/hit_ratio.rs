@@ -5,6 +5,8 @@
 //! policies, and with as many bytes for data, which compares what a user gets for his memory. It knows
 //! nothing of how a policy works.
 
+mod estimates;
+
 use std::collections::HashSet;
 use std::fmt;
 use std::path::Path;
@@ -31,6 +33,7 @@ struct Options {
     traces: String,
     /// Only this many requests of each trace; for trying out.
     requests: usize,
+    estimates: bool,
 }
 
 struct Trace {
@@ -67,6 +70,12 @@ impl Outcome {
 pub fn run(args: &[String]) -> Result<()> {
     let options = options(args)?;
     let traces = [web(&options)?, looping(&options)?];
+    if options.estimates {
+        // The loop fits at twice the size, and nearly nothing of it hits below that.
+        let mut shares = traces.iter().zip([0.1, 0.7]);
+        return shares
+            .try_for_each(|(trace, share)| estimates::run(&options.subject, trace, share));
+    }
     let title = |text| {
         println!(
             "\n{text}\ntrace room  server       policy           miss %  resident  data bytes"
@@ -118,8 +127,9 @@ fn options(args: &[String]) -> Result<Options> {
         peer: "redis-server".to_owned(),
         traces: "target/traces".to_owned(),
         requests: usize::MAX,
+        estimates: args.iter().any(|word| word == "--estimates"),
     };
-    let mut words = args.iter();
+    let mut words = args.iter().filter(|word| *word != "--estimates");
     while let Some(word) = words.next() {
         let value = words.next().with_context(|| format!("{word} wants a value"))?;
         match word.as_str() {

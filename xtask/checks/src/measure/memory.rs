@@ -1,5 +1,6 @@
 //! Resident bytes per key, Larder beside its peers, each on a fresh server. It measures from outside: /proc and INFO.
 
+mod compression;
 mod shapes;
 mod shift;
 
@@ -21,7 +22,7 @@ const BATCH_BYTES: usize = 32 << 10;
 /// Measures and prints a table.
 pub fn run(args: &[String]) -> Result<()> {
     let (subject, mut peers) = (foreign::measured(args)?, Vec::new());
-    let (mut percent, mut shifts, mut only) = (100, false, "");
+    let (mut percent, mut shifts, mut only, mut values) = (100, false, "", None);
     let mut options = args.iter();
     while let Some(word) = options.next() {
         if word == "--shift" {
@@ -33,6 +34,7 @@ pub fn run(args: &[String]) -> Result<()> {
             "--subject" => {}
             "--peer" => peers.push(value.clone()),
             "--percent" => percent = value.parse::<u64>()?.max(1),
+            "--compression" => values = Some(value),
             "--only" => only = value,
             other => bail!("no option {other}"),
         }
@@ -43,6 +45,9 @@ pub fn run(args: &[String]) -> Result<()> {
             .into_iter()
             .collect::<Option<_>>()
             .context("`cargo xtask setup` fetches the peers")?;
+    }
+    if let Some(file) = values {
+        return compression::run(&subject, &peers, file);
     }
     if shifts {
         return shift::run(&subject, &peers);

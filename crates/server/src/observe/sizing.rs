@@ -1,0 +1,129 @@
+//! How much memory the data needs: the estimated hit ratio at other sizes, with the thread that keeps it up to date, and what
+//! compression saves.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use larder_store::eviction::estimate::{Conditions, Estimator, SIZES};
+
+use crate::node::chores;
+use crate::observe::metric::Unit::{Bytes, Number, Ratio};
+use crate::observe::metric::Value::{Count, Decimal};
+use crate::observe::metric::{Column, Layout, Metric, Table};
+use crate::server::Server;
+
+const TURN: Duration = Duration::from_millis(100);
+/// At about 0.4 microseconds each, these take 1 % of a core.
+const ACCESSES_PER_TURN: usize = 2500;
+/// Below this limit the estimator's own memory would matter.
+const MAXMEMORY_MIN: usize = 16 << 20;
+/// The tables of a database's slots, which it has from its first key on.
+const SLOT_TABLES: usize = 3 << 19;
+
+/// Starts the thread that estimates, which ends with the server.
+///
+/// # Errors
+/// If the system has no thread.
+pub fn start(server: &Arc<Server>) -> io::Result<()> {
+    let (mut estimator, mut reads_before) = (None::<Estimator>, 0);
+    chores::start("estimate", TURN, server, move |server| {
+        let (maxmemory, sampler) = (server.maxmemory.load(Relaxed), server.keyspace.sampler());
+        if maxmemory < MAXMEMORY_MIN {
+            if estimator.take().is_some() {
+                sampler.stop();
+                *server.evictions.hit_ratios.lock() = None;
+            }
+            return;
+        }
+        let (totals, _) = server.reports.totals(server.applier_number());
+        let reads = totals.stats.hits + totals.stats.misses;
+        let before = std::mem::replace(&mut reads_before, reads);
+        let before = if estimator.is_some() { before } else { reads };
+        let estimator = estimator.get_or_insert_default();
+        if reads < before {
+            // CONFIG RESETSTAT.
+            estimator.reset();
+        }
+        let overhead =
+            server.memory_marks.at_start.load(Relaxed) + totals.clients.bytes + SLOT_TABLES;
+        let conditions = Conditions {
+            settings: &server.settings,
+            room: SIZES.map(|percent| (maxmemory / 100 * percent).saturating_sub(overhead)),
+            keys_wanted: (maxmemory >> 15).clamp(1024, 4096),
+            accesses_max: ACCESSES_PER_TURN,
+        };
+        estimator.turn(sampler, reads.saturating_sub(before), conditions);
+        *server.evictions.hit_ratios.lock() = estimator.hit_ratios();
+    })
+}
+
+/// The estimate for one size.
+pub struct Estimate {
+    percent: usize,
+    maxmemory: usize,
+    hit_ratio: f64,
+}
+
+/// One line for each size, once there is an estimate.
+pub const ESTIMATES: Table<Estimate> = Table {
+    items: |s| {
+        let (ratios, maxmemory) =
+            (*s.server.evictions.hit_ratios.lock(), s.server.maxmemory.load(Relaxed));
+        let estimate = |(percent, hit_ratio)| Estimate {
+            percent,
+            maxmemory: maxmemory / 4 * (percent / 25),
+            hit_ratio,
+        };
+        SIZES.into_iter().zip(ratios.into_iter().flatten()).map(estimate).collect()
+    },
+    labels: |estimate| vec![("memory_percent", estimate.percent.to_string())],
+    line: |estimate| format!("estimate_at_{}_percent", estimate.percent),
+    layout: Layout::Fields,
+    columns: &[
+        (
+            "maxmemory",
+            Column::gauge(
+                "estimate_maxmemory",
+                Bytes,
+                "A memory limit for which the hit ratio is estimated.",
+                |e| Count(e.maxmemory as u64),
+            ),
+        ),
+        (
+            "hit_ratio",
+            Column::gauge(
+                "estimate_hit_ratio",
+                Ratio,
+                "The share of recent reads that would have hit with this much memory.",
+                |e| Decimal(e.hit_ratio, 3),
+            ),
+        ),
+    ],
+};
+
+/// They are part of `INFO memory`.
+pub const COMPRESSION: &[Metric] = &[
+    Metric::gauge("compressed_values", Number, "Strings that are compressed in memory.", |_| {
+        Count(larder_compression::figures().values as u64)
+    }),
+    Metric::gauge(
+        "compressed_values_original",
+        Bytes,
+        "Bytes of the compressed strings before compression.",
+        |_| Count(larder_compression::figures().original_bytes as u64),
+    ),
+    Metric::gauge(
+        "compressed_values_stored",
+        Bytes,
+        "Bytes of the compressed strings in memory.",
+        |_| Count(larder_compression::figures().compressed_bytes as u64),
+    ),
+    Metric::gauge(
+        "compression_dictionaries",
+        Number,
+        "Dictionaries for value compression in memory.",
+        |_| Count(larder_compression::figures().dictionaries as u64),
+    ),
+];

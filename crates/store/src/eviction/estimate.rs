@@ -1,0 +1,196 @@
+//! The hit ratio that the cache would have with more or less memory, from one miniature of it for each size.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::miniature::Miniature;
+use super::sampling::{ALL, Access, Sampled, Sampler, lot_of};
+use crate::settings::Settings;
+
+/// The sizes that are estimated, in percent of the real one.
+pub const SIZES: [usize; 5] = [25, 50, 100, 200, 400];
+/// The place of the real size among them.
+const REAL: usize = 2;
+/// With fewer sampled reads there is no estimate.
+const READS_MIN: usize = 1000;
+/// After so many, the counts are halved, so that the estimate follows the load.
+const READS_MAX: usize = 500_000;
+
+/// What the estimator needs to know at each turn.
+#[derive(Clone, Copy)]
+pub struct Conditions<'s> {
+    /// For the eviction policy.
+    pub settings: &'s Settings,
+    /// Bytes for data at each of the [`SIZES`].
+    pub room: [usize; SIZES.len()],
+    /// How many keys of the sample the real size should hold.
+    pub keys_wanted: usize,
+    /// How many sampled accesses a turn may cost.
+    pub accesses_max: usize,
+}
+
+/// See the head of this file.
+pub struct Estimator {
+    caches: [Miniature; SIZES.len()],
+    threshold: u32,
+    /// Misses of each cache, each weighted by the number of keys that its key stands for.
+    misses: [f64; SIZES.len()],
+    /// All reads of the same time, sampled or not. Dividing by this number, instead of the weighted reads of the sample,
+    /// keeps the estimate from depending on whether the sample has the hottest keys.
+    reads: f64,
+    sampled_reads: usize,
+    /// Changes places with the sampler's queue.
+    batch: Vec<Sampled>,
+}
+
+impl Default for Estimator {
+    fn default() -> Estimator {
+        Estimator {
+            caches: SIZES.map(|_| Miniature::new()),
+            threshold: ALL,
+            misses: [0.0; SIZES.len()],
+            reads: 0.0,
+            sampled_reads: 0,
+            batch: Vec::new(),
+        }
+    }
+}
+
+impl Sampler {
+    /// Ends the sampling, when its estimator goes.
+    pub fn stop(&self) {
+        self.threshold.store(0, Relaxed);
+        *self.queue.lock() = Vec::new();
+    }
+}
+
+impl Estimator {
+    /// Plays what was sampled since the last turn, in which there were so many reads of any keys, and adapts the sample.
+    pub fn turn(&mut self, sampler: &Sampler, reads: u64, conditions: Conditions<'_>) {
+        std::mem::swap(&mut self.batch, &mut sampler.queue.lock());
+        let accesses = self.batch.len() + sampler.dropped.swap(0, Relaxed);
+        let is_complete = accesses == self.batch.len();
+        // Of a turn whose queue overflowed, only the share that was played counts.
+        self.reads += reads as f64
+            * if is_complete { 1.0 } else { self.batch.len() as f64 / accesses as f64 };
+        let mut batch = std::mem::take(&mut self.batch);
+        let weight = f64::from(ALL) / f64::from(self.threshold);
+        self.resize(conditions);
+        batch.drain(..).for_each(|sampled| self.play(sampled, weight, conditions.settings));
+        self.batch = batch;
+        if self.sampled_reads > READS_MAX {
+            self.misses = self.misses.map(|misses| misses / 2.0);
+            (self.reads, self.sampled_reads) = (self.reads / 2.0, self.sampled_reads / 2);
+        }
+        self.adapt(accesses, conditions);
+        sampler.threshold.store(self.threshold, Relaxed);
+    }
+
+    fn resize(&mut self, conditions: Conditions<'_>) {
+        for (cache, room) in self.caches.iter_mut().zip(conditions.room) {
+            let share = room as u128 * u128::from(self.threshold) / u128::from(ALL);
+            cache.capacity = usize::try_from(share).unwrap_or(usize::MAX);
+        }
+    }
+
+    /// Shrinks the sample while it costs too much, and lets it grow again when it has become too small to tell much.
+    fn adapt(&mut self, accesses: usize, conditions: Conditions<'_>) {
+        let [.., largest] = &self.caches;
+        let keys = self.caches[REAL].len().max(largest.len() / 4);
+        let excess = (accesses / conditions.accesses_max).max(keys / (2 * conditions.keys_wanted));
+        if excess > 0 {
+            let threshold = (self.threshold >> (excess.ilog2() + 1).min(20)).max(1);
+            self.caches.iter_mut().for_each(|cache| cache.retain(|hash| lot_of(hash) < threshold));
+            self.threshold = threshold;
+        } else if self.caches[REAL].is_full()
+            && keys < conditions.keys_wanted / 8
+            && (1..conditions.accesses_max / 8).contains(&accesses)
+        {
+            self.threshold = (2 * self.threshold).min(ALL);
+        }
+    }
+
+    fn play(&mut self, Sampled { hash, now, access }: Sampled, weight: f64, settings: &Settings) {
+        if lot_of(hash) >= self.threshold {
+            return;
+        }
+        let [.., largest] = &self.caches;
+        // A key that was cached before it joined the sample.
+        let is_older = matches!(access, Access::Hit(_)) && !largest.contains(hash, now);
+        self.sampled_reads += usize::from(matches!(access, Access::Hit(_) | Access::Miss));
+        for (at, (cache, misses)) in self.caches.iter_mut().zip(&mut self.misses).enumerate() {
+            match access {
+                Access::Hit(held) => {
+                    let is_hit = cache.read(hash, now, settings) || (is_older && at >= REAL);
+                    *misses += if is_hit { 0.0 } else { weight };
+                    // The application would have loaded and stored what it missed.
+                    cache.write(hash, held, now, settings);
+                }
+                Access::Miss => {
+                    *misses += if cache.read(hash, now, settings) { 0.0 } else { weight }
+                }
+                Access::Write(held) => cache.write(hash, held, now, settings),
+                Access::Delete => drop(cache.remove(hash)),
+            }
+        }
+    }
+
+    /// The hit ratio at each of the [`SIZES`]; `None` until there were enough reads.
+    pub fn hit_ratios(&self) -> Option<[f64; SIZES.len()]> {
+        let is_known = self.sampled_reads >= READS_MIN && self.reads > 0.0;
+        is_known.then(|| self.misses.map(|misses| (1.0 - misses / self.reads).max(0.0)))
+    }
+
+    /// Forgets the reads so far, but not the keys.
+    pub fn reset(&mut self) {
+        (self.misses, self.reads, self.sampled_reads) = ([0.0; SIZES.len()], 0.0, 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_base::hash::KeyHasher;
+    use larder_base::rng::Rng;
+    use larder_base::time::Millis;
+
+    use super::*;
+    use crate::eviction::{Eviction, Policy};
+    use crate::{DbIndex, Deadline, Keyspace};
+
+    /// Even reads of 8,000 keys hit as often as the share of them that fits, under every policy.
+    #[test]
+    fn even_reads_hit_in_proportion_to_the_memory() {
+        for policy in [Policy::LeastRecent, Policy::LeastFrequent, Policy::Random, Policy::S3Fifo] {
+            let eviction = Eviction { policy, volatile_only: false, samples: 5 };
+            let settings = Settings {
+                eviction: Some(eviction),
+                eviction_bits: eviction.bits(),
+                ..Settings::default()
+            };
+            // A key takes 100 bytes. The real cache here never evicts, which the miniatures cannot tell.
+            let room = SIZES.map(|percent| 1600 * percent);
+            let conditions =
+                Conditions { settings: &settings, room, keys_wanted: 200, accesses_max: 1000 };
+            let (keyspace, mut rng) = (Keyspace::new(KeyHasher::new(1, 2), 1), Rng::new(1));
+            let mut estimator = Estimator::default();
+            for turn in 0..600 {
+                estimator.turn(keyspace.sampler(), 100, conditions);
+                if turn == 200 {
+                    estimator.reset();
+                }
+                let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(turn * 1000));
+                for _ in 0..100 {
+                    let key = format!("{:04}", rng.below(8000));
+                    if view.read_string(key.as_bytes()).unwrap().is_none() {
+                        view.set_string(key.as_bytes(), &[b'x'; 78], Deadline::None);
+                    }
+                }
+            }
+            assert!(estimator.threshold <= ALL / 4, "the sample has shrunk");
+            let [quarter, half, ..] = estimator.hit_ratios().unwrap();
+            assert!(
+                (quarter - 0.05).abs() < 0.05 && (half - 0.1).abs() < 0.05,
+                "{policy:?}: {quarter}, {half}"
+            );
+        }
+    }
+}
