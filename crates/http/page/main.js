@@ -6,6 +6,7 @@ import { History } from "./history.js";
 import { charts } from "./panels/charts.js";
 import { bigKeys, hotKeys } from "./panels/keys.js";
 import { regions } from "./panels/regions.js";
+import { sizing } from "./panels/sizing.js";
 import { slots } from "./panels/slots.js";
 import { slowCommands } from "./panels/slow.js";
 import { timeline } from "./panels/timeline.js";
@@ -16,7 +17,7 @@ import { shardsOf } from "./shards.js";
 /** @import { Panel, Status, View } from "./types" */
 
 /** @type {Panel[]} */
-const PANELS = [verdict, charts, zones, regions, timeline, slots, hotKeys, bigKeys, slowCommands];
+const PANELS = [verdict, charts, zones, regions, timeline, slots, sizing, hotKeys, bigKeys, slowCommands];
 
 const INTERVAL_MS = 2000;
 const HIDDEN_INTERVAL_MS = 15_000;

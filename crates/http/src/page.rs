@@ -22,6 +22,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "panels/keys.js": SCRIPT,
 
     "panels/regions.js": SCRIPT,
+    "panels/sizing.js": SCRIPT,
     "panels/slots.js": SCRIPT,
     "panels/slow.js": SCRIPT,
     "panels/timeline.js": SCRIPT,

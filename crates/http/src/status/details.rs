@@ -11,7 +11,7 @@ use crate::host::{Host, Viewer};
 
 /// The commands that each node is asked. Every field of these sections of INFO reaches the page, in `Details::fields`.
 pub const QUESTIONS: [&[&str]; 4] = [
-    &["INFO", "commandstats", "regions"],
+    &["INFO", "commandstats", "eviction", "regions"],
     &["LATENCY", "HISTOGRAM"],
     &["KEYSTATS"],
     &["SLOWLOG", "GET", "20"],
