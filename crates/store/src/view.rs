@@ -515,9 +515,10 @@ impl<'k> View<'k> {
     fn sample<'r>(&self, hash: u64, access: impl FnOnce() -> Option<Access<RecordRef<'r>>>) {
         let sampler = self.keyspace.sampler();
         if sampler.has(hash)
+            && usize::from(self.db.0) < self.keyspace.databases()
             && let Some(access) = access()
         {
-            sampler.note(self.db, hash, self.now, access);
+            sampler.note(self.db.0, hash, self.now, access);
         }
     }
 

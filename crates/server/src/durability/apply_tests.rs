@@ -300,11 +300,16 @@ fn what_comes_over_an_old_link_flushes_nothing() {
     assert_eq!(recorded(&server), stream);
 }
 
+/// Enough bytes that a snapshot saves the set member by member instead of copying it.
+fn members_of_a_big_set() -> Vec<String> {
+    (0..2000).map(|number| format!("member:{number:0128}")).collect()
+}
+
 /// Within the exclusive section a slot is locked only when it is looked at, and a snapshot looks meanwhile.
 #[test]
 fn a_collection_that_is_renamed_is_found_by_who_saves_it() {
     let server = server();
-    let members: Vec<String> = (0..2000).map(|number| format!("member:{number}")).collect();
+    let members = members_of_a_big_set();
     play(&server, &[&format!("SADD a {}", members.join(" "))]);
     let mut snapshot = server.exclusively(|_| server.keyspace.begin_snapshot()).expect("a lane");
     let mut shown = 0;
@@ -326,7 +331,7 @@ fn a_flush_disturbs_nobody_who_writes_the_data_down() {
     use larder_persist::rdb::{Options, Version};
 
     let (server, copy) = (server(), self::server());
-    let members: Vec<String> = (0..2000).map(|number| format!("member:{number}")).collect();
+    let members = members_of_a_big_set();
     play(&server, &["SET a 1", &format!("SADD s {}", members.join(" "))]);
     let mut snapshot = server.exclusively(|_| server.keyspace.begin_snapshot()).expect("a lane");
     let options = Options { version: Version::DEFAULT, compress: false, checksum: true };

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU32, AtomicUsize};
 use larder_base::time::Millis;
 use parking_lot::Mutex;
 
-use crate::keyspace::DbIndex;
 use crate::record::RecordRef;
 
 /// A key is in the sample if these bits of its hash, which neither tables nor ghosts use much, are below the threshold.
@@ -64,7 +63,7 @@ impl Sampler {
     }
 
     #[cold]
-    pub(crate) fn note(&self, db: DbIndex, hash: u64, now: Millis, access: Access<RecordRef<'_>>) {
+    pub(crate) fn note(&self, db: u8, hash: u64, now: Millis, access: Access<RecordRef<'_>>) {
         let held = |record: RecordRef<'_>| {
             let shallow = record.shallow_size();
             let bytes =
@@ -80,7 +79,7 @@ impl Sampler {
         };
         let mut queue = self.queue.lock();
         if queue.len() < QUEUE_MAX {
-            queue.push(Sampled { hash: hash ^ u64::from(db.0), now, access });
+            queue.push(Sampled { hash: hash ^ u64::from(db), now, access });
         } else {
             self.dropped.fetch_add(1, Relaxed);
         }

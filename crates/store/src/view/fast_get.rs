@@ -32,7 +32,7 @@ impl Keyspace {
         }
         let seen = record.with_plain(|plain| plain.text_value().map(see))?;
         if self.sampler().has(at.hash) {
-            self.sampler().note(db, at.hash, now, Access::Hit(record));
+            self.sampler().note(db.0, at.hash, now, Access::Hit(record));
         }
         data.touch(place, self.moment(now), self, settings);
         Some(seen)
