@@ -31,6 +31,9 @@ pub const MEMCACHED_CLIENTS: Environment = Environment {
     folder: "clients/memcached",
     requirements: "tests/clients/memcached/requirements.txt",
 };
+/// Django. Only the long tier uses it, and installs it then.
+pub const DJANGO: Environment =
+    Environment { folder: "clients/django", requirements: "tests/clients/python/django.txt" };
 /// What examples/cities imports.
 pub const CITIES: Environment =
     Environment { folder: "cities", requirements: "examples/cities/requirements.txt" };

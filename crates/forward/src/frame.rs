@@ -109,6 +109,11 @@ pub(crate) fn error(text: &str) -> Vec<u8> {
     [b"-", text.as_bytes(), b"\r\n"].concat()
 }
 
+/// The error for a reply that does not have its command's form.
+pub(crate) fn unexpected() -> Vec<u8> {
+    error("ERR Another node sent an unexpected reply to a forwarded request")
+}
+
 /// An array of whole replies.
 pub(crate) fn array(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut out = format!("*{}\r\n", elements.len()).into_bytes();

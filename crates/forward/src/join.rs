@@ -5,12 +5,13 @@ use larder_cluster::NodeId;
 use larder_protocol::Version;
 use smallvec::SmallVec;
 
-use crate::frame::{array, elements, error, integer, is_error};
+use crate::frame::{array, elements, integer, is_error, unexpected};
 use crate::part::Part;
 use crate::refusal::Refusal;
+use crate::rename::{Next, Rename};
 use crate::request::Merge;
 use crate::topology::Topology;
-use crate::{info, rename, scan};
+use crate::{info, scan};
 
 /// The parts of a request, and how their replies are joined.
 #[derive(Debug)]
@@ -49,7 +50,7 @@ pub enum Join {
     /// The reply to SCAN, which began in this slot.
     Scan(Slot),
     /// One step of a RENAME across slots.
-    Rename(Box<rename::Rename>),
+    Rename(Box<Rename>),
     /// The keyspace sections of the other primaries.
     Info {
         /// The entry node's reply of INFO, into which they are summed.
@@ -86,7 +87,12 @@ impl Join {
         let first = replies.first().copied().unwrap_or_default();
         Joined::Reply(match self {
             Join::Nothing => return Joined::Nothing,
-            Join::Rename(rename) => return rename.after(first),
+            Join::Rename(mut rename) => match rename.after(first) {
+                Next::Reply(reply) => reply,
+                Next::Send(part) => {
+                    return Joined::Then(Plan::alone([*part], Join::Rename(rename)));
+                }
+            },
             Join::OrElse(split) if Refusal::of(first, false) == Some(Refusal::CrossSlot) => {
                 return Joined::Then(Plan { is_alone: true, ..*split });
             }
@@ -118,11 +124,6 @@ impl Join {
 /// The reply to a transaction that a watched key has aborted.
 pub(crate) fn null_array(version: Version) -> Vec<u8> {
     if version == Version::Resp3 { b"_\r\n".to_vec() } else { b"*-1\r\n".to_vec() }
-}
-
-/// The error for a reply that does not have its command's form.
-pub(crate) fn unexpected() -> Vec<u8> {
-    error("ERR Another node sent an unexpected reply to a forwarded request")
 }
 
 fn merged(merge: Merge, replies: &[&[u8]], random: u64) -> Vec<u8> {

@@ -21,3 +21,6 @@ mod split;
 pub mod subscriptions;
 pub mod topology;
 pub mod transaction;
+
+#[cfg(test)]
+mod tests;

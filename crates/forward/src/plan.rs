@@ -63,7 +63,11 @@ impl Planner<'_> {
             Route::Owner => self.of_keys(request, None)?,
             Route::Split(merge) => self.of_keys(request, Some(merge))?,
             Route::All { merge, replicas } => self.of_all(request, merge, replicas)?,
-            Route::Scan => scan::plan(request).ok_or(CommandError::text("ERR invalid cursor"))?,
+            Route::Scan => {
+                let (part, slot) =
+                    scan::part(request).ok_or(CommandError::text("ERR invalid cursor"))?;
+                Plan::alone([part], Join::Scan(slot))
+            }
             Route::Entry | Route::Primary => {
                 Plan::alone([whole(self.topology.home.ok_or(NO_SHARD)?, request)], Join::Only)
             }
@@ -93,7 +97,11 @@ impl Planner<'_> {
             let or_else = |split| Join::OrElse(Box::new(self.finish(split)));
             return Ok(Plan::alone([whole(slot, request)], split.map_or(Join::Only, or_else)));
         }
-        let renamed = || rename::plan(request).filter(|_| self.options.renames_across_slots);
+        let renamed = || {
+            let (part, rename) =
+                rename::begin(request).filter(|_| self.options.renames_across_slots)?;
+            Some(Plan::alone([part], Join::Rename(Box::new(rename))))
+        };
         split.or_else(renamed).ok_or(CROSS_SLOT)
     }
 

@@ -268,6 +268,10 @@ impl Queue {
         let progress = self.progress(ticket)?;
         match progress.state {
             State::Unsent(_) if now >= progress.deadline => return Some(progress.failure()),
+            // One of the dropped parts may have overtaken it.
+            State::Unsent(_) if self.is_cut_off && progress.failures > 0 => {
+                return Some(progress.failure());
+            }
             State::Unsent(from) if now >= from => {}
             State::Sent(..) if progress.is_optional() && now >= progress.deadline => {
                 return Some(Vec::new());

@@ -2,8 +2,7 @@
 
 use larder_base::Slot;
 
-use crate::frame::{elements, error, integer, is_error, string};
-use crate::join::{Join, Joined, Plan, unexpected};
+use crate::frame::{elements, error, integer, is_error, string, unexpected};
 use crate::part::{Part, Target};
 use crate::request::Request;
 
@@ -24,8 +23,16 @@ enum Step {
     Delete,
 }
 
+/// What follows a step.
+pub(crate) enum Next {
+    /// The client's reply.
+    Reply(Vec<u8>),
+    /// The next step.
+    Send(Box<Part>),
+}
+
 /// The first step, if the request is a rename.
-pub(crate) fn plan(request: &Request<'_>) -> Option<Plan> {
+pub(crate) fn begin(request: &Request<'_>) -> Option<(Part, Rename)> {
     let replaces = match request.row.name {
         "rename" => true,
         "renamenx" => false,
@@ -37,30 +44,30 @@ pub(crate) fn plan(request: &Request<'_>) -> Option<Plan> {
     part.add_words(&[b"DUMP", source]);
     part.add_words(&[b"EXEC"]);
     let rename = Rename { source: source.to_vec(), destination, replaces, step: Step::Read };
-    Some(Plan::alone([part], Join::Rename(Box::new(rename))))
+    Some((part, rename))
 }
 
 impl Rename {
     /// What follows the reply to the current step.
-    pub(crate) fn after(self: Box<Rename>, reply: &[u8]) -> Joined {
+    pub(crate) fn after(&mut self, reply: &[u8]) -> Next {
         match self.step {
-            Step::Create if reply.starts_with(b"-BUSYKEY ") => Joined::Reply(b":0\r\n".to_vec()),
-            _ if is_error(reply) => Joined::Reply(reply.to_vec()),
-            Step::Read => self.create(reply).unwrap_or_else(|| Joined::Reply(unexpected())),
+            Step::Create if reply.starts_with(b"-BUSYKEY ") => Next::Reply(b":0\r\n".to_vec()),
+            _ if is_error(reply) => Next::Reply(reply.to_vec()),
+            Step::Read => self.create(reply).unwrap_or_else(|| Next::Reply(unexpected())),
             Step::Create => {
                 let target = Target::Slot(Slot::of_key(&self.source));
                 let part = Part::of_words(target, &[b"DEL", &self.source]);
                 self.then(Step::Delete, part)
             }
-            Step::Delete if self.replaces => Joined::Reply(b"+OK\r\n".to_vec()),
-            Step::Delete => Joined::Reply(b":1\r\n".to_vec()),
+            Step::Delete if self.replaces => Next::Reply(b"+OK\r\n".to_vec()),
+            Step::Delete => Next::Reply(b":1\r\n".to_vec()),
         }
     }
 
-    fn create(self: Box<Rename>, read: &[u8]) -> Option<Joined> {
+    fn create(&mut self, read: &[u8]) -> Option<Next> {
         let [ttl, payload] = *elements(read)?.as_slice() else { return None };
         let Some(payload) = string(payload) else {
-            return Some(Joined::Reply(error("ERR no such key")));
+            return Some(Next::Reply(error("ERR no such key")));
         };
         // RESTORE takes 0 for "no expiry", while PTTL gives 0 in a key's last millisecond.
         let ttl = match integer(ttl)? {
@@ -74,8 +81,8 @@ impl Rename {
         Some(self.then(Step::Create, part))
     }
 
-    fn then(mut self: Box<Rename>, step: Step, part: Part) -> Joined {
+    fn then(&mut self, step: Step, part: Part) -> Next {
         self.step = step;
-        Joined::Then(Plan::alone([Part { writes: true, ..part }], Join::Rename(self)))
+        Next::Send(Box::new(Part { writes: true, ..part }))
     }
 }

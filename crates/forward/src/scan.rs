@@ -9,7 +9,6 @@ use larder_cluster::NodeId;
 use larder_protocol::{Reply, Version, encode_command};
 
 use crate::frame::{array, elements, error, is_error, string};
-use crate::join::{Join, Plan};
 use crate::part::{Kind, Needs, Part, Target};
 use crate::request::Request;
 use crate::topology::Topology;
@@ -37,8 +36,8 @@ fn slot_of(cursor: u64) -> Option<Slot> {
     Slot::new(u16::try_from(cursor & SLOT_MASK).ok()?)
 }
 
-/// The plan for a SCAN; `None` if its cursor is no number.
-pub(crate) fn plan(request: &Request<'_>) -> Option<Plan> {
+/// The part for a SCAN, and its slot; `None` if its cursor is no number.
+pub(crate) fn part(request: &Request<'_>) -> Option<(Part, Slot)> {
     let cursor = parse(request.args.at(1))?;
     let slot = slot_of(cursor)?;
     let command = |cursor: u64| {
@@ -54,7 +53,7 @@ pub(crate) fn plan(request: &Request<'_>) -> Option<Plan> {
         commands: 1,
         ..Part::empty(Target::Slot(slot))
     };
-    Some(Plan::alone([part], Join::Scan(slot)))
+    Some((part, slot))
 }
 
 /// The client's reply, from the reply of `node` to a SCAN that began in `slot`.

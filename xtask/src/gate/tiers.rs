@@ -56,6 +56,7 @@ pub const CI: Tier = Tier {
         UNIT_TESTS,
         PROGRAM_TESTS,
         step("conformance", &[REDIS_74, REDIS_88, VALKEY_91], &[Check("conformance")]),
+        step("forwarding", &[REDIS_74], &[Check("forwarding")]),
         step("propagation", &[REDIS_74], &[Check("propagation")]),
         step(
             "differential",
@@ -152,6 +153,11 @@ pub const LONG: Tier = Tier {
         step("endure", &[], &[Check("endure")]),
         step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
         step("caching", &[PythonPackages, Node], &[Check("caching")]),
+        step(
+            "forwarded-clients",
+            &[REDIS_70, PythonPackages, Node],
+            &[Check("clients forwarding")],
+        ),
         step("bus-interop", &[REDIS_70], &[Cargo("test --workspace --test interop -- --ignored")]),
         step(
             "client-crate",

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use larder_server::config::Config;
+use larder_server::config::{Config, options};
 
 /// One kind of port.
 pub struct ExtraPort {
@@ -14,6 +14,16 @@ pub struct ExtraPort {
     pub default: u16,
     /// The line that tells the user about it, given the first address at which it is open.
     pub announce: fn(SocketAddr) -> String,
+}
+
+impl ExtraPort {
+    /// Whether it is opened without being asked for. Of a pair of options, a cluster with only TLS ports gets the one for TLS.
+    pub fn is_on_by_default(&self, is_tls_only: bool) -> bool {
+        if self.option.ends_with("-tls-port") {
+            return is_tls_only;
+        }
+        !is_tls_only || options::find(&self.option.replace("-port", "-tls-port")).is_none()
+    }
 }
 
 /// All of them, in the order in which they are printed.
@@ -29,6 +39,12 @@ pub const EXTRA_PORTS: &[ExtraPort] = &[
         value: |config| config.memcached_port,
         default: 11211,
         announce: |address| format!("For memcached clients: {address}"),
+    },
+    ExtraPort {
+        option: "forward-tls-port",
+        value: |config| config.forward_tls_port,
+        default: 6379,
+        announce: |address| format!("For clients without cluster support: rediss://{address}"),
     },
     ExtraPort {
         option: "http-port",

@@ -67,7 +67,7 @@ impl Options {
             defaults.push(("tls-ca-cert-file", file("ca.crt")));
         }
         let first_port = if plain == 0 { tls } else { plain };
-        for extra in EXTRA_PORTS {
+        for extra in EXTRA_PORTS.iter().filter(|extra| extra.is_on_by_default(plain == 0)) {
             let shifted = i32::from(extra.default) + i32::from(first_port) - i32::from(FIRST_PORT);
             defaults.push((extra.option, u16::try_from(shifted).unwrap_or(0).to_string()));
         }

@@ -194,7 +194,10 @@ fn outside_a_cluster_the_port_is_like_the_usual_one() {
 fn up_opens_and_prints_the_port() {
     let (folder, first) = (Folder::new("forward-up"), free_ports(6));
     let mut command = std::process::Command::new(PROGRAM);
-    let line = format!("up --shards 1 --replicas 2 --port {first} --forward-port {}", first + 3);
+    let line = format!(
+        "up --shards 1 --replicas 2 --cluster-node-timeout 20000 --port {first} --forward-port {}",
+        first + 3
+    );
     command.args(line.split(' ')).arg("--dir").arg(folder.path("up"));
     command.stdout(fs::File::create(folder.path("out")).unwrap());
     let _up = larder_testing::Server::launch_cluster(command, first).unwrap();

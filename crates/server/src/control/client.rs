@@ -244,13 +244,7 @@ fn client(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             call.reply().ok();
         }
         "pause" => pause(call, args)?,
-        "unpause" => {
-            let server = call.runner.server;
-            server.set_pause(None);
-            // The clients that it held back go on at once.
-            server.workers.iter().for_each(|worker| worker.mailbox.wake());
-            call.reply().ok();
-        }
+        "unpause" => unpause(call),
         "tracking" => tracking(call, args)?,
         "trackinginfo" => tracking_info(call),
         "caching" => caching(call, args)?,
@@ -437,6 +431,14 @@ fn pause(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     server.set_pause(Some((until, mode)));
     call.reply().ok();
     Ok(())
+}
+
+fn unpause(call: &mut Call<'_, '_, '_>) {
+    let server = call.runner.server;
+    server.set_pause(None);
+    // The clients that it held back go on at once.
+    server.workers.iter().for_each(|worker| worker.mailbox.wake());
+    call.reply().ok();
 }
 
 /// Where the connection of a number is.

@@ -211,6 +211,11 @@ fn failover_command(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), C
 }
 
 fn psync(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    if call.session.via != Via::Direct {
+        return Err(CommandError::text(
+            "ERR The forwarding port does not replicate, because a node has only its own shard. Use 'larder cluster backup' or the usual port",
+        ));
+    }
     let server = call.runner.server;
     let replication = &server.replication;
     let request = if args.is(0, "SYNC") || args.len() == 1 {

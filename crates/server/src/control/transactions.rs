@@ -15,7 +15,7 @@ use larder_store::{ExpiryMode, Interest, View};
 use crate::by_slot;
 use crate::client::session::{Multi, Session};
 use crate::control::persistence;
-use crate::dispatch::queue::{resolve, words_of};
+use crate::dispatch::queue::{BROKEN, resolve, words_of};
 use crate::dispatch::recorder::CompletedCommand;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::dispatch::{rights, running, subcommands};
@@ -156,9 +156,7 @@ fn exec(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     if multi.broken {
         forget_watches(server, call.session);
-        return Err(CommandError::text(
-            "EXECABORT Transaction discarded because of previous errors.",
-        ));
+        return Err(BROKEN);
     }
     if call.others.is_some() {
         call.in_exec = true;

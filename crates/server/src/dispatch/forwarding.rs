@@ -11,9 +11,16 @@ use larder_protocol::Version;
 use larder_script::ScriptDigest;
 
 use super::queue;
-use super::routing::Verdict;
 use crate::client::session::{Multi, Session};
 use crate::server::Server;
+
+/// Where a request runs.
+pub(super) enum Site {
+    Here,
+    Elsewhere,
+    /// It belongs to a transaction, whose EXEC decides.
+    Undecided,
+}
 
 /// Decides where a request runs. A slot that is migrating counts as another node's: its requests follow the redirects over links.
 pub(super) fn of_request(
@@ -21,21 +28,21 @@ pub(super) fn of_request(
     session: &Session,
     (entry, args): (Entry, Args<'_>),
     now: Millis,
-) -> Verdict {
+) -> Site {
     // Later gates refuse every data command of these sessions.
     if session.modes.monitor
         || session.version == Version::Resp2 && session.subscription_count() > 0
     {
-        return Verdict::Served;
+        return Site::Here;
     }
     let here = Here { server, is_serving: server.cluster.is_before_deadline(now) };
     let is_here = match &session.multi {
         Some(multi) if entry.is_exec && !multi.broken => here.runs_transaction(session, multi),
         Some(_) if here.has_all_slots() => true,
-        Some(_) => return Verdict::Deferred,
+        Some(_) => return Site::Undecided,
         None => here.runs(&Request::new(entry.command, args)),
     };
-    if is_here { Verdict::Served } else { Verdict::Forwarded }
+    if is_here { Site::Here } else { Site::Elsewhere }
 }
 
 /// This node, at one moment.

@@ -10,6 +10,10 @@ use crate::request::Request;
 use crate::server::Server;
 use crate::server::leaving::forget_watches;
 
+/// The reply to EXEC after a command was refused.
+pub const BROKEN: CommandError =
+    CommandError::text("EXECABORT Transaction discarded because of previous errors.");
+
 /// Commands that a transaction does not queue.
 pub fn runs_at_once(name: &str) -> bool {
     matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")

@@ -10,7 +10,8 @@ use larder_forward::topology::is_one_shard;
 use larder_store::{DbIndex, ExpiryMode};
 use smallvec::SmallVec;
 
-use super::{forwarding, queue};
+use super::forwarding::{self, Site};
+use super::queue;
 use crate::client::rejection::{Redirect, Rejection, Unserved};
 use crate::client::session::{Session, Via};
 use crate::cluster::judge::{DOWN, TRY_AGAIN, UNSERVED};
@@ -28,6 +29,16 @@ pub enum Verdict {
     Forwarded,
     /// It is part of a transaction that may be forwarded. The node that runs the transaction checks its own state.
     Deferred,
+}
+
+impl From<Site> for Verdict {
+    fn from(site: Site) -> Verdict {
+        match site {
+            Site::Here => Verdict::Served,
+            Site::Elsewhere => Verdict::Forwarded,
+            Site::Undecided => Verdict::Deferred,
+        }
+    }
 }
 
 /// Judges a request of a client; `alone`: it is in the exclusive section already.
@@ -159,7 +170,9 @@ fn look_closer(
     alone: bool,
 ) -> Result<Verdict, Rejection> {
     if session.via == Via::Forwarding && !alone {
-        return Ok(forwarding::of_request(server, session, (request.entry, request.args), now));
+        return Ok(
+            forwarding::of_request(server, session, (request.entry, request.args), now).into()
+        );
     }
     if takes_any_keys(server, session) && server.cluster.is_before_deadline(now) {
         return Ok(Verdict::Served);

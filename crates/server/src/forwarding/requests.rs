@@ -18,7 +18,7 @@ use super::{Forwarder, Turn};
 use crate::client::codec;
 use crate::client::connection::Client;
 use crate::dispatch::forwarding::requests_of;
-use crate::dispatch::queue::words_of;
+use crate::dispatch::queue::{self, words_of};
 use crate::server::Server;
 use crate::server::leaving::forget_watches;
 use crate::telemetry::stats::Stats;
@@ -158,6 +158,9 @@ fn plan_transaction(
         _ => None,
     };
     forget_watches(server, session);
+    if multi.broken {
+        return Err(queue::BROKEN);
+    }
     let words = words_of(&multi);
     let requests = requests_of(server, &words);
     requests.iter().for_each(|request| learn_script(server, request));

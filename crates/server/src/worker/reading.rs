@@ -116,31 +116,40 @@ impl Worker {
                     self.close(state, token);
                 }
             }
-            // What it has sent runs as it reads, or now if others have left it room since. Then its end is found again.
-            outcome @ (ReadOutcome::Closed | ReadOutcome::Failed(_))
-                if !takes_replies || client.connection.behind =>
-            {
-                if client.connection.peer == PeerState::Present {
-                    client.connection.peer = PeerState::Ended;
-                }
-                self.queues.dirty.push(token);
-                match outcome {
-                    ReadOutcome::Failed(_) => self.lose_peer(client, token),
-                    _ => self.queues.unfinished.push((token, true)),
-                }
-            }
+            ReadOutcome::Closed => self.on_end(state, token, takes_replies, false),
+            ReadOutcome::Failed(_) => self.on_end(state, token, takes_replies, true),
+        }
+    }
+
+    /// A read has found the end of a connection's stream; `is_broken`: the peer cannot read either.
+    #[cold]
+    fn on_end(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        token: u64,
+        takes_replies: bool,
+        is_broken: bool,
+    ) {
+        let Some(client) = state.client(token) else { return };
+        let is_behind = !takes_replies || client.connection.behind;
+        if !is_behind && client.connection.replies.is_empty() {
+            return self.close(state, token);
+        }
+        if client.connection.peer == PeerState::Present {
+            client.connection.peer = PeerState::Ended;
+        }
+        if !is_behind {
             // Its forwarded requests are completed first. Then its end is read again.
-            outcome @ (ReadOutcome::Closed | ReadOutcome::Failed(_))
-                if !client.connection.replies.is_empty() =>
-            {
-                if matches!(outcome, ReadOutcome::Failed(_)) {
-                    client.connection.peer = PeerState::Gone;
-                } else if client.connection.peer == PeerState::Present {
-                    client.connection.peer = PeerState::Ended;
-                }
-                self.forwarder.touch(token);
+            if is_broken {
+                client.connection.peer = PeerState::Gone;
             }
-            ReadOutcome::Closed | ReadOutcome::Failed(_) => self.close(state, token),
+            return self.forwarder.touch(token);
+        }
+        // What it has sent runs as it reads, or now if others have left it room since. Then its end is found again.
+        self.queues.dirty.push(token);
+        match is_broken {
+            true => self.lose_peer(client, token),
+            false => self.queues.unfinished.push((token, true)),
         }
     }
 

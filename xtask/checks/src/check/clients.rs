@@ -13,6 +13,7 @@ use crate::foreign::{self, Environment, HIREDIS, JOBS, REDIS_PY, root};
 use crate::process::Server;
 
 mod cluster;
+mod forwarding;
 mod tls;
 
 type Check = fn(&Server) -> Result<String>;
@@ -55,9 +56,16 @@ pub fn run(args: &[String]) -> Result<()> {
     for (name, check) in cluster::CHECKS {
         all.push((name, Box::new(|| cluster::run(&subject, *check))));
     }
-    let named = |name: &str| args.iter().any(|arg| arg == name);
+    for (name, setting, check) in forwarding::CHECKS {
+        all.push((name, Box::new(|| setting(&subject, *check))));
+    }
+    let is_forwarded = |name: &str| forwarding::CHECKS.iter().any(|(other, ..)| *other == name);
+    let named = |name: &str| {
+        args.iter().any(|arg| arg == name || arg == "forwarding" && is_forwarded(name))
+    };
     let some = all.iter().any(|(name, _)| named(name));
-    let needs_name = |name: &str| NAMED_ONLY.iter().any(|(only, _)| *only == name);
+    let needs_name =
+        |name: &str| NAMED_ONLY.iter().any(|(only, _)| *only == name) || is_forwarded(name);
     let mut failed = 0;
     for (name, check) in all {
         if !(named(name) || !some && !needs_name(name)) {

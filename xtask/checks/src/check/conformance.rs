@@ -58,6 +58,10 @@ pub trait Observer {
     fn played(&mut self, place: &str, command: &str) -> Result<()>;
     /// A line has been played on Larder alone, or more often on one of the servers.
     fn played_alone(&mut self) -> Result<()>;
+    /// Both servers have met a command that waits.
+    fn began_waiting(&mut self) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// Looks at replies only.
@@ -281,6 +285,7 @@ pub fn play(
         }
         pair.send(directive, rest, expected.is_some()).with_context(|| place.clone())?;
         if matches!(directive, "wait" | "send") {
+            observer.began_waiting().with_context(|| place.clone())?;
             continue;
         }
         let got = pair.ours.read(WAIT).with_context(|| place.clone())?;
@@ -359,7 +364,7 @@ fn shape(value: &Value) -> String {
 }
 
 /// Words in redis-cli's quoting.
-fn split(line: &str) -> Option<Vec<Vec<u8>>> {
+pub fn split(line: &str) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     let mut bytes = line.bytes().peekable();
     loop {

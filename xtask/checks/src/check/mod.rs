@@ -13,6 +13,7 @@ pub mod endure;
 pub mod faults;
 pub mod field_ttl;
 pub mod flips;
+pub mod forwarding;
 pub mod installed;
 pub mod manifests;
 pub mod memcached;

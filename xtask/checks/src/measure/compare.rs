@@ -5,8 +5,8 @@
 //! A run is many short slices of each server in turn, since the speed of a virtual machine swings
 //! within a second; figures are medians of the runs, ratios included.
 
-mod cpu;
-mod load;
+pub mod cpu;
+pub mod load;
 
 use std::process::Command;
 use std::time::{Duration, Instant};

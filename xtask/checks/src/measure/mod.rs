@@ -2,6 +2,7 @@
 
 pub mod compare;
 pub mod failover;
+pub mod forward_cost;
 pub mod hit_ratio;
 pub mod memcached;
 pub mod memory;

@@ -97,6 +97,7 @@ fn transactions(cluster: &Cluster, client: &mut Plain) {
     cluster.ask(1, "CLIENT KILL TYPE normal");
     client.expect_in_last("MULTI; GET a; EXEC", "nil");
     client.expect_in_last("MULTI; INCR a; NOTHING; EXEC", "EXECABORT");
+    client.expect_in_last("MULTI; PING; INCR a; NOTHING; EXEC", "EXECABORT");
     client.expect_in_last("MULTI; INCR a; SELECT 1; EXEC", "SELECT cannot be part");
     client.expect_in_last("MULTI; FLUSHDB; EXEC", "FLUSHDB cannot be part");
     client.expect_in_last("MULTI; INCR b; INCR c; EXEC", "CROSSSLOT");
@@ -114,6 +115,8 @@ fn scripts(_: &Cluster, client: &mut Plain) {
     client.expect_in_last(&format!("SCRIPT FLUSH; EVALSHA {digest} 1 a"), "NOSCRIPT");
     client.expect(&format!("EVAL {script} 1 b; SCRIPT EXISTS {digest}"), "1; [1]");
     client.expect(&format!("EVALSHA {digest} 1 a; GET a; EVAL \"return 7\" 0"), "2; 2; 7");
+    // A line end within a reply must not confuse a shared link.
+    client.expect(r#"EVAL "return {{ok='x\\ny'}, {err='E x\\r\\ny'}}" 1 a"#, "[x y E x  y]");
     // An error of the script's own is no reason to run it again.
     let failing = r#""redis.call('INCR', KEYS[1]) return redis.error_reply('TRYAGAIN later')""#;
     client.expect(&format!("EVAL {failing} 1 a; GET a"), "TRYAGAIN later; 3");
@@ -125,6 +128,7 @@ fn lone_server(_: &Cluster, client: &mut Plain) {
     }
     client.expect_in_last("HELLO", "mode standalone role master");
     client.expect_in_last("ROLE", "[master ");
+    client.expect_in_last("SYNC", "does not replicate");
     client.expect("CLUSTER INFO", "ERR This instance has cluster support disabled");
 }
 
