@@ -21,6 +21,7 @@ fn messages() -> Vec<Vec<u8>> {
     let id = |text: &str| NodeId::parse(text.as_bytes()).unwrap();
     let slots = SlotSet::from_bitmap(&[1; SlotSet::BYTES]).unwrap();
     let header = Header {
+        roster: Default::default(),
         current_epoch: 3,
         config_epoch: 2,
         offset: 1,

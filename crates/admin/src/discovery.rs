@@ -189,6 +189,9 @@ fn describe(node: &mut Node, line: &NodeLine, state: &NodeState) {
     node.may_fail_over = line.flags & flags::NOFAILOVER == 0;
     if let Some(info) = &state.info {
         let is_ready = info.is_ready() && (state.is_serving || !node.is_primary());
+        node.is_member = info.text("no_loss_in_sync") != "0";
+        // A shard without slots has no members.
+        let is_ready = is_ready && (node.is_member || info.text("no_loss_members") == "0");
         node.health = if is_ready { Health::Up } else { Health::Unready };
         node.zone = info.zone();
         node.is_full = info.is_full();
@@ -215,6 +218,7 @@ fn merge(
     }
     claims.sort_by_key(|(epoch, id, _)| (*epoch, *id));
     let mut layout = Layout::new(nodes);
+    read_roster(&mut layout, &states);
     let mut free = SlotSet::all();
     // The nodes are not asked at one instant, so a slot that just moved may be claimed by neither side.
     let hearsay = states.values().flat_map(|state| &state.view).map(|line| (line.id, &line.slots));
@@ -236,6 +240,16 @@ fn merge(
     }
     layout.moves = open_moves(&layout, &states);
     Survey { layout, states, seed }
+}
+
+/// The newest roster also names the keepers that do not answer.
+fn read_roster(layout: &mut Layout, states: &BTreeMap<NodeId, NodeState>) {
+    let infos = states.values().filter_map(|state| state.info.as_ref());
+    let Some(info) = infos.max_by_key(|info| info.number("cluster_roster_number")) else { return };
+    layout.is_no_loss = info.text("no_loss_enabled") == "1";
+    for node in &mut layout.nodes {
+        node.is_keeper = info.text("cluster_keepers").contains(node.id.as_str());
+    }
 }
 
 /// Replicas mirror the marks of their primaries, so only primaries are read.

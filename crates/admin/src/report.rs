@@ -11,6 +11,7 @@ use crate::survey::Survey;
 struct Report<'a> {
     verdict: &'static str,
     mode: &'static str,
+    no_loss: bool,
     findings: Vec<FindingReport>,
     nodes: Vec<NodeReport<'a>>,
     moves: Vec<MoveReport<'a>>,
@@ -41,6 +42,10 @@ struct NodeReport<'a> {
     maxmemory: Option<u64>,
     ops_per_sec: Option<u64>,
     lag_bytes: Option<u64>,
+    keeper: bool,
+    member: Option<bool>,
+    gate_waits: Option<u64>,
+    gate_wait_usec: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -63,6 +68,7 @@ impl Serialize for Survey {
         Report {
             verdict: layout.verdict().name(),
             mode: if layout.is_standalone { "standalone" } else { "cluster" },
+            no_loss: layout.is_no_loss,
             findings: layout.findings().iter().map(|found| finding(layout, found)).collect(),
             nodes: layout.nodes.iter().map(|member| node(self, member)).collect(),
             moves: moves.collect(),
@@ -96,6 +102,10 @@ fn node<'a>(survey: &'a Survey, node: &'a Node) -> NodeReport<'a> {
         maxmemory: info.and_then(Info::memory_limit),
         ops_per_sec: number("instantaneous_ops_per_sec"),
         lag_bytes: survey.lag(node.id),
+        keeper: node.is_keeper,
+        member: number("no_loss_in_sync").map(|flag| flag == 1),
+        gate_waits: number("no_loss_waits"),
+        gate_wait_usec: number("no_loss_wait_usec"),
     }
 }
 

@@ -9,7 +9,9 @@ mod status;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use larder_admin::operation::{self, AddOptions, Promotion, RestartOptions, Rotation};
+use larder_admin::operation::{
+    self, AddOptions, CreateOptions, Promotion, RestartOptions, Rotation,
+};
 use larder_admin::plan::FailoverMode;
 use larder_admin::{Access, Address};
 use larder_cluster::layout::Node;
@@ -46,6 +48,10 @@ enum Action {
     Fix(Fix),
     /// Restart all nodes in turn while the cluster serves
     Restart(Restart),
+    /// Let a few nodes decide failovers, so that one or two shards can fail over too
+    Keepers(Switch),
+    /// Acknowledge a write only when every in-sync replica has it
+    NoLoss(Switch),
     /// Change the configuration of all nodes
     #[command(subcommand)]
     Config(Config),
@@ -83,6 +89,9 @@ struct Create {
     /// Create the cluster even if it would not survive the loss of a zone
     #[arg(long)]
     allow_risk: bool,
+    /// Lose no acknowledged write in a failover; shards then get replicas by default
+    #[arg(long)]
+    no_loss: bool,
     #[command(flatten)]
     conduct: Conduct,
 }
@@ -147,7 +156,7 @@ struct Failover {
 struct Fix {
     #[command(flatten)]
     target: Target,
-    /// Give up the keys of shards that have no node left
+    /// Give up the keys of shards that have no node left, or in no-loss mode the writes that no node has
     #[arg(long)]
     accept_loss: bool,
 }
@@ -165,6 +174,15 @@ struct Restart {
     /// Restart all nodes, also those that an interrupted run has restarted
     #[arg(long)]
     start_over: bool,
+}
+
+#[derive(Args)]
+struct Switch {
+    #[command(flatten)]
+    target: Target,
+    /// The wanted state
+    #[arg(value_parser = ["on", "off"])]
+    state: String,
 }
 
 #[derive(Subcommand)]
@@ -216,6 +234,12 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             target.conduct.run(access, &target.address, |it| operation::fix(it, *accept_loss))
         }),
         Action::Restart(restart) => access.and_then(|access| restart.run(access)),
+        Action::Keepers(Switch { target, state }) => access.and_then(|access| {
+            target.conduct.run(access, &target.address, |it| operation::keepers(it, state == "on"))
+        }),
+        Action::NoLoss(Switch { target, state }) => access.and_then(|access| {
+            target.conduct.run(access, &target.address, |it| operation::no_loss(it, state == "on"))
+        }),
         Action::Config(Config::Set(set)) => access.and_then(|access| set.run(access)),
         Action::RotatePassword(rotate) => access.and_then(|access| rotate.run(access)),
         Action::Backup(backup) => access.and_then(|access| backup.run(access)),
@@ -228,7 +252,12 @@ impl Create {
         let seed = self.addresses.first().ok_or("Name at least one node.")?;
         self.conduct.run(access, seed, |session| {
             let replicas = self.replicas.map(usize::from);
-            operation::create(session, &self.addresses, replicas, self.allow_risk)
+            let (allows_risk, no_loss) = (self.allow_risk, self.no_loss);
+            operation::create(
+                session,
+                &self.addresses,
+                CreateOptions { replicas, allows_risk, no_loss },
+            )
         })
     }
 }

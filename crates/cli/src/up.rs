@@ -68,6 +68,13 @@ fn prepare(wanted: &Arguments, options: &mut Options) -> Result<Layout, String> 
     if let (Some(stored), None, None) = (&stored, wanted.zones, &options.zone) {
         stored.keep_zones(&mut layout);
     }
+    if wanted.no_loss {
+        options.check_no_loss()?;
+        match &stored {
+            Some(stored) => stored.require_no_loss()?,
+            None => layout.plan_no_loss()?,
+        }
+    }
     let note = if stored.is_some() { ", with the data that is there" } else { "" };
     match stored {
         Some(stored) => stored.update_addresses(options)?,

@@ -32,8 +32,8 @@ pub enum Error {
         cause: Arc<str>,
     },
     /// The connection ended while the command was on its way. `sent` tells whether the server may
-    /// have run it.
-    #[error("lost the connection to {address}: {cause}")]
+    /// have run it. This is also how a primary in no-loss mode reports a write that it could not confirm.
+    #[error("lost the connection to {address}: {cause}{}", if *sent { "; the outcome is unknown" } else { "" })]
     Disconnected {
         /// The server, as `host:port`.
         address: Arc<str>,

@@ -3,6 +3,7 @@
 //!
 //! - [`replication`]: PSYNC of Redis 7 and Valkey 8, both sides.
 //! - [`membership`]: the cluster bus. Its first page tells how to drive it.
+//! - [`roster`]: keepers and no-loss mode.
 //! - [`bus`]: its wire format.
 //! - [`nodes_conf`]: what a node remembers over a restart.
 //! - [`routing`]: what the data plane needs to know of the cluster.
@@ -16,6 +17,7 @@ pub mod membership;
 pub mod node_id;
 pub mod nodes_conf;
 pub mod replication;
+pub mod roster;
 pub mod routing;
 #[cfg(test)]
 mod sim;

@@ -17,6 +17,7 @@
 //! | `importComplete NAME` | all data of that import is here |
 //! | `syncedHistory ID` | the replication ID under which this replica was last in sync with its primary |
 //! | `departed SLOTS` | slots that have left the shard, and whose keys are to be deleted |
+//! | `roster TEXT` | the state of keepers and no-loss mode, with a checksum: see [`Saved`] |
 //! | `leftCluster 1` | this node was reset, and does not join its seeds |
 //! | `removedNodes ID,ID...` | nodes that an operator has removed |
 
@@ -28,6 +29,7 @@ use thiserror::Error;
 use crate::bus::{flags, is_address, is_name};
 use crate::node_id::NodeId;
 use crate::replication::ReplicationId;
+use crate::roster::Saved;
 use crate::slot_import::{SlotImport, parse_slots, render_slots};
 use crate::slot_set::SlotSet;
 
@@ -51,6 +53,8 @@ pub struct NodesConf {
     pub departed: SlotSet,
     /// On a replica: the replication ID under which it was last in sync with its primary; all zeros before the first sync.
     pub synced_history: Option<ReplicationId>,
+    /// The state of keepers and no-loss mode, if they were ever on.
+    pub roster: Option<Saved>,
     /// This node was reset, and has not been added to a cluster since.
     pub left_cluster: bool,
     /// Nodes that an operator has removed, oldest first.
@@ -127,6 +131,9 @@ pub struct ConfError {
     pub reason: &'static str,
 }
 
+const DAMAGED_ROSTER: &str = "the roster is damaged, or of a newer format. Do not repair it or restore an older file, because \
+                              a keeper must not forget a promise. Delete the file, and add this node to the cluster again";
+
 const FLAG_NAMES: [(u16, &str); 8] = [
     (flags::MYSELF, "myself"),
     (flags::PRIMARY, "master"),
@@ -178,6 +185,8 @@ impl NodesConf {
             } else if name == "syncedHistory" {
                 let id = ReplicationId::parse(value.as_bytes()).ok_or("a bad replication ID")?;
                 self.synced_history = Some(id);
+            } else if name == "roster" {
+                self.roster = Some(Saved::parse(value).ok_or(DAMAGED_ROSTER)?);
             } else if name == "import" {
                 self.imports.push(SlotImport::parse(value).ok_or("a bad import of slots")?);
             } else if name == "importComplete" {
@@ -229,6 +238,9 @@ impl NodesConf {
         );
         if let Some(id) = self.synced_history {
             let _ = write!(text, " syncedHistory {id}");
+        }
+        if let Some(saved) = &self.roster {
+            let _ = write!(text, " roster {saved}");
         }
         for import in &self.imports {
             let _ = write!(text, " import {import}");

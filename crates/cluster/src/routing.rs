@@ -30,6 +30,8 @@ pub enum DownReason {
     StoodStill,
     /// This primary started without data, or with less than a replica has. Such a replica is to take over.
     LostData,
+    /// In no-loss mode: this primary has restarted, or cannot get its replies confirmed.
+    Unconfirmed,
 }
 
 /// Whether the cluster serves, as this node sees it.
@@ -117,6 +119,8 @@ pub struct RoutingTable {
     pub imports: Vec<SlotImport>,
     /// Slots that have moved to another shard. Keys that are still here are hidden until they are deleted.
     pub departed: SlotSet,
+    /// Own slots whose move the keepers are deciding. They are neither read nor written.
+    pub frozen: SlotSet,
     pub(crate) owners: Box<[u16; Slot::COUNT]>,
     pub(crate) myself: u16,
 }
@@ -135,6 +139,7 @@ impl RoutingTable {
             importing: BTreeMap::new(),
             imports: Vec::new(),
             departed: SlotSet::new(),
+            frozen: SlotSet::new(),
             owners: Box::new([NOBODY; Slot::COUNT]),
             myself: 0,
         }

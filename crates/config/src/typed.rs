@@ -281,6 +281,8 @@ config! {
     cluster_seeds: Vec<String> = "cluster-seeds",
     /// What a node and its seeds prove to each other.
     cluster_secret: Secret = "cluster-secret",
+    /// In no-loss mode, writes are refused while the shard has fewer in-sync members.
+    no_loss_copies: usize = "no-loss-copies",
     /// Reads are served while the cluster is down.
     cluster_allow_reads_when_down: bool = "cluster-allow-reads-when-down",
     /// Shard channels are served while the cluster is down.

@@ -5,6 +5,7 @@ import * as format from "./format.js";
 import { History } from "./history.js";
 import { charts } from "./panels/charts.js";
 import { bigKeys, hotKeys } from "./panels/keys.js";
+import { noLoss } from "./panels/no_loss.js";
 import { regions } from "./panels/regions.js";
 import { sizing } from "./panels/sizing.js";
 import { slots } from "./panels/slots.js";
@@ -17,7 +18,7 @@ import { shardsOf } from "./shards.js";
 /** @import { Panel, Status, View } from "./types" */
 
 /** @type {Panel[]} */
-const PANELS = [verdict, charts, zones, regions, timeline, slots, sizing, hotKeys, bigKeys, slowCommands];
+const PANELS = [verdict, charts, zones, noLoss, regions, timeline, slots, sizing, hotKeys, bigKeys, slowCommands];
 
 const INTERVAL_MS = 2000;
 const HIDDEN_INTERVAL_MS = 15_000;

@@ -17,6 +17,10 @@ export interface ClusterNode {
   used_memory: number | null;
   maxmemory: number | null;
   lag_bytes: number | null;
+  keeper: boolean;
+  member: boolean | null;
+  gate_waits: number | null;
+  gate_wait_usec: number | null;
 }
 
 export interface Survey {

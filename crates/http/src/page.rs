@@ -20,6 +20,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "shards.js": SCRIPT,
     "panels/charts.js": SCRIPT,
     "panels/keys.js": SCRIPT,
+    "panels/no_loss.js": SCRIPT,
 
     "panels/regions.js": SCRIPT,
     "panels/sizing.js": SCRIPT,

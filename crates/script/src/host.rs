@@ -19,6 +19,11 @@ pub trait Host {
     /// Says where the writes that follow are repeated to, for `redis.set_repl`.
     fn set_replication(&mut self, targets: ReplicationTargets);
 
+    /// Whether every write must reach both the replicas and the AOF, so that `redis.set_repl` may leave neither out.
+    fn must_replicate(&mut self) -> bool {
+        false
+    }
+
     /// Whether the script must stop now. Asked after each command, every few thousand instructions, and within long library calls, so
     /// the answer should cost no more than reading the clock or an atomic. Also the place to notice that the script has become slow.
     fn interruption(&mut self) -> Option<Interruption>;

@@ -135,6 +135,7 @@ fn run(
     if bus.is_some_and(|bus| bus.join().is_err()) {
         return Err("The cluster bus panicked".to_owned());
     }
+    cluster::no_loss::note_orderly_end(&*server);
     drop(pid_file);
     notice("Larder is now ready to exit, bye bye...");
     server.listeners.close();

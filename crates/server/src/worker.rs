@@ -528,12 +528,7 @@ impl Worker {
                 // A WAIT that follows is about this change, too.
                 session.replication.last_write_end = self.server.journal.end();
             }
-            if self.server.durability.gate.is_closing() {
-                // The thread that served it has changed data.
-                let end = self.server.journal.end();
-                self.server.durability.gate.depend(&mut session.delivery.depends, end);
-                session.delivery.depends.wrote = end;
-            }
+            gating::note_served(&self.server, session, waiter.is_some());
             if let Some(waiter) = session.waiting.take() {
                 self.timers.cancel(&waiter, token);
                 let mut recorder =

@@ -114,7 +114,15 @@ pub struct Client {
 impl Client {
     /// To a port of loopback.
     pub fn connect(port: u16) -> Result<Client> {
-        let stream = TcpStream::connect(("127.0.0.1", port))?;
+        Client::over(TcpStream::connect(("127.0.0.1", port))?)
+    }
+
+    /// To `IP:PORT`, which may not answer.
+    pub fn connect_within(address: &str, limit: Duration) -> Result<Client> {
+        Client::over(TcpStream::connect_timeout(&address.parse()?, limit)?)
+    }
+
+    fn over(stream: TcpStream) -> Result<Client> {
         stream.set_nodelay(true)?;
         Ok(Client { stream, received: Vec::new(), taken: 0 })
     }

@@ -147,6 +147,8 @@ pub const LONG: Tier = Tier {
                 Check("operate --kills --mixed"),
             ],
         ),
+        step("partitions", &[Need::Namespaces], &[Check("partitions")]),
+        step("counting", &[], &[Check("counting")]),
         step("flips", &[], &[Check("flips")]),
         step("prometheus", &[Node, Need::Prometheus], &[Check("monitoring prometheus")]),
         step("status-page", &[Node, Need::Chromium], &[Check("monitoring page")]),

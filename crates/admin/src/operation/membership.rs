@@ -7,12 +7,23 @@ use larder_cluster::{NodeId, SlotSet};
 
 use super::failure::Failure;
 use super::session::{Outcome, Session, Task};
-use super::{conditions, steps};
+use super::{conditions, keepers, steps};
 use crate::info::Info;
 use crate::plan::{self, Draft, Step};
 use crate::survey::NodeState;
 
 const HOW_TO_EMPTY: &str = "Name another node. To reuse this one and delete its data, send it FLUSHALL and CLUSTER RESET HARD.";
+
+/// What `create` makes of the nodes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CreateOptions {
+    /// Replicas per shard; by default it depends on the number of nodes.
+    pub replicas: Option<usize>,
+    /// Creates the cluster even if it would not survive the loss of a zone.
+    pub allows_risk: bool,
+    /// Switches keepers and no-loss mode on.
+    pub no_loss: bool,
+}
 
 /// What `add` makes of the new nodes.
 #[derive(Clone, Debug, Default)]
@@ -30,8 +41,7 @@ pub struct AddOptions {
 pub fn create(
     session: &mut Session,
     addresses: &[Address],
-    replicas: Option<usize>,
-    allows_risk: bool,
+    CreateOptions { replicas, allows_risk, no_loss }: CreateOptions,
 ) -> Result<Outcome, Failure> {
     let nodes = inspect(session, addresses)?;
     let ids: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id).collect();
@@ -54,7 +64,15 @@ pub fn create(
     session.lock()?;
 
     let mut draft = Draft::new(session.layout().clone());
-    plan::create(&mut draft, replicas)?;
+    // With keepers, a single shard can fail over, so even three nodes are better used as copies.
+    let copies = no_loss.then_some(if ids.len() == 3 { 2 } else { 1 });
+    if no_loss {
+        keepers::require_fit(session, true)?;
+    }
+    plan::create(&mut draft, replicas.or(copies))?;
+    if no_loss {
+        keepers::assume(&mut draft.layout, true, true);
+    }
     if !steps::strangers(session.survey()).is_empty() {
         let at = draft.steps.iter().take_while(|step| matches!(step, Step::Assign { .. })).count();
         draft.steps.insert(at, Step::Join(ids));
@@ -65,13 +83,16 @@ pub fn create(
     steps::check(session, &draft)?;
     // The new primaries do not serve yet, which says nothing about the finished cluster.
     draft.layout.nodes.iter_mut().for_each(assume_up);
-    let plan = steps::plan_of(session.layout(), &draft);
+    let mut plan = steps::plan_of(session.layout(), &draft);
+    if no_loss {
+        keepers::extend(&mut plan, session.layout(), true, true);
+    }
     steps::execute_and_settle(session, &plan)
 }
 
 fn assume_up(node: &mut Node) {
     if node.health == Health::Unready {
-        node.health = Health::Up;
+        (node.health, node.is_member) = (Health::Up, true);
     }
 }
 
@@ -223,6 +244,11 @@ pub fn remove(
     session.leaving.clone_from(&ids);
     let mut draft = steps::begin(session)?;
     plan::remove(&mut draft, &ids, shards)?;
+    if session.layout().has_keepers() {
+        let advice = "Add another node first, or switch the keepers off.";
+        keepers::require_enough_nodes(draft.layout.nodes.len(), advice)?;
+        draft.layout.place_keepers();
+    }
     steps::check(session, &draft)?;
     let mut plan = steps::plan_of(session.layout(), &draft);
 

@@ -7,6 +7,7 @@
 
 mod conditions;
 mod failure;
+mod keepers;
 mod key_moves;
 mod lock;
 mod measure;
@@ -19,7 +20,8 @@ mod slot_moves;
 mod steps;
 
 pub use failure::Failure;
-pub use membership::{AddOptions, add, create, remove};
+pub use keepers::{keepers, no_loss};
+pub use membership::{AddOptions, CreateOptions, add, create, remove};
 pub use repair::{Promotion, failover, fix, rebalance};
 pub use restart::{RestartOptions, restart};
 pub use session::{Operator, Options, Outcome, Plan, Session, Task};

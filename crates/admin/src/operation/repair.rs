@@ -9,7 +9,7 @@ use larder_cluster::{NodeId, SlotSet};
 
 use super::failure::Failure;
 use super::session::{Outcome, Session};
-use super::{conditions, measure, steps};
+use super::{conditions, keepers, measure, steps};
 use crate::plan::{self, Draft, FailoverMode, Step, Weights};
 
 /// Which node a failover promotes. Both forms describe a result, so repeating one changes nothing.
@@ -79,7 +79,7 @@ pub fn failover(
     draft.layout.node_mut(heir).into_iter().for_each(|node| node.health = Health::Up);
     draft.push(Step::FailOver(heir, mode));
     let mut plan = steps::plan_of(session.layout(), &draft);
-    if mode != FailoverMode::Coordinated {
+    if mode != FailoverMode::Coordinated && !session.layout().is_no_loss {
         plan.warnings.insert(0, "Writes that the replica has not received are lost.".to_owned());
     }
     let outcome = session.execute(&plan)?;
@@ -92,6 +92,7 @@ pub fn failover(
 
 fn require_possible(session: &Session, primary: NodeId, mode: FailoverMode) -> Result<(), Failure> {
     let layout = session.layout();
+    keepers::require_majority(layout)?;
     let no_majority = layout.findings().into_iter().find(|it| matches!(it, Finding::NoMajority(_)));
     if let Some(finding) = no_majority.filter(|_| mode != FailoverMode::Takeover) {
         return Err(Failure::new(finding.sentence(layout)).advise(
@@ -117,6 +118,9 @@ pub fn fix(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure
     if session.layout().owners().next().is_none() {
         let failure = Failure::new("No node owns any slot.");
         return Err(failure.advise("Form a cluster with `larder cluster create`."));
+    }
+    if session.layout().has_keepers() && conditions::serving(session.survey()).is_some() {
+        return keepers::revive_shards(session, accepts_loss);
     }
     let lost = lost_shards(session, accepts_loss)?;
     if !accepts_loss {

@@ -129,7 +129,7 @@ fn move_atomically(
         }
     };
     let reason = if ended.message.is_empty() { &ended.state } else { &ended.message };
-    if reason.contains("AUTH") {
+    if reason.contains("AUTH") && !session.layout().has_keepers() {
         session.options.key_by_key = true;
         session.operator.note(&format!(
             "Node {source} cannot log in to {target} with its masterauth, so slots move key by key."

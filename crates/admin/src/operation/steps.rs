@@ -125,6 +125,11 @@ pub(super) fn execute_and_settle(
 
 /// Refuses a plan that would fill a node, or whose replicas could not log in to their primaries.
 pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<(), Failure> {
+    if session.options.key_by_key && session.layout().has_keepers() {
+        return Err(
+            Failure::new("With keepers, slots move whole.").advise("Leave out --key-by-key.")
+        );
+    }
     let mut incoming: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
     for step in &draft.steps {
         if let Step::Move { to, slots, .. } = step {

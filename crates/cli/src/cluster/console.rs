@@ -117,6 +117,9 @@ pub fn summary(layout: &Layout) -> String {
     let mut sizes = vec![plural(layout.nodes.len(), "node")];
     sizes.extend((!layout.is_standalone).then(|| plural(layout.owners().count(), "shard")));
     sizes.extend((!zones.is_empty()).then(|| plural(zones.len(), "zone")));
+    let keepers = layout.nodes.iter().filter(|node| node.is_keeper).count();
+    sizes.extend((keepers > 0).then(|| plural(keepers, "keeper")));
+    sizes.extend(layout.is_no_loss.then(|| "no-loss mode".to_owned()));
     let subject = if layout.is_standalone { "standalone server" } else { "cluster" };
     let head = format!("The {subject} is {}: {}.", layout.verdict().name(), sizes.join(", "));
     let findings = layout.findings().into_iter().map(|it| format!("\n  - {}", it.sentence(layout)));

@@ -77,6 +77,18 @@ fn table(survey: &Survey) -> String {
     rows.iter().map(line).collect()
 }
 
+/// In no-loss mode a primary also shows how long its replies have waited for the members, on average.
+fn roles(node: &Node, info: Option<&Info>) -> String {
+    let number = |name| info.and_then(|info| info.number(name));
+    let mut roles = vec![if node.is_primary() { "primary" } else { "replica" }.to_owned()];
+    roles.extend(node.is_keeper.then(|| "keeper".to_owned()));
+    roles.extend((number("no_loss_in_sync") == Some(1)).then(|| "member".to_owned()));
+    let wait = number("no_loss_wait_usec").zip(number("no_loss_waits"));
+    let wait = wait.and_then(|(all, count)| all.checked_div(count)).filter(|_| node.is_primary());
+    roles.extend(wait.map(|micros| format!("waits {micros} us")));
+    roles.join(", ")
+}
+
 fn row(survey: &Survey, node: &Node) -> [String; TITLES.len()] {
     let info = survey.info(node.id);
     let cell = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
@@ -95,7 +107,7 @@ fn row(survey: &Survey, node: &Node) -> [String; TITLES.len()] {
         format!("{}{}", if node.is_primary() { "" } else { "  " }, node.address),
         format!("{:.8}", node.id),
         cell(node.zone.clone()),
-        if node.is_primary() { "primary" } else { "replica" }.to_owned(),
+        roles(node, info),
         state,
         cell(info.map(|info| info.keys().to_string())),
         cell(info.map(memory)),

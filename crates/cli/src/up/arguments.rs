@@ -33,6 +33,9 @@ pub struct Arguments {
     /// Encrypt all connections, with certificates that are created in FOLDER/tls
     #[arg(long)]
     pub tls: bool,
+    /// Lose no acknowledged write in a failover; needs three nodes
+    #[arg(long)]
+    pub no_loss: bool,
     /// Leave a node down after it has exited
     #[arg(long)]
     pub no_restart: bool,

@@ -10,6 +10,7 @@ use larder_cluster::NodeId;
 use larder_cluster::bus::flags;
 use larder_cluster::membership::Lasting;
 use larder_cluster::nodes_conf::{NodeLine, NodesConf};
+use larder_cluster::roster::Saved;
 use larder_server::cluster::conf_file::ConfFile;
 
 use super::arguments::Arguments;
@@ -64,6 +65,16 @@ impl Stored {
             ));
         }
         Ok(Some(Stored { shape, files }))
+    }
+
+    /// Only a running cluster can change its mode.
+    pub fn require_no_loss(&self) -> Result<(), String> {
+        let mut rosters = self.files.iter().filter_map(|(_, conf)| conf.roster.as_ref());
+        rosters.any(Saved::is_no_loss).then_some(()).ok_or_else(|| {
+            "The cluster in this folder is not in no-loss mode. Start it without --no-loss, and run \
+             `larder cluster no-loss ADDRESS on`."
+                .to_owned()
+        })
     }
 
     /// Gives each node the zone that it had. The numbering of a new cluster would give other zones once its shape has changed.

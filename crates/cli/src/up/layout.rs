@@ -5,6 +5,7 @@ use std::fmt;
 use larder_base::{Rng, Slot};
 use larder_cluster::bus::flags;
 use larder_cluster::nodes_conf::{ExtraFields, NodeLine, NodesConf};
+use larder_cluster::roster::{Candidate, Entry, KEEPERS_MIN, Saved, place_keepers};
 use larder_cluster::{NodeId, SlotSet};
 
 use super::network::{Network, Ports};
@@ -74,6 +75,9 @@ pub struct Layout {
     /// All nodes: the primaries first, then their first replicas, and so on.
     pub nodes: Vec<Node>,
     shards: usize,
+    /// The first roster, in no-loss mode.
+    roster: Option<Saved>,
+    rng: Rng,
 }
 
 impl Layout {
@@ -103,7 +107,26 @@ impl Layout {
                 shard: usize::from(shard),
             });
         }
-        Ok(Layout { nodes, shards: usize::from(shards) })
+        Ok(Layout { nodes, shards: usize::from(shards), roster: None, rng })
+    }
+
+    /// Lets a new cluster begin in no-loss mode.
+    pub fn plan_no_loss(&mut self) -> Result<(), String> {
+        let candidates = self.nodes.iter().map(|node| Candidate {
+            id: node.id,
+            domain: &node.zone,
+            is_keeper: false,
+            owns_slots: node.primary == node.id,
+        });
+        let keepers = place_keepers(&candidates.collect::<Vec<_>>()).ok_or_else(|| {
+            format!("--no-loss needs at least {KEEPERS_MIN} nodes. Use more --replicas or --shards")
+        })?;
+        let entries = self.nodes.iter().take(self.shards).map(|node| {
+            Entry::new(node.id, node.id, node.shard as u64 + 1, self.slots_of(node.shard))
+        });
+        let entries = entries.collect();
+        self.roster = Some(Saved::for_new_cluster(self.rng.next_u64(), keepers, entries));
+        Ok(())
     }
 
     /// What a node is to know: all others, with their slots. So nobody has to introduce them.
@@ -138,6 +161,7 @@ impl Layout {
         let conf = NodesConf {
             nodes: self.nodes.iter().map(line).collect(),
             current_epoch: self.shards as u64,
+            roster: self.roster.clone(),
             ..NodesConf::default()
         };
         conf.render()

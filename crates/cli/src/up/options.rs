@@ -3,6 +3,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use larder_server::cluster::settings::no_loss_conflict;
 use larder_server::config::{Config, LoadError, RawConfig, meant};
 use larder_server::control::table::catalog;
 use larder_server::node::certificates;
@@ -91,6 +92,13 @@ impl Options {
             zone,
             defaults,
             given,
+        })
+    }
+
+    /// Refuses options with which no replica would link to its primary in no-loss mode.
+    pub fn check_no_loss(&self) -> Result<(), String> {
+        no_loss_conflict(&self.config).map_or(Ok(()), |option| {
+            Err(format!("Can't use {option} no with --no-loss: it lets a replica's data differ from its primary's"))
         })
     }
 

@@ -29,6 +29,7 @@ mod memcached_copies;
 mod metrics;
 mod migrate;
 mod mixed;
+mod no_loss;
 mod operating;
 mod operating_refusals;
 mod order;

@@ -6,9 +6,10 @@ use super::extensions::Extensions;
 use super::introduction::{INTRODUCTION_VERSION, Introduction};
 use super::{
     Address, Body, Decoded, GOSSIP_BYTES, Gossip, Header, Kind, LIGHT, LIGHT_HEADER_BYTES, Message,
-    SIGNATURE, VERSION,
+    ROSTER, SIGNATURE, VERSION,
 };
 use crate::node_id::NodeId;
+use crate::roster::Stamp;
 use crate::slot_set::SlotSet;
 
 /// The frame is not what its header says. It is dropped; the link may stay.
@@ -58,7 +59,11 @@ fn read_header(port: u16, bytes: &mut Bytes<'_>) -> Option<(Header, u16)> {
     };
     let ip = Address::from_field(bytes.array()?)?.as_str().to_owned();
     let extensions = bytes.u16()?;
-    bytes.take(30)?;
+    let roster = Stamp {
+        founding: bytes.u64()?,
+        number: bytes.u64()?,
+        is_active: bytes.take(14)?.first() == Some(&1),
+    };
     let other_port = bytes.u16()?;
     let bus_port = bytes.u16()?;
     let flags = bytes.u16()?;
@@ -80,6 +85,7 @@ fn read_header(port: u16, bytes: &mut Bytes<'_>) -> Option<(Header, u16)> {
         force_vote: marks & 2 != 0,
         reads_extensions: marks & 4 != 0,
         status,
+        roster,
     };
     // The count means something only to those who know extensions.
     let extensions = if header.reads_extensions { extensions } else { 0 };
@@ -87,6 +93,9 @@ fn read_header(port: u16, bytes: &mut Bytes<'_>) -> Option<(Header, u16)> {
 }
 
 fn read_body(kind: u16, count: u16, extensions: u16, mut bytes: Bytes<'_>) -> Option<Body> {
+    if kind == ROSTER {
+        return Some(Body::Roster(bytes.0.to_vec()));
+    }
     let Some(known) = Kind::from_number(kind) else { return Some(Body::Other(kind)) };
     let body = match known {
         Kind::Ping | Kind::Pong | Kind::Meet => {

@@ -60,6 +60,7 @@ impl Body {
             Body::Vote => Kind::Vote,
             Body::Update { .. } => Kind::Update,
             Body::ManualFailover => Kind::ManualFailover,
+            Body::Roster(_) => return super::ROSTER,
             Body::Other(number) => return *number,
         };
         kind.number()
@@ -88,8 +89,12 @@ fn write_header(header: &Header, kind: u16, count: u16, out: &mut Vec<u8>) {
     out.extend(header.slots.to_bitmap());
     out.extend(header.replica_of.map_or([0; 40], |id| *id.as_bytes()));
     write_address(&header.ip, out);
-    // The number of extensions, entered later, and thirty bytes that nobody uses.
-    out.extend([0; 32]);
+    // The number of extensions, entered later, and thirty bytes that only Larder uses.
+    out.extend([0; 2]);
+    out.extend(header.roster.founding.to_be_bytes());
+    out.extend(header.roster.number.to_be_bytes());
+    out.push(header.roster.is_active.into());
+    out.extend([0; 13]);
     out.extend(header.other_port.to_be_bytes());
     out.extend(header.bus_port.to_be_bytes());
     out.extend(header.flags.to_be_bytes());
@@ -112,6 +117,7 @@ fn write_body(body: &Body, known: ExtensionSet, out: &mut Vec<u8>) -> u16 {
             return extensions.encode(known, out);
         }
         Body::Fail(id) => out.extend(id.as_bytes()),
+        Body::Roster(bytes) => out.extend(bytes),
         Body::Publish { channel, message, .. } => write_publish(channel, message, out),
         Body::Update { owner, config_epoch, slots } => {
             out.extend(config_epoch.to_be_bytes());

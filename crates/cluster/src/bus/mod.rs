@@ -23,6 +23,7 @@ use std::fmt;
 use larder_base::limits::MIB;
 
 use crate::node_id::NodeId;
+use crate::roster::Stamp;
 use crate::slot_set::SlotSet;
 
 /// Length of the full header.
@@ -44,6 +45,8 @@ pub const PUBLISH_FRAME_BYTES_MAX: usize = 513 * MIB;
 
 const SIGNATURE: &[u8; 4] = b"RCmb";
 const VERSION: u16 = 1;
+/// The type of [`Body::Roster`], far from the numbers of Redis and Valkey.
+const ROSTER: u16 = 0x4C10;
 /// Bit of the type field that announces a light header.
 const LIGHT: u16 = 0x8000;
 
@@ -213,6 +216,8 @@ pub struct Header {
     pub reads_extensions: bool,
     /// See [`status`].
     pub status: u8,
+    /// The sender's roster, in bytes that other servers leave empty and ignore.
+    pub roster: Stamp,
 }
 
 /// The text of an address, held in place: a heartbeat of a large cluster has hundreds.
@@ -331,6 +336,8 @@ pub enum Body {
     },
     /// Start of a manual failover.
     ManualFailover,
+    /// An encoded [`roster::Message`](crate::roster::Message). Only Larder nodes get one.
+    Roster(Vec<u8>),
     /// A kind that asks nothing of this node: a module's message, a refused vote, or one that is not known.
     Other(u16),
 }

@@ -20,12 +20,14 @@ pub enum Verdict {
 pub enum Finding {
     /// No node owns these slots.
     Unassigned(SlotSet),
-    /// Too few primaries answer to serve or to elect.
+    /// Too few voters answer to serve or to elect.
     NoMajority(Share),
     /// This primary does not serve its slots.
     ShardDown(NodeId),
     /// The cluster would not survive this loss.
     Loss(Loss),
+    /// In no-loss mode, this primary has no replica in sync.
+    OneCopy(NodeId),
     /// This node has no slots and does not answer.
     NodeDown(NodeId),
     /// This node could not be inspected.
@@ -63,6 +65,11 @@ impl Layout {
         let nodes = self.nodes.iter().filter(|node| !is_effect(node));
         findings.extend(nodes.filter_map(Finding::of_node));
         if findings.iter().all(|finding| finding.verdict() != Verdict::Down) {
+            let is_alone = |owner: &&Node| {
+                !self.replicas_of(owner.id).any(|node| node.is_member && !node.health.is_down())
+            };
+            let alone = self.owners().filter(|_| self.is_no_loss).filter(is_alone);
+            findings.extend(alone.map(|owner| Finding::OneCopy(owner.id)));
             findings.extend(self.losses().into_iter().map(Finding::Loss));
         }
         let disagreeing = self.nodes.iter().filter(|node| node.disagrees);
@@ -139,6 +146,7 @@ impl Finding {
             | Finding::Syncing(_)
             | Finding::Idle(_) => Verdict::Healthy,
             Finding::Loss(_)
+            | Finding::OneCopy(_)
             | Finding::NodeDown(_)
             | Finding::NodeUnknown(_)
             | Finding::Full(_)
@@ -157,6 +165,7 @@ impl Finding {
             Finding::Loss(Loss { domain: Domain::Node(_), .. }) => "node_loss",
             Finding::Loss(Loss { domain: Domain::Machine(_), .. }) => "machine_loss",
             Finding::Loss(Loss { domain: Domain::Zone(_), .. }) => "zone_loss",
+            Finding::OneCopy(_) => "one_copy",
             Finding::NodeDown(_) => "node_down",
             Finding::NodeUnknown(_) => "node_unknown",
             Finding::Full(_) => "node_full",
@@ -174,10 +183,11 @@ impl Finding {
         match self {
             Finding::Unassigned(slots) => format!("No node owns {}.", slots_text(slots)),
             Finding::NoMajority(Share { held, of }) => {
-                format!("No majority of the primaries answers: {held} of {of}.")
+                format!("No majority of the {} answers: {held} of {of}.", layout.voters_name())
             }
             Finding::ShardDown(id) => shard_down(layout, *id),
             Finding::Loss(loss) => loss.sentence(layout),
+            Finding::OneCopy(id) => format!("The shard of {} rests on one copy.", name(id)),
             Finding::NodeDown(id) => format!("Node {} does not answer.", name(id)),
             Finding::NodeUnknown(id) => format!("Node {} could not be inspected.", name(id)),
             Finding::Full(id) => {
@@ -213,6 +223,10 @@ fn slots_text(slots: &SlotSet) -> String {
 fn shard_down(layout: &Layout, id: NodeId) -> String {
     let node = layout.node(id);
     let state = match node.is_some_and(|node| node.health == Health::Unready) {
+        _ if layout.lacks_members(id) => {
+            "does not serve, and no node that answers has all its acknowledged writes. Start one that has, or give up the \
+             missing writes with `larder cluster fix --accept-loss`"
+        }
         true => "is loading or refuses requests",
         false => "does not answer",
     };
@@ -231,10 +245,11 @@ impl Loss {
             Domain::Machine(host) => (format!("machine {host}"), false),
             Domain::Zone(zone) => (format!("zone {zone}"), false),
         };
+        let voters = layout.voters_name();
         let majority = self.majority.map(|Share { held, of }| match (is_node, of) {
             (_, 1) => "no other primary could vote for a failover".to_owned(),
-            (true, _) => format!("no majority of the {of} primaries would be left"),
-            (false, _) => format!("it holds {held} of the {of} primaries"),
+            (true, _) => format!("no majority of the {of} {voters} would be left"),
+            (false, _) => format!("it holds {held} of the {of} {voters}"),
         });
         let shards = match (self.shards.as_slice(), is_node) {
             ([], _) => None,

@@ -1,5 +1,5 @@
 //! Which losses of a node, a machine or a zone a cluster would not survive. A cluster survives if every shard keeps a copy
-//! that can serve, and a majority of the primaries is left to elect it. It must never know how a loss is worded.
+//! that can serve, and a majority of the voters (the primaries, or the keepers) is left to elect it. It must never know how a loss is worded.
 
 use std::collections::BTreeMap;
 
@@ -22,13 +22,13 @@ pub enum Domain {
 pub struct Loss {
     /// What would be lost.
     pub domain: Domain,
-    /// Set if no majority of the primaries would be left.
+    /// Set if no majority of the voters would be left.
     pub majority: Option<Share>,
     /// The primaries of the shards that would have no usable copy left.
     pub shards: Vec<NodeId>,
 }
 
-/// A part of the voting primaries.
+/// A part of the voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
     /// How many are meant.
@@ -72,13 +72,21 @@ impl Layout {
     }
 
     fn voters(&self) -> impl Iterator<Item = &Node> {
-        self.owners()
+        let has_keepers = self.has_keepers();
+        self.nodes
+            .iter()
+            .filter(move |node| if has_keepers { node.is_keeper } else { node.owns_slots() })
+    }
+
+    /// What the voters are called.
+    pub(super) fn voters_name(&self) -> &'static str {
+        if self.has_keepers() { "keepers" } else { "primaries" }
     }
 
     /// For the primary of each shard, the nodes that serve it or could take it over.
     fn usable_copies(&self) -> BTreeMap<NodeId, Vec<&Node>> {
         let mut shards: BTreeMap<_, _> = self.owners().map(|node| (node.id, Vec::new())).collect();
-        let working = self.nodes.iter().filter(|node| node.health.is_working());
+        let working = self.nodes.iter().filter(|node| node.health.is_working() && node.is_member);
         for node in working.filter(|node| node.is_primary() || node.may_fail_over) {
             if let Some(copies) = shards.get_mut(&node.primary().unwrap_or(node.id)) {
                 copies.push(node);

@@ -14,6 +14,7 @@ pub use address::{Address, BadAddress};
 pub use findings::{Finding, Verdict};
 pub use losses::{Domain, Loss, Share};
 
+use crate::roster::{Candidate, place_keepers};
 use crate::{NodeId, SlotSet};
 
 /// A running `larder cluster` command keeps a connection to every node whose name starts like this. Other commands and the
@@ -29,6 +30,8 @@ pub struct Layout {
     pub moves: Vec<OpenMove>,
     /// The servers are not in cluster mode. They promise no failover, so losses are not assessed.
     pub is_standalone: bool,
+    /// A write is acknowledged only when all members of its shard have it.
+    pub is_no_loss: bool,
 }
 
 /// One node.
@@ -54,6 +57,10 @@ pub struct Node {
     pub is_full: bool,
     /// Its own table of slot owners differs from this layout.
     pub disagrees: bool,
+    /// It is one of the nodes that decide failovers while keepers are on.
+    pub is_keeper: bool,
+    /// False if, in no-loss mode, it may lack acknowledged writes of its shard.
+    pub is_member: bool,
 }
 
 /// What a node does in its shard.
@@ -134,6 +141,33 @@ impl Layout {
         address.map_or_else(|| id.to_string(), Address::to_string)
     }
 
+    /// Whether keepers decide the failovers, instead of the primaries.
+    #[must_use]
+    pub fn has_keepers(&self) -> bool {
+        self.nodes.iter().any(|node| node.is_keeper)
+    }
+
+    /// Chooses the keepers as the cluster would. With too few nodes, nothing changes.
+    pub fn place_keepers(&mut self) {
+        let working = self.nodes.iter().filter(|node| !node.health.is_down());
+        let candidates = working.map(|node| Candidate {
+            id: node.id,
+            domain: node.zone.as_ref().unwrap_or(&node.address.host),
+            is_keeper: node.is_keeper,
+            owns_slots: node.owns_slots(),
+        });
+        if let Some(keepers) = place_keepers(&candidates.collect::<Vec<_>>()) {
+            self.nodes.iter_mut().for_each(|node| node.is_keeper = keepers.contains(&node.id));
+        }
+    }
+
+    /// Whether, in no-loss mode, no node that answers has all acknowledged writes of this primary's shard.
+    #[must_use]
+    pub fn lacks_members(&self, primary: NodeId) -> bool {
+        let mut shard = self.replicas_of(primary).chain(self.node(primary));
+        self.is_no_loss && !shard.any(|node| node.is_member && !node.health.is_down())
+    }
+
     /// Makes a replica the primary of its shard, as a failover does. Any other node is left as it is.
     pub fn fail_over(&mut self, replica: NodeId) {
         let Some(old) = self.node(replica).and_then(Node::primary) else { return };
@@ -151,7 +185,7 @@ impl Layout {
     /// Makes a node without slots a replica of `primary`.
     pub fn set_primary(&mut self, id: NodeId, primary: NodeId) {
         if let Some(node) = self.node_mut(id) {
-            node.role = Role::Replica(primary);
+            (node.role, node.is_member) = (Role::Replica(primary), true);
         }
     }
 }
@@ -171,6 +205,8 @@ impl Node {
             may_fail_over: true,
             is_full: false,
             disagrees: false,
+            is_keeper: false,
+            is_member: true,
         }
     }
 
@@ -189,7 +225,7 @@ impl Node {
         self.role == Role::Primary
     }
 
-    /// Whether it is the primary of a shard with slots. Only these nodes vote in a failover.
+    /// Whether it is the primary of a shard with slots. Without keepers, only these nodes vote in a failover.
     #[must_use]
     pub fn owns_slots(&self) -> bool {
         self.is_primary() && !self.slots.is_empty()

@@ -6,6 +6,7 @@ use larder_base::time::Millis;
 
 use super::event::LinkId;
 use crate::node_id::NodeId;
+use crate::roster::Orders;
 use crate::routing::RoutingTable;
 use crate::slot_import::SlotImport;
 use crate::slot_set::SlotSet;
@@ -52,6 +53,9 @@ pub enum Action {
     },
     /// Stop following and write an own history from here on, with the data at hand.
     BecomePrimary,
+    /// Obey these orders of no-loss mode. While they gate replies, send an [`Event::Report`](super::Event::Report) with every
+    /// tick and before each command.
+    Obey(Orders),
     /// Delete the keys of these slots: they belong to another shard now.
     DeleteSlots(SlotSet),
     /// An import came to nothing: delete the keys of its slots, tell the replicas, and answer with

@@ -56,7 +56,7 @@ impl Core {
         let mut hasher = FxHasher::default();
         self.routing().version.hash(&mut hasher);
         for node in self.members.all().filter(|node| !node.handshake) {
-            if node.health == Health::Suspected || (node.is_failed() && node.is_voter()) {
+            if node.health == Health::Suspected || (node.is_failed() && node.owns_slots()) {
                 return None;
             }
             let barrier = self.notice_of(node).map(|notice| notice.barrier);
@@ -82,6 +82,7 @@ impl Core {
                     Health::Failed(_) => layout::Health::Failed,
                 },
                 may_fail_over: !node.no_failover,
+                is_keeper: node.keeper == Some(true),
                 ..layout::Node::new(node.id, Address::new(node.client_host(false), node.port))
             })
         };

@@ -30,6 +30,8 @@ impl Core {
             Some(Abstention::Forbidden)
         } else if self.ending {
             Some(Abstention::ShuttingDown)
+        } else if self.is_guarded() {
+            (!self.keeping.agent.is_member()).then_some(Abstention::NotMember)
         } else if self.outranks_primary() {
             None
         } else if !self.has_recent_data() {
@@ -67,6 +69,10 @@ impl Core {
             Abstention::NoData => {
                 "this replica has no data of its shard, and another node has. Start that node, or accept the loss with \
                  CLUSTER FAILOVER FORCE"
+            }
+            Abstention::NotMember => {
+                "this replica may lack acknowledged writes. Start a node that has them, or accept the loss with CLUSTER \
+                 FAILOVER TAKEOVER ACCEPT-LOSS"
             }
             Abstention::PrimaryIsBack => "the primary has restarted and has more data",
         };

@@ -49,6 +49,10 @@ impl Core {
                 self.save_now();
                 ok()
             }
+            Command::BeginLink => self.begin_link(),
+            Command::Keepers(_) | Command::NoLoss(_) | Command::OfferSlots { .. } => {
+                fail("Keepers are off")
+            }
             Command::BeginImport(about) => self.begin_import(about),
             Command::PrepareImport(name) => self.prepare_import(name),
             Command::FinishImport(name) => self.request_slots(name),
@@ -187,9 +191,10 @@ impl Core {
         }
         self.close_unknown_links();
         self.leave_cluster();
-        if hard {
+        if hard || self.has_promised() {
             self.forget_identity();
         }
+        self.reset_agent();
         ok()
     }
 

@@ -12,6 +12,7 @@ use super::election::{Abstention, Election};
 use super::event::{Command, DataReport, Event};
 use super::faults::Faults;
 use super::following::Following;
+use super::keeping::Keeping;
 use super::links::Links;
 use super::manual_failover::{Handover, ManualFailover};
 use super::members::Members;
@@ -96,6 +97,7 @@ pub struct Core {
     /// Primaries without replicas, and since when.
     pub(super) orphans: BTreeMap<NodeKey, Millis>,
     pub(super) upkeep: Upkeep,
+    pub(super) keeping: Keeping,
 }
 
 impl Core {
@@ -140,7 +142,9 @@ impl Core {
             told_suspicions: None,
             orphans: BTreeMap::new(),
             upkeep: Upkeep::new(start.nonce_key),
+            keeping: Keeping::new(my_id, now),
         };
+        let saved = conf.as_ref().and_then(|conf| conf.roster.clone());
         match conf {
             Some(conf) => core.restore(conf),
             None => {
@@ -151,12 +155,13 @@ impl Core {
             }
         }
         core.announce_settings();
+        core.start_agent(saved, !start.seed);
         if core.members.me.is_primary() {
             core.inherit_imports();
         }
         core.claim_slots_of_own_keys();
         let is_alone = core.members.others().next().is_none();
-        core.presumed = (is_alone && core.members.me.is_voter()).then(Presumed::default);
+        core.presumed = (is_alone && core.members.me.owns_slots()).then(Presumed::default);
         core.begin_recovery();
         core.resume_following();
         core.settle();
@@ -200,10 +205,8 @@ impl Core {
             Event::ImportDropped(name) => self.import_dropped(name),
             Event::ResetStats => self.stats = Stats::default(),
             Event::Fault(fault) => self.begin_fault(&fault),
-            Event::Command { ticket, command } => {
-                let result = self.execute(command);
-                self.push(Action::Reply { ticket, result });
-            }
+            Event::Report(report) => self.keeping.agent.take_report(self.now, &report),
+            Event::Command { ticket, command } => self.take_command(ticket, command),
         }
         self.settle();
     }
@@ -215,7 +218,7 @@ impl Core {
     /// Why the command is refused.
     pub fn command(&mut self, now: Millis, command: Command) -> Result<String, CommandError> {
         self.now = self.now.max(now);
-        let result = self.execute(command);
+        let result = self.execute_at_once(command);
         self.settle();
         result
     }
@@ -230,8 +233,10 @@ impl Core {
     pub fn next_tick(&self) -> Millis {
         let regular = self.last_tick.saturating_add(super::TICK_MS.cast_signed());
         let election = self.election.as_ref().map(|election| election.next_step);
-        let next =
-            [election, self.next_suspicion()].into_iter().flatten().fold(regular, Millis::min);
+        let next = [election, self.next_suspicion(), self.keeping.agent.next_step()]
+            .into_iter()
+            .flatten()
+            .fold(regular, Millis::min);
         // Never in the past, so that a driver cannot spin.
         next.max(self.now.saturating_add(1))
     }

@@ -54,6 +54,7 @@ pub(super) enum Abstention {
     ShuttingDown,
     OldData,
     NoData,
+    NotMember,
     PrimaryIsBack,
 }
 
@@ -70,7 +71,7 @@ impl Core {
     /// Goes on with an election, or begins one if the primary is to be replaced.
     pub(super) fn pursue_election(&mut self) {
         let manual = self.manual.may_elect();
-        if !self.wants_to_replace_primary(manual) {
+        if !self.holds_elections() || !self.wants_to_replace_primary(manual) {
             self.election = None;
             self.lost_elections = 0;
             return;
@@ -96,6 +97,12 @@ impl Core {
             }
             Some(_) => self.ask_for_votes(),
             None if !manual && (self.postpone_for_last_writes() || self.rank_has_worsened()) => {}
+            None if self.has_keepers() => {
+                // The agent proposes the change, and no epoch is used up.
+                if let Some(election) = &mut self.election {
+                    (election.epoch, election.next_step) = (Some(u64::MAX), election.ends);
+                }
+            }
             None => {
                 self.current_epoch = self.current_epoch.saturating_add(1);
                 let epoch = self.current_epoch;
@@ -109,10 +116,20 @@ impl Core {
         }
     }
 
+    /// While keepers are on: whether this replica wants them to make it the primary now.
+    pub(super) fn asks_for_shard(&self) -> bool {
+        let manual = self.manual.may_elect();
+        let is_due = self.election.as_ref().is_some_and(|election| election.epoch.is_some());
+        if self.is_guarded() { manual } else { is_due && self.wants_to_replace_primary(manual) }
+    }
+
     fn standing(&self, node: &Node, offset: u64) -> Standing {
         let zone = &node.about.zone;
         let crowding = self.members.all().filter(|other| {
-            other.is_voter() && !other.is_failed() && !zone.is_empty() && other.about.zone == *zone
+            other.owns_slots()
+                && !other.is_failed()
+                && !zone.is_empty()
+                && other.about.zone == *zone
         });
         Standing {
             missing_data: std::cmp::Reverse(offset),
@@ -147,7 +164,7 @@ impl Core {
         let before = self.members.others().filter(|node| {
             let recent = matches!(node.health, Health::Failed(at)
                 if self.since(at) < self.timeout() * CONCURRENT_TIMEOUTS);
-            node.is_voter() && recent && node.had_replicas && node.id < id
+            node.owns_slots() && recent && node.had_replicas && node.id < id
         });
         i64::try_from(before.count()).unwrap_or(0)
     }

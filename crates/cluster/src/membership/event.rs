@@ -7,6 +7,7 @@ use larder_base::time::Millis;
 use super::settings::Settings;
 use crate::node_id::NodeId;
 use crate::replication::{Position, ReplicationId, Source};
+use crate::roster::Report;
 use crate::slot_import::SlotImport;
 use crate::slot_set::SlotSet;
 
@@ -57,6 +58,8 @@ pub enum Event {
     /// is opened again), one before each [`Command`], and one at once after [`Action::PauseWrites`](super::Action::PauseWrites)
     /// took effect and when the offset of [`Action::AwaitOffset`](super::Action::AwaitOffset) is reached.
     Data(DataReport),
+    /// In no-loss mode: how far the replicas of this primary are.
+    Report(Report),
     /// On a replica: the replication link has reached this server. Send an [`Event::Data`] before, and call
     /// [`Core::check_source`](super::Core::check_source) afterwards.
     Source(Source),
@@ -137,6 +140,8 @@ pub struct DataReport {
     pub writes_paused: bool,
     /// Whether a `larder cluster` command is connected.
     pub operator_present: bool,
+    /// Whether every write is synced to the AOF (`appendfsync always`).
+    pub syncs: bool,
 }
 
 /// A subcommand of CLUSTER that changes something. Node ids are as the user typed them.
@@ -178,6 +183,20 @@ pub enum Command {
     BumpEpoch,
     /// `SAVECONFIG`.
     SaveConfig,
+    /// `KEEPERS ON|OFF`.
+    Keepers(bool),
+    /// `NO-LOSS ON|OFF`.
+    NoLoss(bool),
+    /// This replica connects to its primary. The reply is its [`Credentials`](crate::roster::Credentials), or empty outside
+    /// of no-loss mode.
+    BeginLink,
+    /// On the source of a move while keepers are on: stop serving the slots, and hand them over when the target is ready.
+    OfferSlots {
+        /// The move.
+        about: SlotImport,
+        /// The node that is to get the slots.
+        target: NodeId,
+    },
     /// Slots begin to come here whole. The runtime copies their keys once this has succeeded.
     BeginImport(SlotImport),
     /// All their data is here. The runtime asks the source to grant the move once this has succeeded.
@@ -208,15 +227,17 @@ pub enum SlotChange {
     Node(String),
 }
 
-/// The three forms of CLUSTER FAILOVER.
+/// The forms of CLUSTER FAILOVER.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailoverKind {
     /// The primary pauses its writes, the replica catches up and asks for votes.
     Coordinated,
     /// `FORCE`: as if the primary had failed, with votes.
     Force,
-    /// `TAKEOVER`: without votes.
+    /// `TAKEOVER`: without votes. While keepers are on, it is the same as `FORCE`.
     Takeover,
+    /// `TAKEOVER ACCEPT-LOSS`: in no-loss mode, even if this node lacks acknowledged writes.
+    AcceptLoss,
 }
 
 /// One thing that goes wrong.

@@ -178,7 +178,7 @@ impl Core {
         let now = self.now;
         let Some(node) = self.members.get_mut(key) else { return };
         node.health = Health::Failed(now);
-        let (id, link) = (node.id, node.inbound.filter(|_| node.is_voter() && !node.resigned));
+        let (id, link) = (node.id, node.inbound.filter(|_| node.owns_slots() && !node.resigned));
         self.nodes_changed();
         // An answer on this link may just have renewed that primary's lease, and the other link may be down.
         if let Some(link) = link.filter(|_| self.members.me.is_voter()) {
@@ -217,7 +217,7 @@ impl Core {
         let contested =
             self.members.get(key).is_some_and(|node| self.is_being_replaced(node, since));
         let Some(node) = self.members.get_mut(key) else { return };
-        let why = match (node.is_voter(), old) {
+        let why = match (node.owns_slots(), old) {
             (true, false) if contested => return,
             (true, false) => "it is reachable again and no replica is replacing it.",
             (true, true) => "is reachable again and nobody is serving its slots after some time.",

@@ -134,7 +134,7 @@ impl Core {
             Comparison::Unknown | Comparison::Complete => false,
             Comparison::Behind | Comparison::Diverged => self.has_data_to_keep(),
         };
-        if keeps && self.may_a_replica_take_over() {
+        if keeps && !self.is_guarded() && self.may_a_replica_take_over() {
             return Err(SyncRefusal::PrimaryBehind);
         }
         Ok(())
@@ -146,6 +146,10 @@ impl Core {
     /// As [`Core::check_source`].
     pub fn check_full_sync(&self) -> Result<(), SyncRefusal> {
         self.check_source()?;
+        if self.is_guarded() {
+            // The link's credentials say whether a full sync may come.
+            return Ok(());
+        }
         let is_identified = self.following.source.is_some_and(|source| source.node().is_some());
         let needs_no_more = self.following.reassigned || !self.has_data_to_keep();
         if self.following.comparison == Comparison::Unknown && !(is_identified && needs_no_more) {
@@ -157,7 +161,7 @@ impl Core {
     /// Whether some replica could replace a primary that is behind. If none can, the primary's data is all that the shard will
     /// ever serve.
     fn may_a_replica_take_over(&self) -> bool {
-        let Some(primary) = self.followed_node().filter(|node| node.is_voter()) else {
+        let Some(primary) = self.followed_node().filter(|node| node.owns_slots()) else {
             return false;
         };
         // A Redis primary that has loaded its AOF reports offset 0 with all its data. So the offset alone is not enough to let

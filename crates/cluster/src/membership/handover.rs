@@ -34,7 +34,7 @@ impl Core {
     }
 
     pub(super) fn pursue_handover(&mut self) {
-        let Some(handover) = self.handover.take().filter(|_| self.members.me.is_voter()) else {
+        let Some(handover) = self.handover.take().filter(|_| self.members.me.owns_slots()) else {
             return;
         };
         let Some(target) = self.choose_successor(handover.target) else {
@@ -69,10 +69,12 @@ impl Core {
     fn choose_successor(&self, asked: Option<NodeKey>) -> Option<&Node> {
         let is_running = |node: &&Node| node.is_ok() && self.is_linked(node);
         let voters = self.members.others().filter(|node| node.is_voter()).filter(is_running);
-        if voters.count() + 1 < self.members.quorum() {
+        if voters.count() + usize::from(self.members.me.is_voter()) < self.members.quorum() {
             return None;
         }
-        let replicas = self.members.replicas_of(self.members.me.key).filter(is_running);
+        let may_lead = |node: &&Node| !self.is_guarded() || node.reports(status::ELIGIBLE);
+        let replicas =
+            self.members.replicas_of(self.members.me.key).filter(is_running).filter(may_lead);
         replicas.filter(|node| !node.no_failover && !node.reports(status::ENDING)).max_by_key(
             |node| (Some(node.key) == asked, node.reports(status::REPLICATING), node.offset),
         )

@@ -42,6 +42,7 @@ impl Core {
             force_vote: self.election.as_ref().is_some_and(|election| election.forced),
             reads_extensions: true,
             status: self.status(),
+            roster: self.keeping.agent.stamp(),
         }
     }
 
@@ -51,7 +52,11 @@ impl Core {
             (status::REPLICATING, is_replica && self.data.primary_link_up),
             (status::ELIGIBLE, is_replica && self.abstention().is_none()),
             (status::AHEAD, is_replica && self.is_ahead_of_primary()),
-            (status::RECOVERING, self.is_recovering()),
+            (
+                status::RECOVERING,
+                self.is_recovering()
+                    || (self.keeping.orders.is_gated && self.keeping.orders.term == 0),
+            ),
             (status::WRITTEN, self.data.written),
             (status::RESIGNING, self.is_resigning()),
             (status::ENDING, self.ending),
@@ -123,7 +128,7 @@ impl Core {
         let mut gossip = Vec::with_capacity(wanted + lost.size_hint().1.unwrap_or(0));
         // A primary that is back must learn that it counts as failed: an election may be under way.
         let failed_receiver = to.and_then(|key| self.members.get(key));
-        let failed_receiver = failed_receiver.filter(|node| node.is_failed() && node.is_voter());
+        let failed_receiver = failed_receiver.filter(|node| node.is_failed() && node.owns_slots());
         gossip.extend(told.take(wanted).chain(lost).chain(failed_receiver).map(gossip_about));
         gossip
     }

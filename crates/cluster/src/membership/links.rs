@@ -146,10 +146,11 @@ impl Core {
         let now = self.now;
         let key = self.links.get(id).and_then(|link| link.node);
         let node = key.and_then(|key| self.members.get(key));
-        let replaceable = node.is_some_and(|node| !node.is_voter() || self.has_successor(node));
+        let replaceable = node.is_some_and(|node| !node.owns_slots() || self.has_successor(node));
         if let Some(node) = key.and_then(|key| self.members.get_linked_mut(key)) {
             node.refused.get_or_insert(now);
             node.replaceable = replaceable;
+            self.keeping.agent.refused_by(node.id);
         }
         self.drop_link(id);
     }
@@ -335,6 +336,7 @@ fn kind_of(body: &Body) -> Kind {
         Body::Vote => Kind::Vote,
         Body::Update { .. } => Kind::Update,
         Body::ManualFailover => Kind::ManualFailover,
+        Body::Roster(_) => Kind::Module,
         Body::Other(number) => Kind::from_number(*number).unwrap_or(Kind::Module),
     }
 }

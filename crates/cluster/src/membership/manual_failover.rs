@@ -50,7 +50,7 @@ impl ManualFailover {
 }
 
 impl Core {
-    fn manual_failover_ms(&self) -> i64 {
+    pub(super) fn manual_failover_ms(&self) -> i64 {
         i64::try_from(self.settings.manual_failover_timeout_ms).unwrap_or(i64::MAX / 4)
     }
 
@@ -60,6 +60,13 @@ impl Core {
         if !self.members.me.is_replica() {
             return error("You should send CLUSTER FAILOVER to a replica");
         }
+        if self.is_guarded() && !self.keeping.agent.is_member() {
+            return error(
+                "This replica may lack acknowledged writes. Wait until it is in sync, or use CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS",
+            );
+        }
+        let is_forced = kind != FailoverKind::Coordinated && self.has_keepers();
+        let kind = if is_forced { FailoverKind::Force } else { kind };
         let Some(primary) = self.members.me.primary().and_then(|key| self.members.get(key)) else {
             return error("I'm a replica but my master is unknown to me");
         };
@@ -74,7 +81,9 @@ impl Core {
         let line = match kind {
             FailoverKind::Coordinated => "Manual failover user request accepted.",
             FailoverKind::Force => "Forced failover user request accepted.",
-            FailoverKind::Takeover => "Taking over the master (user request).",
+            FailoverKind::Takeover | FailoverKind::AcceptLoss => {
+                "Taking over the master (user request)."
+            }
         };
         self.log(LogLevel::Warning, line.to_owned());
         match kind {
@@ -85,7 +94,7 @@ impl Core {
                 self.manual.ready = true;
                 self.pursue_election();
             }
-            FailoverKind::Takeover => {
+            FailoverKind::Takeover | FailoverKind::AcceptLoss => {
                 self.bump_epoch();
                 self.replace_primary();
             }

@@ -228,6 +228,7 @@ impl Members {
         if let Some(node) = self.index_of(key).and_then(|index| self.others.get_mut(index)) {
             node.offset = Some(header.offset);
             node.status = header.status;
+            node.stamp = header.roster;
             if header.replica_of.is_some() {
                 node.replica_offset = node.offset;
             }
@@ -474,7 +475,7 @@ impl Members {
         }
     }
 
-    /// Number of primaries with slots: the electorate.
+    /// Number of voters.
     pub fn voters(&self) -> usize {
         self.overview().voters + usize::from(self.me.is_voter())
     }

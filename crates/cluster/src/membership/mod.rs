@@ -24,6 +24,7 @@
 
 mod action;
 mod arriving;
+mod authority;
 mod balance;
 mod balance_plan;
 mod candidacy;
@@ -38,6 +39,8 @@ mod following;
 mod gossip;
 mod handover;
 mod heartbeat;
+mod keepers;
+mod keeping;
 mod links;
 mod log_phrases;
 mod manual_failover;
@@ -74,10 +77,11 @@ pub use event::{
     Command, DataReport, Event, FailoverKind, Fault, LinkId, ShutdownStep, SlotChange,
 };
 pub use following::SyncRefusal;
+pub use keeping::RosterStatus;
 pub use query::{Asker, Query, Value};
 pub use recovery::NotReady;
 pub use send_queue::{CONTROL_BYTES_MAX, QueueFull, SendQueue};
-pub use settings::{EndpointType, Seed, Settings, UpkeepSettings};
+pub use settings::{EndpointType, NoLossSettings, Seed, Settings, UpkeepSettings};
 
 /// Longest time between two ticks, in milliseconds.
 pub const TICK_MS: u64 = 100;

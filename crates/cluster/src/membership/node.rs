@@ -8,6 +8,7 @@ use super::event::LinkId;
 use super::settings::{EndpointType, Settings};
 use crate::bus::{Address, ExtensionSet, Extensions, UpkeepNotice, flags, status};
 use crate::node_id::NodeId;
+use crate::roster::Stamp;
 use crate::routing::{Ports, RoutingNode};
 use crate::slot_set::SlotSet;
 
@@ -111,6 +112,10 @@ pub(super) struct Node {
     pub upkeep: Option<UpkeepNotice>,
     /// The address that it had before another node answered there.
     pub former_host: Address,
+    /// Whether it is a keeper; `None` while keepers are off.
+    pub keeper: Option<bool>,
+    /// The roster that it had at its last message.
+    pub stamp: Stamp,
 }
 
 impl Node {
@@ -153,6 +158,8 @@ impl Node {
             one_way_since: None,
             upkeep: None,
             former_host: Address::default(),
+            keeper: None,
+            stamp: Stamp::default(),
             reports: Vec::new(),
             reporters: 0,
             reported_since: now,
@@ -184,8 +191,13 @@ impl Node {
         }
     }
 
-    /// Whether it takes part in elections and failure detection.
+    /// Whether it counts for a majority: as a keeper, or as a primary with slots while keepers are off.
     pub fn is_voter(&self) -> bool {
+        self.keeper.unwrap_or_else(|| self.owns_slots())
+    }
+
+    /// Whether it is a primary with slots.
+    pub fn owns_slots(&self) -> bool {
         self.is_primary() && !self.slots.is_empty()
     }
 

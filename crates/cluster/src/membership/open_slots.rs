@@ -187,6 +187,9 @@ impl Core {
         let (Some(slot), Some(primary)) = (Slot::new(number), self.members.me.primary()) else {
             return;
         };
+        if self.has_keepers() {
+            return;
+        }
         let named = |id: &str| self.members.find(id).map(|node| node.key);
         self.promised.remove(slot);
         match change {

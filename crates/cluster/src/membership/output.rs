@@ -138,10 +138,12 @@ impl Core {
 
     /// Ends an event: derives what follows from the new state, and releases the actions.
     pub(super) fn settle(&mut self) {
+        self.advance_agent();
         self.review_imports();
         self.review_departed();
         self.update_state();
         self.persist();
+        self.publish_orders(true);
         let changed = self.replication_source() != self.followed();
         if changed && self.replication_source().is_none() {
             self.output.ready.push_back(Action::BecomePrimary);
@@ -155,6 +157,7 @@ impl Core {
             }
             self.output.follows = follows;
         }
+        self.publish_orders(false);
         self.output.ready.extend(self.output.pending.drain(..));
     }
 
@@ -164,6 +167,8 @@ impl Core {
         let epochs = std::mem::take(&mut self.output.save_epochs);
         let lasting = match due {
             _ if epochs => Lasting::PowerCut,
+            // A file that replaces a synced one without a sync could lose a keeper's promise in a power cut.
+            Some(Lasting::File) if self.has_promised() => Lasting::PowerCut,
             Some(lasting) => lasting,
             None => return,
         };
@@ -271,6 +276,7 @@ impl Core {
         table.importing = open(&self.members.importing);
         table.imports = self.imports.iter().map(|import| import.about.clone()).collect();
         table.departed = self.departed.slots.clone();
+        table.frozen = self.keeping.frozen.clone();
         match me.primary().and_then(|key| self.members.get(key)) {
             Some(primary) => table.role = Role::Replica { primary: primary.id },
             None => table.own_slots = me.slots.clone(),

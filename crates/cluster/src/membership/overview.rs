@@ -5,7 +5,7 @@ use super::node::{Health, Node, NodeKey};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Overview {
-    /// Primaries with slots.
+    /// Primaries with slots, or keepers.
     pub voters: usize,
     /// Those of them that answer.
     pub reachable_voters: usize,
@@ -60,7 +60,7 @@ impl Share {
             is_heard: node.heard,
             is_failed_owner: node.is_failed() && !node.slots.is_empty(),
             is_lost: is_lost(node),
-            wants_replica: node.had_replicas && node.is_voter() && !node.is_failed(),
+            wants_replica: node.had_replicas && node.owns_slots() && !node.is_failed(),
         }
     }
 }

@@ -28,7 +28,9 @@ impl Core {
         header: &Header,
         followed: Option<NodeKey>,
     ) {
-        let Some(node) = self.members.get(sender) else { return };
+        let Some(node) = self.members.get(sender).filter(|_| self.heeds_claims(header)) else {
+            return;
+        };
         let claimant = node.primary().unwrap_or(sender);
         let known = self.members.get(claimant).map(|node| &node.slots);
         let is_primary = node.is_primary();
@@ -57,6 +59,7 @@ impl Core {
     pub(super) fn correct_before_answer(&mut self, link: LinkId, sender: NodeKey, header: &Header) {
         let is_known = self.members.get(sender).is_some_and(|node| node.slots == header.slots);
         if header.replica_of.is_none()
+            && self.heeds_claims(header)
             && !is_known
             && let Some(update) = self.correction(sender, header)
         {
@@ -280,15 +283,19 @@ impl Core {
     pub(super) fn replace_primary(&mut self) {
         let Some(old) = self.members.me.primary() else { return };
         let me = self.members.me.key;
-        self.members.me.role = NodeRole::Primary;
-        let old = self.members.get(old);
-        let slots = old.map(|node| node.slots.clone()).unwrap_or_default();
-        // The shard is the same one, whoever leads it.
-        self.members.me.about.shard_id = Some(self.shard_id_under(old));
+        let slots = self.members.get(old).map(|node| node.slots.clone()).unwrap_or_default();
         for slot in slots.iter() {
             self.members.assign(slot, Some(me));
             self.members.importing.remove(&slot);
         }
+        self.become_primary();
+    }
+
+    /// Makes this replica a primary. It has the slots of its shard already.
+    pub(super) fn become_primary(&mut self) {
+        // The shard is the same one, whoever leads it.
+        self.members.me.about.shard_id = Some(self.shard_id_under(self.followed_node()));
+        self.members.me.role = NodeRole::Primary;
         self.inherit_imports();
         // Its other replicas follow, so this shard may get spare replicas of others.
         self.members.me.had_replicas = true;

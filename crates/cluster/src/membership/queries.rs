@@ -40,6 +40,7 @@ impl Core {
                 let count = self.report_count(self.named(id)?);
                 int(u64::try_from(count).unwrap_or(u64::MAX))
             }
+            Query::Roster => self.describe_roster(),
             Query::MyId => text(self.members.me.id.as_str()),
             Query::MyShardId => text(self.shard_id_under(self.members.my_primary()).as_str()),
         })
@@ -187,7 +188,7 @@ impl Core {
         line("cluster_slots_pfail", &slots_of(|health| *health == Health::Suspected));
         line("cluster_slots_fail", &slots_of(|health| matches!(health, Health::Failed(_))));
         line("cluster_known_nodes", &self.members.len());
-        line("cluster_size", &self.members.voters());
+        line("cluster_size", &self.members.all().filter(|node| node.owns_slots()).count());
         line("cluster_current_epoch", &self.current_epoch);
         line("cluster_my_epoch", &my_epoch);
         for (kind, count) in self.stats.sent() {

@@ -35,6 +35,8 @@ pub enum Query {
     MyId,
     /// `MYSHARDID` of Redis 7.2 and Valkey.
     MyShardId,
+    /// `ROSTER`.
+    Roster,
 }
 
 /// An answer, to be written in the client's protocol version.

@@ -49,8 +49,14 @@ impl Core {
             self.identify_link(link, key);
             self.heard_from(key);
             self.header_received(key, header);
+            if let Body::Roster(bytes) = &body {
+                self.roster_message_received(key, header, bytes);
+            }
+            self.update_roster_of(link, header);
         }
         match (body, sender) {
+            (Body::VoteRequest | Body::Vote | Body::Update { .. }, _)
+                if !self.heeds_claims(header) => {}
             (Body::Heartbeat { kind, gossip, extensions }, _) => {
                 self.stats.count_received(kind);
                 self.heartbeat_received(link, sender, header, kind, &gossip, extensions);
@@ -151,6 +157,7 @@ impl Core {
                 Body::ManualFailover
                 | Body::VoteRequest
                 | Body::Vote
+                | Body::Roster(_)
                 | Body::Other(_)
                 | Body::Heartbeat { .. },
                 _,
@@ -433,7 +440,9 @@ impl Core {
     fn learn_role(&mut self, key: NodeKey, header: &Header) {
         let primary: Option<NodeId> = header.replica_of;
         let known = primary.and_then(|id| self.members.key_of(id));
-        let Some(node) = self.members.get(key) else { return };
+        let Some(node) = self.members.get(key).filter(|node| !self.is_appointed(node)) else {
+            return;
+        };
         let role = match (primary, node.role) {
             (None, _) => NodeRole::Primary,
             // Its primary is not known here yet: keep what is known.

@@ -29,7 +29,7 @@ impl Core {
     /// At the start: a primary with slots begins to check.
     pub(super) fn begin_recovery(&mut self) {
         let me = &self.members.me;
-        if !me.is_voter() {
+        if !me.owns_slots() || self.is_guarded() {
             return;
         }
         let keys = &self.data.slots_with_keys;
@@ -115,7 +115,7 @@ impl Core {
 
     /// Goes on with the recovery after any event.
     pub(super) fn review_recovery(&mut self) {
-        if !self.members.me.is_voter() {
+        if !self.members.me.owns_slots() {
             self.availability.recovery = None;
         }
         let Some(recovery) = self.availability.recovery else { return };

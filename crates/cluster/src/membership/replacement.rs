@@ -28,7 +28,7 @@ enum Likeness {
 
 impl Core {
     pub(super) fn review_replacement(&mut self) {
-        if self.members.me.is_voter() {
+        if self.members.me.owns_slots() {
             self.pursue_replacement();
         } else {
             self.upkeep.replacement = None;
@@ -43,7 +43,7 @@ impl Core {
         }
         let me = Some(self.members.me.id);
         let invites = |node: &&Node| node.upkeep.is_some_and(|notice| notice.invites == me);
-        let mut primaries = self.members.by_id().filter(|node| node.is_voter() && node.is_ok());
+        let mut primaries = self.members.by_id().filter(|node| node.owns_slots() && node.is_ok());
         let Some((key, title)) = primaries.find(invites).map(|node| (node.key, node.title()))
         else {
             return;
@@ -171,7 +171,7 @@ impl Core {
 
     /// The primary with slots of the shard that a node belongs or belonged to.
     fn shard_primary(&self, node: &Node) -> Option<&Node> {
-        let voters = || self.members.all().filter(|other| other.is_voter());
+        let voters = || self.members.all().filter(|other| other.owns_slots());
         let shard = node.about.shard_id;
         let followed = voters().find(|voter| node.primary() == Some(voter.key));
         followed.or_else(|| voters().find(|voter| shard.is_some() && voter.about.shard_id == shard))
@@ -184,9 +184,9 @@ impl Core {
     /// The primaries that have fewer members in their shard than the median, ascending by ID. A failed member counts, because
     /// it may return.
     fn short_shards(&self) -> Vec<NodeKey> {
-        let voters = || self.members.by_id().filter(|node| node.is_voter());
+        let voters = || self.members.by_id().filter(|node| node.owns_slots());
         let mut sizes: BTreeMap<NodeKey, usize> = voters().map(|node| (node.key, 0)).collect();
-        for node in self.members.all().filter(|node| !node.is_voter()) {
+        for node in self.members.all().filter(|node| !node.owns_slots()) {
             let former = || node.is_failed().then(|| self.shard_primary(node)).flatten();
             let primary = node.primary().filter(|key| sizes.contains_key(key));
             let primary = primary.or_else(|| former().map(|primary| primary.key));

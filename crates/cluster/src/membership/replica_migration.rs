@@ -36,6 +36,7 @@ impl Core {
         }
         if self.orphans.is_empty()
             || !self.settings.allow_replica_migration
+            || self.is_tied_to_roster()
             || self.availability.state != ClusterState::Ok
         {
             return;

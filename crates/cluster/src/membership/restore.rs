@@ -40,6 +40,7 @@ impl Core {
             synced_history: self.following.history.filter(|_| self.members.me.is_replica()),
             left_cluster: self.upkeep.removals.has_left,
             removed_nodes: self.upkeep.removals.removed.iter().copied().collect(),
+            roster: self.keeping.agent.saved().cloned(),
             skipped: Vec::new(),
         }
     }
@@ -191,7 +192,7 @@ impl Core {
     /// Keys that were loaded for slots of nobody make this node their owner. Keys for another node's slots mark these as being
     /// imported, so that a user can see and move them.
     pub(super) fn claim_slots_of_own_keys(&mut self) {
-        if self.members.me.is_replica() {
+        if self.members.me.is_replica() || self.has_keepers() {
             return;
         }
         let me = self.members.me.key;

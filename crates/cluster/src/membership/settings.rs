@@ -69,6 +69,17 @@ pub struct Settings {
     pub log_details: bool,
     /// What the cluster does by itself.
     pub upkeep: UpkeepSettings,
+    /// No-loss mode.
+    pub no_loss: NoLossSettings,
+}
+
+/// The options that concern no-loss mode.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NoLossSettings {
+    /// `no-loss-copies`.
+    pub copies_min: usize,
+    /// An option that is set to `no`, and must be `yes` in no-loss mode.
+    pub conflict: Option<&'static str>,
 }
 
 /// The options for balancing and for seeds.
@@ -128,6 +139,7 @@ impl Default for Settings {
             forget_ms: 60_000,
             log_details: false,
             upkeep: UpkeepSettings::default(),
+            no_loss: NoLossSettings { copies_min: 1, conflict: None },
         }
     }
 }

@@ -85,7 +85,7 @@ impl Core {
         self.imports.iter().find(|import| import.about.name == name)
     }
 
-    fn set_stage(&mut self, name: NodeId, stage: Stage) {
+    pub(super) fn set_stage(&mut self, name: NodeId, stage: Stage) {
         if let Some(import) = self.imports.iter_mut().find(|import| import.about.name == name) {
             import.stage = stage;
         }
@@ -178,7 +178,7 @@ impl Core {
     }
 
     /// It comes to nothing: its keys are to go.
-    fn drop_import(&mut self, name: NodeId) {
+    pub(super) fn drop_import(&mut self, name: NodeId) {
         let import = self.import_named(name).filter(|import| import.stage != Stage::Dropped);
         if let Some(about) = import.map(|import| import.about.clone()) {
             self.set_stage(name, Stage::Dropped);
@@ -236,8 +236,8 @@ impl Core {
         Stage::Undecided { since, open_until, probe: None }
     }
 
-    /// Looks after the imports when anything may have changed.
-    pub(super) fn review_imports(&mut self) {
+    /// Looks after the imports while the source's claims decide them.
+    pub(super) fn review_imports_by_claims(&mut self) {
         for import in self.imports.clone() {
             match self.members.me.is_replica() {
                 true => self.review_on_replica(&import),

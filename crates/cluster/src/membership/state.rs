@@ -138,7 +138,7 @@ impl Core {
         let reason = self.availability.rejoining.map(|(_, reason)| reason);
         // Every voter may report the failure. Asking again is needed only if an answer has been counted.
         let is_asking = reason.is_some() && self.members.overview().heard_voters == 0;
-        if self.members.me.is_voter() && !is_asking {
+        if self.members.me.owns_slots() && !is_asking {
             self.rejoin(reason.unwrap_or(DownReason::Minority));
         }
     }
@@ -267,7 +267,7 @@ impl Core {
     /// still grow from the stream of the previous process.
     pub(super) fn objects(&self, key: NodeKey, gossip: &[Gossip]) -> bool {
         let me = &self.members.me;
-        let Some(node) = self.members.get(key).filter(|_| me.is_voter()) else { return false };
+        let Some(node) = self.members.get(key).filter(|_| me.owns_slots()) else { return false };
         if node.primary() == Some(me.key) {
             return node.is_candidate()
                 || (self.is_recovering() && node.reports(status::REPLICATING));
@@ -298,7 +298,7 @@ impl Core {
         }
         self.availability.in_minority = !majority && self.members.voters() > 0;
         if self.availability.rejoining.is_some()
-            && (!self.members.me.is_voter() || self.is_confirmed())
+            && (!self.members.me.owns_slots() || self.is_confirmed())
         {
             self.availability.rejoining = None;
         }
@@ -307,6 +307,7 @@ impl Core {
         let assigned = others.slots + self.members.me.slots.len();
         let uncovered = assigned < Slot::COUNT || others.failed_owners > 0;
         let state = match self.availability.rejoining {
+            _ if self.keeping.agent.is_unconfirmed() => ClusterState::Down(DownReason::Unconfirmed),
             _ if self.has_lost_data() => ClusterState::Down(DownReason::LostData),
             _ if self.availability.in_minority => ClusterState::Down(DownReason::Minority),
             Some((_, reason)) => ClusterState::Down(reason),
@@ -326,6 +327,15 @@ impl Core {
         }
         // The other reasons have lines of their own.
         let why = match state {
+            ClusterState::Down(DownReason::Minority) if self.has_keepers() => {
+                "This node may be in a minority partition; it waits for most keepers to answer"
+            }
+            ClusterState::Down(DownReason::Unconfirmed)
+                if self.keeping.agent.orders().term == 0 && !self.keeping.agent.is_member() =>
+            {
+                "This primary has restarted, and may lack acknowledged writes. A replica that has them will take over. If none \
+                 is left, CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS on a node of this shard serves the data of that node"
+            }
             ClusterState::Down(DownReason::Minority) => {
                 "This node may be in a minority partition; it waits for most primaries to answer"
             }

@@ -12,6 +12,7 @@ impl Core {
     pub(super) fn tick_upkeep(&mut self) {
         self.search_seeds();
         if self.is_review_due() {
+            self.review_roster();
             self.review_removals();
             self.review_replacement();
             self.review_balance();
@@ -63,6 +64,7 @@ impl Core {
     /// Whether something is in progress here that an automatic change of roles would disturb.
     pub(super) fn is_busy(&self) -> bool {
         self.data.operator_present
+            || self.is_tied_to_roster()
             || self.ending
             || self.manual.is_running()
             || !self.imports.is_empty()

@@ -36,6 +36,8 @@ pub struct LinkConfig {
     pub failover: bool,
     /// This node is in a cluster: the link finds out which server it has reached, see [`Output::Source`].
     pub in_cluster: bool,
+    /// In no-loss mode: this node's credentials for `REPLCONF larder-member`, and whether a snapshot may replace its data.
+    pub member: Option<(String, bool)>,
 }
 
 /// What the driver is to do.
@@ -192,6 +194,12 @@ impl Link {
     #[must_use]
     pub fn wants_bytes(&self) -> bool {
         self.phase != Phase::Loading
+    }
+
+    /// Whether some of the stream was applied, and is not known to be on this node's disk yet.
+    #[must_use]
+    pub fn awaits_disk(&self) -> bool {
+        self.durable.is_some_and(|durable| durable < self.applied)
     }
 
     /// The next thing to do.
@@ -422,6 +430,9 @@ impl Link {
         self.ask(Asked::Option, &["REPLCONF", "capa", "eof", "capa", "psync2"]);
         let version = self.config.version.clone();
         self.ask(Asked::Option, &["REPLCONF", "version", &version]);
+        if let Some((credentials, _)) = self.config.member.clone() {
+            self.ask(Asked::Option, &["REPLCONF", "larder-member", &credentials]);
+        }
         self.ask(Asked::OwnKind, &["REPLCONF", "larder", "1"]);
     }
 
@@ -446,7 +457,9 @@ impl Link {
     fn on_sync_reply(&mut self, line: &[u8]) -> Result<(), LinkError> {
         let text = || String::from_utf8_lossy(line).into_owned();
         let mut words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+        let keeps_data = self.config.member.as_ref().is_some_and(|(_, may_copy)| !may_copy);
         match words.next().unwrap_or(&[]) {
+            word if keeps_data && word != b"+CONTINUE" => return Err(LinkError::NotReady(text())),
             b"+FULLRESYNC" => {
                 let id = words.next().and_then(ReplicationId::parse);
                 let offset = words.next().and_then(Offset::parse);
@@ -479,6 +492,10 @@ impl Link {
                 };
                 self.outputs.push_back(Output::Continue(id));
                 self.phase = Phase::Streaming;
+                if self.config.member.is_some() {
+                    // The primary's replies wait for the first acknowledgement of its term.
+                    self.acknowledge(self.heard);
+                }
             }
             _ if is_not_ready(line) => return Err(LinkError::NotReady(text())),
             b"-NOAUTH" | b"-NOPERM" => return Err(LinkError::Refused(text())),

@@ -115,6 +115,8 @@ pub struct ReplicaState {
     pub durable: Option<Offset>,
     /// When it last acknowledged.
     pub acked_at: Millis,
+    /// In no-loss mode: the credentials that it has sent.
+    pub member: Option<Vec<u8>>,
 }
 
 /// What to answer to a REPLCONF.
@@ -142,6 +144,7 @@ impl ReplicaState {
             acked: Offset(0),
             durable: None,
             acked_at: now,
+            member: None,
         }
     }
 
@@ -195,6 +198,7 @@ impl ReplicaState {
                     .ok_or_else(|| "ERR Unrecognized version format".to_owned())?;
             }
             b"larder" => self.is_larder = number()? >= 1,
+            b"larder-member" => self.member = Some(value.to_vec()),
             b"rdb-only" => self.snapshot_only = number()? == 1,
             b"rdb-filter-only" => {
                 let mut words =

@@ -145,6 +145,7 @@ impl SimNode {
             primary_last_heard: self.last_heard,
             writes_paused: self.paused_until.is_some_and(|until| now < until),
             operator_present: self.operator_present,
+            syncs: false,
         }
     }
 

@@ -42,7 +42,7 @@ pub fn form(seed: u64, primaries: usize, count: usize, print: bool) -> World {
 }
 
 /// Waits until `check` holds, and fails if it does not by `end`.
-fn eventually(
+pub fn eventually(
     world: &mut World,
     end: i64,
     check: impl Fn(&World) -> Result<(), String>,

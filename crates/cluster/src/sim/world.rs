@@ -393,7 +393,7 @@ impl World {
             }
             Action::ResumeWrites => self.nodes[node].paused_until = None,
             Action::Route(table) => self.nodes[node].table = table,
-            Action::AwaitOffset(_) | Action::Deliver { .. } => {}
+            Action::Obey(_) | Action::AwaitOffset(_) | Action::Deliver { .. } => {}
             Action::Log(level, line) => {
                 if level >= LogLevel::Notice {
                     self.log(node, &line);

@@ -196,7 +196,7 @@ impl Node {
             Action::DeleteSlots(_) | Action::DropImport(_) | Action::DeleteAll => {
                 self.data.slots_with_keys = SlotSet::new()
             }
-            Action::AwaitOffset(_) | Action::Resolve(_) | Action::Route(_) => {}
+            Action::Obey(_) | Action::AwaitOffset(_) | Action::Resolve(_) | Action::Route(_) => {}
         }
     }
 

@@ -88,6 +88,12 @@ pub(super) static ROWS: &[Row] = &[
         "Milliseconds without a change in the cluster before each step of balancing.",
     ),
     Row::new(
+        "no-loss-copies",
+        Kind::Integer(1, INT),
+        "1",
+        "In no-loss mode, writes are refused while fewer nodes of the shard are in sync, the primary included.",
+    ),
+    Row::new(
         "cluster-seeds",
         Kind::Seeds,
         "",

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use larder_admin::replies::text;
-use larder_admin::{Address, Info, NodeState, Survey};
+use larder_admin::replies::{field, items, text};
+use larder_admin::{Address, Info, NodeState, Survey, Value};
 use larder_cluster::bus::flags;
 use larder_cluster::layout::{Health, Layout, Node, OpenMove, Role};
 use larder_cluster::nodes_conf::{NodeLine, NodesConf};
@@ -21,6 +21,9 @@ pub fn layout(host: &dyn Host, viewer: &dyn Viewer) -> Option<Layout> {
     let members = lines.iter().filter(|line| line.flags & flags::HANDSHAKE == 0);
     let mut layout = Layout::new(members.map(|line| node(line, &table)).collect());
     layout.nodes.sort_by(|a, b| (&a.address, a.id).cmp(&(&b.address, b.id)));
+    if let Some(roster) = viewer.read(&["CLUSTER", "ROSTER"]) {
+        read_roster(&mut layout, &roster);
+    }
     for line in lines.iter().filter(|line| line.primary.is_none()) {
         let leaving = line.migrating.iter().map(|(slot, to)| (*slot, line.id, *to));
         let arriving = line.importing.iter().map(|(slot, from)| (*slot, *from, line.id));
@@ -32,6 +35,19 @@ pub fn layout(host: &dyn Host, viewer: &dyn Viewer) -> Option<Layout> {
         }));
     }
     Some(layout)
+}
+
+fn read_roster(layout: &mut Layout, roster: &Value) {
+    let names = |map: &Value, list: &str, id: NodeId| {
+        field(map, list).map(items).unwrap_or_default().iter().any(|one| text(one) == id.as_str())
+    };
+    layout.is_no_loss = field(roster, "no-loss").and_then(Value::as_integer) == Some(1);
+    let shards = field(roster, "shards").map(items).unwrap_or_default();
+    for node in &mut layout.nodes {
+        node.is_keeper = names(roster, "keepers", node.id);
+        node.is_member =
+            !layout.is_no_loss || shards.iter().any(|it| names(it, "members", node.id));
+    }
 }
 
 fn node(line: &NodeLine, table: &RoutingTable) -> Node {

@@ -288,6 +288,9 @@ fn set_repl(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
         return Err(refuse(vm, "redis.set_repl() requires one argument."));
     }
     match vm.to_number(vm.arg(args, 0)).map(number::to_i64) {
+        Some(0..=2) if host.must_replicate() => {
+            Err(refuse(vm, "Only REPL_ALL is allowed in no-loss mode."))
+        }
         Some(flags @ 0..=3) => {
             let targets = ReplicationTargets { aof: flags & 1 != 0, replicas: flags & 2 != 0 };
             host.set_replication(targets);

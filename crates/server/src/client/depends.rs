@@ -12,3 +12,12 @@ pub struct Depends {
     /// How often the gate had failed its waits when the first of these was noted.
     pub(crate) failures: Option<u32>,
 }
+
+impl Depends {
+    /// Adds a reply that saw the journal up to `seen`, of a command that began when the gate had failed so often.
+    #[inline]
+    pub(crate) fn add(&mut self, seen: Offset, failures: u32) {
+        self.seen = self.seen.max(seen);
+        self.failures.get_or_insert(failures);
+    }
+}

@@ -29,7 +29,7 @@ use super::outbox::Published;
 use super::reporting::report;
 use super::resolver::{Attempt, Resolver};
 use super::settings::{port, settings};
-use super::{Request, slot_import, slots};
+use super::{Request, no_loss, slot_import, slots};
 use crate::blocking::Waiter;
 use crate::node::worker_messages::WorkerMessage;
 use crate::replication::primary::Primary;
@@ -72,6 +72,8 @@ pub struct Bus {
     gathering: HashSet<u64>,
     /// When a refused link was logged last.
     refused: Option<Instant>,
+    /// The server ends without having written nodes.conf, so no further action may be executed.
+    is_unsaved: bool,
 }
 
 /// The client or thread that waits for the answer to a command.
@@ -112,7 +114,9 @@ pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
             .map_err(|error| format!("Cannot watch the cluster bus: {error}"))?;
     }
     let cluster = server.cluster();
-    let start = Start { nodes_conf: text, data: report(&**server), ..random_start()? };
+    let mut data = report(&**server);
+    data.loaded.take_if(|_| no_loss::has_lost_its_aof(&**server, text.as_deref()));
+    let start = Start { nodes_conf: text, data, ..random_start()? };
     let core = Core::new(settings(&config), start, cluster.clock()).map_err(|error| {
         format!(
             "Unrecoverable error: corrupted cluster config file {}: {error}",
@@ -140,6 +144,7 @@ pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
         left: Vec::new(),
         gathering: HashSet::new(),
         refused: None,
+        is_unsaved: false,
     };
     bus.obey();
     notice(&format!("The cluster bus listens on port {port}"));
@@ -200,6 +205,7 @@ impl Bus {
             if cluster.clock() >= next {
                 self.limit_queues();
                 self.close_silent();
+                self.events.extend(no_loss::report(&*server));
                 self.tell(Event::Data(report(&*server)));
                 self.tell(Event::Tick);
             }
@@ -287,6 +293,7 @@ impl Bus {
         self.next_ticket += 1;
         let ticket = self.next_ticket;
         self.waiters.insert(ticket, waiter);
+        self.events.extend(no_loss::report(&*self.server));
         self.tell(Event::Data(report(&*self.server)));
         self.tell(Event::Command { ticket, command });
     }
@@ -342,6 +349,9 @@ impl Bus {
                 return;
             }
             for action in actions {
+                if self.is_unsaved {
+                    return;
+                }
                 self.execute(action);
             }
         }
@@ -361,6 +371,7 @@ impl Bus {
             Action::Send { link, frame } => self.send(link, frame),
             Action::Follow { host, port, .. } => follow(&*server, Primary { host, port }),
             Action::BecomePrimary => server.exclusively(|_| roles::lead(&*server)),
+            Action::Obey(orders) => no_loss::obey(&*server, orders),
             Action::DeleteSlots(gone) => {
                 let theirs = Arc::clone(&server);
                 slots::in_background(&*server, move || slots::delete(&*theirs, &gone));
@@ -428,6 +439,7 @@ impl Bus {
                 told = true;
             }
             if self.server.stopping.load(Ordering::Acquire) {
+                self.is_unsaved = true;
                 return;
             }
             std::thread::sleep(WRITE_AGAIN);

@@ -13,6 +13,7 @@
 //! - [`slots`]: what happens to data and clients when slots leave;
 //! - [`handover`]: a replica takes over before this node ends;
 //! - [`operators`]: balancing waits while an operator's command is connected;
+//! - [`no_loss`]: keepers and no-loss mode;
 //! - [`conf_file`]: nodes.conf on disk.
 
 pub mod bus;
@@ -25,6 +26,7 @@ pub mod judge;
 pub mod link;
 pub mod migrate;
 pub mod moves;
+pub mod no_loss;
 pub mod operators;
 pub mod outbox;
 pub mod peer;
@@ -57,7 +59,6 @@ use larder_cluster::{SlotImport, fence};
 use larder_config::Config;
 use larder_net::Mailbox;
 use parking_lot::{Mutex, RwLock};
-use rustix::time::{ClockId, clock_gettime};
 
 use self::connections::Connections;
 use self::in_flight::InFlight;
@@ -66,7 +67,7 @@ use self::operators::Operators;
 use self::outbox::{Outbox, Published};
 use self::slot_jobs::SlotJobs;
 use crate::blocking::Waiter;
-use crate::system::clock::now;
+use crate::system::clock::{now, uptime};
 
 /// What workers ask of the bus thread.
 pub enum Request {
@@ -186,7 +187,7 @@ impl Cluster {
     fn fence(&self, core: &Core) {
         let newest = core.routing();
         if !Arc::ptr_eq(&newest, &self.newest.read()) {
-            let own = bits_of(&newest.own_slots);
+            let own = bits_of(&newest.own_slots.difference(&newest.frozen));
             *self.newest.write() = Arc::clone(&newest);
             for (open, own) in self.open.iter().zip(own) {
                 open.fetch_and(own, Ordering::Relaxed);
@@ -371,8 +372,10 @@ impl Cluster {
         let mut open = [0u64; Slot::COUNT / 64];
         if table.state == ClusterState::Ok && table.role == Role::Primary {
             let still_own = bits_of(&self.newest.read().own_slots);
-            for ((open, own), still) in
-                open.iter_mut().zip(bits_of(&table.own_slots)).zip(still_own)
+            for ((open, own), still) in open
+                .iter_mut()
+                .zip(bits_of(&table.own_slots.difference(&table.frozen)))
+                .zip(still_own)
             {
                 *open = own & still;
             }
@@ -387,15 +390,6 @@ impl Cluster {
         }
         *self.table.write() = table;
     }
-}
-
-/// A clock that never jumps and, unlike `Instant`, goes on while the machine is suspended: the other nodes' clocks do.
-fn uptime() -> Duration {
-    #[cfg(target_os = "linux")]
-    const CLOCK: ClockId = ClockId::Boottime;
-    #[cfg(not(target_os = "linux"))]
-    const CLOCK: ClockId = ClockId::Monotonic;
-    Duration::try_from(clock_gettime(CLOCK)).unwrap_or_default()
 }
 
 /// A set of slots in the layout of [`Cluster::open`].

@@ -10,6 +10,7 @@ use larder_cluster::replication::{PrimaryDescription, Source};
 use larder_cluster::slot_set::SlotSet;
 
 use super::host::ClusterHost;
+use super::settings::syncs_every_write;
 use super::{Cluster, Request, moves};
 use crate::replication::primary::LinkState;
 use crate::system::clock::now;
@@ -118,6 +119,9 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
             .then(|| Millis(cluster.clock().0.saturating_sub(silent_ms))),
         writes_paused: cluster.pauses_writes(now()),
         operator_present: cluster.operators.any(),
+        // A replica's AOF begins again with each full sync, and reports no offset until it has a base.
+        syncs: syncs_every_write(&server.config())
+            && (is_replica || server.durability().durable().is_some()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The part of the configuration that the membership state machine reads.
 
 use larder_cluster::bus::ClusterSecret;
-use larder_cluster::membership::{Seed, Settings, UpkeepSettings};
+use larder_cluster::membership::{NoLossSettings, Seed, Settings, UpkeepSettings};
 
 use crate::config::{self, Config, EndpointType};
 
@@ -37,6 +37,10 @@ pub fn settings(config: &Config) -> Settings {
         replication_ping_ms: u64::from(config.repl_ping_replica_period) * 1000,
         manual_failover_timeout_ms: config.cluster_manual_failover_timeout,
         forget_ms: config.cluster_blacklist_ttl.saturating_mul(1000),
+        no_loss: NoLossSettings {
+            copies_min: config.no_loss_copies,
+            conflict: no_loss_conflict(config),
+        },
         log_details: matches!(config.loglevel, config::LogLevel::Debug | config::LogLevel::Verbose),
         upkeep: upkeep(config),
     }
@@ -56,6 +60,22 @@ fn upkeep(config: &Config) -> UpkeepSettings {
         seeds: seeds.map(seed).collect(),
         secret: ClusterSecret::new(config.cluster_secret.reveal()),
     }
+}
+
+/// Whether the options have every write synced to the AOF.
+pub fn syncs_every_write(config: &Config) -> bool {
+    config.appendonly
+        && config.appendfsync == config::AppendFsync::Always
+        && !config.no_appendfsync_on_rewrite
+}
+
+/// An option whose value `no` lets a replica's data differ from its primary's.
+pub fn no_loss_conflict(config: &Config) -> Option<&'static str> {
+    let options = [
+        ("replica-read-only", config.replica_read_only),
+        ("replica-ignore-maxmemory", config.replica_ignore_maxmemory),
+    ];
+    options.into_iter().find_map(|(name, is_on)| (!is_on).then_some(name))
 }
 
 /// The port of the cluster bus.

@@ -42,6 +42,8 @@ const PORTION: usize = 1 << 20;
 const BEAT: Duration = Duration::from_secs(1);
 /// After the grant, a request on the bus may still come for this long when the target's connection has closed.
 const CLOSED: Duration = Duration::from_secs(1);
+/// Reads wait this long at most for the keepers' decision. Afterwards those of the moving slots get TRYAGAIN.
+const DECISION_MS: i64 = 1000;
 /// While writes are paused, the target may be silent for at least this long.
 const SILENT_MS_MIN: i64 = 2000;
 
@@ -85,9 +87,12 @@ pub type SlotMove = (SlotSet, NodeId);
 ///
 /// # Errors
 /// Why not, in Valkey's words.
-pub fn begin(server: &Arc<dyn ClusterHost>, slot_moves: Vec<SlotMove>) -> Result<(), CommandError> {
+pub fn begin(
+    server: &Arc<dyn ClusterHost>,
+    slot_moves: Vec<SlotMove>,
+) -> Result<Vec<Arc<SlotJob>>, CommandError> {
     let table = server.cluster().table();
-    let Some(me) = table.myself().map(|node| node.id) else { return Ok(()) };
+    let Some(me) = table.myself().map(|node| node.id) else { return Ok(Vec::new()) };
     let fail = |text: String| Err(CommandError::new(format!("ERR {text}")));
     if table.role != Role::Primary {
         return fail("Slot migration can only be used on primary nodes.".to_owned());
@@ -120,6 +125,7 @@ pub fn begin(server: &Arc<dyn ClusterHost>, slot_moves: Vec<SlotMove>) -> Result
         .check_no_open_slots()
         .map_err(|error| CommandError::new(format!("ERR {error}")))?;
     let mut rng = Rng::new(getrandom::u64().unwrap_or_else(|_| now().0.cast_unsigned()));
+    let mut jobs = Vec::new();
     for (slots, target) in slot_moves {
         let about = SlotImport { name: NodeId::random(&mut rng), source: me, slots };
         let job = Arc::new(SlotJob::new(about, target, true));
@@ -132,8 +138,9 @@ pub fn begin(server: &Arc<dyn ClusterHost>, slot_moves: Vec<SlotMove>) -> Result
         if let Err(error) = thread.spawn(move || run(&server, &own)) {
             job.end(Stage::Failed, format!("No thread for it: {error}"));
         }
+        jobs.push(job);
     }
-    Ok(())
+    Ok(jobs)
 }
 
 fn run(server: &Arc<dyn ClusterHost>, job: &SlotJob) {
@@ -195,6 +202,10 @@ struct Export<'s> {
     pause_ends: Option<Millis>,
     /// The target takes the slots only after this node has released them.
     awaits_release: bool,
+    /// The keepers decide the move, and this node has stopped serving the slots.
+    is_offered: bool,
+    /// It changes with this node's role.
+    generation: u64,
     lag: Lag,
     /// The revision of the functions when they were last offered to the target.
     functions: Option<u64>,
@@ -232,6 +243,8 @@ impl<'s> Export<'s> {
             closed: None,
             pause_ends: None,
             awaits_release: false,
+            is_offered: false,
+            generation: server.primary_generation(),
             lag: Lag::default(),
             functions: None,
         })
@@ -325,6 +338,9 @@ impl<'s> Export<'s> {
                     }
                 }
                 Stage::Granted if self.is_taken() => return Ok(()),
+                Stage::Granted if self.is_offered && !self.is_frozen() && !self.is_taken() => {
+                    return End::failed("The keepers have not decided the move");
+                }
                 _ => {}
             }
             self.check_pause()?;
@@ -399,7 +415,28 @@ impl<'s> Export<'s> {
         if self.job.is_cancelled() {
             return Err(End::Cancelled);
         }
+        if self.server.cluster().has_keepers() {
+            self.offer()?;
+        }
         self.send(&word("FAILOVER-GRANTED"))
+    }
+
+    /// Stops serving the slots until the keepers have decided. That holds even after the pause of writes has ended.
+    fn offer(&mut self) -> Result<(), End> {
+        let (server, job) = (self.server, self.job);
+        job.hold_reads(now().saturating_add(DECISION_MS));
+        slots::pause_clients(&**server, job, Millis::MAX);
+        self.is_offered = true;
+        let offer = Command::OfferSlots { about: job.about.clone(), target: job.target };
+        server.cluster().ask(offer).map_err(End::Failed)?;
+        if server.primary_generation() != self.generation {
+            return End::failed("A failover occurred during slot export");
+        }
+        Ok(())
+    }
+
+    fn is_frozen(&self) -> bool {
+        self.server.cluster().table().frozen.intersects(&self.job.about.slots)
     }
 
     /// Makes sure that a granted move cannot succeed any more, unless it just has.
@@ -409,7 +446,16 @@ impl<'s> Export<'s> {
             return Err(end);
         }
         let keep = Command::KeepSlots { target: job.target, slots: job.about.slots.clone() };
-        if server.cluster().command_at_once(&**server, keep).is_ok() {
+        let is_kept = server.cluster().command_at_once(&**server, keep).is_ok();
+        if self.is_offered {
+            // What was proposed may still be chosen. The other slots are served meanwhile.
+            slots::pause_clients(&**server, job, Millis(0));
+            while self.is_frozen() && !server.stopping.load(Ordering::Acquire) {
+                std::thread::sleep(LOOK);
+            }
+            return if self.is_taken() { Ok(()) } else { Err(end) };
+        }
+        if is_kept {
             return Err(end);
         }
         // The workers' routing table follows the core by a moment.
@@ -428,7 +474,8 @@ impl<'s> Export<'s> {
     fn is_taken(&self) -> bool {
         let table = self.server.cluster().table();
         let theirs = |slot| table.owner(slot).is_some_and(|node| node.id == self.job.target);
-        self.job.about.slots.iter().all(theirs)
+        let has_left = |slot| self.is_offered && table.departed.contains(slot);
+        self.job.about.slots.iter().all(|slot| theirs(slot) || has_left(slot))
     }
 
     /// Hears the target, shows it signs of life, and looks whether the move may go on.

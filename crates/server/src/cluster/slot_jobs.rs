@@ -106,6 +106,8 @@ pub struct SlotJob {
     flushed: AtomicBool,
     /// Writes to this node are held back for it up to this moment.
     paused_until: AtomicI64,
+    /// Up to this moment its pause holds reads back too, although it is an export.
+    frozen_until: AtomicI64,
 }
 
 impl SlotJob {
@@ -124,6 +126,7 @@ impl SlotJob {
             cancelled: AtomicBool::new(false),
             flushed: AtomicBool::new(false),
             paused_until: AtomicI64::new(0),
+            frozen_until: AtomicI64::new(0),
         }
     }
 
@@ -146,6 +149,26 @@ impl SlotJob {
             (Stage::Cancelled, _) | (Stage::Granted | Stage::Success, Stage::Cancelled)
         ) {
             *progress = Progress { stage, message, updated: now() };
+        }
+    }
+
+    /// Lets the next pause of an export hold reads back too, up to this moment.
+    pub fn hold_reads(&self, until: Millis) {
+        self.frozen_until.store(until.0, Ordering::Relaxed);
+    }
+
+    /// Waits for its end.
+    ///
+    /// # Errors
+    /// Why the slots have not moved.
+    pub fn outcome(&self) -> Result<(), String> {
+        while !self.stage().is_end() {
+            std::thread::sleep(Duration::from_micros(200));
+        }
+        let progress = self.progress.lock();
+        match progress.stage {
+            Stage::Success => Ok(()),
+            stage => Err(format!("Slot migration {}. {}", stage.name(), progress.message)),
         }
     }
 
@@ -290,7 +313,10 @@ impl SlotJobs {
             jobs.map(|job| job.paused_until.load(Ordering::Relaxed)).max().unwrap_or(0)
         };
         self.paused_until.store(latest(true).max(latest(false)), Ordering::Relaxed);
-        self.reads_paused_until.store(latest(false), Ordering::Relaxed);
+        let frozen = all.iter().map(|job| {
+            job.frozen_until.load(Ordering::Relaxed).min(job.paused_until.load(Ordering::Relaxed))
+        });
+        self.reads_paused_until.store(frozen.fold(latest(false), i64::max), Ordering::Relaxed);
     }
 
     /// Whether reads are held back.

@@ -177,10 +177,15 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
 }
 
 /// A client that waits for keys of a slot which this node does not serve any more would wait for ever.
-fn redirect_waiting(server: &dyn ClusterHost, client: &Client) {
+fn redirect_waiting(server: &dyn ClusterHost, client: &mut Client) {
     let Some(waiter) = &client.session.waiting else { return };
-    if let Err(fault) = judge::of_waiting(server, &client.session, waiter) {
-        unblock(server, client, waiter, fault);
+    if let Err(fault) = judge::of_waiting(server, &client.session, waiter)
+        && unblock(server, client, waiter, fault)
+        && client.session.out.is_empty()
+        && client.connection.replies.is_empty()
+    {
+        // Its command has had no effect, so the redirect need not pass the commit gate.
+        client.session.delivery.depends = Default::default();
     }
 }
 
@@ -200,18 +205,27 @@ pub fn redirect_waiting_for(server: &dyn ClusterHost, moved: &[Ready]) {
     server.wake_all();
 }
 
-fn unblock(server: &dyn ClusterHost, client: &Client, waiter: &Arc<Waiter>, rejection: Rejection) {
+/// False if the wait had ended already.
+fn unblock(
+    server: &dyn ClusterHost,
+    client: &Client,
+    waiter: &Arc<Waiter>,
+    rejection: Rejection,
+) -> bool {
     let fault = codec::error_of(rejection, &client.session.remote);
-    if waiter.end() {
+    let is_waiting = waiter.end();
+    if is_waiting {
         server.blocked.remove(waiter);
         let address = waiter.address;
         if client.session.via == Via::Forwarding {
-            return server.post(address.worker, WorkerMessage::Rerouted(address.token));
+            server.post(address.worker, WorkerMessage::Rerouted(address.token));
+            return true;
         }
         let mut out = Vec::new();
         Reply::new(&mut out, client.session.version).error_bytes(fault.as_bytes());
         server.post(address.worker, WorkerMessage::Served(address.token, out, None));
     }
+    is_waiting
 }
 
 /// Listeners to the channels of a slot that left are told that they listen no more, and may look for the new owner.

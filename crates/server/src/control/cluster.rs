@@ -121,7 +121,16 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
         return Ok(());
     }
     let change = change_of(name, args)?;
-    if let Change::SetSlot(_, SlotChange::Migrating(_) | SlotChange::Importing(_)) = change {
+    let has_keepers = server.cluster.has_keepers();
+    if let Change::SetSlot(slot, SlotChange::Migrating(target)) = &change
+        && has_keepers
+        && !call.in_exec
+    {
+        return whole_slots::move_slot(call, args, *slot, target);
+    }
+    if let Change::SetSlot(_, SlotChange::Migrating(_) | SlotChange::Importing(_)) = change
+        && !has_keepers
+    {
         server.cluster.slot_jobs.check_idle()?;
     }
     if call.in_exec {
@@ -135,7 +144,7 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
     // The thread of the bus answers, once all that it changed is on disk.
     let waiter = super::waiter(call, entry, args, None);
     match change {
-        Change::SetSlot(slot, change) => {
+        Change::SetSlot(slot, change) if !has_keepers => {
             crate::cluster::shard_functions::set_slot(server, slot, change, patience, waiter);
         }
         change => server.cluster.send(Request::Command(change, waiter)),
@@ -148,7 +157,14 @@ fn keys_in_slot(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
     let (slot, count) = (args.i64(2)?, args.i64(3)?);
     let slot = u16::try_from(slot).ok().and_then(Slot::new).ok_or_else(bad)?;
     let count = usize::try_from(count).map_err(|_| bad())?;
-    let keys = call.runner.server.keyspace.keys_in_slot(call.session.db, slot, count);
+    let server = call.runner.server;
+    // A tool must not send the hidden keys of a slot that has moved whole after them.
+    let has_left = server.cluster.table().departed.contains(slot) && server.cluster.has_keepers();
+    let keys = if has_left {
+        Vec::new()
+    } else {
+        server.keyspace.keys_in_slot(call.session.db, slot, count)
+    };
     let mut reply = call.reply();
     reply.array(keys.len());
     keys.iter().for_each(|key| reply.bulk(key));
@@ -165,6 +181,7 @@ fn query_of(session: &Session, name: &str, args: Args<'_>) -> Option<Query> {
         "myshardid" => Query::MyShardId,
         "nodes" => Query::Nodes(asker),
         "replicas" | "slaves" => Query::Replicas { primary: text(args, 2), asker },
+        "roster" => Query::Roster,
         "shards" => Query::Shards(asker),
         "slots" => Query::Slots(asker),
         _ => return None,
@@ -179,6 +196,8 @@ fn change_of(name: &str, args: Args<'_>) -> Result<Change, CommandError> {
         "delslotsrange" => Change::DelSlots(slot_ranges(args, name)?),
         "flushslots" => Change::FlushSlots,
         "bumpepoch" => Change::BumpEpoch,
+        "keepers" => Change::Keepers(switch_of(args)?),
+        "no-loss" => Change::NoLoss(switch_of(args)?),
         "saveconfig" => Change::SaveConfig,
         "forget" => Change::Forget(text(args, 2)),
         "replicate" => match args.len() {
@@ -212,6 +231,7 @@ fn change_of(name: &str, args: Args<'_>) -> Result<Change, CommandError> {
             2 => FailoverKind::Coordinated,
             3 if args.is(2, "FORCE") => FailoverKind::Force,
             3 if args.is(2, "TAKEOVER") => FailoverKind::Takeover,
+            4 if args.is(2, "TAKEOVER") && args.is(3, "ACCEPT-LOSS") => FailoverKind::AcceptLoss,
             3 => return Err(CommandError::SYNTAX),
             _ => return Err(super::bad_subcommand(args)),
         }),
@@ -225,6 +245,11 @@ fn change_of(name: &str, args: Args<'_>) -> Result<Change, CommandError> {
         },
         _ => return Err(crate::dispatch::subcommands::unknown_subcommand(args)),
     })
+}
+
+fn switch_of(args: Args<'_>) -> Result<bool, CommandError> {
+    let is_on = args.is(2, "ON");
+    (is_on || args.is(2, "OFF")).then_some(is_on).ok_or(CommandError::SYNTAX)
 }
 
 fn single_slots(args: Args<'_>) -> Result<Vec<(u16, u16)>, CommandError> {

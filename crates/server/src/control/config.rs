@@ -182,6 +182,7 @@ fn enact(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<(), Set
 
 /// Whether this machine gives what the options ask for.
 fn check_here(server: &Server, fresh: &Config, names: &[&str]) -> Result<(), SetError> {
+    check_no_loss(server, fresh, names)?;
     if names.contains(&"maxclients") {
         let possible = descriptors::clients_possible(fresh.maxclients, server.workers.len());
         if possible < fresh.maxclients {
@@ -202,6 +203,28 @@ fn check_here(server: &Server, fresh: &Config, names: &[&str]) -> Result<(), Set
         })?;
     }
     Ok(())
+}
+
+/// Refuses a change that would break the promise of no-loss mode.
+fn check_no_loss(server: &Server, fresh: &Config, names: &[&str]) -> Result<(), SetError> {
+    use crate::cluster::settings::{no_loss_conflict, syncs_every_write};
+    if !server.cluster.is_no_loss() {
+        return Ok(());
+    }
+    if let Some(name) = no_loss_conflict(fresh).filter(|name| names.contains(name)) {
+        return Err(refuse(
+            name,
+            "No-loss mode needs the value yes. Switch the mode off first".to_owned(),
+        ));
+    }
+    let weakens = syncs_every_write(&server.config()) && !syncs_every_write(fresh);
+    match names.iter().find(|name| weakens && name.contains("append")) {
+        Some(name) => Err(refuse(
+            name,
+            "In no-loss mode the cluster relies on this node's AOF. Restart the node with the new value".to_owned(),
+        )),
+        None => Ok(()),
+    }
 }
 
 /// An option that cannot have this value here.

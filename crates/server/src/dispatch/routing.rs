@@ -3,7 +3,7 @@
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::fence::{self, Access, Refusal, WhenDown};
-use larder_cluster::routing::{Role, RoutingTable};
+use larder_cluster::routing::{ClusterState, DownReason, Role, RoutingTable};
 use larder_commands::Flags;
 use larder_engine::registry::Entry;
 use larder_forward::topology::is_one_shard;
@@ -188,7 +188,9 @@ fn look_closer(
     for queued in &queued {
         wanted.add(server, queued);
     }
-    let Some((slot, ..)) = wanted.slots.first().copied() else { return Ok(Verdict::Served) };
+    let Some((slot, ..)) = wanted.slots.first().copied() else {
+        return of_keyless(server, request);
+    };
     let table = server.cluster.table_for(slot);
     let owner = table.owner(slot).ok_or(UNSERVED)?;
     let is_cross_slot = wanted.slots.iter().any(|(other, ..)| *other != slot);
@@ -197,6 +199,9 @@ fn look_closer(
     }
     check_state(server, &table, &wanted, now)?;
     let own = table.is_own(slot);
+    if wanted.slots.iter().any(|(slot, ..)| table.frozen.contains(*slot)) {
+        return Err(TRY_AGAIN);
+    }
     // A replica knows of the slots that its primary moves, and reads from it are judged as there.
     let reads_copy = session.modes.reads_here && !wanted.writes;
     let acts = table.role == Role::Primary || reads_copy;
@@ -232,6 +237,17 @@ fn look_closer(
         return Ok(Verdict::Served);
     }
     Err(Rejection::moved(slot, owner))
+}
+
+/// A request without keys runs in any state, unless its reply would wait at a commit gate that cannot open.
+fn of_keyless(server: &Server, request: &Request<'_>) -> Result<Verdict, Rejection> {
+    let flags = request.entry.command.flags;
+    let is_shut = server.durability.gate.awaits_replicas()
+        && [Flags::READONLY, Flags::WRITE, Flags::MAY_REPLICATE]
+            .iter()
+            .any(|flag| flags.has(*flag))
+        && server.cluster.table().state == ClusterState::Down(DownReason::Unconfirmed);
+    if is_shut { Err(DOWN) } else { Ok(Verdict::Served) }
 }
 
 /// Whether the cluster is in a state in which this may be served.

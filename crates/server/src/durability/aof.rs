@@ -412,7 +412,11 @@ impl Writer {
             // What output depends on may be places in a journal that is no more. The base will have all of it.
             let client_slots = states.iter_mut().flat_map(|state| &mut state.clients);
             client_slots.filter_map(|client_slot| client_slot.client.as_mut()).for_each(|client| {
-                client.session.delivery.depends = Depends::default();
+                // In no-loss mode they also stand for what the replicas must acknowledge.
+                if !server.durability().gate.awaits_replicas() {
+                    let failures = client.session.delivery.depends.failures;
+                    client.session.delivery.depends = Depends { failures, ..Depends::default() };
+                }
             });
             if !server.journal.is_active() {
                 server.set_journal(Mode::Own, None);

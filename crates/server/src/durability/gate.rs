@@ -1,16 +1,18 @@
 //! The commit gate: which replies may leave. A reply depends on the journal up to the last change of the slots that its
 //! command saw or changed. It leaves when every required watermark has passed that offset. With `appendfsync always` the
-//! disk's watermark is required, and with `everysec` only while more than a second of writes could be lost. The gate knows
-//! offsets and times, but no files and no connections.
+//! disk's watermark is required, and with `everysec` only while more than a second of writes could be lost. In no-loss mode the
+//! replicas' watermark is required, and a lease. The gate knows offsets and times, but no files and no connections.
 
-use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use larder_base::time::Millis;
 use larder_cluster::replication::Offset;
+use larder_cluster::roster::Permit;
 use larder_engine::restrictions::{Restriction, Restrictions};
 use parking_lot::Mutex;
 
 use crate::client::depends::Depends;
+use crate::system::clock::uptime_ms;
 
 /// A place that holds the journal up to some offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +71,13 @@ pub struct CommitGate {
     waiting: AtomicU32,
     /// Up to where the AOF has taken the journal; `u64::MAX`: there is no log.
     taken: AtomicU64,
+    /// In no-loss mode: until when data may be shown, by [`uptime_ms`], and whether the disk counts even while it fails.
+    lease_ms: AtomicI64,
+    needs_disk: AtomicBool,
+    /// A bit for each worker with waiting connections. Workers beyond the last bit always count as waiting.
+    workers: AtomicU64,
+    /// How often connections have waited, and for how many nanoseconds in all.
+    waits: [AtomicU64; 2],
 }
 
 /// Set once waits have failed: output that depends on them must meet the gate even if no watermark is required any more.
@@ -80,6 +89,10 @@ impl Watermark {
     fn shift(self) -> u8 {
         2 * self as u8
     }
+}
+
+fn bit_of(worker: usize) -> Option<u64> {
+    1u64.checked_shl(u32::try_from(worker).ok()?)
 }
 
 impl Level {
@@ -101,6 +114,10 @@ impl CommitGate {
             turns: AtomicU32::new(0),
             waiting: AtomicU32::new(0),
             taken: AtomicU64::new(u64::MAX),
+            lease_ms: AtomicI64::new(i64::MAX),
+            needs_disk: AtomicBool::new(false),
+            workers: AtomicU64::new(0),
+            waits: Default::default(),
         }
     }
 
@@ -113,8 +130,13 @@ impl CommitGate {
     /// Adds a reply that saw the journal up to `seen` to what a connection's output depends on.
     #[inline]
     pub fn depend(&self, depends: &mut Depends, seen: Offset) {
-        depends.seen = depends.seen.max(seen);
-        depends.failures.get_or_insert_with(|| self.failures.load(Ordering::SeqCst));
+        depends.add(seen, self.failures());
+    }
+
+    /// How often the gate has failed its waits.
+    #[inline]
+    pub fn failures(&self) -> u32 {
+        self.failures.load(Ordering::SeqCst)
     }
 
     /// Whether output with these dependencies may leave now.
@@ -122,8 +144,8 @@ impl CommitGate {
     pub fn passage(&self, depends: Depends, now: Millis) -> Passage {
         // While the disk fails, writes stay unacknowledged, but readers do not wait for somebody to repair it.
         let on_disk = if self.is_failing() { depends.wrote } else { depends.seen };
-        let passed = self.has_passed(Watermark::Disk, on_disk, now)
-            && self.has_passed(Watermark::Replicas, depends.seen, now);
+        let passed = self.is_on_disk(on_disk, now)
+            && (depends.failures.is_none() || self.is_confirmed(depends.seen));
         // Read last: a watermark that moves after a failure says nothing about what failed.
         if depends.failures.is_some_and(|then| then != self.failures.load(Ordering::SeqCst)) {
             return Passage::Failed;
@@ -200,9 +222,64 @@ impl CommitGate {
     }
 
     #[inline]
-    fn has_passed(&self, watermark: Watermark, offset: Offset, now: Millis) -> bool {
-        let promise = self.closing.load(Ordering::Acquire) >> watermark.shift() & PROMISE_MASK;
-        let level = self.level(watermark);
+    fn promise_of(&self, watermark: Watermark) -> u8 {
+        self.closing.load(Ordering::Acquire) >> watermark.shift() & PROMISE_MASK
+    }
+
+    /// Whether replies wait for the replicas.
+    #[inline]
+    pub fn awaits_replicas(&self) -> bool {
+        self.promise_of(Watermark::Replicas) != Promise::Nothing as u8
+    }
+
+    #[inline]
+    fn is_confirmed(&self, seen: Offset) -> bool {
+        if !self.awaits_replicas() {
+            return true;
+        }
+        // The lease is read first and written last, so it never vouches for an older watermark.
+        let lease = Some(Millis(self.lease_ms.load(Ordering::SeqCst)));
+        let synced = self.needs_disk.load(Ordering::SeqCst).then(|| self.durable().0);
+        let replicated = self.replicas.reached.load(Ordering::SeqCst);
+        Permit { replicated, synced, lease }.passes(seen.0, uptime_ms())
+    }
+
+    /// Sets the lease of no-loss mode, by [`uptime_ms`]. Call it after the watermark of the same orders is set.
+    pub fn set_lease(&self, lease: Option<Millis>, needs_disk: bool) {
+        self.needs_disk.store(needs_disk, Ordering::SeqCst);
+        self.lease_ms.store(lease.map_or(i64::MIN, Millis::get), Ordering::SeqCst);
+        self.turns.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Says whether a worker has waiting connections. It does so before the first one looks at the gate again.
+    pub fn note_worker(&self, number: usize, is_waiting: bool) {
+        let bit = bit_of(number).unwrap_or(0);
+        match is_waiting {
+            true => self.workers.fetch_or(bit, Ordering::SeqCst),
+            false => self.workers.fetch_and(!bit, Ordering::SeqCst),
+        };
+    }
+
+    /// Whether a worker may have waiting connections.
+    pub fn has_waiting(&self, number: usize) -> bool {
+        bit_of(number).is_none_or(|bit| self.workers.load(Ordering::SeqCst) & bit != 0)
+    }
+
+    /// Counts waits that have ended.
+    pub fn count_waits(&self, count: u64, nanos: u64) {
+        let [all, all_nanos] = &self.waits;
+        all.fetch_add(count, Ordering::Relaxed);
+        all_nanos.fetch_add(nanos, Ordering::Relaxed);
+    }
+
+    /// How often connections have waited, and for how many nanoseconds in all.
+    pub fn waits(&self) -> (u64, u64) {
+        self.waits.each_ref().map(|sum| sum.load(Ordering::Relaxed)).into()
+    }
+
+    #[inline]
+    fn is_on_disk(&self, offset: Offset, now: Millis) -> bool {
+        let (promise, level) = (self.promise_of(Watermark::Disk), &self.disk);
         promise == Promise::Nothing as u8
             || (promise == Promise::Second as u8 && now.0 < level.late_ms.load(Ordering::Acquire))
             || level.reached.load(Ordering::SeqCst) >= offset.0

@@ -340,6 +340,7 @@ pub fn load_at_start(server: &dyn DurabilityHost) -> Result<(), String> {
     // What is due, the primary says.
     let follows = server.config().replicaof.is_some();
     let loaded = load(server, if follows { Due::Keep } else { Due::Tell })?;
+    server.durability().saves.began_from_snapshot.store(loaded.is_some(), Ordering::Relaxed);
     let point = loaded.and_then(|loaded| Point::noted(&loaded, server.keyspace.databases()));
     if let Some(point) = point
         && !server.journal.is_active()

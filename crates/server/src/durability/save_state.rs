@@ -39,6 +39,8 @@ pub struct Saves {
     pub(super) ended_at: AtomicU64,
     /// Keys loaded at the start, and keys that had expired by then.
     pub(super) loaded: [AtomicUsize; 2],
+    /// The start has loaded the snapshot file.
+    pub began_from_snapshot: AtomicBool,
 }
 
 /// What became of the last save, and when.
@@ -85,6 +87,7 @@ impl Saves {
             at_end: AtomicBool::new(false),
             ended_at: AtomicU64::new(u64::MAX),
             loaded: [AtomicUsize::new(0), AtomicUsize::new(0)],
+            began_from_snapshot: AtomicBool::new(false),
         }
     }
 

@@ -47,7 +47,10 @@ fn explain(reason: DownReason) -> &'static str {
             "This node waits to hear from the other nodes."
         }
         DownReason::SlotsUncovered => "The cluster is down: some slots have no working primary.",
-        DownReason::Minority => "This node cannot reach a majority of the primaries.",
+        DownReason::Minority => {
+            "This node cannot reach a majority of the primaries, or of the keepers."
+        }
+        DownReason::Unconfirmed => "This primary cannot get its writes confirmed.",
         DownReason::LostData => "This node has lost data, and waits for a replica to take over.",
     }
 }

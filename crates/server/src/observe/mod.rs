@@ -13,6 +13,7 @@ pub mod memcached;
 pub mod memory;
 pub mod metric;
 pub mod metrics;
+mod no_loss;
 mod paused;
 pub mod persistence;
 pub mod regions;

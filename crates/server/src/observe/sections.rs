@@ -3,8 +3,8 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    caching, forwarding, lists, memcached, memory, metrics, persistence, regions, replication,
-    sizing, turns,
+    caching, forwarding, lists, memcached, memory, metrics, no_loss, persistence, regions,
+    replication, sizing, turns,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -64,7 +64,7 @@ pub const SECTIONS: &[Section] = &[
     section("Commandstats", Shown::WithAll, &[&lists::COMMANDS]),
     section("Errorstats", Shown::Usually, &[&lists::ERRORS]),
     section("Latencystats", Shown::WithAll, &[&lists::LATENCIES]),
-    section("Cluster", Shown::Usually, &[&metrics::CLUSTER]),
+    section("Cluster", Shown::Usually, &[&metrics::CLUSTER, &no_loss::NO_LOSS]),
     section("Regions", Shown::Usually, &[&regions::REGION, &regions::PEERS]),
     section("Keyspace", Shown::Usually, &[&lists::DATABASES]),
     section("TLS", Shown::WithAll, &[&lists::CERTIFICATES]),

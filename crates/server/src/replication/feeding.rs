@@ -59,6 +59,10 @@ enum End {
     Snapshot(String),
     #[error("it has the snapshot that it wanted")]
     Done,
+    #[error("it names a term in which this node is not the primary")]
+    OtherTerm,
+    #[error("it needs a full sync, and must leave the in-sync members first")]
+    StillMember,
     #[error("the server ends")]
     Stopping,
 }
@@ -141,10 +145,24 @@ impl<'s> ReplicaSender<'s> {
     }
 
     fn run(&mut self, request: &SyncRequest, before: &[u8]) -> End {
-        match self.serve(request, before) {
-            Ok(never) => match never {},
-            Err(end) => end,
+        let (replication, link) = (self.server.replication(), self.replica.credentials);
+        let attaches = |link| {
+            !replication.is_replica() && replication.no_loss.with_ledger(|it| it.attach(&link))
+        };
+        if !link.is_none_or(attaches) {
+            return self.turn_away(End::OtherTerm);
         }
+        let Err(end) = self.serve(request, before);
+        if let Some(link) = link {
+            replication.no_loss.with_ledger(|ledger| ledger.detach(&link));
+        }
+        end
+    }
+
+    /// Tells the replica why it must ask again.
+    fn turn_away(&mut self, end: End) -> End {
+        let line = format!("-NOMASTERLINK This replica is refused for now: {end}\r\n");
+        self.send(line.as_bytes(), None).err().unwrap_or(end)
     }
 
     fn serve(
@@ -153,9 +171,14 @@ impl<'s> ReplicaSender<'s> {
         before: &[u8],
     ) -> Result<std::convert::Infallible, End> {
         self.send(before, None)?;
-        let reader = match self.continued(request)? {
-            Some(reader) => reader,
-            None => match self.changes(request)? {
+        let member = self.replica.credentials.filter(|link| !link.is_fresh);
+        let reader = match (self.continued(request)?, member) {
+            (Some(reader), _) => reader,
+            (None, Some(link)) => {
+                self.server.replication().no_loss.with_ledger(|it| it.note_needs_copy(&link));
+                return Err(self.turn_away(End::StillMember));
+            }
+            (None, None) => match self.changes(request)? {
                 Some(reader) => reader,
                 None => self.full_sync(request)?,
             },
@@ -362,8 +385,8 @@ impl<'s> ReplicaSender<'s> {
                 self.replica.note_sent(part.end());
             }
             let sent: usize = parts.iter().map(|part| part.bytes().len()).sum();
-            // One that catches up is not held back.
-            if (1..PORTION).contains(&sent) {
+            // One that catches up is not held back, nor one that replies may wait for.
+            if (1..PORTION).contains(&sent) && self.replica.credentials.is_none() {
                 reader.pause(journal, PAUSE);
             }
             if looked.elapsed() > LOOK {
@@ -602,7 +625,12 @@ fn take(server: &dyn ReplicationHost, replica: &Replica, words: &[&[u8]], now: M
     replica_state.acked = replica_state.acked.min(end);
     replica_state.durable = replica_state.durable.map(|durable| durable.min(end));
     let acknowledges = rest.first().is_some_and(|word| word.eq_ignore_ascii_case(b"ACK"));
+    let (applied, synced) = (replica_state.acked, replica_state.durable);
     drop(replica_state);
+    if let Some(link) = replica.credentials.as_ref().filter(|_| acknowledges) {
+        let place = (&**server, &server.durability().gate);
+        server.replication().no_loss.acknowledge(place, link, applied, synced);
+    }
     if acknowledges {
         replica.acknowledged.store(true, Ordering::Release);
     }

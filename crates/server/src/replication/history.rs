@@ -40,7 +40,10 @@ pub fn keep_history(server: &dyn ReplicationHost) {
 pub(super) fn forget_history(server: &dyn ReplicationHost) {
     server.exclusively(|_| {
         let replication = server.replication();
-        if !replication.replicas.is_empty() || replication.is_replica() {
+        if !replication.replicas.is_empty()
+            || replication.is_replica()
+            || server.durability().gate.awaits_replicas()
+        {
             return;
         }
         replication.kept.store(false, Ordering::Release);

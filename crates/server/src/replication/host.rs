@@ -5,6 +5,7 @@ use std::sync::Arc;
 use larder_base::time::Millis;
 use larder_cluster::membership::SyncRefusal;
 use larder_cluster::replication::Source;
+use larder_cluster::roster::Credentials;
 use larder_cluster::routing::RoutingTable;
 
 use super::Replication;
@@ -43,6 +44,12 @@ pub trait ReplicationHost: DurabilityHost {
 
     /// The link to the primary broke or was established.
     fn link_changed(&self);
+
+    /// In no-loss mode: the credentials for a new link to the primary.
+    ///
+    /// # Errors
+    /// Why this node must not replicate.
+    fn begin_link(&self) -> Result<Option<Credentials>, String>;
 
     /// Whether this replica may replicate the server that answered.
     ///

@@ -80,7 +80,11 @@ pub fn tick(server: &dyn ReplicationHost) {
     }
     // The first of them hears the first sign of life a period after it came.
     replication.pinged.store(now.0, Ordering::Relaxed);
-    if !follows && replication.kept.load(Ordering::Relaxed) && config.repl_backlog_ttl > 0 {
+    if !follows
+        && !server.durability().gate.awaits_replicas()
+        && replication.kept.load(Ordering::Relaxed)
+        && config.repl_backlog_ttl > 0
+    {
         let alone = now.since(Millis(replication.alone_since.load(Ordering::Relaxed))) / 1000;
         if u64::try_from(alone).unwrap_or(0) >= config.repl_backlog_ttl {
             forget_history(server);

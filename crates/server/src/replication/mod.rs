@@ -11,6 +11,7 @@ pub mod history;
 pub mod host;
 pub mod lag;
 pub mod lifecycle;
+pub mod no_loss;
 pub mod own_deadlines;
 pub mod primary;
 pub mod primary_link;
@@ -99,6 +100,8 @@ pub struct Replication {
     pub waits: Waits,
     /// The hand-over that runs.
     pub failover: Failover,
+    /// The orders and the acknowledgements of no-loss mode.
+    pub no_loss: no_loss::NoLoss,
     /// Counters for INFO.
     pub counts: Counts,
     restrictions: Restrictions,
@@ -140,6 +143,7 @@ impl Replication {
             replicas: replicas::Replicas::default(),
             waits: Waits::default(),
             failover: Failover::default(),
+            no_loss: no_loss::NoLoss::default(),
             counts: Counts::default(),
             restrictions,
             heard: AtomicI64::new(0),
@@ -203,7 +207,8 @@ impl Replication {
             .set(Restriction::Stale, follows && !connected && !config.replica_serve_stale_data);
         let wanted = config.min_replicas_to_write;
         let counts = wanted > 0 && config.min_replicas_max_lag > 0;
-        self.restrictions.set(Restriction::TooFewReplicas, counts && !follows && near < wanted);
+        let has_too_few = (counts && near < wanted) || self.no_loss.has_too_few();
+        self.restrictions.set(Restriction::TooFewReplicas, has_too_few && !follows);
     }
 
     /// Judges a request while something is forbidden; `fresh`: it may not run without a link to the primary;

@@ -37,6 +37,10 @@ const AGAIN: Duration = Duration::from_secs(1);
 /// The same at most, when one copy after the other was refused.
 const AGAIN_MAX: Duration = Duration::from_secs(60);
 
+/// The first wait in no-loss mode, where the primary's replies may be waiting for this link. It doubles up to [`AGAIN`].
+const AGAIN_SOON: Duration = Duration::from_millis(25);
+/// How often a replica looks whether its AOF is synced, when the primary's replies wait for that.
+const SYNC_LOOK: Duration = Duration::from_micros(200);
 /// Room that is kept for the next bytes of the stream.
 const INPUT_KEPT_BYTES: usize = 1 << 20;
 
@@ -57,6 +61,8 @@ enum End {
     Stream(String),
     #[error("{0}")]
     Refused(#[from] SyncRefusal),
+    #[error("{0}")]
+    Cluster(String),
     #[error("the snapshot is refused: {0}")]
     Snapshot(String),
 }
@@ -74,7 +80,7 @@ pub fn start(server: &Arc<dyn ReplicationHost>) -> io::Result<()> {
 fn follow(server: &dyn ReplicationHost) {
     let replication = server.replication();
     let mut applier = Applier::new(server, server.journal.database().unwrap_or(DbIndex(0)));
-    let mut rest = AGAIN;
+    let (mut rest, mut soon) = (AGAIN, AGAIN_SOON);
     while !server.stopping.load(Ordering::Acquire) {
         let mut state = replication.state();
         let Some(primary) = state.primary.clone() else {
@@ -110,6 +116,7 @@ fn follow(server: &dyn ReplicationHost) {
         let refuses = matches!(end, End::Link(LinkError::Protocol(_) | LinkError::Refused(_)));
         let mut state = replication.state();
         if state.generation != generation {
+            soon = AGAIN_SOON;
             continue;
         }
         // Only a link that lived is worth an attempt at once.
@@ -124,6 +131,11 @@ fn follow(server: &dyn ReplicationHost) {
         if hands_over && refuses {
             failover::refused(server);
         }
+        if rest == AGAIN && replication.no_loss.orders().followed_term.is_some() {
+            soon = if worked { AGAIN_SOON } else { soon };
+            rest = soon;
+            soon = AGAIN.min(soon * 2);
+        }
         let mut state = replication.state();
         if !worked && state.generation == generation {
             replication.wait_for_change(&mut state, rest);
@@ -133,7 +145,7 @@ fn follow(server: &dyn ReplicationHost) {
 
 /// How long to wait for the next link. A copy costs the primary much, and where one was refused the next mostly is, too.
 fn rest_after(end: &End, last: Duration) -> Duration {
-    if matches!(end, End::Snapshot(_)) { (last * 2).min(AGAIN_MAX) } else { AGAIN }
+    if matches!(end, End::Snapshot(_)) { (last.max(AGAIN) * 2).min(AGAIN_MAX) } else { AGAIN }
 }
 
 /// One link, from its connection to its end.
@@ -155,6 +167,8 @@ struct Wire {
     link: Link,
     peer: Arc<Client>,
     buffer: Vec<u8>,
+    /// The primary counts only what this replica has synced to disk.
+    counts_synced: bool,
 }
 
 impl Wire {
@@ -225,10 +239,13 @@ impl<'s, 'a> Call<'s, 'a> {
 
     /// A connection from the address that is configured, or from any if that one will not do, as in Redis.
     fn reach(&self, host: &str, port: u16) -> io::Result<Stream> {
+        // An attempt cannot be interrupted, and after a failover the new primary's replies wait for this replica.
+        let is_awaited = self.server.replication().no_loss.orders().followed_term.is_some();
+        let timeout = if is_awaited { AGAIN } else { self.timeout() };
         if let Some(source) = &self.server.config().bind_source_addr {
             let address = (source.as_str(), 0).to_socket_addrs().map(|mut found| found.next());
             let stream = address.and_then(|address| {
-                Stream::connect(host, port, address.map(|found| found.ip()), self.timeout())
+                Stream::connect(host, port, address.map(|found| found.ip()), timeout)
             });
             match stream {
                 Ok(stream) => return Ok(stream),
@@ -246,7 +263,7 @@ impl<'s, 'a> Call<'s, 'a> {
                 }
             }
         }
-        Stream::connect(host, port, None, self.timeout())
+        Stream::connect(host, port, None, timeout)
     }
 
     fn connect(&self) -> Result<Wire, End> {
@@ -260,6 +277,7 @@ impl<'s, 'a> Call<'s, 'a> {
             stream = stream.connect_tls(&tls, self.timeout())?;
         }
         stream.set_keepalive(config.tcp_keepalive);
+        let credentials = server.begin_link().map_err(End::Cluster)?;
         let id = server.next_client.fetch_add(1, Ordering::Relaxed);
         let mut client = Client::new(stream, id, true, now());
         client.session.replication.role = Role::Primary;
@@ -293,10 +311,12 @@ impl<'s, 'a> Call<'s, 'a> {
                 position,
                 failover,
                 in_cluster: server.settings.in_cluster,
+                member: credentials.map(|own| (own.to_string(), own.is_fresh)),
             },
             now(),
         );
-        let mut wire = Wire { link, peer, buffer: vec![0; 256 * 1024] };
+        let counts_synced = credentials.is_some_and(|own| own.is_lasting);
+        let mut wire = Wire { link, peer, buffer: vec![0; 256 * 1024], counts_synced };
         wire.link.connected(now());
         Ok(wire)
     }
@@ -334,7 +354,13 @@ impl<'s, 'a> Call<'s, 'a> {
                 replication.counts.received.fetch_add(count as u64, Ordering::Relaxed);
                 wire.link.received(now(), wire.buffer.get(..count).unwrap_or(&[]))?;
             }
-            ReadOutcome::WouldBlock => wire.peer.connection.stream.wait(Until::Readable, LOOK),
+            ReadOutcome::WouldBlock => {
+                let is_syncing = wire.counts_synced && wire.link.awaits_disk();
+                wire.peer
+                    .connection
+                    .stream
+                    .wait(Until::Readable, if is_syncing { SYNC_LOOK } else { LOOK });
+            }
             ReadOutcome::Closed => return Err(End::Closed),
             ReadOutcome::Failed(error) => return Err(error.into()),
         }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 
 use larder_base::time::Millis;
 use larder_cluster::replication::{Offset, ReplicaState, Stage};
+use larder_cluster::roster::Credentials;
 use parking_lot::Mutex;
 
 use crate::client::connection::Client;
@@ -17,6 +18,8 @@ pub struct Replica {
     pub client: Client,
     /// What it told of itself, and how far it is.
     pub replica_state: Mutex<ReplicaState>,
+    /// In no-loss mode: the term and the life that its acknowledgements count for.
+    pub credentials: Option<Credentials>,
     /// The end of what was sent to it.
     sent: AtomicU64,
     /// It acknowledged something since its snapshot was sent.
@@ -30,6 +33,7 @@ impl Replica {
     pub fn new(client: Client, replica_state: ReplicaState) -> Replica {
         Replica {
             client,
+            credentials: replica_state.member.as_deref().and_then(Credentials::parse),
             replica_state: Mutex::new(replica_state),
             sent: AtomicU64::new(0),
             acknowledged: AtomicBool::new(false),

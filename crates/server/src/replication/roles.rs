@@ -50,6 +50,20 @@ pub fn follow(
     enact(server);
 }
 
+/// Closes the link to the primary, so that a new one is opened.
+pub fn reconnect(server: &dyn ReplicationHost) {
+    let mut state = server.replication().state();
+    if state.primary.is_some() {
+        state.generation += 1;
+        state.link = LinkState::Connect;
+        state.down_since = state.down_since.or(Some(now()));
+        if let Some(peer) = state.peer.take() {
+            peer.connection.stream.shutdown();
+        }
+        server.replication().ring();
+    }
+}
+
 /// A cluster node learns its role only after loading, so [`resume`] has begun a new history. If that one is still empty, the node
 /// returns to the loaded one, which its primary can continue with a partial resync.
 fn return_to_loaded_history(server: &dyn ReplicationHost) {

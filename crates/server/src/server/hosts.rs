@@ -7,6 +7,7 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::membership::{CommandError, SyncRefusal};
 use larder_cluster::replication::{Offset, ReplicationId, Source};
+use larder_cluster::roster::Credentials;
 use larder_cluster::routing::RoutingTable;
 use larder_cluster::slot_set::SlotSet;
 use larder_commands::Args;
@@ -122,6 +123,10 @@ impl ReplicationHost for Server {
 
     fn link_changed(&self) {
         reporting::replication_changed(self);
+    }
+
+    fn begin_link(&self) -> Result<Option<Credentials>, String> {
+        self.cluster.begin_link()
     }
 
     fn check_source(&self, source: Source) -> Result<(), SyncRefusal> {

@@ -39,7 +39,7 @@ pub enum Role {
     Replica {
         /// The port that it replicates from.
         primary_port: u16,
-        /// Whether the replication link is up.
+        /// Whether the replication link is up and, in no-loss mode, the replica is a member.
         in_sync: bool,
     },
 }
@@ -47,10 +47,12 @@ pub enum Role {
 impl Report {
     fn of(server: &Server) -> Report {
         let table = server.cluster.table();
+        let roster = server.cluster.roster_status().filter(|roster| roster.is_no_loss);
+        let is_member = roster.is_none_or(|roster| roster.is_member);
         let state = server.replication.state();
         let replica = state.primary.as_ref().map(|primary| Role::Replica {
             primary_port: primary.port,
-            in_sync: state.link == LinkState::Connected,
+            in_sync: state.link == LinkState::Connected && is_member,
         });
         drop(state);
         let role = replica.unwrap_or_else(|| {
@@ -60,7 +62,10 @@ impl Report {
             });
             Role::Primary { slots: ranges.collect::<Vec<_>>().join(" ") }
         });
-        Report { serves: table.state == ClusterState::Ok, role }
+        Report {
+            serves: table.state == ClusterState::Ok && (is_member || table.own_slots.is_empty()),
+            role,
+        }
     }
 
     fn line(&self) -> String {

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use larder_base::time::Millis;
+use rustix::time::{ClockId, clock_gettime};
 
 /// Nanoseconds a tick, times 2^32; 0 = ticks are the system clock's nanoseconds.
 static SCALE: AtomicU64 = AtomicU64::new(0);
@@ -53,6 +54,21 @@ impl Ticks {
 pub fn now() -> Millis {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Millis(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
+}
+
+/// A clock that never jumps and, unlike `Instant`, goes on while the machine is suspended: the other nodes' clocks do.
+pub fn uptime() -> Duration {
+    #[cfg(target_os = "linux")]
+    const CLOCK: ClockId = ClockId::Boottime;
+    #[cfg(not(target_os = "linux"))]
+    const CLOCK: ClockId = ClockId::Monotonic;
+    Duration::try_from(clock_gettime(CLOCK)).unwrap_or_default()
+}
+
+/// The same in whole milliseconds.
+#[inline]
+pub fn uptime_ms() -> Millis {
+    Millis(i64::try_from(uptime().as_millis()).unwrap_or(i64::MAX))
 }
 
 /// Seconds that the local time is ahead of UTC at a moment (in seconds since 1970), daylight saving included.

@@ -260,7 +260,7 @@ impl Worker {
             return Some((client, self.hold_for_replies()));
         }
         let (before, begun, start) =
-            (self.server.journal.end(), self.clock, client.session.out.len());
+            (super::gating::Before::now(&self.server), self.clock, client.session.out.len());
         let outcome = if parsed.entry.is_some_and(|entry| entry.runs_scripts) {
             self.run_script(state, (&mut client, token), (parsed, batch), args)
         } else {
@@ -284,6 +284,8 @@ impl Worker {
             self.now = self.now.max(runner.now);
             outcome
         };
+        // A refusal shows no data, and must leave even while the commit gate is shut.
+        let is_refused = matches!(outcome, Outcome::Refused(_) | Outcome::Elsewhere(_));
         if let Some(retry) = answer(&mut client.session, outcome) {
             let ran;
             (client, ran) = self.retry(state, (client, token), (args, batch), retry, begun)?;
@@ -296,7 +298,9 @@ impl Worker {
         {
             self.follow_up((&mut client, token), (entry, args), start);
         }
-        super::gating::note(&self.server, &mut client, parsed, args, before);
+        if !is_refused {
+            super::gating::note(&self.server, &mut client, parsed, args, before);
+        }
         Some((client, Ran::Here))
     }
 

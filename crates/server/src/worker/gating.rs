@@ -12,27 +12,57 @@ use super::Worker;
 use super::batch::Parsed;
 use crate::client::connection::Client;
 use crate::client::depends::Depends;
+use crate::client::session::Session;
 use crate::durability::gate::Passage;
 use crate::node::client_slots::{self, WorkerState};
 use crate::server::Server;
+use crate::system::clock::Ticks;
 
 /// The waiting ones of a worker.
 #[derive(Default)]
 pub(super) struct AwaitingCommit {
-    tokens: Vec<u64>,
+    /// Each with the moment when it began to wait.
+    tokens: Vec<(u64, Ticks)>,
     /// How often the gate had turned when they were looked at.
     turns: u32,
 }
 
-/// Notes what the output of a command depends on that has just run, or was refused; `before` is where the journal
-/// ended before it.
+/// The state before a command. Its worker may let go of its own state while it runs, and the gate may fail meanwhile.
+#[derive(Clone, Copy)]
+pub(super) struct Before {
+    end: Offset,
+    failures: u32,
+}
+
+impl Before {
+    #[inline]
+    pub(super) fn now(server: &Server) -> Before {
+        Before { end: server.journal.end(), failures: server.durability.gate.failures() }
+    }
+}
+
+/// Notes what the reply of a command depends on that has waited. `is_served`: it got what it waited for.
+pub(super) fn note_served(server: &Server, session: &mut Session, is_served: bool) {
+    // MIGRATE and CLUSTER FLUSHSLOT change data in a thread. A redirect or the answer of the cluster bus shows none.
+    let has_written = session.waiting.as_ref().is_some_and(|waiter| {
+        waiter.keys.is_empty() && waiter.entry.command.flags.has(Flags::WRITE)
+            || session.last_command.1 == "flushslot"
+    });
+    if server.durability.gate.is_closing() && (is_served || has_written) {
+        let end = server.journal.end();
+        server.durability.gate.depend(&mut session.delivery.depends, end);
+        session.delivery.depends.wrote = end;
+    }
+}
+
+/// Notes what the output of a command depends on that has just run.
 #[inline]
 pub(super) fn note(
     server: &Server,
     client: &mut Client,
     parsed: &Parsed,
     args: Args<'_>,
-    before: Offset,
+    before: Before,
 ) {
     if !server.durability.gate.is_closing() {
         return;
@@ -58,9 +88,9 @@ pub(super) fn note(
         ))),
         false => end,
     };
-    server.durability.gate.depend(&mut client.session.delivery.depends, seen);
+    client.session.delivery.depends.add(seen, before.failures);
     // Where nothing was recorded, nothing was changed: a refusal above all is not held back.
-    if writes && end != before {
+    if writes && end != before.end {
         client.session.delivery.depends.wrote = end;
     }
 }
@@ -87,6 +117,7 @@ impl Worker {
         }
         let mut passage = server.durability.gate.passage(client.session.delivery.depends, self.now);
         if passage == Passage::Wait {
+            server.durability.gate.note_worker(self.number, true);
             server.durability.gate.park();
             // Once more: a thread that moves a watermark from now on sees that a connection waits.
             passage = server.durability.gate.passage(client.session.delivery.depends, self.now);
@@ -95,10 +126,12 @@ impl Worker {
             }
         }
         match passage {
+            // A blocked command may have been served already, so a failure from now on concerns it.
+            Passage::Open if client.session.waiting.is_some() => {}
             Passage::Open => client.session.delivery.depends = Depends::default(),
             Passage::Wait => {
                 client.connection.awaiting_commit = true;
-                self.queues.awaiting_commit.tokens.push(token);
+                self.queues.awaiting_commit.tokens.push((token, Ticks::now()));
             }
             Passage::Failed => self.close(state, token),
         }
@@ -114,7 +147,8 @@ impl Worker {
         }
         self.queues.awaiting_commit.turns = self.server.durability.gate.turns();
         let mut tokens = std::mem::take(&mut self.queues.awaiting_commit.tokens);
-        tokens.retain(|token| {
+        let (now, mut passed, mut nanos) = (Ticks::now(), 0, 0);
+        tokens.retain(|(token, since)| {
             let WorkerState { clients, .. } = &mut **state;
             let client = client_slots::find(clients, *token)
                 .filter(|client| client.connection.awaiting_commit);
@@ -127,6 +161,7 @@ impl Worker {
                     return false;
                 }
             }
+            (passed, nanos) = (passed + 1, nanos + now.nanos_since(*since));
             client.connection.awaiting_commit = false;
             self.server.durability.gate.unpark();
             self.queues.dirty.push(*token);
@@ -139,6 +174,10 @@ impl Worker {
             }
             false
         });
+        self.server.durability.gate.count_waits(passed, nanos);
+        if tokens.is_empty() {
+            self.server.durability.gate.note_worker(self.number, false);
+        }
         self.queues.awaiting_commit.tokens = tokens;
     }
 

@@ -7,6 +7,7 @@
 
 pub mod cpu;
 pub mod load;
+pub mod no_loss;
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -99,7 +99,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: CHANGES,
         complexity: "O(1)",
         summary: "Lets this replica take its primary's place.",
-        usage: "[FORCE | TAKEOVER]",
+        usage: "[FORCE | TAKEOVER [ACCEPT-LOSS]]",
         ..BASE
     },
     Command {
@@ -164,6 +164,16 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         ..BASE
     },
     Command {
+        name: "keepers",
+        arity: 3,
+        since: "0.1.0",
+        flags: RESETS,
+        complexity: "O(N) where N is the number of nodes",
+        summary: "Lets keepers decide failovers and slot moves, or the primaries again.",
+        usage: "<ON | OFF>",
+        ..BASE
+    },
+    Command {
         name: "keyslot",
         arity: 3,
         since: "3.0.0",
@@ -223,6 +233,16 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         ..BASE
     },
     Command {
+        name: "no-loss",
+        arity: 3,
+        since: "0.1.0",
+        flags: RESETS,
+        complexity: "O(N) where N is the number of nodes",
+        summary: "Switches no-loss mode on or off for the whole cluster.",
+        usage: "<ON | OFF>",
+        ..BASE
+    },
+    Command {
         name: "nodes",
         arity: 2,
         since: "3.0.0",
@@ -261,6 +281,16 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of known nodes",
         summary: "Takes this node out of its cluster.",
         usage: "[HARD | SOFT]",
+        ..BASE
+    },
+    Command {
+        name: "roster",
+        arity: 2,
+        since: "0.1.0",
+        flags: STALE,
+        complexity: "O(N) where N is the number of nodes",
+        summary: "The keepers, and the primary and in-sync members of each shard.",
+        tips: &["nondeterministic_output"],
         ..BASE
     },
     Command {

@@ -1,5 +1,7 @@
 //! CLUSTER MIGRATESLOTS and its kin: slots that move or go whole, as since Valkey 9.
 
+use std::sync::Arc;
+
 use larder_base::Slot;
 use larder_cluster::NodeId;
 use larder_cluster::slot_set::SlotSet;
@@ -102,6 +104,38 @@ fn flush_slot(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
         }
         shared.wake_all();
         shared.journal.wake();
+    });
+    Ok(())
+}
+
+/// SETSLOT MIGRATING while keepers are on: moves the slot whole, and answers when it has moved.
+pub(super) fn move_slot(
+    call: &mut Call<'_, '_, '_>,
+    args: Args<'_>,
+    slot: u16,
+    target: &str,
+) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    let target = NodeId::parse(target.as_bytes())
+        .ok_or_else(|| CommandError::new(format!("ERR I don't know about node {target}")))?;
+    let (Some(entry), Some(shared)) = (server.registry.find(args.at(0)), server.myself()) else {
+        return Ok(());
+    };
+    let slots = Slot::new(slot).into_iter().collect();
+    let jobs = slot_export::begin(&(Arc::clone(&shared) as _), vec![(slots, target)])?;
+    let waiter = control::waiter(call, entry, args, None);
+    slots::in_background(server, move || {
+        let outcome = jobs.iter().try_for_each(|job| job.outcome());
+        if waiter.end() {
+            let (mut out, address) = (Vec::new(), waiter.address);
+            let mut reply = Reply::new(&mut out, waiter.version);
+            match outcome {
+                Ok(()) => reply.ok(),
+                Err(reason) => reply.error(&format!("ERR {reason}")),
+            }
+            shared.post(address.worker, WorkerMessage::Served(address.token, out, None));
+            shared.wake_all();
+        }
     });
     Ok(())
 }

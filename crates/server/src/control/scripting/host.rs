@@ -422,6 +422,10 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
         };
     }
 
+    fn must_replicate(&mut self) -> bool {
+        self.call.runner.server.durability.gate.awaits_replicas()
+    }
+
     fn interruption(&mut self) -> Option<Interruption> {
         let took = Duration::from_nanos(Ticks::now().nanos_since(self.began));
         if took >= LONG.min(self.threshold) { self.be_long(took) } else { None }

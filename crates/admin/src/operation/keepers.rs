@@ -1,0 +1,213 @@
+//! `keepers` and `no-loss`: switches them on and off, and revives shards that have lost all their members. The nodes make the
+//! switch themselves. It must never give up data unless the operator has said so.
+
+use larder_cluster::NodeId;
+use larder_cluster::layout::{Finding, Layout, Node};
+use larder_cluster::roster::KEEPERS_MIN;
+
+use super::failure::Failure;
+use super::session::{Outcome, Plan, Session, Task};
+use super::{conditions, steps};
+use crate::plan::Draft;
+use crate::survey::Survey;
+
+/// Options that let a replica's data differ from its primary's unless they are `yes`.
+const REQUIRED_OPTIONS: [&str; 2] = ["replica-read-only", "replica-ignore-maxmemory"];
+
+/// Switches keepers on or off.
+///
+/// # Errors
+/// The cluster is unfit for keepers, it is in no-loss mode and `on` is false, or a node refuses.
+pub fn keepers(session: &mut Session, on: bool) -> Result<Outcome, Failure> {
+    begin(session)?;
+    if session.layout().is_no_loss && !on {
+        let advice = format!("Run `larder cluster no-loss {} off` first.", session.seed());
+        return Err(Failure::new("No-loss mode needs the keepers.").advise(advice));
+    }
+    switch(session, on, on && session.layout().is_no_loss)
+}
+
+/// Switches no-loss mode on or off. Switching on includes the keepers; switching off leaves them.
+///
+/// # Errors
+/// The cluster is unfit for the mode, or a node refuses.
+pub fn no_loss(session: &mut Session, on: bool) -> Result<Outcome, Failure> {
+    begin(session)?;
+    switch(session, on || session.layout().has_keepers(), on)
+}
+
+fn begin(session: &mut Session) -> Result<(), Failure> {
+    session.require_cluster()?;
+    session.lock()?;
+    steps::settle(session)
+}
+
+fn switch(session: &mut Session, keepers: bool, no_loss: bool) -> Result<Outcome, Failure> {
+    let before = session.layout().clone();
+    if keepers && !before.has_keepers() || no_loss && !before.is_no_loss {
+        require_fit(session, no_loss)?;
+    }
+    let mut draft = Draft::new(before.clone());
+    assume(&mut draft.layout, keepers, no_loss);
+    let mut plan = steps::plan_of(&before, &draft);
+    extend(&mut plan, &before, keepers, no_loss);
+    let outcome = session.execute(&plan)?;
+    if no_loss && !session.options.dry_run {
+        session.wait_until(all_are_members)?;
+    }
+    Ok(outcome)
+}
+
+/// Makes a drafted layout look as it will after the switch.
+pub(super) fn assume(layout: &mut Layout, keepers: bool, no_loss: bool) {
+    layout.is_no_loss = no_loss;
+    match keepers {
+        true => layout.place_keepers(),
+        false => layout.nodes.iter_mut().for_each(|node| node.is_keeper = false),
+    }
+}
+
+/// Adds the steps that lead from `before` to the wanted state.
+pub(super) fn extend(plan: &mut Plan<'_>, before: &Layout, keepers: bool, no_loss: bool) {
+    if keepers != before.has_keepers() {
+        let text = match keepers {
+            true => "Switch keepers on: they decide failovers and slot moves",
+            false => "Switch keepers off: the primaries vote on failovers again",
+        };
+        plan.tasks.push(task(text, "KEEPERS", "cluster_is_keeper", keepers));
+    }
+    if no_loss != before.is_no_loss {
+        let text = match no_loss {
+            true => "Switch no-loss mode on: replies wait for the in-sync replicas",
+            false => "Switch no-loss mode off: a failover may lose acknowledged writes again",
+        };
+        plan.tasks.push(task(text, "NO-LOSS", "no_loss_in_sync", no_loss));
+    }
+}
+
+/// Sends a switch, and waits for all nodes to follow. A node has the INFO `field` while the switch is on.
+fn task<'a>(text: &str, command: &'a str, field: &'a str, on: bool) -> Task<'a> {
+    Task::new(text, move |session| {
+        if on {
+            session.wait_until(|survey| {
+                conditions::serving(survey).or_else(|| conditions::agreed(survey, &[]))
+            })?;
+        }
+        let node = session.node(session.survey().seed)?.address.clone();
+        let words = ["CLUSTER", command, if on { "ON" } else { "OFF" }];
+        session.insist(&node, &words, |refusal| refusal.contains("Try again"))?;
+        session.wait_until(|survey| {
+            let is_late = |node: &&Node| {
+                survey.info(node.id).is_some_and(|info| info.number(field).is_some() != on)
+            };
+            let late = survey.layout.nodes.iter().find(is_late)?;
+            Some(format!("Node {} has not switched yet.", late.address))
+        })
+    })
+}
+
+fn all_are_members(survey: &Survey) -> Option<String> {
+    let mut nodes = survey.layout.nodes.iter().filter(|node| survey.info(node.id).is_some());
+    let owns_slots = |id| survey.layout.node(id).is_some_and(Node::owns_slots);
+    let late =
+        nodes.find(|node| !node.is_member && owns_slots(node.primary().unwrap_or(node.id)))?;
+    Some(format!("Node {} is not in sync yet.", late.address))
+}
+
+/// Refuses a cluster that the nodes would refuse, before anything is changed.
+pub(super) fn require_fit(session: &mut Session, no_loss: bool) -> Result<(), Failure> {
+    require_enough_nodes(
+        session.layout().nodes.len(),
+        "Add a node: one without slots or data is enough.",
+    )?;
+    if let Some(problem) = conditions::all_answer(session.survey()) {
+        let advice = "Start that node, or take it out with `larder cluster remove`.";
+        return Err(Failure::new(problem).advise(advice));
+    }
+    for node in session.layout().nodes.clone() {
+        let address = &node.address;
+        let is_unknown =
+            |error: crate::Error| error.reply().is_some_and(|it| it.starts_with("ERR"));
+        if session.pool.call(address, &["CLUSTER", "ROSTER"]).is_err_and(is_unknown) {
+            let problem = format!("Node {address} is Redis, Valkey or an older Larder.");
+            let advice = "Upgrade it, or take it out with `larder cluster remove`.";
+            return Err(Failure::new(problem).advise(advice));
+        }
+        for name in REQUIRED_OPTIONS.iter().filter(|_| no_loss) {
+            // A node that refuses CONFIG checks the option itself when it links to its primary.
+            if session.option(node.id, name).ok().flatten().as_deref() == Some("no") {
+                let problem = format!(
+                    "Node {address} has `{name} no`, which lets a replica's data differ from its primary's."
+                );
+                let seed = session.seed();
+                let advice = format!("Run `larder cluster config set {seed} {name} yes` first.");
+                return Err(Failure::new(problem).advise(advice));
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn require_enough_nodes(count: usize, advice: &str) -> Result<(), Failure> {
+    let problem =
+        format!("Keepers need at least {KEEPERS_MIN} nodes, and the cluster would have {count}.");
+    if count < KEEPERS_MIN { Err(Failure::new(problem).advise(advice)) } else { Ok(()) }
+}
+
+/// Nothing can override the keepers.
+pub(super) fn require_majority(layout: &Layout) -> Result<(), Failure> {
+    let no_majority = layout.findings().into_iter().find(|it| matches!(it, Finding::NoMajority(_)));
+    no_majority.filter(|_| layout.has_keepers()).map_or(Ok(()), |finding| {
+        Err(Failure::new(finding.sentence(layout))
+            .advise("Start the keepers that are down, with their nodes.conf."))
+    })
+}
+
+/// `fix` for a cluster with keepers, which has no open slots and none without an owner. With `accepts_loss`, a shard whose
+/// members are gone goes on with the data of its most advanced node.
+pub(super) fn revive_shards(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure> {
+    let (survey, layout) = (session.survey(), session.layout());
+    require_majority(layout)?;
+    let mut plan = Plan::default();
+    for owner in layout.owners() {
+        let is_silent = survey.info(owner.id).is_none();
+        let shard = layout.replicas_of(owner.id).chain([owner]);
+        let answering = shard.filter(|node| survey.info(node.id).is_some());
+        let offset = |node: &&Node| survey.info(node.id)?.number("master_repl_offset");
+        let name = layout.name(owner.id);
+        let Some(best) = answering.max_by_key(|node| (node.is_member, offset(node))) else {
+            return Err(Failure::new(format!("No node of the shard of {name} answers.")).advise(format!(
+                "Start one. If all are gone for good, let an empty node join, send it CLUSTER REPLICATE {}, and run the \
+                 command again.",
+                owner.id
+            )));
+        };
+        if !layout.is_no_loss && is_silent {
+            let (seed, heir) = (session.seed(), &best.address);
+            return Err(Failure::new(format!("Primary {name} does not answer.")).advise(format!(
+                "Start it, or promote its replica with `larder cluster failover {seed} {heir} --force`."
+            )));
+        }
+        if layout.lacks_members(owner.id) {
+            if !accepts_loss {
+                return Err(Failure::new(Finding::ShardDown(owner.id).sentence(layout)));
+            }
+            plan.warnings.push(format!(
+                "Acknowledged writes that {} lacks are lost for good.",
+                best.address
+            ));
+            plan.tasks.push(accept_loss(layout, best.id));
+        }
+    }
+    let outcome = session.execute(&plan)?;
+    if outcome == Outcome::Done {
+        session.wait_until(conditions::serving)?;
+    }
+    Ok(outcome)
+}
+
+fn accept_loss<'a>(layout: &Layout, id: NodeId) -> Task<'a> {
+    Task::new(format!("Serve the shard with the data of {}", layout.name(id)), move |session| {
+        session.call(id, &["CLUSTER", "FAILOVER", "TAKEOVER", "ACCEPT-LOSS"]).map(drop)
+    })
+}

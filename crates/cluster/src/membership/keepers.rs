@@ -1,0 +1,198 @@
+//! Connects the roster's [`Agent`] to the core: it gets its facts from here, and its messages travel on the bus.
+
+mod applying;
+mod commands;
+mod imports;
+mod upkeep;
+
+use std::sync::Arc;
+
+use super::action::{Action, Frame, Lane, LogLevel};
+use super::core::Core;
+use super::event::LinkId;
+use super::keeping::{RosterStatus, idle_agent};
+use super::node::NodeKey;
+use super::query::Value;
+use crate::bus::{self, Body, ExtensionSet, Header, status};
+use crate::node_id::NodeId;
+use crate::replication::Position;
+use crate::roster::{Agent, Facts, Message, Mode, Output, Request, Saved};
+use crate::slot_import::render_slots;
+
+impl Core {
+    /// At the start, once nodes.conf is restored.
+    pub(super) fn start_agent(&mut self, saved: Option<Saved>, seed: u64) {
+        let agent = Agent::new(self.my_id(), saved, self.data.loaded, self.facts(), seed);
+        self.keeping.applied = agent.last_roster().cloned();
+        self.keeping.agent = agent;
+        if let Some(roster) = self.keeping.agent.roster().cloned() {
+            self.appoint_keepers(&roster);
+            self.resume_imports();
+        }
+    }
+
+    /// Whether CLUSTER RESET must give this node a new ID, because it forgets what it has promised under the old one.
+    pub(super) fn has_promised(&self) -> bool {
+        self.keeping.agent.stamp().is_active
+    }
+
+    /// The node has left its cluster, and may have a new ID.
+    pub(super) fn reset_agent(&mut self) {
+        let failures = self.keeping.orders.failures + u64::from(self.keeping.orders.is_gated);
+        self.keeping.agent = idle_agent(self.my_id(), self.now, self.rng.next_u64());
+        self.keeping.agent.continue_failures(failures);
+        (self.keeping.applied, self.keeping.chore) = (None, None);
+        self.members.me.keeper = None;
+    }
+
+    fn facts(&self) -> Facts {
+        let me = &self.members.me;
+        Facts {
+            now: self.now,
+            timeout_ms: self.timeout(),
+            copies_min: self.settings.no_loss.copies_min,
+            primary: self.members.my_primary().unwrap_or(me).id,
+            offset: self.data.offset,
+            history: self.data.history,
+            syncs: self.data.syncs,
+            is_fit: !self.is_cut_off() && !self.is_recovering(),
+            may_stand: !self.settings.replica_no_failover && !self.ending,
+            request: self.has_keepers().then(|| self.request()).flatten(),
+        }
+    }
+
+    fn request(&self) -> Option<Request> {
+        if self.members.me.is_replica() && self.asks_for_shard() {
+            return Some(Request::TakeOver { accept_loss: false });
+        }
+        let asked = self.keeping.pending.iter().find_map(|pending| pending.request.as_ref());
+        asked.or(self.keeping.chore.as_ref()).cloned()
+    }
+
+    /// Lets the agent act on the present state. Part of every event.
+    pub(super) fn advance_agent(&mut self) {
+        self.review_pending();
+        let facts = self.facts();
+        self.keeping.agent.advance(facts);
+        if self.keeping.agent.must_save() {
+            self.save_epochs();
+        }
+        let frozen = self.keeping.agent.frozen_slots();
+        if frozen != self.keeping.frozen {
+            self.keeping.frozen = frozen;
+            self.output.table_changed = true;
+        }
+        while let Some(output) = self.keeping.agent.poll() {
+            let (to, message) = match output {
+                Output::Send(id, message) => (Vec::from_iter(self.members.key_of(id)), message),
+                Output::Broadcast(message) => (self.members.other_keys(), message),
+                Output::Log(line) => {
+                    self.log(LogLevel::Notice, line);
+                    continue;
+                }
+            };
+            let nodes = to.into_iter().filter_map(|key| self.members.get(key));
+            let nodes = nodes.filter(|node| node.reports(status::PRESENT) && self.is_linked(node));
+            let links: Vec<LinkId> = nodes.filter_map(|node| node.outbound).collect();
+            self.send_roster_message(&links, &message);
+        }
+    }
+
+    /// The orders for the data plane, if they have changed and are of this kind. A gate shuts before the node becomes a
+    /// primary, and opens after it has become a replica.
+    pub(super) fn publish_orders(&mut self, is_gated: bool) {
+        let orders = self.keeping.agent.orders();
+        if orders.is_gated == is_gated && *orders != self.keeping.orders {
+            self.keeping.orders = orders.clone();
+            self.output.ready.push_back(Action::Obey(orders.clone()));
+        }
+    }
+
+    fn send_roster_message(&mut self, links: &[LinkId], message: &Message) {
+        if links.is_empty() {
+            return;
+        }
+        let message = bus::Message { header: self.header(), body: Body::Roster(message.encode()) };
+        let bytes: Arc<[u8]> = bus::encode(&message, ExtensionSet::default()).into();
+        for link in links {
+            let frame = Frame { bytes: Arc::clone(&bytes), lane: Lane::Control };
+            self.push(Action::Send { link: *link, frame });
+        }
+    }
+
+    /// Sends the roster to a node that is behind. It goes on the link of that node's message, ahead of any answer: an answer
+    /// lets a primary serve again.
+    pub(super) fn update_roster_of(&mut self, link: LinkId, header: &Header) {
+        let update = self.keeping.agent.update_for(header.roster);
+        if let Some(update) = update.filter(|_| header.status & status::PRESENT != 0) {
+            self.send_roster_message(&[link], &update);
+        }
+    }
+
+    pub(super) fn roster_message_received(
+        &mut self,
+        sender: NodeKey,
+        header: &Header,
+        bytes: &[u8],
+    ) {
+        let Some(message) = Message::decode(bytes) else {
+            let from = self.members.get(sender).map(|node| node.title()).unwrap_or_default();
+            return self.log(LogLevel::Warning, format!("{from}: malformed roster message"));
+        };
+        // An earlier message of the same read may have changed this node's role.
+        self.advance_agent();
+        match message {
+            Message::Bind { founding, layout } => {
+                let verdict = self.readiness_for_keepers(layout);
+                self.keeping.agent.bind(header.sender, founding, verdict);
+            }
+            Message::Chosen(roster) if !self.is_own_cluster(&roster) => {}
+            message => self.keeping.agent.receive(self.now, header.sender, header.roster, message),
+        }
+        self.apply_roster();
+    }
+
+    /// The text of nodes.conf with the note that this node has ended with its data at `position`; `None` if that is of no use.
+    /// A process that loads exactly this position is still a member of its shard.
+    #[must_use]
+    pub fn render_orderly_end(&self, position: Position) -> Option<String> {
+        let mut conf = self.is_guarded().then(|| self.nodes_conf())?;
+        conf.roster = conf.roster.map(|saved| saved.ended_at(position));
+        Some(conf.render())
+    }
+
+    /// The state of keepers and no-loss mode; `None` while keepers are off.
+    #[must_use]
+    pub fn roster_status(&self) -> Option<RosterStatus> {
+        let agent = &self.keeping.agent;
+        let (roster, members) = (agent.roster()?, agent.entry().map(|entry| &entry.members));
+        Some(RosterStatus {
+            number: roster.number,
+            keepers: roster.keepers.clone(),
+            is_no_loss: roster.mode == Mode::NoLoss,
+            members: members.into_iter().flatten().map(|member| member.node).collect(),
+            is_member: agent.is_member(),
+        })
+    }
+
+    /// CLUSTER ROSTER.
+    pub(super) fn describe_roster(&self) -> Value {
+        let Some(roster) = self.keeping.agent.roster() else { return Value::Null };
+        let id = |id: &NodeId| Value::Text(id.to_string());
+        let number = |number: u64| Value::Int(i64::try_from(number).unwrap_or(i64::MAX));
+        let shards = roster.entries.iter().map(|entry| {
+            Value::Map(vec![
+                ("primary", id(&entry.primary)),
+                ("term", number(entry.term)),
+                ("slots", Value::Text(render_slots(&entry.slots))),
+                ("members", Value::List(entry.members.iter().map(|one| id(&one.node)).collect())),
+            ])
+        });
+        Value::Map(vec![
+            ("number", number(roster.number)),
+            ("no-loss", Value::Int((roster.mode == Mode::NoLoss).into())),
+            ("keepers", Value::List(roster.keepers.iter().map(id).collect())),
+            ("shards", Value::List(shards.collect())),
+        ])
+    }
+}

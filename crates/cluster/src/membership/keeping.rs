@@ -1,0 +1,80 @@
+//! What the core holds for keepers and no-loss mode. The module `keepers` works on it.
+
+use std::sync::Arc;
+
+use larder_base::time::Millis;
+
+use super::action::CommandError;
+use super::event::Command;
+use crate::node_id::NodeId;
+use crate::roster::{Agent, Facts, Orders, Request, Roster};
+use crate::slot_set::SlotSet;
+
+#[derive(Clone, Debug)]
+pub(super) struct Keeping {
+    pub agent: Agent,
+    /// The roster that roles and slots were last taken from.
+    pub applied: Option<Arc<Roster>>,
+    /// What the data plane was last told.
+    pub orders: Orders,
+    pub frozen: SlotSet,
+    pub pending: Vec<Pending>,
+    /// A change that this node wants for the upkeep of the roster.
+    pub chore: Option<Request>,
+}
+
+/// A command that waits for the keepers.
+#[derive(Clone, Debug)]
+pub(super) struct Pending {
+    pub ticket: u64,
+    pub command: Command,
+    pub since: Millis,
+    pub request: Option<Request>,
+}
+
+impl Keeping {
+    pub fn new(me: NodeId, now: Millis) -> Keeping {
+        let agent = idle_agent(me, now, 0);
+        let (orders, frozen) = (Orders::default(), SlotSet::new());
+        Keeping { agent, applied: None, orders, frozen, pending: Vec::new(), chore: None }
+    }
+}
+
+/// The agent of a node that has no roster yet.
+pub(super) fn idle_agent(me: NodeId, now: Millis, seed: u64) -> Agent {
+    let facts = Facts {
+        now,
+        timeout_ms: 1,
+        copies_min: 1,
+        primary: me,
+        offset: 0,
+        history: None,
+        syncs: false,
+        is_fit: false,
+        may_stand: false,
+        request: None,
+    };
+    Agent::new(me, None, None, facts, seed)
+}
+
+pub(super) fn not_in_transaction() -> CommandError {
+    CommandError(
+        "This command needs a decision of the keepers, so it cannot run in a transaction"
+            .to_owned(),
+    )
+}
+
+/// A node's view of keepers and no-loss mode, for INFO.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RosterStatus {
+    /// The number of its roster.
+    pub number: u64,
+    /// The keepers.
+    pub keepers: Vec<NodeId>,
+    /// The cluster is in no-loss mode.
+    pub is_no_loss: bool,
+    /// The nodes that the roster names as members of this node's shard.
+    pub members: Vec<NodeId>,
+    /// This node holds every acknowledged write of its shard.
+    pub is_member: bool,
+}

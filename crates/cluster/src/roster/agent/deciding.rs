@@ -1,0 +1,198 @@
+//! Runs Paxos for the next roster, as a keeper and as a proposer: when to begin, to repeat and to give way.
+
+use std::sync::Arc;
+
+use super::{Agent, Output};
+use crate::node_id::NodeId;
+use crate::roster::message::Message;
+use crate::roster::paxos::{Attempt, Ballot, Proposal};
+use crate::roster::record::Roster;
+
+/// Keepers that have not answered are asked again after this time, with the same ballot: a slow disk must not restart the run.
+const REPEAT_MS: i64 = 100;
+/// The unit of the random delay after a lost attempt. It doubles with each further loss.
+const BACKOFF_MS: u64 = 25;
+const DOUBLINGS_MAX: u32 = 4;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Deciding {
+    attempt: Option<Attempt>,
+    /// The highest round that this node has seen.
+    round: u64,
+    /// When to begin an attempt at the earliest, or to repeat its messages.
+    due: i64,
+    losses: u32,
+    /// When this keeper last accepted a value.
+    accepted_at: i64,
+    /// This node has sent a value of its own, which may still be chosen. It goes on until it knows the next roster.
+    pub must_finish: bool,
+    /// An attempt is about to begin.
+    pub is_busy: bool,
+}
+
+impl Deciding {
+    pub fn new(must_finish: bool) -> Deciding {
+        Deciding { must_finish, ..Deciding::default() }
+    }
+}
+
+impl Agent {
+    /// The keepers that have not answered this node's present attempt.
+    #[must_use]
+    pub fn silent_keepers(&self) -> Vec<NodeId> {
+        let Some((attempt, roster)) = self.deciding.attempt.as_ref().zip(self.roster()) else {
+            return Vec::new();
+        };
+        attempt.keepers(roster).iter().filter(|id| !attempt.votes.contains(id)).copied().collect()
+    }
+
+    pub(super) fn advance_deciding(&mut self) {
+        // A value that its proposer has abandoned would otherwise take effect much later, with the next change.
+        let lingers = self.saved.acceptor.accepted.is_some()
+            && self.awake - self.deciding.accepted_at > self.facts.timeout_ms;
+        let is_accepting = self.deciding.attempt.as_ref().is_some_and(|one| one.value.is_some());
+        let is_wanted = self.roster().is_some()
+            && (lingers || is_accepting || self.deciding.must_finish || self.wish().is_some());
+        let deciding = &mut self.deciding;
+        if !is_wanted {
+            deciding.attempt = None;
+        } else if self.awake >= deciding.due {
+            if deciding.attempt.is_none() {
+                let seen = deciding.round.max(self.saved.acceptor.promised.round);
+                deciding.round = seen.saturating_add(1);
+                let ballot = Ballot { round: deciding.round, process: self.process };
+                deciding.attempt = Some(Attempt::new(ballot));
+            }
+            self.ask_keepers();
+        }
+        self.deciding.is_busy = is_wanted && self.deciding.attempt.is_none();
+    }
+
+    /// A roster was learned, so all that concerned its predecessor is over.
+    pub(super) fn end_decision(&mut self) {
+        let has_lost = self.deciding.attempt.is_some() || self.deciding.is_busy;
+        let delay = if has_lost { self.rng.below(BACKOFF_MS).cast_signed() } else { 0 };
+        self.deciding = Deciding { due: self.awake + delay, ..Deciding::default() };
+    }
+
+    fn ask_keepers(&mut self) {
+        let Some(attempt) = &self.deciding.attempt else { return };
+        let (number, ballot) = (self.stamp().number, attempt.ballot);
+        let message = match attempt.value.clone() {
+            Some(roster) => Message::Accept { number, proposal: Proposal { ballot, roster } },
+            None => Message::Prepare { number, ballot },
+        };
+        self.deciding.due = self.awake + REPEAT_MS;
+        for keeper in self.silent_keepers() {
+            self.send_or_hear(keeper, message.clone());
+        }
+    }
+
+    fn send_or_hear(&mut self, to: NodeId, message: Message) {
+        if to == self.me { self.paxos_heard(to, message) } else { self.send(to, message) }
+    }
+
+    pub(super) fn paxos_heard(&mut self, from: NodeId, message: Message) {
+        let Some(roster) = self.roster().cloned() else { return };
+        let own = roster.number;
+        let ours = self.deciding.attempt.as_ref().map(|attempt| attempt.ballot);
+        match message {
+            Message::Prepare { number, ballot } if number == own => {
+                self.answer_as_keeper(from, ballot, None);
+            }
+            Message::Accept { number, proposal } if number == own => {
+                let next = &proposal.roster;
+                if next.founding == roster.founding && next.number.checked_sub(1) == Some(own) {
+                    self.answer_as_keeper(from, proposal.ballot, Some(proposal));
+                }
+            }
+            Message::Promise { number, ballot, accepted }
+                if (number, Some(ballot)) == (own, ours) =>
+            {
+                self.promised(from, &roster, accepted);
+            }
+            Message::Accepted { number, ballot } if (number, Some(ballot)) == (own, ours) => {
+                self.accepted(from, &roster);
+            }
+            Message::Outbid { number, ballot }
+                if number == own && ours.is_some_and(|b| b < ballot) =>
+            {
+                self.give_way(ballot);
+            }
+            _ => {}
+        }
+    }
+
+    fn answer_as_keeper(&mut self, to: NodeId, ballot: Ballot, proposal: Option<Proposal>) {
+        let (number, before) = (self.stamp().number, self.saved.acceptor.clone());
+        let acceptor = &mut self.saved.acceptor;
+        let answer = match proposal {
+            None => acceptor.promise(ballot).then(|| Message::Promise {
+                number,
+                ballot,
+                accepted: acceptor.accepted.clone(),
+            }),
+            Some(proposal) => {
+                self.deciding.accepted_at = self.awake;
+                acceptor.accept(proposal).then_some(Message::Accepted { number, ballot })
+            }
+        };
+        let answer = answer.unwrap_or(Message::Outbid { number, ballot: acceptor.promised });
+        self.is_unsaved |= *acceptor != before;
+        self.send_or_hear(to, answer);
+    }
+
+    fn promised(&mut self, keeper: NodeId, present: &Roster, accepted: Option<Proposal>) {
+        let Some(attempt) = self.deciding.attempt.as_mut().filter(|one| one.value.is_none()) else {
+            return;
+        };
+        attempt.note_accepted(accepted);
+        if !attempt.count(keeper, present) {
+            return;
+        }
+        match attempt.inherited().or_else(|| self.own_value(present)) {
+            Some(value) => {
+                if let Some(attempt) = &mut self.deciding.attempt {
+                    attempt.propose(value);
+                }
+                self.ask_keepers();
+            }
+            None => self.deciding.attempt = None,
+        }
+    }
+
+    /// The value to propose where the choice is free. From now on this node must allow for its being chosen.
+    fn own_value(&mut self, present: &Roster) -> Option<Arc<Roster>> {
+        let must_end = self.deciding.must_finish || self.saved.acceptor.accepted.is_some();
+        let next = self.wish().or_else(|| must_end.then(|| present.next()))?;
+        self.deciding.must_finish = true;
+        if let Some((old, new)) = present.led_by(self.me).zip(next.led_by(self.me)) {
+            let handed = self.saved.handed.union(&old.slots.difference(&new.slots));
+            self.is_unsaved |= handed != self.saved.handed;
+            self.saved.handed = handed;
+            if let Some(leading) = &mut self.leading {
+                leading.note_proposed(&new.members);
+            }
+        }
+        Some(Arc::new(next))
+    }
+
+    fn accepted(&mut self, keeper: NodeId, present: &Roster) {
+        let Some(attempt) = &mut self.deciding.attempt else { return };
+        let Some(value) = attempt.value.clone() else { return };
+        if attempt.count(keeper, present) {
+            self.deciding.attempt = None;
+            self.outputs.push_back(Output::Broadcast(Message::Chosen(Arc::clone(&value))));
+            self.learn(value);
+        }
+    }
+
+    fn give_way(&mut self, higher: Ballot) {
+        let deciding = &mut self.deciding;
+        let range = BACKOFF_MS << deciding.losses.min(DOUBLINGS_MAX);
+        deciding.attempt = None;
+        deciding.round = deciding.round.max(higher.round);
+        deciding.losses = deciding.losses.saturating_add(1);
+        deciding.due = self.awake + (range + self.rng.below(range)).cast_signed();
+    }
+}

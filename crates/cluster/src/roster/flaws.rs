@@ -1,0 +1,49 @@
+//! Deliberately broken variants of the rules. The simulator switches one on at a time, to prove that its checks notice it. Outside
+//! of tests [`has`] is a constant, and the variants are not compiled in.
+
+/// One broken rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(test), expect(dead_code, reason = "some are flaws of the simulated server"))]
+pub(crate) enum Flaw {
+    KeeperForgetsPromise,
+    ProposerIgnoresAccepted,
+    NewKeepersDecide,
+    ChangeIgnoresVersion,
+    OneAcknowledgementIsEnough,
+    DropEndsWaitAtOnce,
+    OldTermIsAcknowledged,
+    ContinuesByOffsetAlone,
+    JoinerIsAwaitedLate,
+    JoinerIsAddedBehind,
+    NonMemberLeads,
+    LivesAreNotCompared,
+    RestartResumesTerm,
+    RepliesOutliveTerm,
+    CopyKeepsLife,
+    UnsyncedReplicaCounts,
+    UnsyncedPrimaryCounts,
+    ReadsSkipGate,
+    ReadsSkipLease,
+    LeaseCountsFromAcknowledgement,
+    NewPrimaryServesAtOnce,
+    NewPrimaryMovesAtOnce,
+    TargetIsReadyEarly,
+    SourceResumesByTimer,
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(crate) static CURRENT: std::cell::Cell<Option<Flaw>> = const { std::cell::Cell::new(None) };
+}
+
+/// Whether this thread runs the variant with this flaw.
+#[cfg(test)]
+pub(crate) fn has(flaw: Flaw) -> bool {
+    CURRENT.get() == Some(flaw)
+}
+
+#[cfg(not(test))]
+#[inline]
+pub(crate) const fn has(_: Flaw) -> bool {
+    false
+}
