@@ -3,7 +3,7 @@
 //! The lease is stored in the entry. Whatever deletes or replaces the key therefore ends the lease, and the value of a
 //! load that began earlier is refused.
 
-mod body;
+pub mod body;
 mod options;
 
 use larder_base::rng::Rng;

@@ -154,7 +154,14 @@ pub const LONG: Tier = Tier {
         step("status-page", &[Node, Need::Chromium], &[Check("monitoring page")]),
         step("endure", &[], &[Check("endure")]),
         step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
-        step("caching", &[PythonPackages, Node], &[Check("caching")]),
+        step(
+            "caching",
+            &[PythonPackages, Node],
+            &[
+                Check("caching"),
+                Cargo("LARDER_RACES=200000 test --workspace --test program -- cache_races"),
+            ],
+        ),
         step(
             "forwarded-clients",
             &[REDIS_70, PythonPackages, Node],

@@ -11,6 +11,7 @@
 mod addresses;
 mod backup;
 mod beside;
+mod cache_races;
 mod cache_waits;
 mod cli;
 mod cluster;

@@ -13,7 +13,7 @@ const EXPANSION_MAX: usize = 256;
 
 /// `None` if the body is damaged, is packed in an unknown way, or holds more than `limit` bytes.
 #[inline]
-pub(super) fn value(packing: u8, body: &[u8], limit: usize) -> Option<Cow<'_, [u8]>> {
+pub fn value(packing: u8, body: &[u8], limit: usize) -> Option<Cow<'_, [u8]>> {
     let (format, compression) = (packing >> 4, packing & 0xf);
     let start = match format {
         CUSTOM => CODEC_HASH,

@@ -17,6 +17,19 @@ fn each_kind_of_command_finds_its_nodes() {
     }
 }
 
+#[test]
+fn a_caller_waits_for_a_load_through_another_node() {
+    let cluster = Cluster::of_two("forward-cache", 0, &[]);
+    let (mut loader, mut waiter) = (cluster.connect(0), cluster.connect(0));
+    let lease = loader.ask("CACHE.GET a LEASE 600000");
+    let token = lease.strip_prefix("[miss nil ").unwrap().trim_end_matches(']');
+    waiter.send("CACHE.GET a WAIT 600000");
+    cluster.until_blocked(1, 1);
+    loader.expect(&format!("CACHE.SET a loaded TTL 600000 TOKEN {token}"), "1");
+    assert_eq!(waiter.next(), "[hit loaded nil]");
+    loader.expect(&format!("DEL a; CACHE.SET a outdated TTL 600000 TOKEN {token}"), "1; 0");
+}
+
 fn keys(cluster: &Cluster, client: &mut Plain) {
     client.expect("MSET a 1 b 2 d 4 {a}x 5; MGET d b nothing a {a}x a", "OK; [4 2 nil 1 5 1]");
     assert_eq!([cluster.ask(0, "GET b"), cluster.ask(1, "GET a")], ["2", "1"]);

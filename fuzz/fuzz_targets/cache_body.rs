@@ -1,0 +1,14 @@
+//! Any bytes as the body of a cache entry: it is refused, or unpacked to no more than the limit.
+
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+
+const LIMIT: usize = 1 << 16;
+
+fuzz_target!(|input: &[u8]| {
+    let Some((packing, body)) = input.split_first() else { return };
+    if let Some(value) = larder_commands::cache::body::value(*packing, body, LIMIT) {
+        assert!(value.len() <= LIMIT.max(body.len()));
+    }
+});
