@@ -121,13 +121,7 @@ fn run(
         keep_running(&server, &signalled);
     }
     supervisor.stopping();
-    for worker in workers.running {
-        match worker.join() {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => return Err(format!("A worker's event loop broke: {error}")),
-            Err(_) => return Err("A worker panicked".to_owned()),
-        }
-    }
+    workers.join()?;
     if has_loaded {
         keep_data(&server);
     }
@@ -216,6 +210,15 @@ struct Workers {
 }
 
 impl Workers {
+    /// Waits until all have ended.
+    fn join(self) -> Result<(), String> {
+        self.running.into_iter().try_for_each(|worker| match worker.join() {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(error)) => Err(format!("A worker's event loop broke: {error}")),
+            Err(_) => Err("A worker panicked".to_owned()),
+        })
+    }
+
     /// Starts them, unless they run already.
     fn start(&mut self, server: &Arc<Server>) -> Result<(), String> {
         for (number, reactor) in self.idle.drain(..).enumerate() {

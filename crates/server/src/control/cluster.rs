@@ -120,6 +120,16 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
         write(&mut call.reply(), &value, hidden);
         return Ok(());
     }
+    apply_change(call, name, args)
+}
+
+/// The subcommands that change the cluster's configuration.
+fn apply_change(
+    call: &mut Call<'_, '_, '_>,
+    name: &str,
+    args: Args<'_>,
+) -> Result<(), CommandError> {
+    let server = call.runner.server;
     let change = change_of(name, args)?;
     let has_keepers = server.cluster.has_keepers();
     if let Change::SetSlot(slot, SlotChange::Migrating(target)) = &change

@@ -118,6 +118,24 @@ pub(crate) struct Wanted<'b> {
 }
 
 impl<'b> Wanted<'b> {
+    /// `queued` are the commands of the transaction if the request is EXEC.
+    fn of(
+        server: &Server,
+        session: &Session,
+        request: &'b Request<'_>,
+        queued: &'b [Request<'_>],
+    ) -> Wanted<'b> {
+        // A request that is queued will run where the transaction has selected by then.
+        let selected = session.multi.as_ref().and_then(|multi| multi.selected);
+        let db = selected.filter(|_| !request.entry.is_exec).unwrap_or(session.db);
+        let mut wanted = Wanted { db, asks: session.modes.asking, ..Wanted::default() };
+        wanted.add(server, request);
+        for queued in queued {
+            wanted.add(server, queued);
+        }
+        wanted
+    }
+
     /// One key that is named several times is either here or not.
     fn has_several_keys(&self) -> bool {
         self.slots.iter().any(|key| Some(key) != self.slots.first())
@@ -180,14 +198,7 @@ fn look_closer(
     let multi = session.multi.as_ref().filter(|_| request.entry.is_exec);
     let words = multi.map(queue::words_of).unwrap_or_default();
     let queued = queue::resolve(server, &words);
-    // A request that is queued will run where the transaction has selected by then.
-    let selected = session.multi.as_ref().and_then(|multi| multi.selected);
-    let db = selected.filter(|_| !request.entry.is_exec).unwrap_or(session.db);
-    let mut wanted = Wanted { db, asks: session.modes.asking, ..Wanted::default() };
-    wanted.add(server, request);
-    for queued in &queued {
-        wanted.add(server, queued);
-    }
+    let wanted = Wanted::of(server, session, request, &queued);
     let Some((slot, ..)) = wanted.slots.first().copied() else {
         return of_keyless(server, request);
     };

@@ -2,8 +2,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use larder_base::time::Millis;
+
 use super::miniature::Miniature;
-use super::sampling::{ALL, Access, Sampled, Sampler, lot_of};
+use super::sampling::{ALL, Access, Held, Sampled, Sampler, lot_of};
+use crate::record::RecordRef;
 use crate::settings::Settings;
 
 /// The sizes that are estimated, in percent of the real one.
@@ -143,6 +146,17 @@ impl Estimator {
     /// Forgets the reads so far, but not the keys.
     pub fn reset(&mut self) {
         (self.misses, self.reads, self.sampled_reads) = ([0.0; SIZES.len()], 0.0, 0);
+    }
+}
+
+impl From<RecordRef<'_>> for Held {
+    fn from(record: RecordRef<'_>) -> Held {
+        /// A key's share of its table.
+        const TABLE_BYTES: usize = 12;
+        let shallow = record.shallow_size();
+        let bytes = larder_heap::footprint(shallow) + record.memory_usage() - shallow + TABLE_BYTES;
+        let deadline = record.deadline().unwrap_or(Millis(i64::MAX));
+        Held { bytes: u32::try_from(bytes).unwrap_or(u32::MAX), deadline }
     }
 }
 

@@ -6,15 +6,11 @@ use std::sync::atomic::{AtomicU32, AtomicUsize};
 use larder_base::time::Millis;
 use parking_lot::Mutex;
 
-use crate::record::RecordRef;
-
 /// A key is in the sample if these bits of its hash, which neither tables nor ghosts use much, are below the threshold.
 const LOT_SHIFT: u32 = 20;
 /// The threshold at which every key is.
 pub(super) const ALL: u32 = 1 << 20;
 const QUEUE_MAX: usize = 4096;
-/// What a key's share of its table takes.
-const TABLE_BYTES: usize = 12;
 
 #[inline]
 pub(super) fn lot_of(hash: u64) -> u32 {
@@ -23,7 +19,7 @@ pub(super) fn lot_of(hash: u64) -> u32 {
 
 /// What the cache holds for a key.
 #[derive(Clone, Copy)]
-pub(super) struct Held {
+pub(crate) struct Held {
     pub bytes: u32,
     /// `i64::MAX` if it has none.
     pub deadline: Millis,
@@ -63,17 +59,10 @@ impl Sampler {
     }
 
     #[cold]
-    pub(crate) fn note(&self, db: u8, hash: u64, now: Millis, access: Access<RecordRef<'_>>) {
-        let held = |record: RecordRef<'_>| {
-            let shallow = record.shallow_size();
-            let bytes =
-                larder_heap::footprint(shallow) + record.memory_usage() - shallow + TABLE_BYTES;
-            let deadline = record.deadline().unwrap_or(Millis(i64::MAX));
-            Held { bytes: u32::try_from(bytes).unwrap_or(u32::MAX), deadline }
-        };
+    pub(crate) fn note(&self, db: u8, hash: u64, now: Millis, access: Access<impl Into<Held>>) {
         let access = match access {
-            Access::Hit(record) => Access::Hit(held(record)),
-            Access::Write(record) => Access::Write(held(record)),
+            Access::Hit(record) => Access::Hit(record.into()),
+            Access::Write(record) => Access::Write(record.into()),
             Access::Miss => Access::Miss,
             Access::Delete => Access::Delete,
         };
