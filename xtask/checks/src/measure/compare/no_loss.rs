@@ -9,7 +9,7 @@ use larder_base::rng::Rng;
 use larder_testing::{PATIENCE, Peer};
 
 use super::load::{Lanes, Pipeline};
-use super::{Total, slices, workloads};
+use super::{Total, preload, slices, workloads};
 use crate::foreign;
 use crate::process::{Client, Patience, Server};
 
@@ -24,6 +24,7 @@ pub fn run(args: &[String]) -> Result<()> {
     let shards = [shard(&subject, &["--no-loss"])?, shard(&subject, &[])?];
     let [with, without] = shards.each_ref().map(|nodes| nodes.first().context("a primary"));
     let primaries = [with?, without?];
+    primaries.iter().try_for_each(|primary| preload(primary, KEYS, "SET key: VALUE"))?;
 
     let [[with, ..], [without, ..]] = under_load(primaries, "set", turns)?;
     println!(
