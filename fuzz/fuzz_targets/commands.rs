@@ -226,6 +226,8 @@ impl Data {
             ready: None,
             reserved: &[],
             reply_max: usize::MAX,
+            lacks_memory: false,
+            cache_counts: larder_commands::CacheCounts::default(),
         };
         if repeats {
             context.keys.set_expiry_mode(ExpiryMode::Keep);
