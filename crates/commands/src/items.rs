@@ -86,6 +86,12 @@ fn run(
     Ok(Outcome::Done)
 }
 
+/// Whether the arguments of `mc.delete` ask for a plain deletion, with no CAS value to compare and no item left behind.
+pub fn is_plain_deletion(args: Args<'_>) -> bool {
+    Operation::parse(Verb::Delete, args.at(2))
+        .is_some_and(|operation| writing::only_deletes(&operation))
+}
+
 /// The reply is one string: the head of the outcome, then the value.
 fn answer(reply: &mut Reply<'_>, outcome: &ItemOutcome<'_>) {
     let len = number::decimal((ItemOutcome::HEAD_BYTES + outcome.value.len()) as u64);

@@ -2,7 +2,7 @@
 
 use larder_base::number;
 use larder_memcached::{
-    ITEM_OVERHEAD_BYTES, Options, Outcome, Status, Verb, deadline, parse_unsigned,
+    ITEM_OVERHEAD_BYTES, Operation, Options, Outcome, Status, Verb, deadline, parse_unsigned,
 };
 use larder_store::{EventClass, Note};
 
@@ -75,11 +75,17 @@ pub(super) fn append(ctx: &mut Context<'_>, call: &Call<'_>) -> Result<(), Statu
     Ok(())
 }
 
+pub(super) fn only_deletes(operation: &Operation) -> bool {
+    let leaves_item =
+        [Options::INVALIDATE, Options::EMPTY].into_iter().any(|it| operation.options.has(it));
+    operation.compare.is_none() && !leaves_item
+}
+
 pub(super) fn delete(ctx: &mut Context<'_>, call: &Call<'_>) -> Result<(), Status> {
     let Call { operation, key, .. } = call;
     let (invalidates, empties) =
         (operation.options.has(Options::INVALIDATE), operation.options.has(Options::EMPTY));
-    if operation.compare.is_none() && !invalidates && !empties {
+    if only_deletes(operation) {
         remove(ctx, key).then_some(()).ok_or(Status::Missing)?;
     } else {
         let found = find_unchanged(ctx, call)?.ok_or(Status::Missing)?;

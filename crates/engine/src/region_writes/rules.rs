@@ -1,7 +1,7 @@
 //! What each write command means for keys that travel. A command without a rule of its own replaces its shared keys, which is
 //! always correct, though it lets concurrent changes of members lose.
 
-use larder_commands::{Args, CommandError, Group};
+use larder_commands::{Args, CommandError, Group, items};
 use larder_regions::{Kind, Mode, Settings};
 use larder_store::{DbIndex, View};
 
@@ -75,7 +75,8 @@ impl Rule {
         let named = |kind, names, is_unconditional| Rule::Members { kind, names, is_unconditional };
         Ok(match command.name {
             "set" => Rule::Replace,
-            "del" | "unlink" | "getdel" | "mc.delete" => Rule::Delete,
+            "del" | "unlink" | "getdel" => Rule::Delete,
+            "mc.delete" if items::is_plain_deletion(args) => Rule::Delete,
             "expire" | "expireat" | "pexpire" | "pexpireat" | "persist" | "getex" => Rule::Date,
             "incr" | "incrby" | "decr" | "decrby" => Rule::Count(Kind::String),
             "pfadd" | "pfmerge" => Rule::Raise,

@@ -49,7 +49,7 @@ fn only_deletions_of_the_agreed_keys_travel() {
 fn a_memcached_delete_travels_and_ends_a_lease() {
     let port = larder_testing::free_port();
     let (a, b) = (Site::start(&["--memcached-port", &port.to_string()]), Site::start(&[]));
-    create(PREFIX, &[&a, &b]);
+    create(&format!("{PREFIX} --shared s:"), &[&a, &b]);
     let token = b.server.ask("CACHE.GET c:k LEASE 600000").remove(2);
     let mut client = Client::to(port);
     assert_eq!(
@@ -57,6 +57,8 @@ fn a_memcached_delete_travels_and_ends_a_lease() {
         ["OT_FOUND"],
         "the harness takes the first letter for a type"
     );
+    a.ask("SET s:k kept");
+    assert!(client.ask("md s:k I")[0].contains("cannot be merged"), "a stale mark cannot travel");
     assert!(client.ask("flush_all 100")[0].contains("_ERROR"));
     b.until("EXISTS c:k", "0");
     b.ask(&format!("CACHE.SET c:k old TTL 100000 TOKEN {token}"));
