@@ -50,7 +50,7 @@ impl Defragmentation {
 /// # Errors
 /// If the system has no thread.
 pub fn start<S: chores::Owner>(server: &Arc<S>) -> io::Result<()> {
-    let mut watch = Watch { released: (Instant::now(), 0), futile: None };
+    let mut watch = Watch { released: (Instant::now(), [0; 2]), futile: None };
     chores::start("defrag", LOOK, server, move |server| watch.look(server))
 }
 
@@ -76,8 +76,8 @@ fn effort(config: &Config, usage: Usage, maxmemory: usize) -> Option<usize> {
 
 /// What the thread remembers between two looks.
 struct Watch {
-    /// When empty chunks were last released, and how many bytes were in use then.
-    released: (Instant, usize),
+    /// When empty chunks were last released, and the bytes used and held then. While both stay, no chunk has become empty.
+    released: (Instant, [usize; 2]),
     /// When a pass last gained nothing, and the waste that it left.
     futile: Option<(Instant, usize)>,
 }
@@ -92,9 +92,11 @@ impl Watch {
         if !rests && pace.effort.is_some() {
             let released = pass(node, &mut pace);
             self.futile = (released == 0).then(|| (Instant::now(), waste(larder_heap::usage())));
-        } else if self.released.0.elapsed() >= RELEASE_EVERY && self.released.1 != usage.used {
+        } else if self.released.0.elapsed() >= RELEASE_EVERY
+            && self.released.1 != [usage.used, usage.held]
+        {
             Compaction::begin().release_empty(|| pace.keep());
-            self.released = (Instant::now(), usage.used);
+            self.released = (Instant::now(), [usage.used, larder_heap::usage().held]);
         }
     }
 }
