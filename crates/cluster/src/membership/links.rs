@@ -12,6 +12,7 @@ use super::action::{Action, Frame, Lane, LogLevel};
 use super::core::Core;
 use super::event::{Fault, LinkId};
 use super::node::{Node, NodeKey};
+use crate::NodeId;
 use crate::bus::{
     self, Body, Decoded, ExtensionSet, FrameReader, Introduction, Kind, Message, SenderState,
 };
@@ -30,6 +31,8 @@ const PAUSE_SHARE: i64 = 4;
 pub(super) struct Link {
     /// The node at the other end, once it is known.
     pub node: Option<NodeKey>,
+    /// The sender of the last full frame, if that was no member then.
+    pub stranger: Option<NodeId>,
     pub established: bool,
     pub created: Millis,
     /// Both addresses of an inbound link: the peer's and the own one.
@@ -86,6 +89,7 @@ impl Links {
         }
         self.all.entry(id).or_insert_with(|| Link {
             node,
+            stranger: None,
             established: false,
             created: now,
             addresses: None,
@@ -213,6 +217,17 @@ impl Core {
         }
     }
 
+    /// Binds a link whose sender has become a member since its last full frame. That node may already send light frames,
+    /// which name no sender and would be dropped until its next ping.
+    fn identify_former_stranger(&mut self, id: LinkId) {
+        let stranger =
+            self.links.get(id).filter(|link| link.node.is_none()).and_then(|link| link.stranger);
+        let node = stranger.and_then(|sender| self.members.get(self.members.key_of(sender)?));
+        if let Some(node) = node.filter(|node| !node.handshake && node.inbound.is_none()) {
+            self.identify_link(id, node.key);
+        }
+    }
+
     /// Whether the node at the other end of a link is a member.
     fn sender_state(&self, id: LinkId) -> SenderState {
         let node = self.links.get(id).and_then(|link| self.members.get(link.node?));
@@ -231,6 +246,7 @@ impl Core {
     }
 
     pub(super) fn link_received(&mut self, id: LinkId, bytes: Vec<u8>) {
+        self.identify_former_stranger(id);
         let Some(link) = self.links.get_mut(id) else { return };
         // The reader is taken out, since a message may close the link.
         let mut reader = std::mem::take(&mut link.reader);

@@ -53,6 +53,8 @@ impl Core {
                 self.roster_message_received(key, header, bytes);
             }
             self.update_roster_of(link, header);
+        } else if let Some(link) = self.links.get_mut(link) {
+            link.stranger = Some(header.sender);
         }
         match (body, sender) {
             (Body::VoteRequest | Body::Vote | Body::Update { .. }, _)
