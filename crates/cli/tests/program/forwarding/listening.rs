@@ -8,7 +8,8 @@ fn events_and_messages_arrive_once_from_every_shard() {
     let mut writer = cluster.connect(0);
     writer.expect("CONFIG SET notify-keyspace-events E$", "OK");
     cluster.until_all("CONFIG GET notify-keyspace-events", |value| value.contains('E'));
-    for entry in [0, 2] {
+    // The replica listens first. Otherwise it could get the other round's messages, which the bus delivers later.
+    for entry in [2, 0] {
         let mut listener = cluster.connect(entry);
         listener.expect("PSUBSCRIBE *; SSUBSCRIBE a", "[psubscribe * 1]; [ssubscribe a 1]");
         for (line, message) in [
