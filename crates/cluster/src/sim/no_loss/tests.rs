@@ -1,6 +1,8 @@
 //! The runs: random faults, single losses, and the broken variants.
 
-use larder_base::Rng;
+use std::cell::Cell;
+
+use larder_base::{Rng, Slot};
 
 use super::clients::slot_at;
 use super::faults::{FAULTS, Fault};
@@ -45,6 +47,7 @@ fn form(seed: u64, print: bool) -> Result<World, String> {
 /// Waits until no-loss mode is on, every node is a member, and every slot takes writes.
 fn recover(world: &mut World) -> Result<(), String> {
     let since = world.now;
+    let lost_in: [Cell<Option<NodeId>>; SLOTS] = Default::default();
     let is_done = world.serve_until(20, |world| {
         let Some(roster) = world.newest().cloned() else { return false };
         if roster.mode != Mode::NoLoss && world.is_running(0) {
@@ -61,8 +64,18 @@ fn recover(world: &mut World) -> Result<(), String> {
             for slot in entry.slots.iter() {
                 world.safe[slot.index()] = 0;
                 world.promised_from[slot.index()] = entry.term + 1;
+                lost_in[slot.index()].set(Some(entry.shard));
             }
             world.ask(world.index_of(entry.primary), Request::TakeOver { accept_loss: true });
+        }
+        // A move that was proposed before the loss can still take a slot to another shard, whose term may be lower.
+        for entry in &roster.entries {
+            for slot in entry.slots.iter().map(Slot::index) {
+                if lost_in[slot].get().is_some_and(|shard| shard != entry.shard) {
+                    lost_in[slot].set(None);
+                    world.promised_from[slot] = entry.term;
+                }
+            }
         }
         members == world.machines.len() && world.written_at.iter().all(|at| *at > since)
     });
@@ -105,6 +118,11 @@ fn random_faults(seed: u64, print: bool) -> Result<u64, String> {
 /// One node or one zone is lost, or one link is cut in one direction.
 fn one_loss(seed: u64, print: bool) -> Result<(), String> {
     let mut world = form(seed, print)?;
+    // A replica cannot take over before it has learned that it is a member.
+    let all_know = |world: &mut World| {
+        world.machines.iter().flat_map(|machine| &machine.process).all(|one| one.agent.is_member())
+    };
+    world.serve_until(3, all_know).then_some(()).ok_or("a member does not learn the roster")?;
     let count = world.machines.len();
     let (node, other) = (world.rng.below_usize(count), world.rng.below_usize(count));
     let (kind, since) = (world.rng.below(5), world.now);
