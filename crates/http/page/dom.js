@@ -68,6 +68,15 @@ export function table(columns, rows) {
 }
 
 /**
+ * Lets content that can be wider than a phone scroll, also by keyboard.
+ * @param {string} label
+ * @param {Child} content
+ */
+export function scrolling(label, content) {
+  return html("div", { class: "scroll", tabindex: 0, role: "group", "aria-label": label }, content);
+}
+
+/**
  * A decorative bar that is filled to a share from 0 to 1.
  * @param {number} share
  */

@@ -1,6 +1,6 @@
 // Keepers, members and the wait at the commit gate. Hidden while keepers are off.
 
-import { table } from "../dom.js";
+import { scrolling, table } from "../dom.js";
 import { micros } from "../format.js";
 
 /** @import { Panel } from "../types" */
@@ -19,6 +19,7 @@ export const noLoss = {
       node.member === null ? "-" : node.member ? "yes" : "no",
       node.gate_waits ? micros((node.gate_wait_usec ?? 0) / node.gate_waits) : "-",
     ]);
-    return table([["Node", "wide"], ["Keeper", ""], ["Has every write", ""], ["Mean wait for replicas", "number"]], rows);
+    const list = table([["Node", "wide"], ["Keeper", ""], ["Has every write", ""], ["Mean wait for replicas", "number"]], rows);
+    return scrolling("Keepers and members", list);
   },
 };

@@ -1,6 +1,6 @@
 // The links from each primary to the other active-active regions.
 
-import { html, table } from "../dom.js";
+import { html, scrolling, table } from "../dom.js";
 
 /** @import { Panel } from "../types" */
 
@@ -27,7 +27,7 @@ export const regions = {
         fields["region_tombstones"] ?? "",
       ]);
     });
-    return rows.length > 0 ? table(COLUMNS, rows) : null;
+    return rows.length > 0 ? scrolling("Links to other regions", table(COLUMNS, rows)) : null;
   },
 };
 

@@ -1,6 +1,6 @@
 // The hit ratio that each node estimates for other amounts of memory.
 
-import { table } from "../dom.js";
+import { scrolling, table } from "../dom.js";
 import * as format from "../format.js";
 
 /** @import { Panel } from "../types" */
@@ -20,6 +20,6 @@ export const sizing = {
       return ratios.every(Boolean) ? [[address, ...ratios.map((ratio) => format.percent(Number(ratio)))]] : [];
     });
     const columns = SIZES.map(([, heading]) => /** @type {[string, string]} */ ([heading, "number"]));
-    return rows.length > 0 ? table([["Node", "wide"], ...columns], rows) : null;
+    return rows.length > 0 ? scrolling("Hit ratios by node", table([["Node", "wide"], ...columns], rows)) : null;
   },
 };

@@ -1,6 +1,6 @@
 // A grid of the nodes, with one row for each shard and one column for each zone.
 
-import { bar, html } from "../dom.js";
+import { bar, html, scrolling } from "../dom.js";
 import * as format from "../format.js";
 import { isDown } from "../shards.js";
 
@@ -28,7 +28,7 @@ export const zones = {
     });
     const head = names.some((zone) => zone !== null) && html("thead", {}, html("tr", {}, html("td", {}), heads));
     const grid = html("table", { class: "zones", "--column": `${Math.floor(86 / names.length)}%` }, head, html("tbody", {}, rows));
-    return html("div", { class: "scroll", tabindex: 0, role: "group", "aria-label": "Nodes by shard and zone" }, grid);
+    return scrolling("Nodes by shard and zone", grid);
   },
 };
 
