@@ -101,7 +101,7 @@ test("a failover and a slot move appear as they happen", async () => {
   await shows(page, "#timeline li", `Node ${primary.address} failed.`);
   await inspect("down");
   await page.getByRole("button", { name: /^Show \d+ more/ }).click();
-  await shows(page, "#verdict li", "would not survive");
+  await shows(page, "#verdict li", replica.address);
 
   await replica.client.config("SET", "cluster-replica-no-failover", "no");
   await shows(page, "#timeline .failover", `${replica.address} took over slots 10922-16383 from ${primary.address}.`);
