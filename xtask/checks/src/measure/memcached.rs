@@ -105,6 +105,8 @@ fn cpu_micros(server: &Server, keys: u64, keys_read: usize, turns: u64) -> Resul
 }
 
 fn resident_bytes(server: &Server) -> Result<u64> {
+    // While its memory grows, Larder holds some huge pages in reserve. It returns them soon afterwards.
+    std::thread::sleep(std::time::Duration::from_secs(2));
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.child.id()))?;
     let kib =
         status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());
