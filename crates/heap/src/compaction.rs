@@ -47,7 +47,7 @@ pub unsafe fn should_move(at: NonNull<u8>, size: usize) -> bool {
 
 /// One round of giving memory back. Its methods do their work a chunk at a time, and call `pause` in between.
 pub struct Compaction {
-    /// All chunks that existed when it began. Nobody else can release them meanwhile.
+    /// The chunks that existed when the compaction began. Only this compaction can release them.
     chunks: Vec<Chunk>,
 }
 

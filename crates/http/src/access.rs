@@ -1,4 +1,4 @@
-//! Who may make a request: protected mode, TLS, the login and the Host header. It knows no path.
+//! Access control for all paths: protected mode, TLS, authentication and the Host header.
 
 use std::net::{IpAddr, SocketAddr};
 

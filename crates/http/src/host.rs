@@ -41,7 +41,7 @@ pub trait Host: Send + Sync + 'static {
     /// The node ID, or the run ID of a server that is not in a cluster.
     fn id(&self) -> Option<NodeId>;
 
-    /// Who serves what now.
+    /// The current assignment of slots to nodes.
     fn topology(&self) -> Topology;
 
     /// The client port that people know this node by.

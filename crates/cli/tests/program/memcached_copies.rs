@@ -65,7 +65,7 @@ fn flags_survive_snapshots_the_log_and_dump() {
     check(&mut Memcached::of(&server), "copy:");
 }
 
-/// Nobody promises that other servers accept these forms, so this test would be the first to tell.
+/// Other servers do not guarantee that they accept these forms, so this test detects a change.
 #[test]
 fn replicas_keep_the_flags_and_other_servers_the_values() {
     let (folder, other) = (Folder::new("memcached-primary"), Folder::new("memcached-replica"));

@@ -1,4 +1,4 @@
-//! Who decides roles and slots: the votes and claims of the primaries, or the roster of the keepers. The rest of the core asks
+//! The authority for roles and slots: the primaries' votes and claims, or the keepers' roster. The rest of the core asks
 //! here wherever the two differ.
 
 use super::commands::Reply;

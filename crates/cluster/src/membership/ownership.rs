@@ -293,7 +293,7 @@ impl Core {
 
     /// Makes this replica a primary. It has the slots of its shard already.
     pub(super) fn become_primary(&mut self) {
-        // The shard is the same one, whoever leads it.
+        // A shard keeps its identity when its primary changes.
         self.members.me.about.shard_id = Some(self.shard_id_under(self.followed_node()));
         self.members.me.role = NodeRole::Primary;
         self.inherit_imports();

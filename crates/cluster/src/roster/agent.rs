@@ -48,7 +48,7 @@ pub enum Output {
     Log(String),
 }
 
-/// The state machine. See the head of this file for how to drive it.
+/// The state machine. The module documentation describes how to drive it.
 #[derive(Clone, Debug)]
 pub struct Agent {
     me: NodeId,
