@@ -48,6 +48,7 @@ impl Core {
         let latest = self.now.saturating_add(CLOCK_TOLERANCE_MS);
         let Some(node) = self.members.get(key) else { return };
         let lost = node.health != Health::Ok || node.no_address;
+        let is_reached = lost && self.is_reached(node);
         // A node that is lost here is pinged all the same: only its own answer shows that it can be reached again.
         if precise
             && !lost
@@ -58,7 +59,9 @@ impl Core {
         {
             self.members.take_report_of_life(key, seen);
         }
-        if lost && entry.flags & flags::NOADDR == 0 && !entry.ip.is_empty() {
+        // A sender that has just restarted gossips the addresses of its nodes.conf, which may be another node's by now.
+        let is_confirmed = entry.pong_received_secs != 0 && entry.flags & flags::NOADDR == 0;
+        if lost && !is_reached && is_confirmed && !entry.ip.is_empty() {
             let (port, other, bus) = (entry.port, entry.other_port, entry.bus_port);
             self.set_address(key, entry.ip, port, other, bus);
         }

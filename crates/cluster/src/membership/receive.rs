@@ -331,19 +331,20 @@ impl Core {
         Some(key)
     }
 
-    /// Another node answers at this one's address. If nothing comes from it on its own link either, it is gone: a server that
-    /// came back without nodes.conf. Its replicas must not copy the empty newcomer.
+    /// Another node answers at a member's address. If the member has also fallen silent on its own link, it is gone, like a
+    /// server that came back without nodes.conf. Its replicas must not copy the empty newcomer.
     fn address_lost(&mut self, key: NodeKey) {
         let Some(node) = self.members.get_mut(key) else { return };
         node.no_address = true;
         node.former_host = std::mem::take(&mut node.host);
         let (id, link, last) = (node.id, node.outbound, node.data_received);
-        let alone =
-            node.inbound.is_none() || last.is_none_or(|last| self.since(last) > self.timeout() / 2);
+        let is_linked = node.inbound.is_some();
+        // A member that this process has never heard may be running elsewhere: its address came from an old nodes.conf.
+        let is_gone = last.is_some_and(|last| !is_linked || self.since(last) > self.timeout() / 2);
         if let Some(link) = link {
             self.close_link(link);
         }
-        if alone && self.members.get(key).is_some_and(|node| !node.is_failed()) {
+        if is_gone && self.members.get(key).is_some_and(|node| !node.is_failed()) {
             self.log(LogLevel::Notice, format!("Another node answers at the address of {id}."));
             self.set_failed(key);
             self.broadcast_fail(id);

@@ -52,7 +52,7 @@ impl Core {
     }
 
     /// Whether a member has answered on the present link, and has not fallen silent since.
-    fn is_reached(&self, node: &Node) -> bool {
+    pub(super) fn is_reached(&self, node: &Node) -> bool {
         let link = node.outbound.and_then(|id| self.links.get(id));
         link.is_some_and(|link| link.answers > 0) && self.is_in_contact(node)
     }

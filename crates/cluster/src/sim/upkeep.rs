@@ -247,6 +247,11 @@ fn all_return_elsewhere(seed: u64, print: bool) -> Result<(), String> {
         run(&mut world, pause);
         world.start(node);
     }
+    let fails_nobody = |world: &World| {
+        let tables = world.nodes.iter().filter_map(|node| Some(node.core.as_ref()?.routing()));
+        tables.into_iter().all(|table| table.nodes.iter().all(|node| !node.is_failed))
+    };
+    ensure(fails_nobody(&world), "a node counts as failed because of its old address")?;
     within(&mut world, 10_000, is_whole)?;
     let is_served = |write: &super::data::Answered| {
         (0..count).any(|node| world.serves(node, write.slot) && world.nodes[node].data.holds(write))
@@ -257,6 +262,13 @@ fn all_return_elsewhere(seed: u64, print: bool) -> Result<(), String> {
 #[test]
 fn all_nodes_return_at_new_addresses() {
     for_each_seed(12, all_return_elsewhere);
+}
+
+#[test]
+fn nodes_that_exchange_addresses_do_not_fail_each_other() {
+    for seed in [210, 219] {
+        assert_eq!(all_return_elsewhere(seed, false), Ok(()), "seed {seed}");
+    }
 }
 
 fn nodes_lose_their_files(seed: u64, print: bool) -> Result<(), String> {
