@@ -76,6 +76,35 @@ fn a_flush_reaches_replicas_after_a_crash() {
 }
 
 #[test]
+fn a_replica_that_is_killed_right_after_an_aof_rewrite_resumes() {
+    let folders = ["rewrite-kill-primary", "rewrite-kill-replica"].map(Folder::new);
+    let quiet = ["--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "3600"];
+    let primary = Server::in_folder(&folders[0], &quiet);
+    assert_eq!(primary.ask("SET key 1"), ["OK"]);
+    let follow = format!("127.0.0.1 {}", primary.port);
+    let start = || {
+        let replica =
+            Server::in_folder(&folders[1], &["--replicaof", &follow, "--appendonly", "yes"]);
+        until("it follows", || {
+            replica.ask("INFO replication")[0].contains("master_link_status:up")
+        });
+        replica
+    };
+    let kill_after_rewrite = |replica: Server| {
+        let is_over = || replica.ask("INFO persistence")[0].contains("aof_rewrite_in_progress:0");
+        until("the rewrite ends", is_over);
+    };
+    // The first rewrite follows the full sync.
+    kill_after_rewrite(start());
+    let replica = start();
+    assert!(replica.ask("BGREWRITEAOF")[0].contains("rewriting"));
+    kill_after_rewrite(replica);
+    assert_eq!(start().ask("GET key"), ["1"]);
+    let stats = primary.ask("INFO stats").remove(0);
+    assert!(stats.contains("sync_full:1\r") && stats.contains("sync_partial_ok:2\r"), "{stats}");
+}
+
+#[test]
 fn a_replica_that_asks_is_shown_out() {
     let folder = Folder::new("asking-replica");
     let server = Server::in_folder(&folder, &["--repl-diskless-sync-delay", "3600"]);

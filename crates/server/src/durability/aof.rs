@@ -540,6 +540,11 @@ impl Writer {
     fn rewrites(&mut self) {
         let server = Arc::clone(&self.server);
         if let Some(done) = self.rewrite.take_if(|rewrite| rewrite.is_done()) {
+            // A journal that has started again is noticed in the next turn.
+            let noted = self.log.as_mut().map(|log| log.note_before_base(&*server));
+            if let Some(Err(Trouble::Disk(error))) = noted {
+                self.fail(&error);
+            }
             let failed = done.finish(&*server, self.log.as_mut());
             if failed.is_some() && self.owes_base() {
                 server.durability().gate.set_failure(failed);

@@ -229,6 +229,7 @@ fn first(
     let before = written.map_err(|error| format!("the first log cannot be made: {error}"))?;
     // The data may have been found amid a primary's stream, which goes on in its database.
     set.begin_anew(offset.0, &select(database)).map_err(fail)?;
+    set.place(server.history_id().as_str(), offset.0).map_err(fail)?;
     set.install_base(&temporary, true, set.increment()).map_err(fail)?;
     let reader = reader.ok_or("the journal ended")?;
     server.durability().aof.note(|status| status.base_size = before);

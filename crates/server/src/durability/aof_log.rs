@@ -141,6 +141,13 @@ impl Log {
         Ok(self.note_place(&marks)?)
     }
 
+    /// Writes the replication position into an increment that has none yet. A base does not record it, so this must precede
+    /// a new base: a restart would otherwise need a full sync until the next write.
+    pub(super) fn note_before_base(&mut self, server: &dyn DurabilityHost) -> Result<(), Trouble> {
+        self.note_rest(server)?;
+        Ok(self.set.flush()?)
+    }
+
     /// Puts the files in order after a failure: what is not in them is handed over again.
     pub(super) fn mend(&mut self) -> io::Result<()> {
         self.position = Offset(self.set.mend()?);

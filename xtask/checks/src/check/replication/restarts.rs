@@ -2,6 +2,7 @@
 //! kept on disk, a log or a snapshot. Whoever held a part of the same history goes on from there without a full copy,
 //! and then both hold the same. It knows no protocol but what clients see.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -34,9 +35,7 @@ impl Trial {
     /// Whether it comes back with all that the other has of the history, or with less if it follows.
     fn may_continue(self) -> bool {
         match (self.leads, self.ending) {
-            // A killed replica sometimes takes a full sync, depending on timing. The cause is not known.
-            (false, Shutdown::Kill) => larder_testing::checks_timing(),
-            (false, Shutdown::Term) => true,
+            (false, _) => true,
             // Clients that write until the end leave a replica that is ahead of the log.
             (true, Shutdown::Kill) => self.log && !self.busy,
             (true, Shutdown::Term) => true,
@@ -52,19 +51,33 @@ pub fn run(subject: &str, peer: &str, count: u64, seed: u64) -> Result<()> {
         let trial = Trial::draw(&mut rng);
         let place = || format!("restart {number} of --seed {seed}: {trial:?}");
         let (copied, compared) = play(subject, peer, trial, &mut rng).with_context(place)?;
+        let may_continue = trial.may_continue() && !found_torn_aof()?;
         keys += compared;
         if copied {
             full += 1;
         } else {
             partial += 1;
         }
-        ensure!(!copied || !trial.may_continue(), "a full copy was not needed: {}", place());
+        ensure!(!copied || !may_continue, "a full copy was not needed: {}", place());
     }
     println!(
         "{count} restarts beside {peer} and Larder: {partial} went on where they were, {full} with a full copy that was \
          needed, {keys} keys compared, 0 differences"
     );
     Ok(())
+}
+
+const LOGS: [&str; 2] = ["primary.log", "replica.log"];
+
+/// The folder with the logs of the last trial, which is the one to look into after a failure.
+fn logs() -> PathBuf {
+    std::env::temp_dir().join("larder-replication")
+}
+
+/// Whether the kill of the last trial interrupted a write to the AOF. Without its checksum the replication position is unknown.
+fn found_torn_aof() -> Result<bool> {
+    let texts = LOGS.iter().map(|name| std::fs::read_to_string(logs().join(name)));
+    Ok(texts.collect::<Result<String, _>>()?.contains("short read while loading the AOF"))
 }
 
 /// Whether it took a full copy, and how many keys were compared.
@@ -82,11 +95,9 @@ fn play(subject: &str, peer: &str, trial: Trial, rng: &mut Rng) -> Result<(bool,
     let with_file: Vec<&str> = common.into_iter().chain(keeps).collect();
     let (first, second) = if trial.leads { (subject, other) } else { (other, subject) };
     let options = |keeps: bool| if keeps { with_file.clone() } else { common.to_vec() };
-    // Of the last trial; when something fails, that is the one to look into.
-    let logs = std::env::temp_dir().join("larder-replication");
-    std::fs::create_dir_all(&logs)?;
-    let [above, below] = ["primary", "replica"].map(|name| {
-        let log = logs.join(format!("{name}.log"));
+    std::fs::create_dir_all(logs())?;
+    let [above, below] = LOGS.map(|name| {
+        let log = logs().join(name);
         let _ = std::fs::remove_file(&log);
         log.to_string_lossy().into_owned()
     });
