@@ -57,6 +57,7 @@ fn main() -> Result<()> {
         "failover" => failover::run(args),
         "forward-cost" => measure::forward_cost::run(args),
         "hit-ratio" => hit_ratio::run(args),
+        "instructions" => compare::instructions::run(args),
         "memory" => memory::run(args),
         "no-loss-cost" => compare::no_loss::run(args),
         "overcommit" => overcommit::run(args),
@@ -64,6 +65,7 @@ fn main() -> Result<()> {
         "resync" => resync::run(args),
         "saving" => saving::run(args),
         "stall" => stall::run(args),
+        "steady-rate" => compare::steady::run(args),
         _ => bail!("unknown task {task}: `cargo xtask` lists the tasks"),
     }
 }

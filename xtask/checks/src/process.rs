@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -30,6 +31,15 @@ impl Server {
         let options = [&["--appendonly", "no", "--enable-debug-command", "yes"], options].concat();
         let process = larder_testing::Server::plain(&foreign::absolute(program)?, &options)?;
         Ok(Server { port: process.port, process: Mutex::new(process) })
+    }
+
+    /// Starts a program without persistence under a tool that keeps its process ID, such as Valgrind.
+    pub fn start_under(tool: &[&str], program: &str, options: &[&str]) -> Result<Server> {
+        let (name, tool_options) = tool.split_first().context("a tool has a name")?;
+        let (mut command, port) = (Command::new(name), larder_testing::free_port());
+        command.args(tool_options).arg(foreign::absolute(program)?).stdout(Stdio::null());
+        command.args(["--port", &port.to_string(), "--save", ""]).args(options);
+        Ok(Server { port, process: Mutex::new(larder_testing::Server::start(command, port)?) })
     }
 
     /// Ends it, and starts it anew with what it kept.

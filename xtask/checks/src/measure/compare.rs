@@ -6,8 +6,10 @@
 //! within a second; figures are medians of the runs, ratios included.
 
 pub mod cpu;
+pub mod instructions;
 pub mod load;
 pub mod no_loss;
+pub mod steady;
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -207,13 +209,14 @@ fn pin(pid: u32, cores: &str) -> Result<()> {
     if status.success() { Ok(()) } else { bail!("cannot bind {pid} to core {cores}") }
 }
 
-/// Sends a request once for each key. Its word that ends in a colon gets the key's number.
+/// Loads the script of the workloads, and sends a request once for each key. Its word that ends in a colon gets the key's number.
 fn preload(server: &Server, keys: u64, request: &str) -> Result<()> {
     let mut client = server.connect()?;
     // A node of a cluster gets all slots, and redis-server serves them after two seconds. Others refuse.
     if !matches!(client.call(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?, Value::Error(_)) {
         std::thread::sleep(Duration::from_secs(3));
     }
+    client.expect(&["SCRIPT", "LOAD", load::SCRIPT])?;
     let mut number = 0;
     while number < keys {
         let until = (number + 1_000).min(keys);

@@ -39,7 +39,12 @@ pub const WORKLOADS: &[Workload] = &[
     workload("cache-get", 6),
     workload("miss", 1),
     workload("ping", 1),
+    workload("script", 1),
 ];
+
+/// What the workload `script` runs: the three calls of a rate limiter.
+pub const SCRIPT: &str = "redis.call('INCR', KEYS[1]) redis.call('PEXPIRE', KEYS[1], 600000) return redis.call('PTTL', KEYS[1])";
+const SCRIPT_DIGEST: &str = "60368f65b90f26ab70fd4cfa58a5bf72261da9b6";
 
 /// Stands for a digit in the words of a template; no word contains it otherwise.
 const HOLE: u8 = b'#';
@@ -77,6 +82,7 @@ impl Pipeline {
             "lpush" => (vec!["LPUSH", "lis:000#########", &value], vec![groups]),
             "zadd" => (vec!["ZADD", "zse:000#########", "1##", "member##"], vec![groups, 100, 20]),
             "ping" => (vec!["PING"], vec![]),
+            "script" => (vec!["EVALSHA", SCRIPT_DIGEST, "1", "lim:000#########"], vec![keys]),
             _ => (
                 std::iter::once("MGET").chain(std::iter::repeat_n(key, 10)).collect(),
                 vec![keys; 10],
@@ -102,8 +108,13 @@ impl Pipeline {
         }
     }
 
+    /// The line ends of all its replies.
+    pub fn lines(&self) -> usize {
+        self.lines
+    }
+
     /// The same requests with other keys.
-    fn refreshed(&mut self, rng: &mut Rng) -> &[u8] {
+    pub fn refreshed(&mut self, rng: &mut Rng) -> &[u8] {
         for place in &self.places {
             let mut number = rng.below(place.below);
             for digit in self.bytes[place.at..place.at + place.digits].iter_mut().rev() {
