@@ -2,9 +2,11 @@
 
 mod tiers;
 
-use std::collections::BTreeSet;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
@@ -41,9 +43,15 @@ enum Action {
 
 enum Outcome {
     Passed,
-    Failed,
+    Failed(anyhow::Error),
     Skipped(Vec<Need>),
 }
+
+/// A step's name, its outcome and how long it took.
+type StepResult = (&'static str, Outcome, Duration);
+
+/// How many steps of the gate run at a time after the build. Tests of servers spend most of their time waiting.
+const LANES: usize = 2;
 
 /// The step that all later steps depend on. It also runs when only some steps are named.
 const BUILD: &str = "build";
@@ -59,20 +67,62 @@ pub fn run(tier: &Tier, args: &[String]) -> Result<()> {
     for (need, reason) in &unmet {
         println!("{need} is missing, so its checks will be skipped: {reason}");
     }
-    fs::create_dir_all(built(""))?;
+    fs::create_dir_all(built("steps"))?;
     fs::write(skipped_tests_file(), "")?;
     let mut results = vec![("setup", Outcome::Passed, begun.elapsed())];
-    for step in steps {
-        println!("== {} {}", clock(begun.elapsed()), step.name);
-        let step_begun = Instant::now();
-        let outcome = tier.run_step(step, &unmet);
-        let stops = matches!(outcome, Outcome::Failed) && (!keeps_going || step.name == BUILD);
-        results.push((step.name, outcome, step_begun.elapsed()));
-        if stops {
-            break;
-        }
-    }
+    let run = Run { tier, unmet: &unmet, begun, keeps_going, has_stopped: AtomicBool::new(false) };
+    let first_test =
+        steps.iter().position(|step| step.name == BUILD).map_or(steps.len(), |at| at + 1);
+    let (compiling, testing) = steps.split_at(first_test);
+    results.extend(run.in_lanes(compiling, 1));
+    results
+        .extend(run.in_lanes(testing, if tier.is_long || testing.len() < 2 { 1 } else { LANES }));
     summarize(&results, &unmet, begun.elapsed())
+}
+
+/// One run of a tier.
+struct Run<'r> {
+    tier: &'r Tier,
+    unmet: &'r Unmet,
+    begun: Instant,
+    keeps_going: bool,
+    /// A step has failed, and no further one begins.
+    has_stopped: AtomicBool,
+}
+
+impl Run<'_> {
+    /// Runs steps in their order, so many at a time.
+    fn in_lanes(&self, steps: &[&Step], lanes: usize) -> Vec<StepResult> {
+        let (next, results) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+        let lane = || {
+            while !self.has_stopped.load(Ordering::Acquire) {
+                let number = next.fetch_add(1, Ordering::AcqRel);
+                let Some(step) = steps.get(number) else { return };
+                let result = self.step(step, lanes > 1);
+                results.lock().unwrap_or_else(PoisonError::into_inner).insert(number, result);
+            }
+        };
+        std::thread::scope(|scope| (0..lanes).for_each(|_| drop(scope.spawn(lane))));
+        results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
+    }
+
+    /// With `is_beside_others`, the step's output is collected in a file and shown when it ends.
+    fn step(&self, step: &Step, is_beside_others: bool) -> StepResult {
+        let (name, begun) = (step.name, Instant::now());
+        let log = is_beside_others.then(|| built(&format!("steps/{name}.log")));
+        let hint = log.as_ref().map_or(String::new(), |log| format!(" (output in {log})"));
+        println!("== {} {name}{hint}", clock(self.begun.elapsed()));
+        let outcome = self.tier.run_step(step, self.unmet, log.as_deref());
+        if let Some(Ok(output)) = log.map(fs::read) {
+            let (now, output) = (clock(self.begun.elapsed()), String::from_utf8_lossy(&output));
+            println!("== {now} {name} has ended\n{}", output.trim_end());
+        }
+        if let Outcome::Failed(error) = &outcome {
+            println!("{name}: {error:#}");
+            self.has_stopped.fetch_or(!self.keeps_going || name == BUILD, Ordering::AcqRel);
+        }
+        (name, outcome, begun.elapsed())
+    }
 }
 
 impl Tier {
@@ -89,22 +139,20 @@ impl Tier {
         Ok(steps.filter(|step| is_named(step) || step.name == BUILD).collect())
     }
 
-    fn run_step(&self, step: &Step, unmet: &Unmet) -> Outcome {
+    fn run_step(&self, step: &Step, unmet: &Unmet, log: Option<&str>) -> Outcome {
         let missing: Vec<Need> =
             step.needs.iter().filter(|need| unmet.contains_key(need)).copied().collect();
         if !missing.is_empty() {
             return Outcome::Skipped(missing);
         }
-        match step.actions.iter().try_for_each(|action| self.perform(action)) {
-            Ok(()) => Outcome::Passed,
-            Err(error) => {
-                println!("{}: {error:#}", step.name);
-                Outcome::Failed
-            }
-        }
+        let perform_all = || {
+            let log = log.map(File::create).transpose()?;
+            step.actions.iter().try_for_each(|action| self.perform(action, log.as_ref()))
+        };
+        perform_all().map_or_else(Outcome::Failed, |()| Outcome::Passed)
     }
 
-    fn perform(&self, action: &Action) -> Result<()> {
+    fn perform(&self, action: &Action, log: Option<&File>) -> Result<()> {
         let subject = self.subject.map(built).unwrap_or_default();
         let mut command = match action {
             Action::Call(function) => return function(),
@@ -130,6 +178,9 @@ impl Tier {
         if self.is_long {
             command.env(TIMING_VARIABLE, "1");
         }
+        if let Some(log) = log {
+            command.stdout(log.try_clone()?).stderr(log.try_clone()?);
+        }
         foreign::run(&mut command)
     }
 }
@@ -138,12 +189,12 @@ fn skipped_tests_file() -> String {
     built("skipped-tests.txt")
 }
 
-fn summarize(results: &[(&str, Outcome, Duration)], unmet: &Unmet, total: Duration) -> Result<()> {
+fn summarize(results: &[StepResult], unmet: &Unmet, total: Duration) -> Result<()> {
     println!("\n== summary");
     for (name, outcome, took) in results {
         let word = match outcome {
             Outcome::Passed => "passed".to_owned(),
-            Outcome::Failed => "FAILED".to_owned(),
+            Outcome::Failed(_) => "FAILED".to_owned(),
             Outcome::Skipped(needs) => {
                 let needs: Vec<String> = needs.iter().map(Need::to_string).collect();
                 format!("skipped (needs {})", needs.join(", "))
@@ -159,7 +210,7 @@ fn summarize(results: &[(&str, Outcome, Duration)], unmet: &Unmet, total: Durati
     for (need, reason) in unmet {
         println!("to get {need}: {reason}");
     }
-    let failed = results.iter().filter(|(_, outcome, _)| matches!(outcome, Outcome::Failed));
+    let failed = results.iter().filter(|(_, outcome, _)| matches!(outcome, Outcome::Failed(_)));
     let failed: Vec<&str> = failed.map(|(name, _, _)| *name).collect();
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(())
