@@ -23,6 +23,13 @@ impl KeyHasher {
     #[inline]
     #[must_use]
     pub fn hash(&self, bytes: &[u8]) -> u64 {
+        self.hash_inlined(bytes)
+    }
+
+    /// [`KeyHasher::hash`] without a call, for the one place that every request passes.
+    #[inline(always)]
+    #[must_use]
+    pub fn hash_inlined(&self, bytes: &[u8]) -> u64 {
         let mut state = State::new(self.k0, self.k1);
         let (words, tail) = bytes.as_chunks::<8>();
         for word in words {

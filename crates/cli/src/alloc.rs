@@ -172,7 +172,8 @@ fn class(size: usize, align: usize) -> isize {
         _ if rounded <= LARGE_PAGES * page() => rounded.next_power_of_two() / 8,
         _ => page(),
     };
-    isize::try_from(rounded.next_multiple_of(spacing)).unwrap_or(isize::MAX)
+    // The spacing is a power of two, so no division is needed.
+    isize::try_from((rounded + (spacing - 1)) & !(spacing - 1)).unwrap_or(isize::MAX)
 }
 
 /// Jemalloc may be built with 8-byte size classes: then it aligns to 8 by itself, and to more only if told.
@@ -275,7 +276,13 @@ unsafe impl GlobalAlloc for Counting {
             return map(layout.size());
         }
         // SAFETY: the size is not zero, as the trait demands of callers.
-        unsafe { jemalloc::mallocx(layout.size(), flags(layout.align())).cast() }
+        unsafe {
+            match flags(layout.align()) {
+                // Only `malloc` has jemalloc's fast path.
+                0 => jemalloc::malloc(layout.size()).cast(),
+                flags => jemalloc::mallocx(layout.size(), flags).cast(),
+            }
+        }
     }
 
     #[inline]

@@ -30,6 +30,16 @@ impl Effects {
         Effects { wanted, ..Effects::default() }
     }
 
+    /// Forgets what was named, and keeps the buffer.
+    #[inline]
+    pub fn clear(&mut self) {
+        (self.replaced, self.count, self.aside) = (false, 0, 0);
+        if self.wanted {
+            self.spoken.clear();
+            self.bytes.clear();
+        }
+    }
+
     /// Whether anybody wants them; a handler that would have to build something asks first.
     #[inline]
     #[must_use]
@@ -72,6 +82,8 @@ impl Effects {
     /// something, the request is repeated as it was sent. Returns how many requests there are.
     pub fn close(&mut self, changes: u64, sent: &[&[u8]]) -> usize {
         if self.wanted && !self.replaced && changes > self.aside {
+            // Closing again must not repeat it twice.
+            self.replaced = true;
             match std::mem::take(&mut self.spoken) {
                 spoken if spoken.is_empty() => self.push(sent),
                 spoken => self.push(&spoken),

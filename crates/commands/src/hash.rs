@@ -177,8 +177,12 @@ fn set_pairs(ctx: &mut Context<'_>, args: Args<'_>, name: &str) -> Result<usize,
         return Err(CommandError::arity(name));
     }
     let key = args.at(1);
-    expire_fields(ctx, key)?;
     let mut hash = ctx.keys.write_or_create_hash(key)?;
+    if hash.earliest_expiry().is_some_and(|when| when <= now) {
+        drop(hash);
+        expire_fields(ctx, key)?;
+        hash = ctx.keys.write_or_create_hash(key)?;
+    }
     let mut created = 0;
     for pair in args.from(2).chunks_exact(2) {
         if let [field, value] = pair {

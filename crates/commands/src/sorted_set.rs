@@ -46,13 +46,13 @@ impl Options {
         let mut options = Options::default();
         let mut at = 2;
         loop {
-            let flag = match args.at(at).to_ascii_uppercase().as_slice() {
-                b"NX" => &mut options.only_new,
-                b"XX" => &mut options.only_old,
-                b"GT" => &mut options.greater,
-                b"LT" => &mut options.less,
-                b"CH" => &mut options.changed,
-                b"INCR" => &mut options.increment,
+            let flag = match args.at(at).len() {
+                2 if args.is(at, "NX") => &mut options.only_new,
+                2 if args.is(at, "XX") => &mut options.only_old,
+                2 if args.is(at, "GT") => &mut options.greater,
+                2 if args.is(at, "LT") => &mut options.less,
+                2 if args.is(at, "CH") => &mut options.changed,
+                4 if args.is(at, "INCR") => &mut options.increment,
                 _ => return (options, at),
             };
             *flag = true;
@@ -149,6 +149,9 @@ fn zadd(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     options.check()?;
     if options.increment && rest.len() > 2 {
         return Err(CommandError::text("ERR INCR option supports a single increment-element pair"));
+    }
+    if let [_, member] = rest {
+        return add(ctx, args.at(1), &[(args.f64(at)?, member)], options);
     }
     let mut pairs = Vec::with_capacity(rest.len() / 2);
     for (index, member) in rest.iter().enumerate().skip(1).step_by(2) {

@@ -421,18 +421,10 @@ fn delete_if(ctx: &mut Context<'_>, key: &[u8], holds: bool) -> Result<Outcome, 
 // ---- counters ----
 
 fn add(ctx: &mut Context<'_>, key: &[u8], increment: i64) -> Result<Outcome, CommandError> {
-    let (old, note) = match ctx.keys.record(key) {
-        None => (0, None),
-        Some(record) => {
-            let text = record.text_value().ok_or(CommandError::WRONG_TYPE)?;
-            (text.to_i64().ok_or(CommandError::NOT_INTEGER)?, record.note())
-        }
-    };
-    let sum = old.checked_add(increment).ok_or(CommandError::OVERFLOW)?;
-    ctx.keys.set_integer(key, sum, Deadline::Keep);
-    if let Some(note) = note {
-        ctx.keys.set_note(key, note.edited());
-    }
+    let sum = ctx.keys.update_integer(key, |text| {
+        let old = text.map_or(Some(0), |text| text.to_i64()).ok_or(CommandError::NOT_INTEGER)?;
+        old.checked_add(increment).ok_or(CommandError::OVERFLOW)
+    })?;
     ctx.keys.signal(key, EventClass::String, "incrby");
     ctx.reply.integer(sum);
     Ok(Outcome::Done)

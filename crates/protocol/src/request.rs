@@ -484,18 +484,30 @@ pub fn ordinary(
 #[inline(always)]
 fn ordinary_args(buf: &[u8], base: usize, most: usize, args: &mut Vec<ArgRange>) -> Option<usize> {
     let [b'*', count @ b'1'..=b'9', b'\r', _, rest @ ..] = buf else { return None };
-    let mut rest = rest;
-    for _ in b'0'..*count {
-        let (len, header) = short_length(rest).filter(|_| rest.first() == Some(&b'$'))?;
-        let len = usize::try_from(len).ok()?;
+    // Offsets lie within the input, so none of them wraps.
+    let (mut rest, mut left, end) = (rest, count - b'0', base + buf.len());
+    let digit = |byte: &u8| usize::from(byte.wrapping_sub(b'0'));
+    while left > 0 {
+        let (len, body) = match rest {
+            [b'$', a @ b'0'..=b'9', b'\r', _, body @ ..] => (digit(a), body),
+            [b'$', a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', _, body @ ..] => {
+                (digit(a) * 10 + digit(b), body)
+            }
+            [b'$', ..] => {
+                let (len, header) = short_length(rest)?;
+                (usize::try_from(len).ok()?, rest.get(header..)?)
+            }
+            _ => return None,
+        };
         if len > most {
             return None;
         }
-        let start = base + (buf.len() - rest.len()) + header;
-        rest = rest.get(header + len + 2..)?;
-        args.push(ArgRange { start, end: start + len });
+        let start = end.wrapping_sub(body.len());
+        rest = body.get(len.wrapping_add(2)..)?;
+        args.push(ArgRange { start, end: start.wrapping_add(len) });
+        left -= 1;
     }
-    Some(buf.len() - rest.len())
+    Some(buf.len().wrapping_sub(rest.len()))
 }
 
 /// Room for inline words that a connection keeps between requests.

@@ -88,6 +88,8 @@ struct Database {
     expiring_hashes: AtomicI64,
     /// A tick per slot: nothing in it is to be looked at before. Written under the slot's lock.
     due: OnceLock<Box<[AtomicI64]>>,
+    /// Something in it has had a deadline. Until then the timer need not read `due`.
+    has_had_deadlines: AtomicBool,
 }
 
 impl Database {
@@ -198,10 +200,8 @@ impl Keyspace {
     }
 
     /// Slot and hash of a key.
-    #[inline]
     pub fn locate(&self, key: &[u8]) -> Located {
-        let slot = u16::try_from(Slot::of_key(key).index()).unwrap_or(0);
-        Located { slot, hash: self.hasher.hash(key) }
+        Located { hash: self.hasher.hash_inlined(key), slot: Slot::of_key(key).get() }
     }
 
     /// Number of keys, expired but not yet deleted ones included.
@@ -334,7 +334,7 @@ impl Keyspace {
     }
 
     /// Locks a slot if it is free at once; `None` also while the database was never written to or does not exist.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn try_lock(&self, db: DbIndex, slot: u16) -> Option<SlotGuard<'_>> {
         self.slots(db)?.get(usize::from(slot))?.try_lock()
     }
@@ -508,15 +508,19 @@ impl Keyspace {
         if let Some(due) = database.due.get_or_init(never_due).get(usize::from(slot))
             && tick.0 < due.load(Ordering::Relaxed)
         {
-            due.store(tick.0, Ordering::Relaxed);
+            self.set_due(db, slot, tick);
         }
     }
 
-    /// A sweep has seen all of a slot that was due: nothing is before this tick. Under the slot's lock.
+    /// Nothing in a slot is due before this tick. Under the slot's lock.
     pub(crate) fn set_due(&self, db: DbIndex, slot: u16, tick: Tick) {
-        let due = self.database(db).and_then(|database| database.due.get());
-        if let Some(due) = due.and_then(|due| due.get(usize::from(slot))) {
+        let Some(database) = self.database(db) else { return };
+        if let Some(due) = database.due.get().and_then(|due| due.get(usize::from(slot))) {
             due.store(tick.0, Ordering::Relaxed);
+        }
+        // A store for every deadline would move the cache line between the workers.
+        if tick != Tick::NEVER && !database.has_had_deadlines.load(Ordering::Relaxed) {
+            database.has_had_deadlines.store(true, Ordering::Relaxed);
         }
     }
 
@@ -538,8 +542,10 @@ impl Keyspace {
 
     /// The tick at which something is to be looked at next, in any database.
     pub fn next_due(&self) -> Tick {
-        let due = self.databases.iter().take(self.visible).filter_map(|db| db.due.get());
-        let ticks = due.flatten().map(|due| due.load(Ordering::Relaxed));
+        let databases = self.databases.iter().take(self.visible);
+        let dated = databases.filter(|db| db.has_had_deadlines.load(Ordering::Relaxed));
+        let ticks =
+            dated.filter_map(|db| db.due.get()).flatten().map(|due| due.load(Ordering::Relaxed));
         Tick(ticks.min().unwrap_or(i64::MAX))
     }
 
@@ -670,7 +676,7 @@ impl<'k> Ahead<'k> {
     }
 
     /// The bucket of a key.
-    #[inline]
+    #[inline(always)]
     pub fn bucket(self, at: Located) {
         if let Some(guard) = self.try_lock(at) {
             guard.table.prefetch_bucket(at.hash);
@@ -688,7 +694,7 @@ impl<'k> Ahead<'k> {
     }
 
     /// The record of a key.
-    #[inline]
+    #[inline(always)]
     pub fn record(self, at: Located) {
         if let Some(guard) = self.try_lock(at) {
             guard.table.prefetch_record(at.hash);
@@ -703,7 +709,7 @@ impl<'k> Ahead<'k> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn try_lock(self, at: Located) -> Option<SlotGuard<'k>> {
         self.slots.get(usize::from(at.slot))?.try_lock()
     }

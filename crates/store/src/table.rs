@@ -75,7 +75,7 @@ impl Table {
     }
 
     /// Where the record with this key is.
-    #[inline]
+    #[inline(always)]
     pub fn find(&self, hash: u64, key: &[u8]) -> Option<Place> {
         self.find_where(hash, |record| record.key() == key)
     }
@@ -85,7 +85,7 @@ impl Table {
         self.find_where(hash, |record| hasher.hash(record.key()) == hash)
     }
 
-    #[inline]
+    #[inline(always)]
     fn find_where(&self, hash: u64, is_wanted: impl Fn(Raw) -> bool) -> Option<Place> {
         let buckets = self.buckets();
         if buckets == 0 {
@@ -97,7 +97,7 @@ impl Table {
     }
 
     /// Asks the processor to fetch the bucket of this hash.
-    #[inline]
+    #[inline(always)]
     pub fn prefetch_bucket(&self, hash: u64) {
         let buckets = self.buckets();
         if buckets > 0 {
@@ -107,7 +107,7 @@ impl Table {
 
     /// Asks the processor to fetch the records that may be the one of this hash (its bucket should
     /// have been fetched before).
-    #[inline]
+    #[inline(always)]
     pub fn prefetch_record(&self, hash: u64) {
         let buckets = self.buckets();
         if buckets == 0 {
@@ -151,14 +151,14 @@ impl Table {
     }
 
     /// The record at a place.
-    #[inline]
+    #[inline(always)]
     pub fn at(&self, place: Place) -> RecordRef<'_> {
         // SAFETY: the table owns the record and is borrowed for as long as the reference lives.
         unsafe { raw_of(self.word(place)).borrow() }
     }
 
     /// The record at a place, to change.
-    #[inline]
+    #[inline(always)]
     pub fn at_mut(&mut self, place: Place) -> RecordMut<'_> {
         // SAFETY: the table owns the record and is borrowed exclusively.
         unsafe { raw_of(self.word(place)).borrow_mut() }
@@ -445,7 +445,7 @@ impl Table {
     }
 
     /// Number of buckets.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn buckets(&self) -> usize {
         match self.later().last() {
             None => self.first.len(),
@@ -453,7 +453,7 @@ impl Table {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn bucket(&self, index: usize) -> &Bucket {
         if index < SEGMENT {
             &self.first[index]
@@ -477,7 +477,7 @@ impl Table {
         &mut self.segment_mut(index)[index % SEGMENT]
     }
 
-    #[inline]
+    #[inline(always)]
     fn word(&self, place: Place) -> u64 {
         self.bucket(place.bucket).get(place.word)
     }

@@ -54,6 +54,11 @@ struct Hint {
 
 impl Hint {
     #[inline]
+    fn new(key: &[u8], at: Located) -> Hint {
+        Hint { address: key.as_ptr().addr(), len: key.len(), at }
+    }
+
+    #[inline]
     fn is_of(&self, key: &[u8]) -> bool {
         self.address == key.as_ptr().addr() && self.len == key.len()
     }
@@ -296,7 +301,7 @@ impl<'k> View<'k> {
     /// Remembers where the first key is, so that it is not hashed again.
     #[inline]
     pub fn set_hint(&mut self, key: &[u8], at: Located) {
-        self.hints.push(Hint { address: key.as_ptr().addr(), len: key.len(), at });
+        self.hints.push(Hint::new(key, at));
     }
 
     /// Tells that somebody wants to hear of changes to a key (or no longer).
@@ -416,67 +421,7 @@ impl<'k> View<'k> {
 
     // ---- inside ----
 
-    /// The slot and the hash of a key, without hashing it again if it is one of the command's keys.
-    #[inline]
-    pub fn locate(&self, key: &[u8]) -> Located {
-        // Commands look at a key several times, and at their keys in order.
-        let last = self.hinted.get();
-        for number in last..last + 2 {
-            if let Some(hint) = self.hints.get(number).filter(|hint| hint.is_of(key)) {
-                self.hinted.set(number);
-                return hint.at;
-            }
-        }
-        self.keyspace.locate(key)
-    }
-
-    /// Which of the locked slots this is, if it is one.
-    #[inline]
-    fn held(&self, db: DbIndex, slot: u16) -> Option<usize> {
-        if !self.ordered || self.guards.len() < 16 {
-            self.guards.iter().position(|held| held.1 == slot && held.0 == db)
-        } else {
-            self.guards.binary_search_by_key(&(db, slot), |held| (held.0, held.1)).ok()
-        }
-    }
-
-    /// Whether the slot of a key is locked.
-    #[cold]
-    fn holds(&self, key: &[u8]) -> bool {
-        self.held(self.db, self.locate(key).slot).is_some()
-    }
-
-    #[inline]
-    fn guard(&mut self, slot: u16) -> Option<usize> {
-        let found = self.held(self.db, slot);
-        if found.is_some() {
-            return found;
-        }
-        if self.exclusive {
-            if self.guards.len() >= 64 {
-                // No other thread locks anything now, so slots can be let go at will.
-                self.guards.clear();
-            }
-            self.ordered = false;
-        } else if !self.roams {
-            self.strayed = true;
-            return None;
-        } else if self.guards.last().is_some_and(|last| last.1 > slot) {
-            // Two that wait for each other would wait for ever.
-            debug_assert!(
-                self.events.is_nothing(),
-                "changes are told while their slots are locked"
-            );
-            self.guards.clear();
-        } else if self.keyspace.is_explored() && self.events.is_nothing() {
-            // A thread that explores may need what lies behind.
-            self.guards.clear();
-        }
-        // A script may hold it for long: the command then comes again.
-        if self.lock(self.db, slot) { self.guards.len().checked_sub(1) } else { None }
-    }
-
-    #[inline]
+    #[inline(never)]
     fn live(&mut self, key: &[u8]) -> Option<Spot> {
         let at = self.locate(key);
         let guard = self.guard(at.slot)?;
@@ -531,12 +476,12 @@ impl<'k> View<'k> {
         self.signal(key, EventClass::Expired, "expired");
     }
 
-    #[inline]
+    #[inline(always)]
     fn at(&self, spot: Spot) -> Option<RecordRef<'_>> {
         self.guards.get(spot.guard).map(|(_, _, data)| data.table.at(spot.place))
     }
 
-    #[inline]
+    #[inline(always)]
     fn at_mut(&mut self, spot: Spot) -> Option<crate::record::RecordMut<'_>> {
         self.guards.get_mut(spot.guard).map(|(_, _, data)| data.table.at_mut(spot.place))
     }
@@ -706,9 +651,8 @@ impl<'k> View<'k> {
         if self.no_touch {
             return;
         }
-        let (moment, settings) = (self.keyspace.moment(self.now), self.settings);
         if let Some((_, _, data)) = self.guards.get_mut(spot.guard) {
-            data.touch(spot.place, moment, self.keyspace, settings);
+            data.touch(spot.place, self.now, self.keyspace, self.settings);
         }
     }
 
@@ -735,7 +679,7 @@ impl<'k> View<'k> {
         keyspace.s3fifo().born(keyspace.physical(self.db), at, self.now, keys)
     }
 
-    #[inline]
+    #[inline(always)]
     fn interest(&mut self, key: &[u8]) -> u8 {
         let held = self.held(self.db, self.locate(key).slot);
         held.and_then(|at| self.guards.get(at)).map_or(0, |(_, _, data)| data.interest)

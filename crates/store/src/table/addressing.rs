@@ -5,8 +5,9 @@
 /// The coarse and the fine mask for a number of buckets.
 #[inline]
 fn masks(buckets: usize) -> (u64, u64) {
-    let level = buckets.ilog2();
-    ((1 << level) - 1, (2 << level) - 1)
+    debug_assert!(buckets > 0, "an empty table has no bucket for any hash");
+    let high = u64::MAX >> (buckets as u64 | 1).leading_zeros();
+    (high >> 1, high)
 }
 
 #[inline]

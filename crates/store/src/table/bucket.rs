@@ -19,8 +19,38 @@ pub struct Bucket {
 impl Bucket {
     /// A bit for each of the first seven words that has this top byte. Without branches: which word it is cannot be
     /// predicted, and a wrong guess costs more than looking at all seven.
-    #[inline]
+    #[inline(always)]
     pub fn tagged(&self, tag: u64) -> u32 {
+        #[cfg(target_arch = "x86_64")]
+        // SAFETY: every x86-64 processor has SSE2.
+        return unsafe { self.tagged_with_sse2(tag) };
+        #[cfg(not(target_arch = "x86_64"))]
+        self.tagged_word_by_word(tag)
+    }
+
+    #[cfg(target_arch = "x86_64")]
+    #[target_feature(enable = "sse2")]
+    #[inline]
+    fn tagged_with_sse2(&self, tag: u64) -> u32 {
+        use std::arch::x86_64::{
+            __m128, _mm_castps_si128, _mm_cmpeq_epi8, _mm_movemask_epi8, _mm_packs_epi16,
+            _mm_packs_epi32, _mm_set1_epi32, _mm_shuffle_ps,
+        };
+        /// Picks the upper halves of the words of two vectors.
+        const UPPER_HALVES: i32 = 0b11_01_11_01;
+        // SAFETY: a bucket is eight initialised words, aligned to their size.
+        let [a, b, c, d] = unsafe { std::ptr::from_ref(self).cast::<[__m128; 4]>().read() };
+        let wanted = _mm_set1_epi32(i32::from_le_bytes([0, 0, 0, tag.to_le_bytes()[0]]));
+        let first = _mm_cmpeq_epi8(_mm_castps_si128(_mm_shuffle_ps::<UPPER_HALVES>(a, b)), wanted);
+        let last = _mm_cmpeq_epi8(_mm_castps_si128(_mm_shuffle_ps::<UPPER_HALVES>(c, d)), wanted);
+        // Packing keeps the signs, which now say whether the top byte matches.
+        let signs = _mm_packs_epi32(first, last);
+        _mm_movemask_epi8(_mm_packs_epi16(signs, signs)).cast_unsigned() & ((1 << WORDS) - 1)
+    }
+
+    #[cfg(any(test, not(target_arch = "x86_64")))]
+    #[inline(always)]
+    fn tagged_word_by_word(&self, tag: u64) -> u32 {
         let mut bits = 0;
         for (at, word) in self.words.iter().enumerate() {
             bits |= u32::from(word >> 56 == tag) << at;
@@ -29,7 +59,7 @@ impl Bucket {
     }
 
     /// The position of the first word with this top byte that `is_wanted` accepts.
-    #[inline]
+    #[inline(always)]
     pub fn find(&self, tag: u64, is_wanted: impl Fn(u64) -> bool) -> Option<usize> {
         let mut candidates = self.tagged(tag);
         while candidates != 0 {
@@ -150,6 +180,28 @@ impl Drop for Overflow {
         if self.len() > 0 {
             // SAFETY: `of` allocated it with this size.
             unsafe { larder_heap::free(self.start().cast(), self.len() * size_of::<u64>()) };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_base::rng::Rng;
+
+    use super::*;
+
+    #[test]
+    fn only_the_top_bytes_of_the_first_seven_words_match() {
+        let mut rng = Rng::new(1);
+        for len in (0..=9).cycle().take(2000) {
+            let tags = [1, 0x7f, 0x80, 0xff];
+            let mut bucket = Bucket::default();
+            for _ in 0..len {
+                bucket.push(u64::from_le_bytes([(); 8].map(|()| tags[rng.below_usize(4)])));
+            }
+            for tag in tags.map(u64::from) {
+                assert_eq!(bucket.tagged(tag), bucket.tagged_word_by_word(tag));
+            }
         }
     }
 }

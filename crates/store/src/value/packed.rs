@@ -469,13 +469,14 @@ impl<'a, const BACK: bool> PackedView<'a, BACK> {
     }
 
     /// The bytes of the element at `at`, and where the next one starts.
-    #[inline]
+    #[inline(always)]
     fn step(self, at: usize) -> Option<(&'a [u8], usize)> {
         let rest = self.rest(at);
         let size = size_of_first(rest);
         let element = rest.get(..size).filter(|element| !element.is_empty())?;
         let back = if BACK { BackLength::of(size).len } else { 0 };
-        Some((element, at + size + back))
+        // The element lies within the bytes, so the sum cannot wrap.
+        Some((element, at.wrapping_add(size).wrapping_add(back)))
     }
 
     /// The element at `at`; `None` past the end.
@@ -491,7 +492,7 @@ impl<'a, const BACK: bool> PackedView<'a, BACK> {
     }
 
     /// The score at `at` and the position of the next element. 0 for what is no score.
-    #[inline]
+    #[inline(always)]
     pub fn next_score(self, at: usize) -> (f64, usize) {
         let Some((element, next)) = self.step(at) else { return (0.0, at) };
         let score = match element {

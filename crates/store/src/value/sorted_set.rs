@@ -66,7 +66,7 @@ struct Pairs<'a>(PackedView<'a, false>);
 
 impl<'a> Pairs<'a> {
     /// The pair at a position, and the next position.
-    #[inline]
+    #[inline(always)]
     fn next(self, at: usize) -> Option<(Text<'a>, f64, usize)> {
         let (member, at) = self.0.next(at)?;
         let (score, next) = self.0.next_score(at);

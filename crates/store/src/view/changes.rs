@@ -205,7 +205,7 @@ impl View<'_> {
         self.tell_modified(key);
     }
 
-    #[inline]
+    #[inline(always)]
     fn tell_modified(&mut self, key: &[u8]) {
         let interest = self.interest(key);
         if interest & (Interest::WATCHED.0 | Interest::TRACKED.0) != 0 || self.keyspace.observed() {

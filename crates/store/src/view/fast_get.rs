@@ -5,17 +5,17 @@ use larder_base::time::Millis;
 
 use super::is_due;
 use crate::keyspace::{DbIndex, Keyspace, Located, SlotData};
-use crate::settings::Settings;
+use crate::settings::{EvictionBits, Settings};
 use crate::table::Place;
 use crate::value::Text;
 
-use crate::eviction::bits::Moment;
+use crate::eviction::bits::last_access;
 use crate::eviction::sampling::Access;
 
 impl Keyspace {
     /// Lends the string at a key, touched as by any read. `None`, and nothing has happened, where there is more to it: no
     /// such key, one that is due, another type, a slot that somebody else holds (who waits for it needs a later `now`).
-    #[inline]
+    #[inline(always)]
     pub fn try_fast_get<R>(
         &self,
         settings: &Settings,
@@ -30,22 +30,31 @@ impl Keyspace {
         if data.volatile > 0 && is_due(record, now) {
             return None;
         }
-        let seen = record.with_plain(|plain| plain.text_value().map(see))?;
+        let decompressed;
+        let text = match record.unedited_text() {
+            Some(bytes) => Text::Bytes(bytes),
+            None if record.is_compressed() => {
+                decompressed = record.decompressed();
+                decompressed.as_ref().text_value()?
+            }
+            None => record.text_value()?,
+        };
+        let seen = see(text);
         if self.sampler().has(at.hash) {
             self.sampler().note(db.0, at.hash, now, Access::Hit(record));
         }
-        data.touch(place, self.moment(now), self, settings);
+        data.touch(place, now, self, settings);
         Some(seen)
     }
 }
 
 impl SlotData {
     /// Notes a use of a record for the eviction policy, and for compression.
-    #[inline]
+    #[inline(always)]
     pub(super) fn touch(
         &mut self,
         place: Place,
-        moment: Moment<'_>,
+        now: Millis,
         keyspace: &Keyspace,
         settings: &Settings,
     ) {
@@ -56,7 +65,10 @@ impl SlotData {
             keyspace.note_heated();
         }
         let old = record.as_ref().eviction_bits();
-        let bits = settings.eviction_bits.touched(old, moment, settings, draws);
+        let bits = match settings.eviction_bits {
+            EvictionBits::LastAccess => last_access(now),
+            meaning => meaning.touched(old, keyspace.moment(now), settings, draws),
+        };
         if bits != old {
             record.set_eviction_bits(bits);
         }

@@ -52,7 +52,7 @@ impl Keyspace {
             self.sampler().note(db.0, at.hash, now, Access::Hit(record));
         }
         add_marks(data.table.at_mut(place), Note::FETCHED);
-        data.touch(place, self.moment(now), self, settings);
+        data.touch(place, now, self, settings);
         FastRead::Hit
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use larder_base::time::Millis;
 use smallvec::SmallVec;
 
-use super::View;
+use super::{Events, Hint, Tally, View};
 use crate::keyspace::{DbIndex, Located, SlotData, SlotGuard};
 use crate::lock::Brief;
 use crate::table::Table;
@@ -163,6 +163,100 @@ impl<'k> View<'k> {
             self.now = clock().max(self.now);
         }
         self.now
+    }
+
+    /// Begins another command on a view that was released, and locks the slot of its only key. Returns false if another thread
+    /// holds that slot.
+    #[inline(always)]
+    pub fn try_begin_again(&mut self, key: &[u8], at: Located) -> bool {
+        debug_assert!(self.guards.is_empty(), "the last command has released its slots");
+        let Some(guard) = self.keyspace.try_lock(self.db, at.slot) else { return false };
+        self.guards.push((self.db, at.slot, guard));
+        match self.hints.as_mut_slice() {
+            [only] => *only = Hint::new(key, at),
+            _ => self.begin_command([(key, at)].into_iter()),
+        }
+        self.tally = Tally::default();
+        if !self.events.is_nothing() {
+            self.events = Events::default();
+        }
+        true
+    }
+
+    /// The slot and the hash of a key, without hashing it again if it is one of the command's keys.
+    #[inline(always)]
+    pub fn locate(&self, key: &[u8]) -> Located {
+        match self.hints.as_slice() {
+            [only] if only.is_of(key) => only.at,
+            _ => self.locate_among_many(key),
+        }
+    }
+
+    fn locate_among_many(&self, key: &[u8]) -> Located {
+        // Commands look at a key several times, and at their keys in order.
+        let last = self.hinted.get();
+        for number in last..last + 2 {
+            if let Some(hint) = self.hints.get(number).filter(|hint| hint.is_of(key)) {
+                self.hinted.set(number);
+                return hint.at;
+            }
+        }
+        self.keyspace.locate(key)
+    }
+
+    /// Which of the locked slots this is, if it is one.
+    #[inline(always)]
+    pub(super) fn held(&self, db: DbIndex, slot: u16) -> Option<usize> {
+        match self.guards.as_slice() {
+            [only] => (only.1 == slot && only.0 == db).then_some(0),
+            _ => self.held_among_many(db, slot),
+        }
+    }
+
+    fn held_among_many(&self, db: DbIndex, slot: u16) -> Option<usize> {
+        if !self.ordered || self.guards.len() < 16 {
+            self.guards.iter().position(|held| held.1 == slot && held.0 == db)
+        } else {
+            self.guards.binary_search_by_key(&(db, slot), |held| (held.0, held.1)).ok()
+        }
+    }
+
+    /// Whether the slot of a key is locked.
+    #[cold]
+    pub(super) fn holds(&self, key: &[u8]) -> bool {
+        self.held(self.db, self.locate(key).slot).is_some()
+    }
+
+    /// As `held` in the selected database, but locks the slot if this view may do so on demand.
+    #[inline(always)]
+    pub(super) fn guard(&mut self, slot: u16) -> Option<usize> {
+        self.held(self.db, slot).or_else(|| self.lock_on_demand(slot))
+    }
+
+    #[inline(never)]
+    fn lock_on_demand(&mut self, slot: u16) -> Option<usize> {
+        if self.exclusive {
+            if self.guards.len() >= 64 {
+                // No other thread locks anything now, so slots can be let go at will.
+                self.guards.clear();
+            }
+            self.ordered = false;
+        } else if !self.roams {
+            self.strayed = true;
+            return None;
+        } else if self.guards.last().is_some_and(|last| last.1 > slot) {
+            // Two that wait for each other would wait for ever.
+            debug_assert!(
+                self.events.is_nothing(),
+                "changes are told while their slots are locked"
+            );
+            self.guards.clear();
+        } else if self.keyspace.is_explored() && self.events.is_nothing() {
+            // A thread that explores may need what lies behind.
+            self.guards.clear();
+        }
+        // A script may hold it for long: the command then comes again.
+        if self.lock(self.db, slot) { self.guards.len().checked_sub(1) } else { None }
     }
 
     /// Locks one slot; whether it has it.

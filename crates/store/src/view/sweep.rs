@@ -164,7 +164,8 @@ impl View<'_> {
 
     /// Deletes a key if it is due, even if the keyspace's expiry guard would keep it.
     pub fn expire_now(&mut self, key: &[u8]) {
-        if self.expiry_mode != ExpiryMode::Delete {
+        let held = self.held(self.db, self.locate(key).slot).and_then(|at| self.guards.get(at));
+        if self.expiry_mode != ExpiryMode::Delete || held.is_some_and(|it| it.2.volatile == 0) {
             return;
         }
         self.expiry_mode = ExpiryMode::Keep;

@@ -12,7 +12,7 @@ use crate::eviction::sampling::Access;
 use crate::expiry;
 use crate::note::Note;
 use crate::record::{Record, RecordRef};
-use crate::value::{Kind, Typed, Value, ValueMut};
+use crate::value::{Kind, Text, Typed, Value, ValueMut};
 
 impl View<'_> {
     /// The collection at a key, to change in place.
@@ -93,6 +93,37 @@ impl View<'_> {
         }
         let when = deadline_of_new(deadline);
         self.add(Record::integer(key, value, when));
+    }
+
+    /// Writes the integer that `change` makes of the string at a key, or of `None` if the key is absent. The deadline stays, and
+    /// so do the flags of a note.
+    ///
+    /// # Errors
+    /// That of `change`, or `WrongType` if the key holds another type. Nothing is written then.
+    #[inline]
+    pub fn update_integer<E: From<WrongType>>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(Option<Text<'_>>) -> Result<i64, E>,
+    ) -> Result<i64, E> {
+        let Some(spot) = self.live(key) else {
+            let value = change(None)?;
+            self.add(Record::integer(key, value, None));
+            return Ok(value);
+        };
+        let value = change(Some(self.text_at(spot)?))?;
+        self.preserve(spot);
+        if self.at_mut(spot).is_some_and(|mut record| record.overwrite_integer(value)) {
+            self.touch(spot);
+            return Ok(value);
+        }
+        let when = self.resolve(spot, Deadline::Keep);
+        let record = match self.at(spot).and_then(RecordRef::note) {
+            Some(note) => Record::noted_text(key, Text::Int(value), when, note.edited()),
+            None => Record::integer(key, value, when),
+        };
+        self.replace(spot, record);
+        Ok(value)
     }
 
     /// Lets `edit` change the text at a key in place; an absent key is an empty text. The deadline stays, and so do the flags of a note.
