@@ -349,6 +349,15 @@ pub fn record(
         }
         return;
     }
+    let changes = if repeats(request.entry.command) && ok { changes } else { 0 };
+    if context.keys.events.gone.is_empty()
+        && context.effects.close(changes, request.args.all()) == 1
+    {
+        // A single request needs no transaction, and its buffer can serve the next command.
+        let (db, bytes) = (context.keys.db(), context.effects.bytes());
+        let end = log.journal.append_marked(db, bytes, &[], || Scope::of(request));
+        return note_keys(log, end, request);
+    }
     let mut unit = Unit::of(log);
     unit.add_gone(&mut context.keys);
     unit.add(request, &mut context.effects, changes, ok);

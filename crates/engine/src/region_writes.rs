@@ -6,7 +6,7 @@ mod rules;
 
 use std::sync::atomic::Ordering;
 
-use larder_commands::{Access, CommandError, Context, Effects, Handler, Outcome, regions};
+use larder_commands::{Access, CommandError, Context, Handler, Outcome, regions};
 use larder_regions::{Malformed, Mode, Placeholder, State};
 use larder_store::{DbIndex, View};
 use smallvec::SmallVec;
@@ -97,7 +97,7 @@ pub fn run(
         // The command's own effects come first.
         context.effects.close(changes, request.args.all());
     } else {
-        context.effects = Effects::new(true);
+        context.effects.clear();
     }
     context.effects.replace();
     write.finish(engine, context, changes > 0).map_err(damaged)?;

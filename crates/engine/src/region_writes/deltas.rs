@@ -79,6 +79,12 @@ impl<'r> SharedWrite<'r> {
         let now = context.keys.now();
         for (key, mut before) in std::mem::take(&mut self.keys) {
             let mut state = KeyState::lock(&mut context.keys, key, Mode::Shared);
+            if let Rule::Replace = self.rule
+                && let Some(delta) = state.record_own_string(|it| engine.regions.stamp(now, it))?
+            {
+                context.effects.replicate_as(&Effect::own_request(key, &delta));
+                continue;
+            }
             let mut known = State { head: state.head()?, ..State::default() };
             let stamp = engine.regions.stamp(now, &known.head);
             if let Rule::Date = self.rule
@@ -165,8 +171,11 @@ impl<'r> SharedWrite<'r> {
         before: Before,
         popped: &[Vec<u8>],
     ) -> Option<State> {
-        let mut written =
-            |kind: Kind, name: &[u8]| (name.to_vec(), values::one(keys, key, kind, name));
+        let now = keys.now();
+        let record = keys.record(key);
+        let written = |kind: Kind, name: &[u8]| {
+            (name.to_vec(), record.and_then(|record| values::of(record, kind, name, now)))
+        };
         let delta = match (self.rule, self.counted()) {
             (Rule::Members { kind, names, is_unconditional }, _) => {
                 let mut old = before.values.into_iter();

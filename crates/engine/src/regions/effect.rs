@@ -49,6 +49,11 @@ impl Effect<'_> {
         }
     }
 
+    /// The request that replays an encoded delta of this region.
+    pub fn own_request<'b>(key: &'b [u8], delta: &'b [u8]) -> [&'b [u8]; 4] {
+        [NAME.as_bytes(), key, OWN.as_bytes(), delta]
+    }
+
     /// The key and the encoded delta, if a request from the journal is a write of this region.
     pub fn own_delta(args: Args<'_>) -> Option<(&[u8], &[u8])> {
         (args.is(0, NAME) && args.is(2, OWN)).then(|| (args.at(1), args.at(3)))

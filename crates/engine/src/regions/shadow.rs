@@ -9,7 +9,10 @@ use std::collections::BTreeMap;
 use larder_base::time::Millis;
 use larder_regions::link::Arrival;
 use larder_regions::{Cell, Cells, Head, Kind, Malformed, Mode, Received, RegionId, Stamp, State};
-use larder_store::{DbIndex, Deadline, EventClass, ExpiryMode, Hash, Text, View};
+use larder_store::{
+    DbIndex, Deadline, EventClass, ExpiryMode, Hash, HashBuilder, Text, Value, View,
+};
+use smallvec::SmallVec;
 
 use super::values;
 
@@ -68,9 +71,7 @@ impl<'v, 'k> KeyState<'v, 'k> {
 
     /// The head in the shadow, if there is one.
     pub fn stored_head(&mut self) -> Result<Option<Head>, Malformed> {
-        let Some(record) = self.shadow.record(self.key) else { return Ok(None) };
-        let text = record.text_value().or_else(|| record.get::<Hash>()?.get(HEAD, Millis(0)));
-        text.ok_or(Malformed)?.with_bytes(Head::decode).map(Some)
+        head_in(&mut self.shadow, self.key)
     }
 
     /// One cell of the key with this head.
@@ -128,6 +129,27 @@ impl<'v, 'k> KeyState<'v, 'k> {
         }
         let replaces = known.head.floor > old.top;
         self.store(known, &Cells::new(), replaces);
+    }
+
+    /// If a handler has replaced the key with a string without a note, stores that write and returns its encoded delta. The
+    /// result equals that of [`KeyState::record_own`]: the new stamp exceeds all in the key, so nothing is left to merge.
+    pub fn record_own_string(
+        &mut self,
+        stamp: impl FnOnce(&Head) -> Stamp,
+    ) -> Result<Option<Vec<u8>>, Malformed> {
+        const HEAD_BYTES_MAX: usize = 48;
+        let record = self.keys.record(self.key).filter(|record| record.note().is_none());
+        let Some((text, deadline)) = record.and_then(|it| Some((it.text_value()?, it.deadline())))
+        else {
+            return Ok(None);
+        };
+        let stamp = stamp(&head_in(&mut self.shadow, self.key)?.unwrap_or_default());
+        let mut bytes = Vec::with_capacity(HEAD_BYTES_MAX + text.len());
+        State::encode_string(&mut bytes, stamp, deadline, b"");
+        self.shadow.set_text(self.key, &bytes, Deadline::None, false);
+        bytes.clear();
+        text.with_bytes(|value| State::encode_string(&mut bytes, stamp, deadline, value));
+        Ok(Some(bytes))
     }
 
     /// Repeats the delta of a write that was made on the primary.
@@ -263,31 +285,32 @@ impl<'v, 'k> KeyState<'v, 'k> {
         let (key, head) = (self.key, state.head);
         let is_whole = replaces || !head.kind.has_members();
         let has_value = state.has_value() || (!is_whole && self.keys.contains(key));
-        let mut due = (!has_value).then(|| collectable(head.made));
+        let due = (!has_value).then(|| collectable(head.made));
         for cell in state.cells.values_mut().filter(|cell| cell.shares.is_empty()) {
             // Without shares, the value is the one that clients see.
             cell.value.iter_mut().for_each(Vec::clear);
         }
-        let mut text = Vec::with_capacity(64);
+        let deadline = |due: Option<Millis>| due.map_or(Deadline::None, Deadline::At);
         if !head.kind.has_members() || head.floor > head.top {
+            let mut text = Vec::with_capacity(64);
             state.encode(&mut text);
-            let deadline = due.map_or(Deadline::None, Deadline::At);
-            return self.shadow.set_text(key, &text, deadline, false);
+            return self.shadow.set_text(key, &text, deadline(due), false);
         }
-        if replaces || self.shadow.peek::<Hash>(key).is_err() {
-            self.shadow.remove(key);
+        let removed = state.cells.values().filter(|cell| !cell.is_live());
+        let due = due.into_iter().chain(removed.map(|cell| collectable(cell.stamp))).min();
+        let limits = &self.shadow.settings().thresholds;
+        if replaces || !matches!(self.shadow.peek::<Hash>(key), Ok(Some(_))) {
+            // Packing all fields at once spares a search and a reallocation for each.
+            let mut builder = HashBuilder::default();
+            each_field(&state, |name, text| {
+                _ = builder.add(Text::Bytes(name), Text::Bytes(text), limits)
+            });
+            let Some(hash) = builder.finish() else { unreachable!("cells have distinct names") };
+            return self.shadow.put(key, Value::Hash(hash), deadline(due));
         }
-        let (limits, old_due) =
-            (&self.shadow.settings().thresholds, self.shadow.deadline(key).flatten());
+        let old_due = self.shadow.deadline(key).flatten();
         let Ok(mut hash) = self.shadow.write_or_create_hash(key) else { return };
-        head.encode(&mut text);
-        hash.set(HEAD, &text, Millis(0), limits);
-        for (name, cell) in &state.cells {
-            text.clear();
-            cell.encode(&mut text, Stamp::NONE);
-            hash.set(&field(name), &text, Millis(0), limits);
-            due = due.into_iter().chain((!cell.is_live()).then(|| collectable(cell.stamp))).min();
-        }
+        each_field(&state, |name, text| _ = hash.set(name, text, Millis(0), limits));
         for name in old.keys().filter(|name| !state.cells.contains_key(*name)) {
             hash.remove(&field(name), Millis(0));
         }
@@ -307,8 +330,28 @@ impl Drop for KeyState<'_, '_> {
     }
 }
 
-fn field(name: &[u8]) -> Vec<u8> {
-    [&[CELL], name].concat()
+/// Calls `put` with each field of a collection's shadow and its value.
+fn each_field(state: &State, mut put: impl FnMut(&[u8], &[u8])) {
+    let mut text = Vec::with_capacity(64);
+    state.head.encode(&mut text);
+    put(HEAD, &text);
+    for (name, cell) in &state.cells {
+        text.clear();
+        cell.encode(&mut text, Stamp::NONE);
+        put(&field(name), &text);
+    }
+}
+
+fn head_in(shadow: &mut View<'_>, key: &[u8]) -> Result<Option<Head>, Malformed> {
+    let Some(record) = shadow.record(key) else { return Ok(None) };
+    let text = record.text_value().or_else(|| record.get::<Hash>()?.get(HEAD, Millis(0)));
+    text.ok_or(Malformed)?.with_bytes(Head::decode).map(Some)
+}
+
+fn field(name: &[u8]) -> SmallVec<[u8; 64]> {
+    let mut field = SmallVec::from_slice(&[CELL]);
+    field.extend_from_slice(name);
+    field
 }
 
 fn decode(cell: Text<'_>) -> Result<Cell, Malformed> {

@@ -1,6 +1,7 @@
 //! The values of shared keys, in the terms of cells: reading them from database 0, and making it show a merged state. It knows
 //! nothing of the shadow database.
 
+use larder_base::time::Millis;
 use larder_commands::hyperloglog;
 use larder_regions::{Cell, Kind, State};
 use larder_store::{Deadline, EventClass, Hash, RecordRef, Set, SortedSet, Text, View};
@@ -21,7 +22,11 @@ pub fn kind_of(record: RecordRef<'_>) -> Option<Kind> {
 /// The value of one cell, if the key has this type.
 pub(crate) fn one(keys: &mut View<'_>, key: &[u8], kind: Kind, name: &[u8]) -> Option<Vec<u8>> {
     let now = keys.now();
-    let record = keys.record(key)?;
+    of(keys.record(key)?, kind, name, now)
+}
+
+/// The same of a record that was looked up already.
+pub(crate) fn of(record: RecordRef<'_>, kind: Kind, name: &[u8], now: Millis) -> Option<Vec<u8>> {
     match kind {
         Kind::String => record.text_value().map(Text::to_vec),
         Kind::Hash => record.get::<Hash>()?.get(name, now).map(Text::to_vec),

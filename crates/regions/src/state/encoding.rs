@@ -28,6 +28,8 @@ const HAS_USUAL_STAMP: u8 = 4;
 /// The cells or the bytes of values after which a piece of a big key ends.
 const PIECE_CELLS: usize = 1024;
 const PIECE_BYTES: usize = 256 << 10;
+/// Room for the deltas of most commands, so that their buffer need not grow.
+const USUAL_BYTES: usize = 512;
 
 impl State {
     /// Appends the binary form.
@@ -39,10 +41,18 @@ impl State {
         }
     }
 
+    /// Appends the binary form of the delta that replaces a key with a string, without building that delta.
+    pub fn encode_string(out: &mut Vec<u8>, stamp: Stamp, deadline: Option<Millis>, value: &[u8]) {
+        State::writing(stamp, Kind::String, []).replacing(deadline).head.encode(out);
+        put_bytes(out, b"");
+        out.push(HAS_VALUE | HAS_USUAL_STAMP);
+        put_bytes(out, value);
+    }
+
     /// Calls `each` with the binary forms of smaller states whose merge is this one.
     pub fn encode_pieces(&self, mut each: impl FnMut(&[u8])) {
         let mut cells = self.cells.iter().peekable();
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(USUAL_BYTES);
         while out.is_empty() || cells.peek().is_some() {
             out.clear();
             self.head.encode(&mut out);

@@ -117,3 +117,22 @@ fn decoders_read_what_was_written_and_survive_damage() {
         }
     }
 }
+
+#[test]
+fn a_string_is_encoded_as_its_delta_and_leaves_nothing_to_merge() {
+    for seed in 0..500 {
+        let mut rng = Rng::new(seed);
+        let deadline = (rng.below(2) == 0).then(|| Millis(rng.below(1 << 40).cast_signed()));
+        let value = vec![b'v'; rng.below_usize(300)];
+        for before in history(&mut rng) {
+            let stamp = Stamp((before.head.made.0 | 7) + 1 + rng.below(8));
+            let cell = (Vec::new(), Some(value.clone()));
+            let delta = State::writing(stamp, Kind::String, [cell]).replacing(deadline);
+            let (mut direct, mut built) = (Vec::new(), Vec::new());
+            State::encode_string(&mut direct, stamp, deadline, &value);
+            delta.encode(&mut built);
+            assert_eq!(direct, built, "seed {seed}");
+            assert_eq!(merged(&before, &delta), delta, "seed {seed}");
+        }
+    }
+}

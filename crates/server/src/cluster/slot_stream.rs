@@ -5,8 +5,9 @@ use larder_base::Slot;
 use larder_cluster::slot_set::SlotSet;
 use larder_commands::Args;
 use larder_protocol::encode::encode_command;
-use larder_protocol::request::{RequestLimits, RequestParser, Step};
+use larder_protocol::request::{RequestLimits, RequestParser, Step, ordinary};
 use larder_store::DbIndex;
+use smallvec::SmallVec;
 
 use crate::node::Node;
 use crate::request::Request;
@@ -33,13 +34,19 @@ impl Requests {
         mut each: impl FnMut(Args<'_>, &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.input.extend_from_slice(bytes);
-        let (mut ranges, mut used) = (Vec::new(), 0);
+        let (mut ranges, mut used, limits) = (Vec::new(), 0, RequestLimits::default());
         loop {
             let text = self.input.get(used..).unwrap_or(&[]);
-            let step = self.parser.next(text, &RequestLimits::default(), &mut ranges);
+            ranges.clear();
+            let is_between = !self.parser.is_mid_request();
+            let step = match is_between.then(|| ordinary(text, 0, &limits, &mut ranges)).flatten() {
+                Some(consumed) => Ok(Step::Request { consumed }),
+                None => self.parser.next(text, &limits, &mut ranges),
+            };
             match step.map_err(|_| Garbled)? {
                 Step::Request { consumed } => {
-                    let words: Vec<&[u8]> = ranges.iter().map(|range| range.of(text)).collect();
+                    let words: SmallVec<[&[u8]; 8]> =
+                        ranges.iter().map(|range| range.of(text)).collect();
                     each(Args::new(&words), text.get(..consumed).unwrap_or(&[]))?;
                     used += consumed;
                 }
