@@ -114,6 +114,15 @@ impl<'e, 'a> Execution<'e, 'a> {
         }
     }
 
+    /// Begins the same client's next command after a [`commit`](Self::commit), and locks the slot of its only key. This costs
+    /// much less than a new execution. Returns false if another thread holds that slot.
+    #[inline(always)]
+    pub fn try_begin_again(&mut self, key: &[u8], at: Located) -> bool {
+        debug_assert_eq!(self.origin, Origin::Client, "the other origins commit once");
+        self.context.effects.clear();
+        self.context.keys.try_begin_again(key, at)
+    }
+
     /// The locked slots.
     #[inline]
     pub fn keys(&mut self) -> &mut View<'a> {
@@ -199,7 +208,7 @@ impl<'e, 'a> Execution<'e, 'a> {
                 record::record(engine.effect_log(), context, request, before, ok);
             }
             if *origin != Origin::Client {
-                context.effects = Effects::new(true);
+                context.effects.clear();
             }
         } else if own && engine.keyspace.is_passive() {
             engine.own_deadlines.note(&mut context.keys, request);

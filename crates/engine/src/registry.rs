@@ -1,6 +1,6 @@
 //! All commands by name: the data commands' rows and those of the server around them, found in one look-up.
 
-use larder_commands::{Access, Args, Command, Group, KeySpec};
+use larder_commands::{Access, Args, Command, Flags, Group, KeySpec};
 
 /// Places of the hash table of names, a power of two: several times the names, so that most look-ups
 /// find theirs at the first place.
@@ -21,6 +21,8 @@ pub struct RegisteredCommand {
     pub control: Option<usize>,
     /// A data command whose only key is its first argument.
     pub one_key: bool,
+    /// Such a command that also never blocks and needs no other slot, so that dispatch may take its short path.
+    pub is_simple: bool,
     /// EVAL, FCALL and their like, whose keys follow their number.
     pub runs_scripts: bool,
     /// What it does with its first key.
@@ -108,6 +110,7 @@ impl Registry {
             word,
             control,
             one_key,
+            is_simple: one_key && is_simple(command),
             runs_scripts: command.group == Group::Scripting && !command.keys.is_empty(),
             access: command.keys.first().map(KeySpec::access).unwrap_or_default(),
             has_fast_path: matches!(command.name, "get" | "cache.get"),
@@ -136,6 +139,7 @@ impl Registry {
             one_key: control.is_none() && has_one_key(command),
             access: command.keys.first().map(KeySpec::access).unwrap_or_default(),
             has_fast_path: false,
+            is_simple: false,
             ..*public
         })));
         self.entries.pop();
@@ -162,7 +166,7 @@ impl Registry {
     }
 
     /// The command of this name, in any case.
-    #[inline]
+    #[inline(always)]
     pub fn find(&self, name: &[u8]) -> Option<Entry> {
         let word = word_of(name);
         let mut at = place_of(word, name.len());
@@ -233,6 +237,15 @@ fn has_one_key(command: &Command) -> bool {
         [only] => only.begin == Begin::Index(1) && matches!(only.find, Find::Range { last: 0, .. }),
         _ => false,
     }
+}
+
+fn is_simple(command: &Command) -> bool {
+    let special =
+        [Flags::BLOCKING, Flags::WHOLE_KEYSPACE, Flags::LOCKS_INCREMENTALLY, Flags::MAY_REPLICATE];
+    // The server logs why it refuses a payload.
+    command.name != "restore"
+        && command.subcommands.is_empty()
+        && !special.iter().any(|flag| command.flags.has(*flag))
 }
 
 /// What a command is called after these lines, each of which goes by the names that the lines before it left.

@@ -10,6 +10,7 @@ pub mod rights;
 pub mod routing;
 pub mod runner;
 pub mod running;
+pub mod simple;
 pub mod subcommands;
 
 #[cfg(test)]

@@ -5,7 +5,6 @@
 mod batch;
 pub mod certificate;
 mod execution;
-mod fast_get;
 mod forwarding;
 mod gating;
 pub mod limits;
@@ -13,6 +12,7 @@ mod memcached;
 pub mod placement;
 mod reading;
 mod reporting;
+mod short_paths;
 mod stand_in;
 mod starting_over;
 mod sweeping;
@@ -54,6 +54,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Bytes of huge requests that are moved in one turn: the next such request waits for the next turn, so that others
 /// are served in between.
 const HEAVY_MAX: usize = 64 << 20;
+/// A worker reads the time of day again when its commands have run for this long.
+const TIME_AGE_MAX_NANOS: u64 = 1_000_000;
 /// Tokens of listeners start here.
 const LISTENERS: u64 = 1 << 63;
 
@@ -289,8 +291,7 @@ impl Worker {
     /// Takes the time anew if what has run made it old: a key must live for as long as it was promised to after the reply.
     #[inline]
     fn keep_time(&mut self) {
-        const OLD_NANOS: u64 = 1_000_000;
-        if self.clock.nanos_since(self.timed) >= OLD_NANOS {
+        if self.clock.nanos_since(self.timed) >= TIME_AGE_MAX_NANOS {
             self.take_time();
         }
     }

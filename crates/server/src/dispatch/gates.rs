@@ -33,7 +33,7 @@ const NOT_SAVED: CommandError = CommandError::text(
 pub const OUT_OF_MEMORY: CommandError = CommandError::OUT_OF_MEMORY;
 
 /// The restrictions under which some requests are refused.
-const REFUSING: [Restriction; 7] = [
+pub(super) const REFUSING: [Restriction; 7] = [
     Restriction::Loading,
     Restriction::LoadingBeside,
     Restriction::ReadOnly,

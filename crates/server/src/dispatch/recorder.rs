@@ -27,6 +27,7 @@ pub struct CommandRecorder<'b> {
 }
 
 /// A command that ran.
+#[derive(Clone, Copy)]
 pub struct CompletedCommand<'r> {
     /// Which.
     pub entry: Entry,
@@ -42,36 +43,46 @@ pub struct CompletedCommand<'r> {
 
 impl CommandRecorder<'_> {
     /// Enters a command of this client.
-    #[inline]
     pub fn enter(&mut self, session: &Session, ran: &CompletedCommand<'_>) {
+        self.enter_inlined(session, ran);
+    }
+
+    /// [`CommandRecorder::enter`] without a call, for the loops of the short paths.
+    #[inline(always)]
+    pub fn enter_inlined(&mut self, session: &Session, ran: &CompletedCommand<'_>) {
         self.stats.commands += 1;
         if self.server.key_stats.hot.looks_at(self.stats.commands) {
-            self.count_keys(session, ran);
+            self.count_keys(session, *ran);
         }
         if let Some(stats) = self.commands.get_mut(ran.entry.number(ran.args)) {
             stats.note(ran.nanos, ran.failed, self.server.latency.is_tracking());
         }
-        if ran.failed && !session.running.error_is_counted.swap(false, Ordering::Relaxed) {
-            self.stats.errors += 1;
-            let text = ran.reply.get(1..).unwrap_or(&[]);
-            self.server.count_error(&String::from_utf8_lossy(text));
+        if ran.failed {
+            self.count_error(session, ran.reply);
         }
-        let flags = ran.entry.command.flags;
-        if flags.has(Flags::SKIP_SLOWLOG) {
-            return;
-        }
-        let asked: usize = ran.args.all().iter().map(|arg| arg.len()).sum();
+        // The arguments lie in memory, so the sum of their lengths cannot wrap.
+        let asked = ran.args.all().iter().fold(0, |sum: usize, arg| sum.wrapping_add(arg.len()));
         let sizes = [ran.nanos / 1000, asked as u64, ran.reply.len() as u64];
         let mut logs = self.server.logs.iter().zip(sizes);
         // A delay that is noted takes milliseconds.
-        if ran.nanos >= 1_000_000 || logs.any(|(log, amount)| log.wants(amount)) {
-            self.enter_remarkable(session, ran, sizes);
+        if (ran.nanos >= 1_000_000 || logs.any(|(log, amount)| log.wants(amount)))
+            && !ran.entry.command.flags.has(Flags::SKIP_SLOWLOG)
+        {
+            self.enter_remarkable(session, *ran, sizes);
+        }
+    }
+
+    #[cold]
+    fn count_error(&mut self, session: &Session, reply: &[u8]) {
+        if !session.running.error_is_counted.swap(false, Ordering::Relaxed) {
+            self.stats.errors += 1;
+            self.server.count_error(&String::from_utf8_lossy(reply.get(1..).unwrap_or(&[])));
         }
     }
 
     /// Counts a command for the slot statistics and the hot keys. The commands that a script calls count in its place.
     #[cold]
-    fn count_keys(&self, session: &Session, ran: &CompletedCommand<'_>) {
+    fn count_keys(&self, session: &Session, ran: CompletedCommand<'_>) {
         if ran.entry.command.group == Group::Scripting {
             return;
         }
@@ -81,7 +92,7 @@ impl CommandRecorder<'_> {
             hot.count(session.db, request.keys.iter().map(|key| (key.name, key.at)));
         }
         if self.server.slot_stats.is_on() {
-            self.count_for_slot(ran, &request);
+            self.count_for_slot(&ran, &request);
         }
     }
 
@@ -106,7 +117,7 @@ impl CommandRecorder<'_> {
 
     /// Logs a command that took long, or wanted or answered much.
     #[cold]
-    fn enter_remarkable(&self, session: &Session, ran: &CompletedCommand<'_>, sizes: [u64; 3]) {
+    fn enter_remarkable(&self, session: &Session, ran: CompletedCommand<'_>, sizes: [u64; 3]) {
         let sizes = sizes.map(|amount| i64::try_from(amount).unwrap_or(i64::MAX));
         for (log, amount) in self.server.logs.iter().zip(sizes) {
             if log.wants(amount.unsigned_abs()) {

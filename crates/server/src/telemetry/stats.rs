@@ -101,7 +101,7 @@ pub struct CommandStats {
 
 impl CommandStats {
     /// Counts a call; `tracked`: its duration goes into the histogram.
-    #[inline]
+    #[inline(always)]
     pub fn note(&mut self, nanos: u64, failed: bool, tracked: bool) {
         self.calls += 1;
         self.nanos += nanos;

@@ -6,10 +6,12 @@
 //! put behind it there.
 
 mod memcached;
+mod prefetch;
 
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use larder_commands::Args;
 use larder_engine::registry::Entry;
@@ -39,15 +41,6 @@ const READ_MAX: usize = 64 * 1024;
 const ARENA: usize = 16 * READ_MAX;
 /// A read is not worth its system call with less room than this.
 const ROOM_MIN: usize = 16 * 1024;
-/// Commands whose memory is fetched in one go: enough that the misses overlap, and not so many that they wait for each other.
-const GROUP: usize = 4;
-/// How many groups ahead, its own counted, a command's slot, bucket and record are fetched: each step needs what the one before
-/// fetched.
-const SLOTS_AHEAD: usize = 5;
-const BUCKETS_AHEAD: usize = 4;
-const RECORDS_AHEAD: usize = 3;
-/// And the contents of collections, which lie apart from their records.
-const VALUES_AHEAD: usize = 2;
 
 /// An argument of which so much is still to come gets a buffer to itself, and is not copied to become a value.
 const LONG_MIN: usize = 1 << 20;
@@ -66,6 +59,40 @@ pub struct Parsed {
     count: usize,
     /// Where it ends in its connection's bytes.
     pub end: usize,
+}
+
+impl Parsed {
+    /// Its command and the place of its key, if the command has one key and a valid number of arguments.
+    #[inline(always)]
+    pub fn of_one_key(&self) -> Option<(Entry, Located)> {
+        Some((
+            self.entry.filter(|entry| entry.one_key && entry.command.fits(self.count))?,
+            self.at?,
+        ))
+    }
+}
+
+/// The arguments of a piece's requests, where all lie in one buffer.
+pub struct Ordinary<'b> {
+    text: &'b [u8],
+    ranges: &'b [ArgRange],
+}
+
+impl<'b> Ordinary<'b> {
+    /// The arguments of a request, put into `room`. `None` if they do not fit there, or take more than one read: such a
+    /// request has a [weight](Batch::weight).
+    #[inline(always)]
+    pub fn args<'r>(&self, parsed: &Parsed, room: &'r mut [&'b [u8]]) -> Option<Args<'r>> {
+        let ranges = self.ranges.get(parsed.first..)?.get(..parsed.count)?;
+        let args = room.get_mut(..parsed.count)?;
+        if ranges.last()?.end.wrapping_sub(ranges.first()?.start) > READ_MAX {
+            return None;
+        }
+        for (arg, range) in args.iter_mut().zip(ranges) {
+            *arg = self.text.get(range.start..range.end)?;
+        }
+        Some(Args::new(args))
+    }
 }
 
 /// Where the bytes of a piece are.
@@ -190,18 +217,8 @@ pub struct Batch {
     pub pieces: Vec<Piece>,
     scratch: Vec<ArgRange>,
     spare: Vec<Vec<u8>>,
-    ahead: Ahead,
-}
-
-/// How far memory was fetched.
-#[derive(Clone, Default)]
-struct Ahead {
-    slots: usize,
-    buckets: usize,
-    records: usize,
-    values: usize,
-    /// When more is fetched.
-    next: usize,
+    /// The request before which more memory is prefetched. Only the worker uses it, through a shared reference.
+    next_fetch: AtomicUsize,
 }
 
 /// Places of arguments for which room is kept: those of a full turn of requests with eight each.
@@ -226,7 +243,7 @@ impl Batch {
             pieces: Vec::new(),
             scratch: Vec::new(),
             spare: Vec::new(),
-            ahead: Ahead::default(),
+            next_fetch: AtomicUsize::new(0),
         }
     }
 
@@ -243,7 +260,6 @@ impl Batch {
             ranges: self.ranges.clone(),
             requests: self.requests.clone(),
             pieces,
-            ahead: self.ahead.clone(),
             ..Batch::empty()
         }
     }
@@ -399,6 +415,7 @@ impl Batch {
 
     /// Takes ordinary requests, one behind the other, until anything else comes, or there are so many in all and so many bytes
     /// of this piece.
+    #[inline(never)]
     fn take_ordinary(
         &mut self,
         server: &Server,
@@ -409,16 +426,16 @@ impl Batch {
     ) {
         let Batch { arena, ranges, requests, .. } = self;
         let input = piece.source.bytes(&piece.own, arena);
-        while requests.len() < until || piece.used < bytes {
+        let mut used = piece.used;
+        while used < bytes || requests.len() < until {
             let first = ranges.len();
-            let rest = input.get(piece.used..).unwrap_or(&[]);
-            let Some(len) = request::ordinary(rest, piece.used, limits, ranges) else { return };
-            piece.used += len;
+            let Some(rest) = input.get(used..) else { break };
+            let Some(len) = request::ordinary(rest, used, limits, ranges) else { break };
+            used += len;
             let args = ranges.get(first..).unwrap_or(&[]);
-            let words = [0, 1].map(|at| args.get(at).map(|arg| arg.of(input)));
-            let parsed = recognise(server, db, words, (first, args.len(), piece.used));
-            requests.push(with_first_key(server, parsed, args, input));
+            requests.push(recognise(server, db, (args, input), first, used));
         }
+        piece.used = used;
     }
 
     /// Takes the request that the parser found.
@@ -437,23 +454,22 @@ impl Batch {
         self.ranges.extend(self.scratch.iter().map(moved));
         piece.used += consumed;
         let args = self.ranges.get(first..).unwrap_or(&[]);
-        let place = (first, args.len(), piece.used);
+        let (db, count, end) = (client.session.db, args.len(), piece.used);
         if let Some(split) = &piece.split {
-            let (words, long) = first_words(split, args, input);
-            self.requests.push(recognise(server, client.session.db, words, place));
+            let text = |at| if at < split.args { &split.bytes } else { input };
+            let (entry, at) = look_up(server, |at| args.get(at).map(|arg| arg.of(text(at))), false);
+            let long = args.get(split.args).map_or(0, ArgRange::len);
+            self.requests.push(Parsed { entry, at, db, first, count, end });
             piece.split_long(long);
         } else if !args.is_empty() {
-            let words = [0, 1].map(|at| args.get(at).map(|arg| arg.of(input)));
-            let parsed = recognise(server, client.session.db, words, place);
-            self.requests.push(with_first_key(server, parsed, args, input));
+            self.requests.push(recognise(server, db, (args, input), first, end));
         }
     }
 
     /// Takes an inline request, whose words are in `text`.
     fn push_inline(&mut self, server: &Server, client: &Client, text: &[u8], piece: &mut Piece) {
-        let words = [0, 1].map(|at| self.scratch.get(at).map(|arg| arg.of(text)));
-        let place = (self.ranges.len(), self.scratch.len(), piece.used);
-        self.requests.push(recognise(server, client.session.db, words, place));
+        let (db, first) = (client.session.db, self.ranges.len());
+        self.requests.push(recognise(server, db, (&self.scratch, text), first, piece.used));
         let inline = piece.inline.get_or_insert_default();
         let base = inline.len();
         inline.extend_from_slice(text);
@@ -483,63 +499,17 @@ impl Batch {
         self.requests.get(requests).and_then(<[Parsed]>::last).map_or(0, |last| last.end)
     }
 
-    /// Whether a request is a GET or a CACHE.GET with a valid number of arguments.
-    #[inline]
-    pub fn is_get(&self, request: usize) -> bool {
-        self.requests.get(request).is_some_and(|parsed| {
-            parsed
-                .entry
-                .is_some_and(|entry| entry.has_fast_path && entry.command.fits(parsed.count))
-        })
-    }
-
     /// The long argument of a piece's request.
     #[inline]
     pub fn long(&self, piece: usize) -> Option<&Arc<Vec<u8>>> {
         self.pieces.get(piece)?.long.as_ref()
     }
 
-    /// Fetches memory for the commands that run after the one with this number.
+    /// The requests of a piece for the short paths; `None` if it has a long argument.
     #[inline]
-    pub fn look_ahead(&mut self, server: &Server, running: usize) {
-        if running >= self.ahead.next && self.requests.len() > 1 {
-            self.fetch(server, running);
-        }
-    }
-
-    fn fetch(&mut self, server: &Server, running: usize) {
-        let Batch { requests, ahead, .. } = self;
-        // Nearly all are of one database.
-        let db = requests.get(running).map_or(DbIndex::default(), |parsed| parsed.db);
-        let near = server.keyspace.ahead(db);
-        let next = |done: &mut usize, groups: usize| {
-            let until = (running + groups * GROUP).min(requests.len()).max(*done);
-            let these = requests.get(std::mem::replace(done, until)..until).unwrap_or(&[]);
-            these.iter().filter_map(|parsed| {
-                let other = || server.keyspace.ahead(parsed.db);
-                let keys = if parsed.db == db { near } else { other() };
-                Some((parsed, parsed.at?, keys))
-            })
-        };
-        for (_, at, keys) in next(&mut ahead.slots, SLOTS_AHEAD) {
-            keys.slot(at);
-        }
-        for (parsed, at, keys) in next(&mut ahead.buckets, BUCKETS_AHEAD) {
-            keys.bucket(at);
-            // It may bring a deadline: SET key value EX seconds, SETEX.
-            if parsed.count >= 4 && parsed.entry.is_some_and(|entry| !entry.collection) {
-                keys.calendar(at);
-            }
-        }
-        for (_, at, keys) in next(&mut ahead.records, RECORDS_AHEAD) {
-            keys.record(at);
-        }
-        for (parsed, at, keys) in next(&mut ahead.values, VALUES_AHEAD) {
-            if parsed.entry.is_some_and(|entry| entry.collection) {
-                keys.value(at);
-            }
-        }
-        ahead.next = running + GROUP;
+    pub fn ordinary(&self, piece: usize) -> Option<Ordinary<'_>> {
+        let own = self.pieces.get(piece).filter(|piece| piece.split.is_none())?;
+        Some(Ordinary { text: own.text(&self.arena), ranges: &self.ranges })
     }
 
     /// Gives `run` the arguments of a request.
@@ -557,10 +527,6 @@ impl Batch {
         let ranges = self.ranges.get(parsed.first..parsed.first + parsed.count)?;
         if let Some(split) = &piece.split {
             return Some(run(parsed, Args::new(&piece.put_together(split, ranges))));
-        }
-        if let [name, key] = ranges {
-            // Most requests are a name and a key.
-            return Some(run(parsed, Args::new(&[name.of(text), key.of(text)])));
         }
         if ranges.len() > FEW {
             let args: SmallVec<[&[u8]; 16]> = ranges.iter().map(|range| range.of(text)).collect();
@@ -656,7 +622,7 @@ impl Batch {
         self.ranges.clear();
         self.requests.clear();
         self.pieces.clear();
-        self.ahead = Ahead::default();
+        *self.next_fetch.get_mut() = 0;
         // A request of very many arguments must not hold memory for ever.
         for ranges in [&mut self.ranges, &mut self.scratch] {
             if ranges.capacity() > RANGES_KEPT_MAX {
@@ -671,45 +637,35 @@ fn is_tls(bytes: &[u8]) -> bool {
     bytes.starts_with(&[0x16, 0x03])
 }
 
-/// The first two words of a request with a long argument, and the length of that.
-fn first_words<'b>(
-    split: &'b SplitRequest,
-    args: &[ArgRange],
-    input: &'b [u8],
-) -> ([Option<&'b [u8]>; 2], usize) {
-    let long = args.get(split.args).map_or(0, ArgRange::len);
-    let text = |at| if at < split.args { &split.bytes } else { input };
-    ([0, 1].map(|at| args.get(at).map(|arg| arg.of(text(at)))), long)
+/// Finds the command of a request and the place of its key, given its words by position. With `scripts`, the first key of a
+/// script counts too, so that its memory is prefetched.
+#[inline(always)]
+fn look_up<'b>(
+    server: &Server,
+    word: impl Fn(usize) -> Option<&'b [u8]>,
+    scripts: bool,
+) -> (Option<Entry>, Option<Located>) {
+    const FIRST_KEY_OF_SCRIPT: usize = 3;
+    let entry = word(0).and_then(|name| server.registry.find(name));
+    let key = match entry {
+        Some(entry) if entry.one_key => word(1),
+        Some(entry) if entry.runs_scripts && scripts => word(FIRST_KEY_OF_SCRIPT),
+        _ => None,
+    };
+    (entry, key.map(|key| server.keyspace.locate(key)))
 }
 
-/// Where the first key of a script is, so that its memory is fetched ahead, too.
-#[inline]
-fn with_first_key(server: &Server, parsed: Parsed, args: &[ArgRange], input: &[u8]) -> Parsed {
-    const FIRST_KEY: usize = 3;
-    match (parsed.entry, args.get(FIRST_KEY)) {
-        (Some(entry), Some(key)) if entry.runs_scripts => {
-            Parsed { at: Some(server.keyspace.locate(key.of(input))), ..parsed }
-        }
-        _ => parsed,
-    }
-}
-
-/// Finds the command of a request by its first two words, and where its key is. `place`: its first argument and
-/// how many there are, and where it ends.
-#[inline]
+/// A request with these arguments in `text`. Its first argument has the number `first` in the batch, and it ends at `end`.
+#[inline(always)]
 fn recognise(
     server: &Server,
     db: DbIndex,
-    words: [Option<&[u8]>; 2],
-    place: (usize, usize, usize),
+    (args, text): (&[ArgRange], &[u8]),
+    first: usize,
+    end: usize,
 ) -> Parsed {
-    let ([name, key], (first, count, end)) = (words, place);
-    let entry = server.registry.find(name.unwrap_or(&[]));
-    let at = match (&entry, key) {
-        (Some(entry), Some(key)) if entry.one_key => Some(server.keyspace.locate(key)),
-        _ => None,
-    };
-    Parsed { entry, at, db, first, count, end }
+    let (entry, at) = look_up(server, |at| args.get(at).map(|arg| arg.of(text)), true);
+    Parsed { entry, at, db, first, count: args.len(), end }
 }
 
 impl ReadAhead for Batch {

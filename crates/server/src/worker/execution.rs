@@ -11,7 +11,7 @@ use larder_protocol::request::RequestParser;
 use parking_lot::MutexGuard;
 
 use super::batch::{Batch, Parsed};
-use super::{HEAVY_MAX, Worker, fast_get};
+use super::{HEAVY_MAX, Worker};
 use crate::client::codec;
 use crate::client::connection::{Client, Hold};
 use crate::client::session::{Session, Via};
@@ -140,12 +140,11 @@ impl Worker {
         while done < requests.end && !client.session.is_closing() && self.heavy < HEAVY_MAX {
             self.keep_time();
             batch.look_ahead(&self.server, done);
-            if batch.is_get(done)
-                && *at_ease
-                    .get_or_insert_with(|| fast_get::fast_path_allowed(&self.server, &client))
-                && self.try_fast_get(state, &mut client, batch, (number, done))
-            {
-                done += 1;
+            let next =
+                self.run_short_paths(state, &mut client, batch, (number, done), &mut at_ease);
+            if next > done {
+                done = next;
+                self.note_weight(0);
                 if client.session.unsent() > in_one_go || !client.takes_replies(&self.server.unread)
                 {
                     break;

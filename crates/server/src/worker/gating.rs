@@ -56,7 +56,7 @@ pub(super) fn note_served(server: &Server, session: &mut Session, is_served: boo
 }
 
 /// Notes what the output of a command depends on that has just run.
-#[inline]
+#[inline(always)]
 pub(super) fn note(
     server: &Server,
     client: &mut Client,
@@ -64,9 +64,18 @@ pub(super) fn note(
     args: Args<'_>,
     before: Before,
 ) {
-    if !server.durability.gate.is_closing() {
-        return;
+    if server.durability.gate.is_closing() {
+        note_dependency(server, client, parsed, args, before);
     }
+}
+
+fn note_dependency(
+    server: &Server,
+    client: &mut Client,
+    parsed: &Parsed,
+    args: Args<'_>,
+    before: Before,
+) {
     let Some(entry) = parsed.entry else { return };
     let flags = entry.command.flags;
     // Scripts may write, or at least see data.

@@ -12,7 +12,7 @@ use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
 use super::batch::{Batch, REQUESTS_MAX};
-use super::fast_get::fast_path_allowed;
+use super::short_paths::fast_path_allowed;
 use super::{HEAVY_MAX, Worker};
 use crate::client::connection::Client;
 use crate::node::client_slots::WorkerState;

@@ -1,0 +1,104 @@
+//! Fetches the memory of a batch's next commands while the present ones run.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use larder_commands::Flags;
+use larder_engine::restrictions::Restriction;
+use larder_store::DbIndex;
+use larder_store::keyspace::{Ahead, Located};
+
+use super::{Batch, Parsed};
+use crate::server::Server;
+
+/// Commands whose memory is fetched in one go: enough that the misses overlap, and not so many that they wait for each other.
+const GROUP: usize = 4;
+/// How many groups ahead, its own counted, a command's slot, bucket and record are fetched: each step needs what the one before
+/// fetched.
+const SLOTS_AHEAD: usize = 5;
+const BUCKETS_AHEAD: usize = 4;
+const RECORDS_AHEAD: usize = 3;
+/// And the contents of collections, which lie apart from their records.
+const VALUES_AHEAD: usize = 2;
+
+impl Batch {
+    /// Fetches memory for the commands that run after the one with this number.
+    #[inline(always)]
+    pub fn look_ahead(&self, server: &Server, running: usize) {
+        if running >= self.next_fetch.load(Relaxed) {
+            self.fetch(server, running);
+        }
+    }
+
+    #[inline(never)]
+    fn fetch(&self, server: &Server, running: usize) {
+        let due = self.next_fetch.load(Relaxed);
+        self.next_fetch.store(running + GROUP, Relaxed);
+        let requests = self.requests.get(running..).filter(|_| self.requests.len() > 1);
+        let Some(requests @ [first, ..]) = requests else { return };
+        // At the start of a batch, and after requests that were left out, each step catches up.
+        let is_steady = running == due && running > 0;
+        let step = |groups: usize| {
+            let from = if is_steady { (groups - 1) * GROUP } else { 0 };
+            requests.get(from..requests.len().min(groups * GROUP)).unwrap_or_default()
+        };
+        let steps =
+            [step(SLOTS_AHEAD), step(BUCKETS_AHEAD), step(RECORDS_AHEAD), step(VALUES_AHEAD)];
+        // Nearly all are of one database.
+        let near = server.keyspace.ahead(first.db);
+        fetch_steps(steps, |parsed| {
+            Some(if parsed.db == first.db { near } else { far(server, parsed.db) })
+        });
+        if server.restrictions.has(Restriction::Region) {
+            fetch_shadows(server, steps);
+        }
+    }
+}
+
+#[cold]
+fn far(server: &Server, db: DbIndex) -> Ahead<'_> {
+    server.keyspace.ahead(db)
+}
+
+/// In a region, a write also changes the key's record in the shadow database.
+#[inline(never)]
+fn fetch_shadows(server: &Server, steps: [&[Parsed]; 4]) {
+    let shadow = server.keyspace.ahead(DbIndex::SHADOW);
+    fetch_steps(steps, |parsed| parsed.entry?.command.flags.has(Flags::WRITE).then_some(shadow));
+}
+
+/// Takes each of four groups of requests one step further, in the database that `keys` names for each request.
+#[inline(always)]
+fn fetch_steps<'k>(
+    [slots, buckets, records, values]: [&[Parsed]; 4],
+    keys: impl Fn(&Parsed) -> Option<Ahead<'k>>,
+) {
+    let place = |parsed: &Parsed| -> Option<(Ahead<'k>, Located)> {
+        parsed.at.and_then(|at| Some((keys(parsed)?, at)))
+    };
+    let is_collection = |parsed: &Parsed| parsed.entry.is_some_and(|entry| entry.collection);
+    for parsed in slots {
+        if let Some((keys, at)) = place(parsed) {
+            keys.slot(at);
+        }
+    }
+    for parsed in buckets {
+        let Some((keys, at)) = place(parsed) else { continue };
+        keys.bucket(at);
+        // It may bring a deadline: SET key value EX seconds, SETEX.
+        if parsed.count >= 4 && !is_collection(parsed) {
+            keys.calendar(at);
+        }
+    }
+    for parsed in records {
+        if let Some((keys, at)) = place(parsed) {
+            keys.record(at);
+        }
+    }
+    for parsed in values {
+        if is_collection(parsed)
+            && let Some((keys, at)) = place(parsed)
+        {
+            keys.value(at);
+        }
+    }
+}
