@@ -323,6 +323,7 @@ impl Members {
             node.heard = confirms;
             node.meet = false;
             node.ping_sent = None;
+            node.has_answered_here = true;
             node.pong_received = Some(now);
         }
     }

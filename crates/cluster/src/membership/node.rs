@@ -55,6 +55,8 @@ pub(super) struct Node {
     pub role: NodeRole,
     /// Its id is only a guess: it has not answered yet.
     pub handshake: bool,
+    /// It has answered this process at its present address, which may otherwise come from an old nodes.conf.
+    pub has_answered_here: bool,
     /// Another node answers at its address.
     pub no_address: bool,
     /// It is to be greeted with MEET until it answers.
@@ -136,6 +138,7 @@ impl Node {
             health: Health::Ok,
             handshake: false,
             meet: false,
+            has_answered_here: false,
             no_address: false,
             no_failover: false,
             had_replicas: false,

@@ -338,9 +338,10 @@ impl Core {
         node.no_address = true;
         node.former_host = std::mem::take(&mut node.host);
         let (id, link, last) = (node.id, node.outbound, node.data_received);
-        let is_linked = node.inbound.is_some();
-        // A member that this process has never heard may be running elsewhere: its address came from an old nodes.conf.
-        let is_gone = last.is_some_and(|last| !is_linked || self.since(last) > self.timeout() / 2);
+        // A member that has never answered at this address may be running at another one.
+        let is_gone = std::mem::take(&mut node.has_answered_here)
+            && (node.inbound.is_none()
+                || last.is_none_or(|last| self.since(last) > self.timeout() / 2));
         if let Some(link) = link {
             self.close_link(link);
         }
@@ -385,7 +386,7 @@ impl Core {
         }
         let id = node.id;
         (node.host, node.port, node.bus_port) = (host, port, bus_port);
-        node.no_address = false;
+        (node.no_address, node.has_answered_here) = (false, false);
         let line = format!("Address updated for node {id}, now {}:{port}", host.as_str());
         let outbound = node.outbound;
         if let Some(link) = outbound {
