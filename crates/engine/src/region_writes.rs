@@ -88,25 +88,50 @@ pub fn run(
     }
     let rule =
         if shared.is_empty() { Rule::Replace } else { Rule::of(&mut context.keys, request)? };
-    let write =
-        SharedWrite::prepare(engine, context, request.args, rule, shared).map_err(damaged)?;
-    let before = record::changes(&context.keys);
-    let outcome = handler(context, request.args)?;
-    let changes = record::changes(&context.keys).saturating_sub(before);
-    if has_others {
-        // The command's own effects come first.
-        context.effects.close(changes, request.args.all());
-    } else {
-        context.effects.clear();
-    }
-    context.effects.replace();
-    write.finish(engine, context, changes > 0).map_err(damaged)?;
+    let outcome = write_shared(engine, context, (request, handler), (rule, &shared), has_others)?;
     for key in invalidated {
         if invalidates == Invalidates::Always || !context.keys.contains(key) {
             invalidate(engine, context, request, key)?;
         }
     }
     Ok(outcome)
+}
+
+/// Runs the handler, and records what it did to the `shared` keys. With `has_others` it writes other keys too.
+fn write_shared(
+    engine: &Engine,
+    context: &mut Context<'_>,
+    (request, handler): (&Request<'_>, Handler),
+    (rule, shared): (Rule, &[&[u8]]),
+    has_others: bool,
+) -> Result<Outcome, CommandError> {
+    let run_handler = |context: &mut Context<'_>| {
+        let before = record::changes(&context.keys);
+        let outcome = handler(context, request.args)?;
+        let changes = record::changes(&context.keys).saturating_sub(before);
+        if has_others {
+            // The command's own effects come first.
+            context.effects.close(changes, request.args.all());
+        } else {
+            context.effects.clear();
+        }
+        context.effects.replace();
+        Ok::<_, CommandError>((outcome, changes > 0))
+    };
+    if let Rule::Replace = rule {
+        let (outcome, has_changed) = run_handler(context)?;
+        for key in shared.iter().filter(|_| has_changed) {
+            deltas::record_replacement(engine, context, key).map_err(damaged)?;
+        }
+        Ok(outcome)
+    } else {
+        let write =
+            SharedWrite::prepare(engine, context, request.args, rule, shared.iter().copied())
+                .map_err(damaged)?;
+        let (outcome, has_changed) = run_handler(context)?;
+        write.finish(engine, context, has_changed).map_err(damaged)?;
+        Ok(outcome)
+    }
 }
 
 fn invalidate(

@@ -14,7 +14,7 @@ use super::rules::Rule;
 use crate::Engine;
 use crate::regions::{Effect, KeyState, values};
 
-/// A command that is about to write to shared keys.
+/// A command that is about to write to shared keys, by any rule but [`Rule::Replace`].
 pub struct SharedWrite<'r> {
     rule: Rule,
     args: Args<'r>,
@@ -79,12 +79,6 @@ impl<'r> SharedWrite<'r> {
         let now = context.keys.now();
         for (key, mut before) in std::mem::take(&mut self.keys) {
             let mut state = KeyState::lock(&mut context.keys, key, Mode::Shared);
-            if let Rule::Replace = self.rule
-                && let Some(delta) = state.record_own_string(|it| engine.regions.stamp(now, it))?
-            {
-                context.effects.replicate_as(&Effect::own_request(key, &delta));
-                continue;
-            }
             let mut known = State { head: state.head()?, ..State::default() };
             let stamp = engine.regions.stamp(now, &known.head);
             if let Rule::Date = self.rule
@@ -139,8 +133,8 @@ impl<'r> SharedWrite<'r> {
         key: &[u8],
     ) -> Result<Before, Malformed> {
         let keys = &mut context.keys;
-        let is_whole = matches!(self.rule, Rule::Replace | Rule::Delete);
-        let mut before = Before { existed: is_whole || keys.contains(key), ..Before::default() };
+        let existed = matches!(self.rule, Rule::Delete) || keys.contains(key);
+        let mut before = Before { existed, ..Before::default() };
         match (self.rule, self.counted()) {
             (Rule::Members { kind, names, is_unconditional: false }, _) => {
                 before.values =
@@ -224,6 +218,25 @@ impl<'r> SharedWrite<'r> {
         };
         (!delta.cells.is_empty()).then_some(delta)
     }
+}
+
+/// Stores and journals the delta of a handler that has replaced a key. Nothing needs to be noted before such a handler runs.
+pub fn record_replacement(
+    engine: &Engine,
+    context: &mut Context<'_>,
+    key: &[u8],
+) -> Result<(), Malformed> {
+    let now = context.keys.now();
+    let mut state = KeyState::lock(&mut context.keys, key, Mode::Shared);
+    if let Some(delta) = state.record_own_string(|head| engine.regions.stamp(now, head))? {
+        context.effects.replicate_as(&Effect::own_request(key, &delta));
+        return Ok(());
+    }
+    let head = state.head()?;
+    let delta = replacement(state.keys(), key, engine.regions.stamp(now, &head));
+    Effect::Own(&delta).requests(key, |words| context.effects.replicate_as(words));
+    state.record_own(State { head, ..State::default() }, delta);
+    Ok(())
 }
 
 /// The delta that replaces a key with what it holds now.
