@@ -7,8 +7,7 @@
 /// A secret pair of keys, and the hash function under it. Copies are cheap and equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyHasher {
-    k0: u64,
-    k1: u64,
+    initial: State,
 }
 
 impl KeyHasher {
@@ -16,27 +15,25 @@ impl KeyHasher {
     #[inline]
     #[must_use]
     pub const fn new(k0: u64, k1: u64) -> Self {
-        Self { k0, k1 }
+        Self { initial: State::new(k0, k1) }
     }
 
     /// The SipHash-1-3 of `bytes`: 64 well mixed bits, so any subset of them may index a table.
     #[inline]
     #[must_use]
     pub fn hash(&self, bytes: &[u8]) -> u64 {
-        self.hash_inlined(bytes)
-    }
-
-    /// [`KeyHasher::hash`] without a call, for the one place that every request passes.
-    #[inline(always)]
-    #[must_use]
-    pub fn hash_inlined(&self, bytes: &[u8]) -> u64 {
-        let mut state = State::new(self.k0, self.k1);
+        let mut state = self.initial;
         let (words, tail) = bytes.as_chunks::<8>();
         for word in words {
             state.absorb(u64::from_le_bytes(*word));
         }
         // The last word carries the tail in its low bytes and the length, modulo 256, on top.
-        state.absorb(tail_word(tail) | ((bytes.len() as u64) << 56));
+        let last = match bytes.last_chunk::<8>() {
+            // One load that overlaps the words before, in two shifts because the tail may be empty.
+            Some(end) => u64::from_le_bytes(*end) >> 8 >> (56 - 8 * tail.len()),
+            None => tail_word(tail),
+        };
+        state.absorb(last | ((bytes.len() as u64) << 56));
         state.finish()
     }
 }
@@ -61,6 +58,7 @@ fn tail_word(tail: &[u8]) -> u64 {
 }
 
 /// The four words of SipHash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct State {
     v0: u64,
     v1: u64,
@@ -70,7 +68,7 @@ struct State {
 
 impl State {
     #[inline(always)]
-    fn new(k0: u64, k1: u64) -> Self {
+    const fn new(k0: u64, k1: u64) -> Self {
         Self {
             v0: k0 ^ 0x736f_6d65_7073_6575,
             v1: k1 ^ 0x646f_7261_6e64_6f6d,

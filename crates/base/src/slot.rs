@@ -19,25 +19,8 @@ impl Slot {
     }
 
     /// The slot of `key`: that of its hash tag if it has one.
-    #[inline]
     #[must_use]
     pub fn of_key(key: &[u8]) -> Self {
-        // Nearly no key has a brace, so one pass looks for it and computes the sum.
-        let (words, tail) = key.as_chunks::<8>();
-        let (mut crc, mut has_brace) = (0, false);
-        for word in words {
-            has_brace |= is_brace_in(word);
-            crc = crc_of_word(crc, word);
-        }
-        for byte in tail {
-            has_brace |= *byte == b'{';
-            crc = crc_of_byte(crc, *byte);
-        }
-        if has_brace { Self::of_tagged_key(key) } else { Self(crc & 0x3fff) }
-    }
-
-    #[inline(never)]
-    fn of_tagged_key(key: &[u8]) -> Self {
         Self(crc16(hash_tag(key)) & 0x3fff)
     }
 
@@ -58,23 +41,38 @@ impl Slot {
 
 /// The part of `key` that chooses its slot: what stands between the first `{` and the first `}`
 /// after it, unless that is empty or either brace is missing; else the whole key.
+#[inline]
 #[must_use]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
+    // Nearly no key has a brace, so the scan for it is all that most keys pay.
+    if has_brace(key) { tag_of(key) } else { key }
+}
+
+/// Whether there is a `{`, looked for in eight bytes at once: a byte that is zero borrows from its highest bit.
+#[inline]
+fn has_brace(key: &[u8]) -> bool {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    const BRACES: u64 = u64::from_ne_bytes([b'{'; 8]);
+    let (words, tail) = key.as_chunks::<8>();
+    let in_word = |word: &[u8; 8]| {
+        let rest = u64::from_ne_bytes(*word) ^ BRACES;
+        rest.wrapping_sub(ONES) & !rest & (ONES << 7) != 0
+    };
+    match key.last_chunk::<8>() {
+        Some(last) if !tail.is_empty() && in_word(last) => true,
+        Some(_) => words.iter().any(in_word),
+        None => tail.contains(&b'{'),
+    }
+}
+
+#[cold]
+fn tag_of(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|&b| b == b'{') else { return key };
     let after = key.get(open + 1..).unwrap_or_default();
     match after.iter().position(|&b| b == b'}') {
         Some(len) if len > 0 => after.get(..len).unwrap_or(key),
         _ => key,
     }
-}
-
-/// Whether there is a `{` among eight bytes: a byte that is zero borrows from its highest bit.
-#[inline(always)]
-fn is_brace_in(word: &[u8; 8]) -> bool {
-    const ONES: u64 = u64::from_ne_bytes([1; 8]);
-    const BRACES: u64 = u64::from_ne_bytes([b'{'; 8]);
-    let rest = u64::from_ne_bytes(*word) ^ BRACES;
-    rest.wrapping_sub(ONES) & !rest & (ONES << 7) != 0
 }
 
 /// `TABLES[n][b]`: the register after byte `b` and then `n` zero bytes, from an empty register.
@@ -117,34 +115,29 @@ const fn tables() -> [[u16; 256]; 8] {
 #[inline]
 #[must_use]
 pub fn crc16(bytes: &[u8]) -> u16 {
-    let (words, tail) = bytes.as_chunks::<8>();
-    tail.iter().copied().fold(words.iter().fold(0, crc_of_word), crc_of_byte)
-}
-
-#[inline(always)]
-#[expect(clippy::indexing_slicing, reason = "a byte is always below 256")]
-fn at(table: &[u16; 256], byte: u8) -> u16 {
-    table[usize::from(byte)]
-}
-
-#[inline(always)]
-fn crc_of_word(crc: u16, &[a, b, c, d, e, f, g, h]: &[u8; 8]) -> u16 {
     let [t0, t1, t2, t3, t4, t5, t6, t7] = &TABLES;
-    let [high, low] = crc.to_be_bytes();
-    at(t7, a ^ high)
-        ^ at(t6, b ^ low)
-        ^ at(t5, c)
-        ^ at(t4, d)
-        ^ at(t3, e)
-        ^ at(t2, f)
-        ^ at(t1, g)
-        ^ at(t0, h)
-}
-
-#[inline(always)]
-fn crc_of_byte(crc: u16, byte: u8) -> u16 {
-    let ([first, ..], [high, _]) = (&TABLES, crc.to_be_bytes());
-    (crc << 8) ^ at(first, byte ^ high)
+    let at = |table: &[u16; 256], byte: u8| {
+        #[expect(clippy::indexing_slicing, reason = "a byte is always below 256")]
+        table[usize::from(byte)]
+    };
+    let mut crc = 0u16;
+    let (words, tail) = bytes.as_chunks::<8>();
+    for &[a, b, c, d, e, f, g, h] in words {
+        let [high, low] = crc.to_be_bytes();
+        crc = at(t7, a ^ high)
+            ^ at(t6, b ^ low)
+            ^ at(t5, c)
+            ^ at(t4, d)
+            ^ at(t3, e)
+            ^ at(t2, f)
+            ^ at(t1, g)
+            ^ at(t0, h);
+    }
+    for &byte in tail {
+        let [high, _] = crc.to_be_bytes();
+        crc = (crc << 8) ^ at(t0, byte ^ high);
+    }
+    crc
 }
 
 #[cfg(test)]
@@ -186,9 +179,7 @@ mod tests {
         for open in 0..20 {
             let key = [&vec![b'z'; open], &b"{tag}"[..], &[0xfb, 0x7a, 0x7c, 0]].concat();
             assert_eq!(hash_tag(&key), b"tag");
-            assert_eq!(Slot::of_key(&key), Slot::of_key(b"tag"));
-            let plain = vec![b'z'; open];
-            assert_eq!(Slot::of_key(&plain).get(), bitwise(&plain) % 16_384);
+            assert_eq!(hash_tag(&key[..open + "{tag}".len()]), b"tag");
         }
         assert_eq!(hash_tag(b"z|z|zzzz\xfb|z|z|z|{}"), b"z|z|zzzz\xfb|z|z|z|{}");
     }

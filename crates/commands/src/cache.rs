@@ -158,7 +158,8 @@ fn begin_without_value(reply: &mut Reply<'_>, state: &[u8]) {
 }
 
 /// Answers a CACHE.GET if that changes nothing and the value is not compressed. Otherwise it writes nothing and returns false.
-#[inline]
+// Inlined, it would take the registers of the loop that also answers GET.
+#[inline(never)]
 pub fn answer_hit(reply: &mut Reply<'_>, args: Args<'_>, text: Text<'_>, now: Millis) -> bool {
     let now = unsigned(now);
     let Ok((head, body)) = parts(text) else { return false };

@@ -495,8 +495,8 @@ impl Command {
     /// Whether this many arguments (with the name) are right.
     #[inline]
     pub fn fits(&self, count: usize) -> bool {
-        let count = to_i32(count);
-        if self.arity >= 0 { count == self.arity } else { count >= -self.arity }
+        let named = self.arity.unsigned_abs() as usize;
+        count == named || (self.arity < 0 && count > named)
     }
 
     /// Calls `found` with the position of every key among the arguments.

@@ -138,7 +138,11 @@ impl<'o> Reply<'o> {
     /// A string of any bytes.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        self.out.reserve(bytes.len() + HEADER_BYTES_MAX + 2);
+        /// Up to here, growing the buffer twice costs less than asking for room each time.
+        const SHORT_MAX: usize = 99;
+        if bytes.len() > SHORT_MAX {
+            self.out.reserve(bytes.len() + HEADER_BYTES_MAX + 2);
+        }
         self.header(b'$', bytes.len());
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");
@@ -280,7 +284,7 @@ impl<'o> Reply<'o> {
 
     /// Type byte, length, end of line. One and two digits, nearly every length there is, are written
     /// as one copy of fixed size.
-    #[inline]
+    #[inline(always)]
     fn header(&mut self, kind: u8, len: usize) {
         match u8::try_from(len) {
             Ok(ones @ 0..=9) => self.out.extend_from_slice(&[kind, b'0' + ones, b'\r', b'\n']),

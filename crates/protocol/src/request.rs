@@ -465,7 +465,7 @@ enum Line<'b> {
 ///
 /// `None`, and `args` as it was: whatever else stands there, errors included, is for [`RequestParser::next`] to say, which finds
 /// the same in an ordinary request, only slower. To be asked only while its parser [is not amid one][RequestParser::is_mid_request].
-#[inline]
+#[inline(always)]
 pub fn ordinary(
     buf: &[u8],
     base: usize,

@@ -231,9 +231,9 @@ mod tests {
         assert_eq!((record.deadline(), record.encoding_name()), (Some(Millis(9000)), "raw"));
         view.set_string(b"walked", &value(1), Deadline::None);
         drop(view);
-        let at = (DbIndex(0), keyspace.locate(b"b"));
+        let at = keyspace.locate(b"b");
         assert_eq!(
-            keyspace.try_fast_get(&settings, at, b"b", NOW, |text| text.to_vec()),
+            keyspace.fast_reads(&settings, DbIndex(0), NOW).get(at, b"b", |text| text.to_vec()),
             Some(value(1))
         );
 

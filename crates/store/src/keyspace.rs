@@ -200,8 +200,9 @@ impl Keyspace {
     }
 
     /// Slot and hash of a key.
+    #[inline]
     pub fn locate(&self, key: &[u8]) -> Located {
-        Located { hash: self.hasher.hash_inlined(key), slot: Slot::of_key(key).get() }
+        Located { slot: Slot::of_key(key).get(), hash: self.hasher.hash(key) }
     }
 
     /// Number of keys, expired but not yet deleted ones included.
@@ -710,7 +711,7 @@ impl<'k> Ahead<'k> {
     }
 
     #[inline(always)]
-    fn try_lock(self, at: Located) -> Option<SlotGuard<'k>> {
+    pub(crate) fn try_lock(self, at: Located) -> Option<SlotGuard<'k>> {
         self.slots.get(usize::from(at.slot))?.try_lock()
     }
 }

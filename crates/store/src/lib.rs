@@ -29,5 +29,6 @@ pub use value::{
     Thresholds, Typed, Value, ValueMut, ValueRef,
 };
 pub use view::{
-    Change, Deadline, EventClass, ExpiryMode, FastRead, Gone, SLOT_BITS, View, What, WrongType,
+    Change, Deadline, EventClass, ExpiryMode, FastRead, FastReads, Gone, SLOT_BITS, View, What,
+    WrongType,
 };

@@ -165,6 +165,7 @@ impl Raw {
         head::has_note(self.meta()).then(at)
     }
 
+    #[inline]
     fn write_payload(self, bytes: &[u8]) {
         let parts = self.parts();
         let room = parts.payload_len.min(bytes.len());

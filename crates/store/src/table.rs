@@ -13,6 +13,8 @@ pub(crate) mod addressing;
 mod bucket;
 pub(crate) mod groups;
 
+use std::num::NonZero;
+
 use larder_base::hash::KeyHasher;
 use larder_base::rng::Rng;
 use larder_heap::Heap;
@@ -87,21 +89,35 @@ impl Table {
 
     #[inline(always)]
     fn find_where(&self, hash: u64, is_wanted: impl Fn(Raw) -> bool) -> Option<Place> {
-        let buckets = self.buckets();
-        if buckets == 0 {
-            return None;
+        let (index, bucket) = self.home(hash)?;
+        let (word, _) = bucket.find(tag_of(hash), |word| is_wanted(raw_of(word)))?;
+        Some(Place { bucket: index, word })
+    }
+
+    /// The record with this key, for a caller that needs no [`Place`].
+    #[inline(always)]
+    pub fn find_mut(&mut self, hash: u64, key: &[u8]) -> Option<RecordMut<'_>> {
+        let (_, word) = self.home(hash)?.1.find(tag_of(hash), |word| raw_of(word).key() == key)?;
+        // SAFETY: the table owns the record and is borrowed exclusively.
+        Some(unsafe { raw_of(word).borrow_mut() })
+    }
+
+    /// The bucket of a hash with its number; `None` if the table has no buckets.
+    #[inline(always)]
+    fn home(&self, hash: u64) -> Option<(usize, &Bucket)> {
+        if self.more.is_some() {
+            let index = bucket_of(hash, self.buckets());
+            return Some((index, self.bucket(index)));
         }
-        let bucket = bucket_of(hash, buckets);
-        let word = self.bucket(bucket).find(tag_of(hash), |word| is_wanted(raw_of(word)))?;
-        Some(Place { bucket, word })
+        let index = bucket_of(hash, NonZero::new(self.first.len())?.get());
+        Some((index, self.first.get(index)?))
     }
 
     /// Asks the processor to fetch the bucket of this hash.
     #[inline(always)]
     pub fn prefetch_bucket(&self, hash: u64) {
-        let buckets = self.buckets();
-        if buckets > 0 {
-            prefetch(std::ptr::from_ref(self.bucket(bucket_of(hash, buckets))).cast());
+        if let Some((_, bucket)) = self.home(hash) {
+            prefetch(std::ptr::from_ref(bucket).cast());
         }
     }
 
@@ -109,13 +125,8 @@ impl Table {
     /// have been fetched before).
     #[inline(always)]
     pub fn prefetch_record(&self, hash: u64) {
-        let buckets = self.buckets();
-        if buckets == 0 {
-            return;
-        }
-        let tag = tag_of(hash);
-        let bucket = self.bucket(bucket_of(hash, buckets));
-        let mut candidates = bucket.tagged(tag);
+        let Some((_, bucket)) = self.home(hash) else { return };
+        let mut candidates = bucket.tagged(tag_of(hash));
         if candidates == 0 {
             prefetch(bucket.overflow().as_ptr().cast());
         }
@@ -132,11 +143,7 @@ impl Table {
     /// fetched before).
     #[inline]
     pub fn prefetch_value(&self, hash: u64) {
-        let buckets = self.buckets();
-        if buckets == 0 {
-            return;
-        }
-        let bucket = self.bucket(bucket_of(hash, buckets));
+        let Some((_, bucket)) = self.home(hash) else { return };
         let candidates = bucket.tagged(tag_of(hash));
         if candidates == 0 {
             return;

@@ -26,6 +26,7 @@ use smallvec::SmallVec;
 pub use self::changes::{
     Change, Deadline, EventClass, Events, Gone, GoneMembers, Report, Tally, What, WrongType,
 };
+pub use self::fast_get::FastReads;
 pub use self::hashes::HashMut;
 pub use self::items::FastRead;
 pub use self::sweep::{SWEPT_TOGETHER, Stop};
@@ -33,7 +34,7 @@ pub use self::walk::SLOT_BITS;
 use crate::eviction::sampling::Access;
 use crate::expiry;
 use crate::keyspace::{DbIndex, Interest, Keyspace, Located, SlotData, SlotGuard};
-use crate::record::{Record, RecordRef};
+use crate::record::{Record, RecordMut, RecordRef};
 use crate::settings::{EvictionBits, Settings};
 use crate::table::Place;
 pub use crate::value::Text;
@@ -482,7 +483,7 @@ impl<'k> View<'k> {
     }
 
     #[inline(always)]
-    fn at_mut(&mut self, spot: Spot) -> Option<crate::record::RecordMut<'_>> {
+    fn at_mut(&mut self, spot: Spot) -> Option<RecordMut<'_>> {
         self.guards.get_mut(spot.guard).map(|(_, _, data)| data.table.at_mut(spot.place))
     }
 
@@ -652,8 +653,28 @@ impl<'k> View<'k> {
             return;
         }
         if let Some((_, _, data)) = self.guards.get_mut(spot.guard) {
-            data.touch(spot.place, self.now, self.keyspace, self.settings);
+            let SlotData { table, draws, .. } = &mut **data;
+            fast_get::touch(
+                table.at_mut(spot.place),
+                draws,
+                self.now,
+                self.keyspace,
+                self.settings,
+            );
         }
+    }
+
+    /// Lets `write` change a preserved record where it lies, and touches the record if it does. Returns whether it did.
+    #[inline(always)]
+    fn overwrite(&mut self, spot: Spot, write: impl FnOnce(&mut RecordMut<'_>) -> bool) -> bool {
+        let Some((_, _, data)) = self.guards.get_mut(spot.guard) else { return false };
+        let SlotData { table, draws, .. } = &mut **data;
+        let mut record = table.at_mut(spot.place);
+        let is_written = write(&mut record);
+        if is_written && !self.no_touch {
+            fast_get::touch(record, draws, self.now, self.keyspace, self.settings);
+        }
+        is_written
     }
 
     #[inline]

@@ -85,7 +85,7 @@ impl<'b> Ordinary<'b> {
     pub fn args<'r>(&self, parsed: &Parsed, room: &'r mut [&'b [u8]]) -> Option<Args<'r>> {
         let ranges = self.ranges.get(parsed.first..)?.get(..parsed.count)?;
         let args = room.get_mut(..parsed.count)?;
-        if ranges.last()?.end.wrapping_sub(ranges.first()?.start) > READ_MAX {
+        if self.text.len() > READ_MAX && ranges.last()?.end - ranges.first()?.start > READ_MAX {
             return None;
         }
         for (arg, range) in args.iter_mut().zip(ranges) {
@@ -664,7 +664,8 @@ fn recognise(
     first: usize,
     end: usize,
 ) -> Parsed {
-    let (entry, at) = look_up(server, |at| args.get(at).map(|arg| arg.of(text)), true);
+    let (entry, at) =
+        look_up(server, |at| args.get(at).and_then(|arg| text.get(arg.start..arg.end)), true);
     Parsed { entry, at, db, first, count: args.len(), end }
 }
 

@@ -7,7 +7,7 @@ use larder_engine::registry::Entry;
 use larder_engine::reporting::Ready;
 use larder_protocol::reply::Reply;
 use larder_store::keyspace::Located;
-use larder_store::{Settings, Text};
+use larder_store::{FastReads, Text};
 
 use super::batch::{Batch, Ordinary};
 use super::{TIME_AGE_MAX_NANOS, Worker, gating};
@@ -129,14 +129,15 @@ impl Worker {
 #[inline(never)]
 fn run_gets(streak: &mut Streak<'_>, session: &mut Session, out: &mut Vec<u8>) {
     let (server, batch) = (streak.recorder.server, streak.batch);
-    let (settings, mut room): (&Settings, _) = (&server.settings, [&b""[..]; ARGS_MAX]);
+    let reads = server.keyspace.fast_reads(&server.settings, session.db, streak.recorder.now);
+    let mut room = [&b""[..]; ARGS_MAX];
     let mut reply = Reply::new(out, session.version);
     while let Some(parsed) = batch.requests.get(streak.next)
         && let Some((entry, at)) = parsed.of_one_key().filter(|(entry, _)| entry.has_fast_path)
         && let Some(args) = streak.requests.args(parsed, &mut room)
     {
         let start = reply.len();
-        if !try_get(streak, settings, session, (entry, at, args), &mut reply)
+        if !try_get(streak, &reads, session, (entry, at, args), &mut reply)
             || !streak.finish(session, (entry, args), false, (&reply, start))
         {
             break;
@@ -148,7 +149,7 @@ fn run_gets(streak: &mut Streak<'_>, session: &mut Session, out: &mut Vec<u8>) {
 #[inline(always)]
 fn try_get(
     streak: &mut Streak<'_>,
-    settings: &Settings,
+    reads: &FastReads<'_>,
     session: &mut Session,
     (entry, at, args): (Entry, Located, Args<'_>),
     reply: &mut Reply<'_>,
@@ -166,8 +167,7 @@ fn try_get(
         string::answer(reply, text);
         true
     };
-    if server.keyspace.try_fast_get(settings, (session.db, at), args.at(1), now, see) != Some(true)
-    {
+    if reads.get(at, args.at(1), see) != Some(true) {
         return false;
     }
     if server.durability.gate.is_closing() {

@@ -5,9 +5,8 @@
 /// The coarse and the fine mask for a number of buckets.
 #[inline]
 fn masks(buckets: usize) -> (u64, u64) {
-    debug_assert!(buckets > 0, "an empty table has no bucket for any hash");
-    let high = u64::MAX >> (buckets as u64 | 1).leading_zeros();
-    (high >> 1, high)
+    let low = (1u64 << buckets.ilog2()).wrapping_sub(1);
+    (low, low << 1 | 1)
 }
 
 #[inline]

@@ -58,19 +58,19 @@ impl Bucket {
         bits
     }
 
-    /// The position of the first word with this top byte that `is_wanted` accepts.
+    /// The first word with this top byte that `is_wanted` accepts, after its position.
     #[inline(always)]
-    pub fn find(&self, tag: u64, is_wanted: impl Fn(u64) -> bool) -> Option<usize> {
+    pub fn find(&self, tag: u64, is_wanted: impl Fn(u64) -> bool) -> Option<(usize, u64)> {
         let mut candidates = self.tagged(tag);
         while candidates != 0 {
             let at = candidates.trailing_zeros() as usize;
             if is_wanted(self.words[at]) {
-                return Some(at);
+                return Some((at, self.words[at]));
             }
             candidates &= candidates - 1;
         }
         let at = self.overflow().iter().position(|word| word >> 56 == tag && is_wanted(*word))?;
-        Some(WORDS + at)
+        Some((WORDS + at, self.overflow()[at]))
     }
 
     /// The words beyond the first seven.

@@ -3,9 +3,10 @@
 use larder_base::number;
 use larder_base::time::Millis;
 
+use super::fast_get::touch;
 use super::{INLINE_TEXT_MAX, View, is_due};
 use crate::eviction::sampling::Access;
-use crate::keyspace::{DbIndex, Keyspace, Located};
+use crate::keyspace::{DbIndex, Keyspace, Located, SlotData};
 use crate::note::Note;
 use crate::record::{Record, RecordMut, RecordRef};
 use crate::settings::Settings;
@@ -23,7 +24,7 @@ pub enum FastRead {
 }
 
 impl Keyspace {
-    /// As [`Keyspace::try_fast_get`], but shows the note too and marks it as fetched. A miss needs no view either, unless
+    /// As [`FastReads::get`](super::FastReads::get), but shows the note too and marks it as fetched. A miss needs no view either, unless
     /// somebody listens for it.
     #[inline]
     pub fn try_fast_item(
@@ -52,7 +53,8 @@ impl Keyspace {
             self.sampler().note(db.0, at.hash, now, Access::Hit(record));
         }
         add_marks(data.table.at_mut(place), Note::FETCHED);
-        data.touch(place, now, self, settings);
+        let SlotData { table, draws, .. } = &mut *data;
+        touch(table.at_mut(place), draws, now, self, settings);
         FastRead::Hit
     }
 }

@@ -84,10 +84,9 @@ impl View<'_> {
             let when = self.resolve(spot, deadline);
             self.preserve(spot);
             if self.redate_in_place(spot, when)
-                && let Some(mut record) = self.at_mut(spot)
-                && record.overwrite_integer(value)
+                && self.overwrite(spot, |record| record.overwrite_integer(value))
             {
-                return self.touch(spot);
+                return;
             }
             return self.replace(spot, Record::integer(key, value, when));
         }
@@ -113,8 +112,7 @@ impl View<'_> {
         };
         let value = change(Some(self.text_at(spot)?))?;
         self.preserve(spot);
-        if self.at_mut(spot).is_some_and(|mut record| record.overwrite_integer(value)) {
-            self.touch(spot);
+        if self.overwrite(spot, |record| record.overwrite_integer(value)) {
             return Ok(value);
         }
         let when = self.resolve(spot, Deadline::Keep);
@@ -346,10 +344,9 @@ impl View<'_> {
         if !raw
             && !self.may_compress(text)
             && self.redate_in_place(spot, when)
-            && let Some(mut record) = self.at_mut(spot)
-            && record.overwrite_text(text)
+            && self.overwrite(spot, |record| record.overwrite_text(text))
         {
-            return self.touch(spot);
+            return;
         }
         if text.len() <= INLINE_TEXT_MAX {
             self.replace(spot, Record::text(key, text, when, raw));
@@ -373,6 +370,7 @@ impl View<'_> {
         self.settings.compression.is_some_and(|compression| text.len() >= compression.min_bytes)
     }
 
+    #[inline]
     fn resolve(&self, spot: Spot, deadline: Deadline) -> Option<Millis> {
         match deadline {
             Deadline::None => None,
@@ -382,7 +380,13 @@ impl View<'_> {
     }
 
     /// Sets the deadline of a preserved record if that needs no other allocation; false if it does.
+    #[inline(always)]
     pub(super) fn redate_in_place(&mut self, spot: Spot, when: Option<Millis>) -> bool {
+        let has_no_deadlines = self.guards.get(spot.guard).is_some_and(|it| it.2.volatile == 0);
+        (has_no_deadlines && when.is_none()) || self.move_deadline(spot, when)
+    }
+
+    fn move_deadline(&mut self, spot: Spot, when: Option<Millis>) -> bool {
         let (now, keyspace) = (self.now, self.keyspace);
         let Some((db, slot, data)) = self.guards.get_mut(spot.guard) else { return false };
         match (data.table.at(spot.place).deadline(), when) {

@@ -35,23 +35,32 @@ impl Batch {
         self.next_fetch.store(running + GROUP, Relaxed);
         let requests = self.requests.get(running..).filter(|_| self.requests.len() > 1);
         let Some(requests @ [first, ..]) = requests else { return };
-        // At the start of a batch, and after requests that were left out, each step catches up.
-        let is_steady = running == due && running > 0;
-        let step = |groups: usize| {
-            let from = if is_steady { (groups - 1) * GROUP } else { 0 };
-            requests.get(from..requests.len().min(groups * GROUP)).unwrap_or_default()
-        };
-        let steps =
-            [step(SLOTS_AHEAD), step(BUCKETS_AHEAD), step(RECORDS_AHEAD), step(VALUES_AHEAD)];
         // Nearly all are of one database.
         let near = server.keyspace.ahead(first.db);
-        fetch_steps(steps, |parsed| {
+        let keys = |parsed: &Parsed| {
             Some(if parsed.db == first.db { near } else { far(server, parsed.db) })
-        });
+        };
+        // At the start of a batch, and after requests that were left out, each step catches up.
+        let is_steady = running == due && running > 0;
+        match requests.first_chunk::<{ SLOTS_AHEAD * GROUP }>() {
+            // With constant bounds the loops are much shorter.
+            Some(window) if is_steady => fetch_steps(steps(window, true), keys),
+            _ => fetch_steps(steps(requests, is_steady), keys),
+        }
         if server.restrictions.has(Restriction::Region) {
-            fetch_shadows(server, steps);
+            fetch_shadows(server, steps(requests, is_steady));
         }
     }
+}
+
+/// The requests whose slots, buckets, records and values are fetched now, of those that run next.
+#[inline(always)]
+fn steps(requests: &[Parsed], is_steady: bool) -> [&[Parsed]; 4] {
+    let step = |groups: usize| {
+        let from = if is_steady { (groups - 1) * GROUP } else { 0 };
+        requests.get(from..requests.len().min(groups * GROUP)).unwrap_or_default()
+    };
+    [step(SLOTS_AHEAD), step(BUCKETS_AHEAD), step(RECORDS_AHEAD), step(VALUES_AHEAD)]
 }
 
 #[cold]
