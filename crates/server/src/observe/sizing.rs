@@ -19,15 +19,18 @@ const TURN: Duration = Duration::from_millis(100);
 const ACCESSES_PER_TURN: usize = 2500;
 /// Below this limit the estimator's own memory would matter.
 const MAXMEMORY_MIN: usize = 16 << 20;
-/// The tables of a database's slots, which it has from its first key on.
-const SLOT_TABLES: usize = 3 << 19;
+/// The most that the slots of a database take, and the buffers and counters of a worker.
+const SLOT_TABLES_MAX: usize = 2 << 20;
+const WORKER_BYTES_MAX: usize = 2 << 20;
+/// About what buckets waste while slots have few keys.
+const SPARSE_BUCKETS: usize = 1 << 19;
 
 /// Starts the thread that estimates, which ends with the server.
 ///
 /// # Errors
 /// If the system has no thread.
 pub fn start(server: &Arc<Server>) -> io::Result<()> {
-    let (mut estimator, mut reads_before) = (None::<Estimator>, 0);
+    let (mut estimator, mut reads_before) = (None::<Estimator>, [0; 2]);
     chores::start("estimate", TURN, server, move |server| {
         let (maxmemory, sampler) = (server.maxmemory.load(Relaxed), server.keyspace.sampler());
         if maxmemory < MAXMEMORY_MIN {
@@ -38,25 +41,35 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
             return;
         }
         let (totals, _) = server.reports.totals(server.applier_number());
-        let reads = totals.stats.hits + totals.stats.misses;
+        let reads = [totals.stats.hits, totals.stats.misses];
         let before = std::mem::replace(&mut reads_before, reads);
         let before = if estimator.is_some() { before } else { reads };
         let estimator = estimator.get_or_insert_default();
-        if reads < before {
+        let ([hits, misses], [hits_before, misses_before]) = (reads, before);
+        if hits < hits_before || misses < misses_before {
             // CONFIG RESETSTAT.
             estimator.reset();
         }
-        let overhead =
-            server.memory_marks.at_start.load(Relaxed) + totals.clients.bytes + SLOT_TABLES;
+        let overhead = overhead(server, totals.clients.bytes);
         let conditions = Conditions {
             settings: &server.settings,
             room: SIZES.map(|percent| (maxmemory / 100 * percent).saturating_sub(overhead)),
             keys_wanted: (maxmemory >> 15).clamp(1024, 4096),
             accesses_max: ACCESSES_PER_TURN,
         };
-        estimator.turn(sampler, reads.saturating_sub(before), conditions);
+        let new = [hits.saturating_sub(hits_before), misses.saturating_sub(misses_before)];
+        estimator.turn(sampler, new, conditions);
         *server.evictions.hit_ratios.lock() = estimator.hit_ratios();
     })
+}
+
+/// The bytes that count against `maxmemory` and hold no data.
+fn overhead(server: &Server, client_bytes: usize) -> usize {
+    let outside_heap = (server.memory.used)().saturating_sub(larder_heap::used());
+    // Streams and long strings lie outside the heap too, so that figure needs a bound.
+    let fixed = SLOT_TABLES_MAX + server.workers.len() * WORKER_BYTES_MAX;
+    let most = server.memory_marks.at_start.load(Relaxed) + client_bytes + fixed;
+    outside_heap.min(most) + SPARSE_BUCKETS
 }
 
 /// The estimate for one size.

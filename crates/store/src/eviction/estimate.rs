@@ -40,6 +40,9 @@ pub struct Estimator {
     /// All reads of the same time, sampled or not. Dividing by this number, instead of the weighted reads of the sample,
     /// keeps the estimate from depending on whether the sample has the hottest keys.
     reads: f64,
+    /// The real cache's misses of that time, and those in the sample by their weights. Their ratio shows whether the sample
+    /// has more or fewer than its share of the keys that miss.
+    real_misses: [f64; 2],
     sampled_reads: usize,
     /// Changes places with the sampler's queue.
     batch: Vec<Sampled>,
@@ -52,6 +55,7 @@ impl Default for Estimator {
             threshold: ALL,
             misses: [0.0; SIZES.len()],
             reads: 0.0,
+            real_misses: [0.0; 2],
             sampled_reads: 0,
             batch: Vec::new(),
         }
@@ -67,14 +71,21 @@ impl Sampler {
 }
 
 impl Estimator {
-    /// Plays what was sampled since the last turn, in which there were so many reads of any keys, and adapts the sample.
-    pub fn turn(&mut self, sampler: &Sampler, reads: u64, conditions: Conditions<'_>) {
+    /// Plays what was sampled since the last turn, in which there were so many hits and misses of any keys, and adapts the
+    /// sample.
+    pub fn turn(
+        &mut self,
+        sampler: &Sampler,
+        [hits, misses]: [u64; 2],
+        conditions: Conditions<'_>,
+    ) {
         std::mem::swap(&mut self.batch, &mut sampler.queue.lock());
         let accesses = self.batch.len() + sampler.dropped.swap(0, Relaxed);
         let is_complete = accesses == self.batch.len();
         // Of a turn whose queue overflowed, only the share that was played counts.
-        self.reads += reads as f64
-            * if is_complete { 1.0 } else { self.batch.len() as f64 / accesses as f64 };
+        let played = if is_complete { 1.0 } else { self.batch.len() as f64 / accesses as f64 };
+        self.reads += (hits + misses) as f64 * played;
+        self.real_misses[0] += misses as f64 * played;
         let mut batch = std::mem::take(&mut self.batch);
         let weight = f64::from(ALL) / f64::from(self.threshold);
         self.resize(conditions);
@@ -82,6 +93,7 @@ impl Estimator {
         self.batch = batch;
         if self.sampled_reads > READS_MAX {
             self.misses = self.misses.map(|misses| misses / 2.0);
+            self.real_misses = self.real_misses.map(|misses| misses / 2.0);
             (self.reads, self.sampled_reads) = (self.reads / 2.0, self.sampled_reads / 2);
         }
         self.adapt(accesses, conditions);
@@ -120,6 +132,7 @@ impl Estimator {
         // A key that was cached before it joined the sample.
         let is_older = matches!(access, Access::Hit(_)) && !largest.contains(hash, now);
         self.sampled_reads += usize::from(matches!(access, Access::Hit(_) | Access::Miss));
+        self.real_misses[1] += if matches!(access, Access::Miss) { weight } else { 0.0 };
         for (at, (cache, misses)) in self.caches.iter_mut().zip(&mut self.misses).enumerate() {
             match access {
                 Access::Hit(held) => {
@@ -140,12 +153,17 @@ impl Estimator {
     /// The hit ratio at each of the [`SIZES`]; `None` until there were enough reads.
     pub fn hit_ratios(&self) -> Option<[f64; SIZES.len()]> {
         let is_known = self.sampled_reads >= READS_MIN && self.reads > 0.0;
-        is_known.then(|| self.misses.map(|misses| (1.0 - misses / self.reads).max(0.0)))
+        // A few misses say little about the sample, so the correction begins at 1.
+        let prior = READS_MIN as f64 * f64::from(ALL) / f64::from(self.threshold);
+        let [all, sampled] = self.real_misses;
+        let per_read = (all + prior) / (sampled + prior) / self.reads;
+        is_known.then(|| self.misses.map(|misses| (1.0 - misses * per_read).max(0.0)))
     }
 
     /// Forgets the reads so far, but not the keys.
     pub fn reset(&mut self) {
         (self.misses, self.reads, self.sampled_reads) = ([0.0; SIZES.len()], 0.0, 0);
+        self.real_misses = [0.0; 2];
     }
 }
 
@@ -185,9 +203,9 @@ mod tests {
             let conditions =
                 Conditions { settings: &settings, room, keys_wanted: 200, accesses_max: 1000 };
             let (keyspace, mut rng) = (Keyspace::new(KeyHasher::new(1, 2), 1), Rng::new(1));
-            let mut estimator = Estimator::default();
+            let (mut estimator, mut reads) = (Estimator::default(), [0; 2]);
             for turn in 0..600 {
-                estimator.turn(keyspace.sampler(), 100, conditions);
+                estimator.turn(keyspace.sampler(), reads, conditions);
                 if turn == 200 {
                     estimator.reset();
                 }
@@ -198,6 +216,7 @@ mod tests {
                         view.set_string(key.as_bytes(), &[b'x'; 78], Deadline::None);
                     }
                 }
+                reads = [view.tally.hits, view.tally.misses];
             }
             assert!(estimator.threshold <= ALL / 4, "the sample has shrunk");
             let [quarter, half, ..] = estimator.hit_ratios().unwrap();
