@@ -106,3 +106,92 @@ impl<'r> SimpleRun<'r> {
         Some(outcome.is_err())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use larder_engine::restrictions::Restriction::{AofFailing, ReadOnly, TooFewReplicas};
+
+    use super::*;
+    use crate::dispatch::tests::{new_session, run_as_sent};
+    use crate::durability::apply::tests::server;
+    use crate::durability::journal::Mode;
+    use crate::system::clock::now;
+
+    /// A server whose first database exists, with a journal.
+    fn journaled_server() -> Server {
+        let server = server();
+        server.set_journal(Mode::Own, None);
+        assert!(run_as_sent(&mut new_session(now()), &server, "SET first 1"));
+        server
+    }
+
+    /// Runs the lines in one [`SimpleRun`], and returns the replies. `None` if it declines one.
+    fn run_simply(server: &Server, lines: &[&str]) -> Option<Vec<u8>> {
+        let (mut session, mut out, mut rng) = (new_session(now()), Vec::new(), Rng::new(1));
+        let mut run = SimpleRun::begin(server, &mut session, &mut out, &mut rng, now());
+        for line in lines {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let entry = server.registry.find(words[0]).filter(|entry| entry.is_simple).unwrap();
+            let request = (entry, server.keyspace.locate(words[1]), Args::new(&words));
+            run.run(&mut session, request, &mut Stats::default(), &mut Vec::new())?;
+        }
+        drop(run);
+        Some(out)
+    }
+
+    #[test]
+    fn consecutive_commands_answer_and_propagate_as_on_the_usual_path() {
+        let lines = [
+            "SET a 1 PXAT 4000000000000",
+            "INCR a",
+            "INCRBYFLOAT a 0.5",
+            "INCR a",
+            "LPUSH a x",
+            "SET b 1 XX",
+            "HSETEX h PXAT 4000000000000 FIELDS 1 f v",
+            "HSET h g w",
+            "GETDEL a",
+            "GET a",
+            "ZADD z 1 m",
+        ];
+        let (short, usual) = (journaled_server(), journaled_server());
+        let readers = [&short, &usual].map(|it| (it, it.journal.join(it.journal.end()).unwrap()));
+        let mut session = new_session(now());
+        assert!(lines.iter().all(|line| run_as_sent(&mut session, &usual, line)));
+        assert_eq!(run_simply(&short, &lines), Some(session.out));
+        let [ours, theirs] = readers.map(|(server, reader)| {
+            let parts = reader.read_from(&server.journal, reader.position(), 1 << 20).unwrap();
+            parts.iter().flat_map(|part| part.bytes().to_vec()).collect::<Vec<u8>>()
+        });
+        assert!(!ours.is_empty());
+        assert_eq!(ours.escape_ascii().to_string(), theirs.escape_ascii().to_string());
+    }
+
+    #[test]
+    fn a_restriction_leaves_what_it_concerns_to_the_usual_path() {
+        for (restriction, serves_reads) in [
+            (ReadOnly, true),
+            (TooFewReplicas, true),
+            (AofFailing, true),
+            (Paused, false),
+            (Monitored, false),
+            (Loading, false),
+            (Stale, false),
+        ] {
+            let server = journaled_server();
+            server.restrictions.set(restriction, true);
+            let served =
+                ["STRLEN first", "INCR first"].map(|it| run_simply(&server, &[it]).is_some());
+            assert_eq!(served, [serves_reads, false], "{restriction:?}");
+        }
+    }
+
+    #[test]
+    fn the_command_after_asking_takes_the_usual_path_which_ends_it() {
+        let (server, mut session) = (server(), new_session(now()));
+        session.modes.asking = true;
+        assert!(!is_at_ease(&server, &session));
+        assert!(run_as_sent(&mut session, &server, "GET key"));
+        assert!(is_at_ease(&server, &session));
+    }
+}
