@@ -19,11 +19,10 @@ const TURN: Duration = Duration::from_millis(100);
 const ACCESSES_PER_TURN: usize = 2500;
 /// Below this limit the estimator's own memory would matter.
 const MAXMEMORY_MIN: usize = 16 << 20;
-/// The most that the slots of a database take, and the buffers and counters of a worker.
-const SLOT_TABLES_MAX: usize = 2 << 20;
-const WORKER_BYTES_MAX: usize = 2 << 20;
-/// About what buckets waste while slots have few keys.
-const SPARSE_BUCKETS: usize = 1 << 19;
+/// The tables of a database's slots, which it has from its first key on, and the statistics by command.
+const TABLES: usize = 2 << 20;
+/// A worker's buffer for input.
+const WORKER_BYTES: usize = 1 << 20;
 
 /// Starts the thread that estimates, which ends with the server.
 ///
@@ -50,7 +49,8 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
             // CONFIG RESETSTAT.
             estimator.reset();
         }
-        let overhead = overhead(server, totals.clients.bytes);
+        let fixed = TABLES + server.workers.len() * WORKER_BYTES;
+        let overhead = server.memory_marks.at_start.load(Relaxed) + totals.clients.bytes + fixed;
         let conditions = Conditions {
             settings: &server.settings,
             room: SIZES.map(|percent| (maxmemory / 100 * percent).saturating_sub(overhead)),
@@ -61,15 +61,6 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
         estimator.turn(sampler, new, conditions);
         *server.evictions.hit_ratios.lock() = estimator.hit_ratios();
     })
-}
-
-/// The bytes that count against `maxmemory` and hold no data.
-fn overhead(server: &Server, client_bytes: usize) -> usize {
-    let outside_heap = (server.memory.used)().saturating_sub(larder_heap::used());
-    // Streams and long strings lie outside the heap too, so that figure needs a bound.
-    let fixed = SLOT_TABLES_MAX + server.workers.len() * WORKER_BYTES_MAX;
-    let most = server.memory_marks.at_start.load(Relaxed) + client_bytes + fixed;
-    outside_heap.min(most) + SPARSE_BUCKETS
 }
 
 /// The estimate for one size.
