@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use crate::harness::{Folder, Server, in_log, refusal, run};
+use crate::harness::{Folder, Server, in_log, refusal, run, until};
 
 #[test]
 fn help_and_version_are_found_wherever_they_are_looked_for() {
@@ -139,7 +139,7 @@ fn a_folder_that_takes_no_file_is_told_at_the_start_and_by_save() {
     let args = ["--port", &port.to_string(), "--dir", "/proc", "--logfile", &log, "--save", ""];
     let args = [&args[..], &["--enable-protected-configs", "yes"]].concat();
     let server = Server::larder(&args, port);
-    assert!(in_log(&folder, "no file can be written in /proc: "));
+    until("it is logged", || in_log(&folder, "no file can be written in /proc: "));
     assert!(server.ask("SAVE")[0].starts_with("ERR The data can't be saved to /proc/dump.rdb: "));
     let there = folder.0.display().to_string();
     assert_eq!(server.ask(&format!("CONFIG SET dir {there}")), ["OK"]);

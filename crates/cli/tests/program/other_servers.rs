@@ -6,7 +6,7 @@ use std::process::Command;
 
 use larder_testing::{Peer, free_port};
 
-use crate::harness::{Client, Folder, PROGRAM, Server, in_log, refusal, run};
+use crate::harness::{Client, Folder, PROGRAM, Server, in_log, refusal, run, until};
 
 /// The same text with other line ends and encodings.
 fn forms(text: &str) -> Vec<Vec<u8>> {
@@ -77,7 +77,7 @@ fn a_password_that_a_user_line_overrides_is_reported() {
     let folder = Folder::new("overridden");
     let users = folder.file("users.acl", "user default on nopass ~* +@all\n");
     let _server = Server::in_folder(&folder, &["--requirepass", "secret", "--aclfile", &users]);
-    assert!(in_log(&folder, "clients need NO password"));
+    until("it is logged", || in_log(&folder, "clients need NO password"));
     let file = folder.file("a.conf", "requirepass secret\nuser default on >other\n");
     let said = String::from_utf8(run(&["check", &file]).stdout).unwrap();
     assert!(said.contains("'requirepass' is overridden"), "{said}");

@@ -554,7 +554,7 @@ fn who_is_silent_after_its_copy_goes() {
     let server = Server::in_folder(&folder, &options);
     let mut replica = asking(&server);
     std::io::copy(&mut replica.0, &mut std::io::sink()).unwrap();
-    assert!(in_log(&folder, "Disconnecting timedout replica (full sync)"));
+    until("it is logged", || in_log(&folder, "Disconnecting timedout replica (full sync)"));
 }
 
 /// As Valkey 8 does for who said so.

@@ -191,7 +191,7 @@ fn a_plain_client_at_the_port_for_tls_is_closed_and_logged_once() {
 #[test]
 fn it_may_be_the_only_port_and_moves() {
     let encrypted = Encrypted::start("tls-only", &[]);
-    assert!(in_log(&encrypted.folder, "(TLS)"));
+    until("it is logged", || in_log(&encrypted.folder, "(TLS)"));
     assert_eq!(encrypted.ask(&["config", "set", "port", "0"]), "OK");
     assert!(std::net::TcpStream::connect(("127.0.0.1", encrypted.server.port)).is_err());
     assert_eq!(encrypted.ask(&["ping"]), "PONG");
