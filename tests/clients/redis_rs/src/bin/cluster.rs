@@ -4,12 +4,14 @@
 use std::time::{Duration, Instant};
 
 use redis::cluster::ClusterClient;
-use redis::{AsyncCommands, Commands, RedisResult};
+use redis::{AsyncCommands, Commands, RedisError, RedisResult};
 
 /// The last increments before the death may be missing (replication is asynchronous), or be there twice (the client sends again
 /// what was not answered). Anything more is wrong.
 const SLACK: i64 = 10;
 const PAUSE: Duration = Duration::from_millis(2);
+/// How long a blocking connection may keep failing after the end of the run.
+const RECOVERY: Duration = Duration::from_secs(60);
 
 fn main() -> RedisResult<()> {
     let mut arguments = std::env::args().skip(1);
@@ -36,17 +38,25 @@ fn check(name: &str, before: i64, now: i64) {
     assert!((now - before).abs() <= SLACK, "{name} went from {before} to {now}");
 }
 
+/// The blocking connection leaves it to the application to try again when a node is gone, in any cluster. Refused connections use
+/// up its retries at once, so it also returns a CLUSTERDOWN that its last retry receives during the election.
+fn is_from_failover(error: &RedisError) -> bool {
+    error.is_connection_refusal() || error.is_io_error() || error.code() == Some("CLUSTERDOWN")
+}
+
 fn count(client: &ClusterClient, name: &str, until: Instant) -> RedisResult<usize> {
     let mut connection = client.get_connection()?;
     let (mut before, mut done) = (connection.incr(name, 1)?, 1);
-    while Instant::now() < until {
+    let mut is_failing = false;
+    while is_failing || Instant::now() < until {
         match connection.incr(name, 1) {
             Ok(now) => {
                 check(name, before, now);
-                (before, done) = (now, done + 1);
+                (before, done, is_failing) = (now, done + 1, false);
             }
-            // This kind of connection leaves it to the application to try again when a node is gone, in any cluster.
-            Err(error) if error.is_connection_refusal() || error.is_io_error() => {}
+            Err(error) if is_from_failover(&error) && Instant::now() < until + RECOVERY => {
+                is_failing = true;
+            }
             Err(error) => return Err(error),
         }
         std::thread::sleep(PAUSE);
