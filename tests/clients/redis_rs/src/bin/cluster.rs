@@ -12,13 +12,17 @@ const SLACK: i64 = 10;
 const PAUSE: Duration = Duration::from_millis(2);
 /// How long a blocking connection may keep failing after the end of the run.
 const RECOVERY: Duration = Duration::from_secs(60);
+/// The client doubles its wait with each retry, refused connections included. By default one wait can then last minutes.
+const MAX_RETRY_WAIT_MS: u64 = 2000;
 
 fn main() -> RedisResult<()> {
     let mut arguments = std::env::args().skip(1);
     let port = arguments.next().expect("a port");
     let seconds = arguments.next().and_then(|text| text.parse().ok()).expect("seconds");
     let until = Instant::now() + Duration::from_secs(seconds);
-    let client = ClusterClient::new([format!("redis://127.0.0.1:{port}")])?;
+    let client = ClusterClient::builder([format!("redis://127.0.0.1:{port}")])
+        .max_retry_wait(MAX_RETRY_WAIT_MS)
+        .build()?;
 
     let threads = (0..10).map(|number| {
         let client = client.clone();
@@ -39,9 +43,11 @@ fn check(name: &str, before: i64, now: i64) {
 }
 
 /// The blocking connection leaves it to the application to try again when a node is gone, in any cluster. Refused connections use
-/// up its retries at once, so it also returns a CLUSTERDOWN that its last retry receives during the election.
+/// up its retries at once, so it also returns what its last retry receives: CLUSTERDOWN during the election, or MOVED after it.
 fn is_from_failover(error: &RedisError) -> bool {
-    error.is_connection_refusal() || error.is_io_error() || error.code() == Some("CLUSTERDOWN")
+    error.is_connection_refusal()
+        || error.is_io_error()
+        || matches!(error.code(), Some("CLUSTERDOWN" | "MOVED"))
 }
 
 fn count(client: &ClusterClient, name: &str, until: Instant) -> RedisResult<usize> {
