@@ -79,6 +79,13 @@ struct Moves {
 }
 
 #[derive(Args)]
+struct Saving {
+    /// Change only the running nodes, not their files; for nodes whose files are read-only
+    #[arg(long)]
+    no_save: bool,
+}
+
+#[derive(Args)]
 struct Create {
     /// The nodes, as HOST:PORT
     #[arg(required = true, value_name = "ADDRESS")]
@@ -198,6 +205,8 @@ struct ConfigSet {
     /// Each option's name, followed by its value
     #[arg(required = true, value_name = "NAME VALUE", allow_negative_numbers = true)]
     words: Vec<String>,
+    #[command(flatten)]
+    saving: Saving,
 }
 
 #[derive(Args)]
@@ -213,6 +222,8 @@ struct RotatePassword {
     /// Keep accepting the old password, until the command is run without this option
     #[arg(long)]
     keep_old: bool,
+    #[command(flatten)]
+    saving: Saving,
 }
 
 /// Runs the subcommand.
@@ -322,7 +333,10 @@ impl ConfigSet {
             login::hide_argument(secret);
         }
         let Target { address, conduct } = &self.target;
-        conduct.run(access, address, |session| operation::set_config(session, &options))
+        conduct.run(access, address, |session| {
+            session.options.saves_files = !self.saving.no_save;
+            operation::set_config(session, &options)
+        })
     }
 }
 
@@ -337,7 +351,10 @@ impl RotatePassword {
         }
         let rotation = Rotation { user, password: &password, keeps_old: self.keep_old };
         let Target { address, conduct } = &self.target;
-        conduct.run_with(pool, address, |session| operation::rotate_password(session, rotation))
+        conduct.run_with(pool, address, |session| {
+            session.options.saves_files = !self.saving.no_save;
+            operation::rotate_password(session, rotation)
+        })
     }
 
     fn new_password(&self) -> Result<String, String> {

@@ -43,6 +43,8 @@ pub struct Options {
     pub timeout: Duration,
     /// Move slots key by key even where whole slots could move.
     pub key_by_key: bool,
+    /// Write changed options and passwords to the nodes' configuration and ACL files.
+    pub saves_files: bool,
 }
 
 type Action<'a> = Box<dyn Fn(&mut Session) -> Result<(), Failure> + 'a>;

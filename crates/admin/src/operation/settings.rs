@@ -91,7 +91,12 @@ fn begin<'a>(session: &mut Session) -> Result<(Vec<NodeId>, Plan<'a>), Failure> 
     let volatile: Vec<NodeId> =
         ids.iter().copied().filter(|id| !has_config_file(session, *id)).collect();
     let mut plan = Plan::default();
-    if !volatile.is_empty() {
+    if !session.options.saves_files {
+        plan.warnings.push(
+            "The change is not saved. Also make it in the nodes' files or arguments before they restart."
+                .to_owned(),
+        );
+    } else if !volatile.is_empty() {
         plan.warnings.push(format!(
             "These nodes run without a configuration file, and keep the change only until they restart: {}.",
             session.layout().names(&volatile)
@@ -106,8 +111,19 @@ fn has_config_file(session: &Session, id: NodeId) -> bool {
 
 fn save_config(session: &mut Session, id: NodeId) -> Result<(), Failure> {
     if has_config_file(session, id) {
-        session.call(id, &["CONFIG", "REWRITE"]).map_err(|failure| {
-            failure.advise("The node uses the new value but has not saved it. Make its configuration file writable, and run the command again.")
+        save(session, id, &["CONFIG", "REWRITE"])?;
+    }
+    Ok(())
+}
+
+/// Sends a command that writes one of the node's files, unless the operator has turned saving off.
+fn save(session: &mut Session, id: NodeId, command: &[&str]) -> Result<(), Failure> {
+    if session.options.saves_files {
+        session.call(id, command).map_err(|failure| {
+            failure.advise(
+                "The node uses the new value but has not saved it. Make its file writable and run the command again, \
+                 or add --no-save if the file is meant to be read-only.",
+            )
         })?;
     }
     Ok(())
@@ -207,7 +223,7 @@ fn is_set(session: &mut Session, id: NodeId, option: &str) -> Result<bool, Failu
 fn set_user(session: &mut Session, id: NodeId, arguments: &[&str]) -> Result<(), Failure> {
     session.call(id, &[&["ACL", "SETUSER"], arguments].concat())?;
     if is_set(session, id, "aclfile")? {
-        session.call(id, &["ACL", "SAVE"])?;
+        save(session, id, &["ACL", "SAVE"])?;
     }
     save_config(session, id)
 }

@@ -49,7 +49,8 @@ impl Conduct {
     /// The options of a command, and the terminal as its operator.
     pub fn operator(&self) -> (Options, Box<dyn Operator>) {
         let timeout = Duration::from_secs(self.timeout.into());
-        let options = Options { dry_run: self.dry_run, timeout, key_by_key: false };
+        let options =
+            Options { dry_run: self.dry_run, timeout, key_by_key: false, saves_files: true };
         let console = Console {
             says_yes: self.yes,
             is_terminal: io::stdout().is_terminal(),

@@ -181,6 +181,34 @@ fn options_and_passwords_last_over_a_restart_by_command() {
 }
 
 #[test]
+fn options_and_passwords_change_on_nodes_that_cannot_write_their_files() {
+    let cluster = Operated::start("ab", "requirepass old\nmasterauth old");
+    cluster.expect("create @0 @1 --replicas 1 --yes -a old", 0, &[]);
+    let logged_in = |node: usize, password: &str| {
+        let mut client = cluster.nodes[node].connect();
+        assert_eq!(client.ask(&format!("AUTH {password}")), ["OK"]);
+        client
+    };
+    for node in 0..2 {
+        // A folder in the file's place stops root too, which permissions would not.
+        let info = logged_in(node, "old").ask("INFO server").concat();
+        let file = info.lines().find_map(|line| line.strip_prefix("config_file:")).unwrap();
+        fs::remove_file(file).unwrap();
+        fs::create_dir(file).unwrap();
+    }
+    for command in ["config set @0 timeout 300", "rotate-password @0 --new-pass fresh"] {
+        cluster.expect(&format!("{command} --yes -a old"), 1, &["add --no-save"]);
+        cluster.expect(&format!("{command} --yes -a old --no-save"), 0, &["is not saved", "Done"]);
+    }
+    for node in 0..2 {
+        assert!(cluster.ask(node, "AUTH old").starts_with("WRONGPASS"));
+        let mut client = logged_in(node, "fresh");
+        assert_eq!(client.ask("CONFIG GET timeout")[1], "300");
+        assert_eq!(client.ask("CONFIG GET masterauth")[1], "fresh");
+    }
+}
+
+#[test]
 fn commands_work_over_tls_with_a_user_and_host_names() {
     let mut cluster = Operated::start("", "");
     let tls = cluster.folder.path("tls").display().to_string();
