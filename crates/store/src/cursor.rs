@@ -3,7 +3,7 @@
 use larder_base::slot::Slot;
 
 use crate::keyspace::{DbIndex, Keyspace};
-use crate::lock::BriefGuard;
+use crate::lock::{BriefGuard, mark_as_step};
 use crate::table::Table;
 
 /// A walk may miss records whose table changes meanwhile, or see them twice.
@@ -36,6 +36,7 @@ impl Cursor {
         }
         // A script may hold the slot for long. It is passed over then.
         if let Some(mut data) = keyspace.lock_physical_soon(DbIndex(db), slot) {
+            mark_as_step(&data);
             while work(&mut data.table, &mut self.bucket) {
                 if !may_go_on() {
                     BriefGuard::unlock_fair(data);

@@ -6,7 +6,7 @@
 //! early to see him, and he looks again by himself every 50 microseconds.
 #![allow(unsafe_code)]
 
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::lock_api::{
@@ -26,6 +26,14 @@ const YIELDS: u32 = 20;
 const NAP: Duration = Duration::from_micros(50);
 /// How often a sleeper finds the lock taken again before nobody else may have it.
 const PATIENCE: u32 = 10;
+/// The least time that a timed wait allows for the end of a step.
+const STEP_WAIT: Duration = Duration::from_millis(2);
+
+/// Values of [`RawBrief::state`].
+const FREE: u8 = 0;
+const HELD: u8 = 1;
+/// Held for one short step of a long walk; see [`mark_as_step`].
+const HELD_FOR_STEP: u8 = 2;
 
 /// What [`RawBrief::waits`] says.
 const NOBODY: u8 = 0;
@@ -36,35 +44,48 @@ const STARVES: u8 = 2;
 
 /// See the head of this file.
 pub struct RawBrief {
-    locked: AtomicBool,
+    state: AtomicU8,
     waits: AtomicU8,
+}
+
+/// Tells waiters that the holder does one short step, and then calls `unlock_fair`. They wait for that even if their own
+/// timeout is shorter. A thread that gives up before it sleeps is never noticed, so a walk that locks the same slot
+/// again and again would starve it.
+pub fn mark_as_step<T>(guard: &BriefGuard<'_, T>) {
+    // SAFETY: the guard proves that this thread holds the lock, and the lock stays held.
+    let raw = unsafe { MutexGuard::mutex(guard).raw() };
+    raw.state.store(HELD_FOR_STEP, Ordering::Relaxed);
 }
 
 impl RawBrief {
     #[inline]
     fn take(&self) -> bool {
-        self.locked.compare_exchange(false, true, Ordering::Acquire, Ordering::Relaxed).is_ok()
+        self.state.compare_exchange(FREE, HELD, Ordering::Acquire, Ordering::Relaxed).is_ok()
     }
 
     /// Neither held nor kept for somebody.
     #[inline]
     fn is_free(&self) -> bool {
-        !self.locked.load(Ordering::Relaxed) && self.waits.load(Ordering::Relaxed) < STARVES
+        !self.is_locked() && self.waits.load(Ordering::Relaxed) < STARVES
     }
 
     /// Waits until it has the lock, or until that moment; whether it has it.
     #[cold]
-    fn wait(&self, until: Option<Instant>) -> bool {
-        let mut looks = 0u32;
+    fn wait(&self, mut until: Option<Instant>) -> bool {
+        let (mut looks, mut saw_step) = (0u32, false);
         loop {
             let starves = looks > SPINS + YIELDS + PATIENCE;
-            if starves && !self.locked.load(Ordering::Relaxed) && self.take() {
+            if starves && !self.is_locked() && self.take() {
                 // Another who starves says so again.
                 self.waits.store(SLEEPS, Ordering::Relaxed);
                 return true;
             }
             if self.is_free() && self.take() {
                 return true;
+            }
+            if !saw_step && self.state.load(Ordering::Relaxed) == HELD_FOR_STEP {
+                saw_step = true;
+                until = until.map(|until| until.max(Instant::now() + STEP_WAIT));
             }
             looks += 1;
             if looks <= SPINS {
@@ -90,8 +111,7 @@ impl RawBrief {
 
     /// Until it is let go, or a nap long.
     fn sleep(&self, starves: bool) {
-        let is_in_vain =
-            || if starves { self.locked.load(Ordering::Relaxed) } else { !self.is_free() };
+        let is_in_vain = || if starves { self.is_locked() } else { !self.is_free() };
         let until = Some(Instant::now() + NAP);
         let address = std::ptr::from_ref(self).addr();
         let token = DEFAULT_PARK_TOKEN;
@@ -121,10 +141,10 @@ impl RawBrief {
     }
 }
 
-// SAFETY: only who turned `locked` from false to true holds the lock, and nobody else turns it back; taking it
+// SAFETY: only the thread that changed `state` from `FREE` holds the lock, and no other changes it back; taking it
 // acquires what letting go has released.
 unsafe impl RawMutex for RawBrief {
-    const INIT: Self = Self { locked: AtomicBool::new(false), waits: AtomicU8::new(NOBODY) };
+    const INIT: Self = Self { state: AtomicU8::new(FREE), waits: AtomicU8::new(NOBODY) };
     type GuardMarker = GuardNoSend;
 
     #[inline]
@@ -142,12 +162,12 @@ unsafe impl RawMutex for RawBrief {
 
     #[inline]
     fn is_locked(&self) -> bool {
-        self.locked.load(Ordering::Relaxed)
+        self.state.load(Ordering::Relaxed) != FREE
     }
 
     #[inline]
     unsafe fn unlock(&self) {
-        self.locked.store(false, Ordering::Release);
+        self.state.store(FREE, Ordering::Release);
         if self.waits.load(Ordering::Relaxed) != NOBODY {
             self.wake();
         }
@@ -215,6 +235,18 @@ mod tests {
         });
         drop(held);
         assert!(shared.try_lock_for(Duration::ZERO).is_some(), "nobody waits any more");
+    }
+
+    #[test]
+    fn a_wait_without_patience_still_allows_a_step_to_end() {
+        let shared = Brief::new(1);
+        let held = shared.lock();
+        mark_as_step(&held);
+        let begun = Instant::now();
+        assert!(shared.try_lock_for(Duration::ZERO).is_none());
+        assert!(begun.elapsed() >= STEP_WAIT);
+        MutexGuard::unlock_fair(held);
+        assert!(shared.try_lock().is_some());
     }
 
     fn is_lent_in_between(unlock: fn(BriefGuard<'_, bool>)) {

@@ -26,7 +26,7 @@ pub(crate) use self::weight::{Weight, cost_of};
 use self::weight::{bytes_at_once, is_long, shared_content};
 use crate::flushed::Flushed;
 use crate::keyspace::{DbIndex, Keyspace, Located, SlotData};
-use crate::lock::BriefGuard;
+use crate::lock::{BriefGuard, mark_as_step};
 use crate::record::{Record, RecordMut, RecordRef};
 use crate::table::Table;
 use crate::trash::Trash;
@@ -538,6 +538,7 @@ impl Snapshot {
             self.at = (db + 1, 0, 0);
             return true;
         };
+        mark_as_step(&data);
         let saved = keyspace.snapshots().lanes().saved();
         data.table.hold(self.lane, true);
         let place = (physical, saved, bucket);
@@ -700,7 +701,8 @@ impl Snapshot {
         let name = (lane, big.id);
         let mut place = Arc::new((big.db, big.at, big.key.clone()));
         loop {
-            if let Some(mut data) = keyspace.lock_physical(place.0, place.1.slot)
+            if let Some(mut data) =
+                keyspace.lock_physical(place.0, place.1.slot).inspect(mark_as_step)
                 && let Some(found) = data.table.find(place.1.hash, &place.2)
                 && let Some(mut value) = data.table.at_mut(found).into_value()
                 && value.saving_id(lane) == Some(big.id)
