@@ -91,10 +91,37 @@ fn build(target: &str) -> Result<PathBuf> {
     let mut cargo = Command::new("cargo");
     cargo.current_dir(root()).args(["build", "--profile", "dist", "--package", "larder-cli"]);
     cargo.args(["--target", target, "--target-dir"]).arg(&folder);
+    let machine = target.split('-').next().unwrap_or(target);
+    if machine != std::env::consts::ARCH {
+        require_cross_tools(machine)?;
+        // Cargo would link with this machine's `cc`, and fail at the end of the build.
+        let variable = format!("CARGO_TARGET_{}_LINKER", target.to_uppercase().replace('-', "_"));
+        if std::env::var_os(&variable).is_none() {
+            cargo.env(variable, format!("{machine}-linux-gnu-gcc"));
+        }
+    }
     // In the place of the value in .cargo/config.toml, which has jemalloc built with less optimisation.
     cargo.env("MAKEFLAGS", "");
     run_program(cargo.env("RUSTFLAGS", format!("{flags} -C target-feature=+crt-static")))?;
     Ok(folder.join(target).join("dist/larder"))
+}
+
+/// Fails before the long build if a tool is missing that links, strips or runs programs of another machine.
+fn require_cross_tools(machine: &str) -> Result<()> {
+    let tools = [
+        format!("{machine}-linux-gnu-gcc"),
+        format!("{machine}-linux-gnu-strip"),
+        format!("qemu-{machine}-static"),
+    ];
+    let mut missing = Vec::from(tools);
+    missing.retain(|tool| Command::new(tool).arg("--version").output().is_err());
+    if !missing.is_empty() {
+        bail!(
+            "Not found in PATH: {}. On Debian, install crossbuild-essential for that architecture, and qemu-user-static.",
+            missing.join(", ")
+        );
+    }
+    Ok(())
 }
 
 impl Program {
