@@ -47,7 +47,8 @@ fn main() -> Result<()> {
 
 /// Builds `larder-checks` and the program that it tests by default, and runs one of its tasks.
 fn check(args: &[String]) -> Result<()> {
-    let build = ["build", "--package", "larder-checks", "--package", "larder-cli"];
+    // The gate's own command. With other packages, cargo would choose other features and compile the server again.
+    let build = ["build", "--workspace", "--bins", "--examples"];
     foreign::run(Command::new("cargo").current_dir(foreign::root()).args(build))?;
     foreign::run(Command::new(foreign::built("debug/larder-checks")).args(args))
 }
