@@ -240,11 +240,8 @@ fn save_and_start_in(options: &Options, program: &str, folder: &Path) -> Result<
         }
         let seconds = begun.elapsed().as_secs_f64();
         let Value::Integer(keys) = client.call(&["DBSIZE"])? else { bail!("DBSIZE fails") };
-        let [all, ..] = Cpu::of(server.pid())?.micros();
-        println!(
-            "{name:<14} start {how}: {seconds:.2} s, {:.2} s of processor; {keys} keys",
-            all / 1e6
-        );
+        let cpu = Cpu::of(server.pid())?.lifetime_seconds();
+        println!("{name:<14} start {how}: {seconds:.2} s, {cpu:.2} s of processor; {keys} keys");
     }
     Ok(())
 }

@@ -34,6 +34,12 @@ impl Cpu {
         self.system += after.system.saturating_sub(before.system);
     }
 
+    /// Seconds since the process started, to a hundredth. Unlike [`Cpu::micros`], this includes threads that have ended.
+    pub fn lifetime_seconds(&self) -> f64 {
+        const TICKS_PER_SECOND: f64 = 100.0;
+        (self.user + self.system) as f64 / TICKS_PER_SECOND
+    }
+
     /// Microseconds in all, in user mode, in the system.
     pub fn micros(&self) -> [f64; 3] {
         let all = self.run_ns as f64 / 1e3;
