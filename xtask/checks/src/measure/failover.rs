@@ -47,7 +47,7 @@ pub fn run(args: &[String]) -> Result<()> {
     };
     let trials: usize = value("--trials").unwrap_or("10").parse().context("--trials")?;
     let wanted = value("--events").unwrap_or("kill,stop,planned,pause");
-    let subject = foreign::subject(args)?;
+    let subject = foreign::measured(args)?;
     let programs = std::iter::once(subject.as_str()).chain(value("--peer"));
     for program in programs {
         let cluster = Cluster::start(program, &[])?;
