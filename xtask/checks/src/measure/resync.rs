@@ -77,13 +77,14 @@ fn measure(program: &str, keys: usize, is_ours: bool) -> Result<()> {
             (first..first + BATCH).map(|number| set(number as u64, 0)).collect();
         exchange(&mut one, &batch)?;
     }
-    let sent = |client: &mut Client| info::<u64>(client, "stats", "total_net_repl_output_bytes");
+    // Counted on the replica: a primary of Redis 8 leaves out what its child process sends.
+    let received = |client: &mut Client| info::<u64>(client, "stats", "total_net_repl_input_bytes");
     let port = primary.port.to_string();
     let follow = request(&["REPLICAOF", "127.0.0.1", &port]);
-    let (begun, before) = (Instant::now(), sent(&mut one)?);
+    let (begun, before) = (Instant::now(), received(&mut other)?);
     exchange(&mut other, std::slice::from_ref(&follow))?;
     let full_seconds = until_linked(&mut one, &mut other, begun)?;
-    let full = sent(&mut one)? - before;
+    let full = received(&mut other)? - before;
     equal(&mut one, &mut other)?;
     let name = program.rsplit('/').next().unwrap_or(program);
     println!("{name:<14} full synchronisation of {keys} keys: {full_seconds:.2} s, {full} bytes");
@@ -95,10 +96,10 @@ fn measure(program: &str, keys: usize, is_ours: bool) -> Result<()> {
         let batch: Vec<Request> = (0..BATCH).map(|_| set(rng.below(keys as u64), 1)).collect();
         exchange(&mut one, &batch)?;
     }
-    let (begun, before) = (Instant::now(), sent(&mut one)?);
+    let (begun, before) = (Instant::now(), received(&mut other)?);
     exchange(&mut other, &[follow])?;
     let seconds = until_linked(&mut one, &mut other, begun)?;
-    let bytes = sent(&mut one)? - before;
+    let bytes = received(&mut other)? - before;
     equal(&mut one, &mut other)?;
     println!(
         "{name:<14} after 1 % changed beyond the backlog: {seconds:.2} s, {bytes} bytes, {:.2} % of a full one",
