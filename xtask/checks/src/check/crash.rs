@@ -107,6 +107,8 @@ fn rounds_of(mode: &str, program: &str, rounds: u64, seed: u64, power: bool) -> 
         if rng.below(12) == 0 {
             std::fs::remove_dir_all(&folder)?;
             std::fs::create_dir_all(&folder)?;
+            // A power cut before the server's first fsync would otherwise bring the deleted files back.
+            std::fs::File::open(folder.parent().context("the folder's parent")?)?.sync_all()?;
             (life.ledgers, life.saves) = (Ledger::fresh(), Saves::default());
         }
         let played = life.play(&mut rng);
