@@ -142,6 +142,23 @@ impl Core {
         }
     }
 
+    /// A member gossips that a node has failed, which confirms this node's own suspicion.
+    ///
+    /// A FAIL message reaches only the nodes that its sender is connected to. Those stop reporting the failure in every
+    /// heartbeat, so in a large cluster the remaining nodes might never collect a majority of reports.
+    pub(super) fn failure_gossiped(&mut self, sender: NodeKey, about: NodeKey) {
+        let is_suspected = |node: &&Node| node.health == Health::Suspected && self.is_silent(node);
+        let Some(node) = self.members.get(about).filter(is_suspected) else { return };
+        let Some(sender) = self.members.get(sender) else { return };
+        let line = format!(
+            "Node {} does not answer, and {} reports that it has failed.",
+            node.title(),
+            sender.title()
+        );
+        self.log(LogLevel::Notice, line);
+        self.set_failed(about);
+    }
+
     /// Number of reports about a node that still count.
     pub(super) fn report_count(&self, node: &Node) -> usize {
         if node.reporters == 0 {

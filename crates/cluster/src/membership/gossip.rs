@@ -34,6 +34,9 @@ impl Core {
             if votes {
                 self.failure_reported(sender, key, failing);
             }
+            if entry.flags & flags::FAIL != 0 {
+                self.failure_gossiped(sender, key);
+            }
             if !failing {
                 self.reported_alive(key, entry, precise);
             }
@@ -196,6 +199,46 @@ mod tests {
             core.members.get_mut(key).unwrap().health = health;
             core.reported_alive(key, &alive, true);
             assert_eq!(core.members.get(key).unwrap().pong_received, heard);
+        }
+    }
+
+    #[test]
+    fn a_gossiped_failure_counts_only_for_a_node_that_is_silent_here() {
+        const SENDER: &str = "e7d1eecce10fd6bb5eb35b9f99a514335d9ba9ca";
+        const PRIMARY: &str = "67ed2db8d677e59ec4a4cefb06858cf2a1a89fa1";
+        let nodes_conf = format!(
+            "07c37dfeb235213a872192d90877d0cd55635b91 10.0.0.1:1@2 myself,slave {PRIMARY} 0 0 2 connected\n\
+             {PRIMARY} 10.0.0.2:1@2 master - 0 0 2 connected 10-19\n\
+             {SENDER} 10.0.0.3:1@2 master - 0 0 3 connected 20-29\n\
+             vars currentEpoch 3 lastVoteEpoch 0\n"
+        );
+        let now = Millis(90_000);
+        for (health, heard, flag, fails) in [
+            (Health::Suspected, Millis(0), flags::FAIL, true),
+            (Health::Suspected, Millis(0), flags::PFAIL, false),
+            (Health::Suspected, now, flags::FAIL, false),
+            (Health::Ok, now, flags::FAIL, false),
+        ] {
+            let start = Start { nodes_conf: Some(nodes_conf.clone()), ..Start::default() };
+            let mut core = Core::new(Settings::default(), start, now).unwrap();
+            let key_of = |id| core.members.find(id).unwrap().key;
+            let (sender, primary) = (key_of(SENDER), key_of(PRIMARY));
+            let node = core.members.get_mut(primary).unwrap();
+            (node.health, node.ping_sent, node.data_received) =
+                (health, Some(Millis(0)), Some(heard));
+            let entry = Gossip {
+                id: node.id,
+                ping_sent_secs: 0,
+                pong_received_secs: 0,
+                ip: node.host,
+                port: 1,
+                bus_port: 2,
+                flags: flags::PRIMARY | flag,
+                other_port: 0,
+            };
+            core.gossip_received(sender, &[entry]);
+            let failed = core.members.get(primary).unwrap().is_failed();
+            assert_eq!(failed, fails, "{health:?}, heard at {heard:?}, gossiped flag {flag}");
         }
     }
 }

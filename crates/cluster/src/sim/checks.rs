@@ -83,12 +83,17 @@ impl World {
     /// All nodes that run know one another.
     pub fn check_members(&self) -> Result<(), String> {
         let cores = || self.nodes.iter().filter_map(|node| Some((node.index, node.core.as_ref()?)));
-        let count = cores().count();
-        let alone = cores().filter(|(_, core)| core.routing().nodes.len() < count);
-        match alone.map(|(index, _)| index).collect::<Vec<_>>() {
-            alone if alone.is_empty() => Ok(()),
-            alone => Err(format!("not all nodes are known to nodes {alone:?}")),
+        for (index, core) in cores() {
+            let (id, table) = (core.my_id(), core.routing());
+            let unaware = cores().filter(|(_, other)| other.routing().node(id).is_none()).count();
+            if unaware > 0 {
+                let known = table.nodes.len();
+                return Err(format!(
+                    "{unaware} nodes do not know node {index}, which knows {known}"
+                ));
+            }
         }
+        Ok(())
     }
 
     /// Every slot is served by exactly one node.

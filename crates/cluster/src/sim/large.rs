@@ -21,13 +21,14 @@ pub struct Size {
 }
 
 impl Size {
+    /// Each shard has two nodes, so an odd number is rounded down.
     pub fn whole(nodes: usize) -> Size {
-        Size { nodes, primaries: nodes / 2, late: 0 }
+        Size { nodes: nodes / 2 * 2, primaries: nodes / 2, late: 0 }
     }
 
     fn growing(nodes: usize) -> Size {
-        let late = nodes / 10;
-        Size { nodes, primaries: (nodes - late) / 2, late }
+        let primaries = (nodes - nodes / 10) / 2;
+        Size { nodes, primaries, late: nodes - 2 * primaries }
     }
 }
 
@@ -159,6 +160,20 @@ fn a_large_cluster_loses_half_of_its_primaries() {
     with_each_seed(Size::whole, |world, size| {
         kill_half(world, size);
         recover(world, "half of the primaries are gone")
+    });
+}
+
+/// The replica receives neither the suspicions nor the FAIL message, and afterwards few heartbeats mention its primary.
+#[test]
+fn a_large_cluster_loses_a_primary_while_its_replica_is_cut_off() {
+    with_each_seed(Size::whole, |world, size| {
+        let primary = world.rng.below_usize(size.primaries);
+        let replica = size.primaries + primary;
+        world.stop(primary, true);
+        world.weather.sides = (0..size.nodes).map(|node| node == replica).collect();
+        world.run_until(world.now + 2 * TIMEOUT_MS);
+        world.weather.sides.clear();
+        recover(world, "the replica of a failed primary is back")
     });
 }
 
