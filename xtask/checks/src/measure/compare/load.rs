@@ -33,6 +33,7 @@ pub const WORKLOADS: &[Workload] = &[
     workload("hset", 1),
     workload("lpush", 1),
     workload("zadd", 1),
+    workload("xadd", 2),
     workload("mget10", 21),
     workload("hot-get", 2),
     workload("hot-set", 1),
@@ -81,6 +82,10 @@ impl Pipeline {
             "hset" => (vec!["HSET", "has:000#########", "field#", &value], vec![groups, 10]),
             "lpush" => (vec!["LPUSH", "lis:000#########", &value], vec![groups]),
             "zadd" => (vec!["ZADD", "zse:000#########", "1##", "member##"], vec![groups, 100, 20]),
+            "xadd" => (
+                vec!["XADD", "str:000#########", "*", "user", "1234", "kind", "click", "page", "7"],
+                vec![groups],
+            ),
             "ping" => (vec!["PING"], vec![]),
             "script" => (vec!["EVALSHA", SCRIPT_DIGEST, "1", "lim:000#########"], vec![keys]),
             _ => (
