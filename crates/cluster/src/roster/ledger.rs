@@ -158,7 +158,11 @@ impl Ledger {
             true => synced.map(|synced| synced.min(applied)),
             false => Some(applied),
         };
-        self.update(link, |replica| replica.acknowledged = replica.acknowledged.max(held));
+        self.update(link, |replica| {
+            replica.acknowledged = replica.acknowledged.max(held);
+            // A replica that restarts keeps its life, and may continue from its disk after an earlier link was refused.
+            replica.needs_copy = false;
+        });
     }
 
     /// The offset that all awaited replicas have acknowledged; `u64::MAX` if none is awaited.

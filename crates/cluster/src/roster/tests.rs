@@ -138,3 +138,21 @@ fn keepers_survive_a_zone_and_avoid_primaries() {
     assert_eq!(keepers_among("Aaaabc").unwrap(), "abc");
     assert_eq!(keepers_among("ABCaabbc").unwrap(), "aabbc");
 }
+
+#[test]
+fn a_replica_that_streams_again_needs_no_full_sync() {
+    let member = Member { node: id(1), life: 7 };
+    let link = Credentials { term: 3, member, is_lasting: true, is_fresh: false };
+    let needs_copy = |ledger: &mut Ledger| ledger.report(100, 100).replicas[0].needs_copy;
+    let mut ledger = Ledger::default();
+    ledger.obey(Orders { is_gated: true, term: 3, awaited: vec![member], ..Orders::default() });
+
+    assert!(ledger.attach(&link));
+    ledger.note_needs_copy(&link);
+    ledger.detach(&link);
+    assert!(needs_copy(&mut ledger));
+
+    assert!(ledger.attach(&link));
+    ledger.acknowledge(&link, 100, Some(100));
+    assert!(!needs_copy(&mut ledger));
+}
