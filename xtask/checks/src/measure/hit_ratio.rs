@@ -96,7 +96,7 @@ pub fn run(args: &[String]) -> Result<()> {
             ours(&options, trace, share, room)?;
         }
     }
-    title("As many bytes for data (those that redis-server's allkeys-lru had above):");
+    title("As many bytes for data (those that the peer's allkeys-lru had above):");
     for (trace, share, room) in rooms {
         ours(&options, trace, share, room)?;
     }
