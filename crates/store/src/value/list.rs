@@ -353,6 +353,14 @@ impl List {
         after: bool,
         limits: &Thresholds,
     ) -> bool {
+        let limit = ChunkLimit::of(limits);
+        let element = Encoded::text(element);
+        // Redis reports the larger encoding even if the pivot turns out to be missing.
+        if let FormMut::Small(packed) = self.word.form_mut()
+            && !limit.admits(packed, element.size_with_back())
+        {
+            self.enlarge();
+        }
         let needle = Encoded::text(pivot);
         let mut found = None;
         for at in 0..self.chunk_count() {
@@ -363,15 +371,10 @@ impl List {
             }
         }
         let Some((at, position)) = found else { return false };
-        let limit = ChunkLimit::of(limits);
-        let element = Encoded::text(element);
-        if let FormMut::Small(packed) = self.word.form_mut()
-            && limit.admits(packed, element.size_with_back())
-        {
-            packed.insert(position, &[element]);
-            return true;
+        match self.word.form_mut() {
+            FormMut::Small(packed) => packed.insert(position, &[element]),
+            FormMut::Big(chunks) => chunks.insert(at, position, element, limit),
         }
-        self.enlarge().insert(at, position, element, limit);
         true
     }
 
