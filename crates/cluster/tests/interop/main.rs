@@ -83,8 +83,10 @@ fn the_core_is_elected_and_votes() {
     let replica = Redis::start();
     replica.call(&format!("CLUSTER MEET 127.0.0.1 {}", servers[1].port));
     let doomed = servers[0].id();
+    node.run_until("the replica knows its primary", |_| replica.line_of(&doomed).is_some());
+    // Only once: each CLUSTER REPLICATE restarts the sync.
+    replica.call(&format!("CLUSTER REPLICATE {doomed}"));
     node.run_until("the replica is in step", |_| {
-        replica.call(&format!("CLUSTER REPLICATE {doomed}"));
         replica.call("INFO replication").text().contains("master_link_status:up")
             && servers[1].line_of(&replica.id()).is_some_and(|line| line.contains(&doomed))
     });
@@ -243,7 +245,10 @@ fn queries_are_answered_as_by_a_real_node() {
         // Newer servers tell more.
         theirs.retain(|name| names(&ours).contains(name));
     }
-    assert_eq!(names(&ours), theirs);
+    // Larder also has the fields of newer servers.
+    let mut ours = names(&ours);
+    ours.retain(|name| theirs.contains(name));
+    assert_eq!(ours, theirs);
     let primary = servers[0].id();
     let ours =
         resp2(node.query(&Query::Replicas { primary: primary.clone(), asker: Asker::default() }));
