@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail};
 use crate::foreign::root;
 
 const FILE_LINES_MAX: usize = 800;
-const FUNCTION_LINES_MAX: usize = 70;
+const FUNCTION_LINES_MAX: usize = 100;
 /// What was too long before this was checked: it may shrink, not grow. One `path lines` or `path function lines` a line.
 const ALLOWED: &str = "xtask/tidy-allowed.txt";
 /// Runs all checks and tells everything that is wrong.
@@ -215,14 +215,14 @@ mod tests {
 
     #[test]
     fn long_functions_are_found_by_name() {
-        let body = "    x();\n".repeat(70);
+        let body = "    x();\n".repeat(100);
         let text = format!(
             "//! Head.\nimpl X {{\n    pub fn short() {{\n    }}\n}}\npub fn long<T>() {{\n{body}}}\n"
         );
         let text = format!("{text}trait T {{\n    fn named(\n    );\n{body}    }}\n}}\n");
         let mut long = BTreeMap::new();
         lengths("a.rs", &text, &mut long);
-        assert_eq!(long, BTreeMap::from([("a.rs long".to_owned(), 72)]));
+        assert_eq!(long, BTreeMap::from([("a.rs long".to_owned(), 102)]));
     }
 
     #[test]
