@@ -52,6 +52,7 @@ fn main() -> Result<()> {
         "restarts" => check::restarts::run(args),
         "sentinel" => check::sentinel::run(args),
         "slot-moves" => check::slot_moves::run(args),
+        "together" => check::together::run(args),
         "installed" => check::installed::run(),
         "compare" => compare::run(args),
         "failover" => failover::run(args),

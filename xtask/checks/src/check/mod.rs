@@ -27,3 +27,4 @@ pub mod replication;
 pub mod restarts;
 pub mod sentinel;
 pub mod slot_moves;
+pub mod together;

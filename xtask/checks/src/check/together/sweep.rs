@@ -1,0 +1,10 @@
+//! The sweep.
+
+use anyhow::{Result, bail};
+
+use super::expected::Expected;
+
+/// Runs it.
+pub fn run(_args: &[String], _expected: &Expected) -> Result<()> {
+    bail!("the sweep is not built yet")
+}
