@@ -9,7 +9,7 @@ mod slot_ends;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence};
 use std::time::Duration;
 
 use larder_cluster::replication::{Offset, ReplicationId};
@@ -146,12 +146,6 @@ impl Reader {
         self.place.at.fetch_max(to.0, Ordering::AcqRel);
     }
 
-    /// Sleeps until somebody is in a hurry, or the time is over: who has just read lets a little gather, so that it
-    /// is not woken, nor calls the system, for each piece of it.
-    pub fn pause(&self, journal: &Journal, at_most: Duration) {
-        journal.pause(at_most);
-    }
-
     /// Sleeps until there is something that it has not read, or the time is over.
     pub fn wait(&self, journal: &Journal, at_most: Duration) {
         journal.wait_beyond(self.position(), at_most);
@@ -256,10 +250,11 @@ pub struct Journal {
     slot_ends: SlotEnds,
     /// Readers that sleep.
     sleepers: AtomicU32,
-    /// A client waits for the readers: those that pause go on.
-    hurried: AtomicBool,
+    /// Readers in [`Journal::stand_by`].
+    standing_by: AtomicU32,
     bed: Mutex<()>,
     bell: Condvar,
+    standby_bell: Condvar,
 }
 
 impl Journal {
@@ -324,47 +319,54 @@ impl Journal {
     /// Wakes the readers that sleep, if there is something for them. Outside of all slot locks.
     #[inline]
     pub fn wake(&self) {
-        // Pairs with the fence of a reader that is about to sleep: one of both sees the other.
-        fence(Ordering::SeqCst);
-        if self.sleepers.load(Ordering::Relaxed) > 0 || self.hurried.load(Ordering::Relaxed) {
-            self.ring();
+        self.wake_sleepers();
+        if self.standing_by.load(Ordering::Relaxed) > 0 {
+            self.ring_bell(&self.standby_bell);
         }
     }
 
-    /// A client waits for what is recorded so far: the next `wake` ends the readers' pauses, too. It rings no bell
-    /// itself, so it may be called anywhere.
-    pub fn hurry(&self) {
-        self.hurried.store(true, Ordering::Release);
+    /// The same without the readers in [`Journal::stand_by`], for a caller that has done their work.
+    #[inline]
+    pub fn wake_sleepers(&self) {
+        // Pairs with the fence of a reader that is about to sleep: one of both sees the other.
+        fence(Ordering::SeqCst);
+        if self.sleepers.load(Ordering::Relaxed) > 0 {
+            self.ring_bell(&self.bell);
+        }
     }
 
     /// Wakes the readers that sleep, whether there is something for them or not.
-    #[cold]
     pub fn ring(&self) {
-        // Not between a reader's last look and its sleep.
-        let bed = self.bed.lock();
-        self.hurried.store(false, Ordering::Relaxed);
-        drop(bed);
-        self.bell.notify_all();
+        self.ring_bell(&self.bell);
+        self.ring_bell(&self.standby_bell);
     }
 
-    /// Sleeps until somebody is in a hurry, or the time is over.
-    fn pause(&self, at_most: Duration) {
-        let mut bed = self.bed.lock();
-        if !self.hurried.load(Ordering::Acquire) {
-            let _ = self.bell.wait_for(&mut bed, at_most);
-        }
+    #[cold]
+    fn ring_bell(&self, bell: &Condvar) {
+        // Not between a reader's last look and its sleep.
+        drop(self.bed.lock());
+        bell.notify_all();
     }
 
     /// Sleeps until something is recorded beyond this offset, or the time is over.
     pub fn wait_beyond(&self, offset: Offset, at_most: Duration) {
+        self.sleep(&self.bell, &self.sleepers, offset, at_most);
+    }
+
+    /// The same for a reader whose work the workers do for their own writes: [`Journal::wake_sleepers`] lets it sleep on.
+    pub fn stand_by(&self, offset: Offset, at_most: Duration) {
+        self.sleep(&self.standby_bell, &self.standing_by, offset, at_most);
+    }
+
+    fn sleep(&self, bell: &Condvar, count: &AtomicU32, offset: Offset, at_most: Duration) {
         let mut bed = self.bed.lock();
-        self.sleepers.fetch_add(1, Ordering::Relaxed);
+        count.fetch_add(1, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if self.end() <= offset {
             // The reader looks again, for whatever reason it was woken.
-            let _ = self.bell.wait_for(&mut bed, at_most);
+            let _ = bell.wait_for(&mut bed, at_most);
         }
-        self.sleepers.fetch_sub(1, Ordering::Relaxed);
+        count.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Sets how many bytes are kept for replicas that come back.

@@ -105,33 +105,31 @@ fn a_reader_that_sleeps_is_woken_and_one_of_an_old_journal_is_told() {
 }
 
 #[test]
-fn a_pause_ends_when_somebody_is_in_a_hurry_and_not_for_what_is_recorded() {
-    let long = Duration::from_secs(30);
+fn a_reader_that_stands_by_sleeps_through_the_workers_writes() {
     let journal = Journal::default();
     journal.set_mode(Mode::Own, Some(Offset(0)));
-    let reader = journal.join(Offset(0)).expect("the beginning");
-    let took = |until: fn(&Journal), at_most| {
+    let took = |wake: fn(&Journal), at_most| {
+        let end = journal.end();
         std::thread::scope(|scope| {
-            scope.spawn(|| {
-                std::thread::sleep(Duration::from_millis(20));
-                journal.append(DbIndex(0), b"x");
-                until(&journal);
-                journal.wake();
+            let reader = scope.spawn(|| {
+                let begun = std::time::Instant::now();
+                journal.stand_by(end, at_most);
+                begun.elapsed()
             });
-            let begun = std::time::Instant::now();
-            reader.pause(&journal, at_most);
-            begun.elapsed()
+            while journal.standing_by.load(Ordering::Relaxed) == 0 && !reader.is_finished() {
+                std::thread::yield_now();
+            }
+            // The reader has looked at the end once it has released this lock.
+            drop(journal.bed.lock());
+            journal.append(DbIndex(0), b"x");
+            wake(&journal);
+            reader.join().expect("the reader")
         })
     };
-    assert!(took(|_| {}, Duration::from_millis(200)) >= Duration::from_millis(200));
-    assert!(took(Journal::hurry, long) < long / 2);
-    // A call before the pause is not forgotten, and one that was heard is.
-    journal.hurry();
-    let begun = std::time::Instant::now();
-    reader.pause(&journal, long);
-    assert!(begun.elapsed() < long / 2);
-    journal.wake();
-    assert!(took(|_| {}, Duration::from_millis(200)) >= Duration::from_millis(200));
+    let (short, long) = (Duration::from_millis(200), Duration::from_secs(60));
+    assert!(took(Journal::wake_sleepers, short) >= short);
+    assert!(took(Journal::wake, long) < long / 2);
+    assert!(took(Journal::ring, long) < long / 2);
 }
 
 #[test]

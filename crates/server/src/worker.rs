@@ -271,7 +271,7 @@ impl Worker {
             handle.note_turn(None);
             drop(state);
             server.wake_all();
-            server.journal.wake();
+            server.journal.wake_sleepers();
             server.keep_pace();
             self.evict_clients();
             self.move_connections();

@@ -135,6 +135,11 @@ pub const LONG: Tier = Tier {
         step("sentinel", &[REDIS_70, PythonPackages], &[Check("sentinel")]),
         step("crashes", &[], &[Check("crash-points 200000 2"), Check("crash"), Check("faults")]),
         step("restarts", &[], &[Check("restarts --rounds 40")]),
+        step(
+            "primary-crash",
+            &[],
+            &[Cargo("LARDER_CRASH_ROUNDS=100 test --workspace --test program -- primary_crash")],
+        ),
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --seed 2")]),
         step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
         step("manifests", &[Need::Namespaces], &[Check("manifests")]),

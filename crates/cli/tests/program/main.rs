@@ -37,6 +37,7 @@ mod order;
 mod other_servers;
 mod persistence;
 mod pipelines;
+mod primary_crash;
 mod promises;
 mod redis_cli;
 mod regions;

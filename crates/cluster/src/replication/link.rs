@@ -126,6 +126,8 @@ enum Asked {
 const LINE_MAX: usize = 4096;
 /// Milliseconds between two acknowledgements, and between two signs of life while loading.
 const ACK_EVERY_MS: i64 = 1000;
+/// The least time between two acknowledgements that a Larder primary neither asks nor waits for. Each one wakes a thread there.
+pub const ACK_GAP_MS: i64 = 10;
 
 /// See the head of this file.
 #[derive(Debug)]
@@ -136,8 +138,10 @@ pub struct Link {
     line: Vec<u8>,
     feed: Option<SnapshotFeed>,
     diskless: bool,
-    /// The primary is a Larder: it takes an acknowledgement after every applied batch.
+    /// The primary is a Larder: it is told of progress without asking.
     is_larder: bool,
+    /// Progress was made since the last acknowledgement.
+    has_news: bool,
     /// End of what was received of the stream.
     offset: Offset,
     applied: Offset,
@@ -162,6 +166,7 @@ impl Link {
             feed: None,
             diskless: false,
             is_larder: false,
+            has_news: false,
             offset,
             applied: offset,
             durable: None,
@@ -265,17 +270,27 @@ impl Link {
 
     /// The stream was applied up to here, and is on this node's disk up to `durable`, if it keeps one.
     pub fn applied(&mut self, now: Millis, offset: Offset, durable: Option<Offset>) {
-        let news = offset > self.applied || durable > self.durable;
+        self.has_news |= offset > self.applied || durable > self.durable;
         self.applied = self.applied.max(offset);
         self.durable = durable;
-        if self.is_larder && news {
+        // In no-loss mode, the primary's replies wait for each acknowledgement.
+        let is_due =
+            self.config.member.is_some() || !(0..ACK_GAP_MS).contains(&now.since(self.acked));
+        if self.owes_acknowledgement() && is_due {
             self.acknowledge(now);
         }
+    }
+
+    /// Whether [`Link::applied`] will send an acknowledgement once [`ACK_GAP_MS`] have passed.
+    #[must_use]
+    pub fn owes_acknowledgement(&self) -> bool {
+        self.is_larder && self.has_news
     }
 
     /// The primary asks for an acknowledgement (`REPLCONF GETACK *` in the stream).
     pub fn acknowledge(&mut self, now: Millis) {
         self.acked = now;
+        self.has_news = false;
         let offset = self.applied.to_string();
         let mut words = vec!["REPLCONF", "ACK", &offset];
         let durable = self.durable.map(|offset| offset.to_string());

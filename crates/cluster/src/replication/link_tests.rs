@@ -122,6 +122,10 @@ fn a_partial_sync_goes_on_under_the_name_that_the_primary_gives() {
     seen.sent.clear();
     link.applied(Millis(2), Offset(102), Some(Offset(100)));
     drain(&mut link, &mut seen);
+    assert!(seen.sent.is_empty() && link.owes_acknowledgement());
+    link.applied(Millis(ACK_GAP_MS), Offset(102), Some(Offset(100)));
+    drain(&mut link, &mut seen);
+    assert!(!link.owes_acknowledgement());
     let sent = String::from_utf8_lossy(&seen.sent).into_owned();
     assert!(sent.contains("ACK\r\n$3\r\n102\r\n$4\r\nFACK\r\n$3\r\n100\r\n"), "{sent}");
 }

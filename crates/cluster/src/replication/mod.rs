@@ -11,7 +11,7 @@ mod snapshot_feed;
 mod source;
 
 pub use history::{Offset, Position, ReplicationHistory, ReplicationId};
-pub use link::{Link, LinkConfig, LinkError, Output, Phase};
+pub use link::{ACK_GAP_MS, Link, LinkConfig, LinkError, Output, Phase};
 pub use replica_state::{Answer, Capabilities, Decision, ReplicaState, Stage, SyncRequest};
 pub use snapshot_feed::{Fed, SnapshotFeed};
 pub use source::{PrimaryDescription, Source};

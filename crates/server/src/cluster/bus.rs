@@ -370,7 +370,7 @@ impl Bus {
             Action::Close(link) => self.close(link),
             Action::Send { link, frame } => self.send(link, frame),
             Action::Follow { host, port, .. } => follow(&*server, Primary { host, port }),
-            Action::BecomePrimary => server.exclusively(|_| roles::lead(&*server)),
+            Action::BecomePrimary => roles::drain_and_lead(&*server),
             Action::Obey(orders) => no_loss::obey(&*server, orders),
             Action::DeleteSlots(gone) => {
                 let theirs = Arc::clone(&server);

@@ -6,6 +6,7 @@ use larder_cluster::replication::{Answer, ReplicaState, SyncRequest};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
 use crate::client::session::{Role, Via};
+use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::replication::failover_state::Wanted;
 use crate::replication::primary::{LinkState, Primary};
@@ -130,6 +131,11 @@ fn replica_of(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
     let peer = call.session.remote.address.to_string();
     if args.is(1, "NO") && args.is(2, "ONE") {
         if replication.is_replica() {
+            // A transaction cannot wait, because the stream is not applied during the exclusive section.
+            if !call.in_exec && !roles::drain_link(server) {
+                call.retry = Some(Retry::Barred);
+                return Ok(());
+            }
             roles::lead(server);
             notice(&format!("MASTER MODE enabled (user request from {peer})"));
         }

@@ -27,7 +27,7 @@ pub enum Retry {
     Exclusive,
     /// When the workers' reports are collected, because the command reads metrics.
     Reports,
-    /// After other requests: another thread holds one of its slots for long.
+    /// After other requests: another thread holds one of its slots for long, or has work to finish first.
     Barred,
     /// When the pause is over.
     Paused,

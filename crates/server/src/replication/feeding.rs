@@ -1,6 +1,6 @@
 //! The primary's side of a link: a connection that asked to follow leaves its worker for two threads of its own. One
-//! sends what it lacks (a snapshot, or nothing) and then the journal as it grows, the other hears its
-//! acknowledgements. They know no command but REPLCONF.
+//! sends what it lacks (a snapshot, or nothing) and then those parts of the journal that the workers do not send
+//! (`outlet`). The other reads its acknowledgements. They know no command but REPLCONF.
 
 mod changes;
 mod sharing;
@@ -18,11 +18,11 @@ use larder_commands::{Args, Run};
 use larder_net::{ReadOutcome, Until, WriteOutcome};
 use larder_persist::rdb::Version;
 use larder_protocol::request::{RequestLimits, RequestParser, Step};
-use memchr::memmem;
 
 use super::gathering::{Piece, Recipe, Ticket};
 use super::host::ReplicationHost;
 use super::lag::Lag;
+use super::outlet::{FieldTtlWarning, Pushed};
 use super::primary::LinkState;
 use super::replicas::Replica;
 use crate::client::connection::Client;
@@ -35,12 +35,10 @@ use sharing::Waiting;
 
 /// How long a thread sleeps before it looks around.
 const LOOK: Duration = Duration::from_millis(100);
-/// What comes within this time is sent together, unless somebody waits for it.
+/// What threads other than the workers record within this time is sent together.
 const PAUSE: Duration = Duration::from_micros(500);
 /// Between two signs of life to one who waits.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
-/// Bytes taken from the journal at a time.
-const PORTION: usize = 1 << 20;
 
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
@@ -133,15 +131,16 @@ struct ReplicaSender<'s> {
     lag: Lag,
     /// When something could be sent last.
     moved: Instant,
-    /// Finds TTLs of hash fields in the stream, until the log has said that they may be lost.
-    field_ttl: Option<memmem::Finder<'static>>,
+    field_ttls: FieldTtlWarning,
 }
 
 impl<'s> ReplicaSender<'s> {
     fn new(server: &'s Arc<dyn ReplicationHost>, replica: &'s Replica) -> ReplicaSender<'s> {
-        let finder = || memmem::Finder::new(b"\r\n$10\r\nHPEXPIREAT\r\n");
-        let field_ttl = may_lack_field_ttl(&replica.replica_state.lock()).then(finder);
-        ReplicaSender { server, replica, lag: Lag::default(), moved: Instant::now(), field_ttl }
+        let field_ttls = match may_lack_field_ttl(&replica.replica_state.lock()) {
+            true => FieldTtlWarning::pending(),
+            false => FieldTtlWarning::default(),
+        };
+        ReplicaSender { server, replica, lag: Lag::default(), moved: Instant::now(), field_ttls }
     }
 
     fn run(&mut self, request: &SyncRequest, before: &[u8]) -> End {
@@ -191,7 +190,11 @@ impl<'s> ReplicaSender<'s> {
         // While it received a copy it had nothing to say.
         self.replica.note_heard(now());
         self.server.replication().refresh(&self.server.config());
-        self.stream(&reader)
+        let reader = Arc::new(reader);
+        self.replica.outlet.open(Arc::clone(&reader), std::mem::take(&mut self.field_ttls));
+        let ended = self.stream(&reader);
+        self.replica.outlet.close();
+        ended
     }
 
     /// A reader from where the replica stands, if it can go on from there.
@@ -223,7 +226,7 @@ impl<'s> ReplicaSender<'s> {
         counts.partial.fetch_add(1, Ordering::Relaxed);
         let peer = self.replica.client.connection.stream.peer();
         notice(&format!("Partial resynchronization of {peer} from offset {from}"));
-        self.replica.note_sent(from);
+        self.replica.outlet.note_sent(from);
         self.send(line.as_bytes(), None)?;
         Ok(Some(reader))
     }
@@ -237,7 +240,9 @@ impl<'s> ReplicaSender<'s> {
             diskless: replica_state.capabilities.eof && server.config().repl_diskless_sync,
             without_data: replica_state.without_data,
         };
-        self.look_for_field_ttl(|_| recipe.version == Version::REDIS_FIELD_TTL);
+        if recipe.version == Version::REDIS_FIELD_TTL {
+            self.field_ttls.log(&self.replica.client.connection.stream);
+        }
         let waiting = sharing::wait(&**server, recipe, replica_state.is_larder);
         let Ticket { position, reader, pieces } = self.wait_for_copy(&waiting)?;
         server.replication().counts.full.fetch_add(1, Ordering::Relaxed);
@@ -246,7 +251,7 @@ impl<'s> ReplicaSender<'s> {
         }
         let peer = self.replica.client.connection.stream.peer();
         notice(&format!("Full resynchronization of {peer} from offset {}", position.offset));
-        self.replica.note_sent(position.offset);
+        self.replica.outlet.note_sent(position.offset);
         self.send(ReplicaState::full_sync_line(request, position).as_bytes(), Some(&reader))?;
         match recipe.diskless {
             true => self.send_pieces(&pieces, &reader)?,
@@ -363,48 +368,38 @@ impl<'s> ReplicaSender<'s> {
         Ok(())
     }
 
-    /// The journal as it grows, for as long as the link lives.
+    /// Sends the journal as it grows, for as long as the link lives. While the replica keeps up, the workers send their own
+    /// writes, and this thread sends only what other threads record.
     fn stream(&mut self, reader: &Reader) -> Result<std::convert::Infallible, End> {
-        let journal = &self.server.journal;
+        let (journal, replication) = (&self.server.journal, self.server.replication());
+        let (outlet, stream) = (&self.replica.outlet, &self.replica.client.connection.stream);
         let mut looked = Instant::now();
-        loop {
-            let parts = reader.read(journal, PORTION)?;
-            if parts.is_empty() {
-                if self.server.replication().over.load(Ordering::Acquire)
-                    && !self.replica.lags(journal.end())
-                {
-                    return Err(End::Stopping);
+        while !self.replica.is_gone() {
+            let before = reader.position();
+            match outlet.push(journal, stream, &replication.counts.sent) {
+                Pushed::All if reader.position() == before => {
+                    if replication.over.load(Ordering::Acquire) && !self.replica.lags(journal.end())
+                    {
+                        return Err(End::Stopping);
+                    }
+                    journal.stand_by(before, LOOK);
                 }
-                reader.wait(journal, LOOK);
-                self.moved = Instant::now();
-            }
-            for part in &parts {
-                self.look_for_field_ttl(|finder| finder.find(part.bytes()).is_some());
-                self.send(part.bytes(), Some(reader))?;
-                reader.advance(part.end());
-                self.replica.note_sent(part.end());
-            }
-            let sent: usize = parts.iter().map(|part| part.bytes().len()).sum();
-            // One that catches up is not held back, nor one that replies may wait for.
-            if (1..PORTION).contains(&sent) && self.replica.credentials.is_none() {
-                reader.pause(journal, PAUSE);
+                // In no-loss mode, replies may be waiting for the next bytes.
+                Pushed::All if self.replica.credentials.is_none() => std::thread::sleep(PAUSE),
+                Pushed::All | Pushed::Some => {}
+                Pushed::Full => {
+                    self.judge(Some(reader))?;
+                    stream.wait(Until::Writable, LOOK);
+                }
+                Pushed::Broken => break,
+                Pushed::OutOfReach => return Err(End::OutOfReach),
             }
             if looked.elapsed() > LOOK {
                 looked = Instant::now();
                 self.judge(Some(reader))?;
             }
         }
-    }
-
-    /// Warns once where data with TTLs of hash fields goes to a replica that may ignore them without an error.
-    fn look_for_field_ttl(&mut self, has: impl FnOnce(&memmem::Finder<'_>) -> bool) {
-        if self.field_ttl.take_if(|finder| has(finder)).is_some() {
-            let peer = self.replica.client.connection.stream.peer();
-            warning(&format!(
-                "Hash fields have TTLs, which Redis before 7.4 and Valkey before 9.0 do not know. If replica {peer} is one of \
-                 these, it refuses a full copy, and fields never expire once it leads"
-            ));
-        }
+        Err(End::Gone)
     }
 
     fn send(&mut self, bytes: &[u8], reader: Option<&Reader>) -> Result<(), End> {

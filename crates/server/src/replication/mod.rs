@@ -12,6 +12,7 @@ pub mod host;
 pub mod lag;
 pub mod lifecycle;
 pub mod no_loss;
+pub mod outlet;
 pub mod own_deadlines;
 pub mod primary;
 pub mod primary_link;
@@ -29,13 +30,14 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::replication::{ReplicationHistory, ReplicationId};
 use larder_commands::CommandError;
+use larder_engine::journal::Journal;
 use larder_engine::restrictions::{Restriction, Restrictions};
 use larder_store::DbIndex;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use self::failover_state::Failover;
 use self::gathering::Gathering;
-use self::primary::{LinkState, Primary};
+use self::primary::{Intake, LinkState, Primary};
 use self::waits::Waits;
 use crate::client::connection::Client;
 use crate::config::Config;
@@ -54,6 +56,8 @@ pub struct State {
     pub generation: u64,
     /// How the link is.
     pub link: LinkState,
+    /// Whether writes of the primary may have arrived that are not applied yet.
+    pub intake: Intake,
     /// Since when it is not connected.
     pub down_since: Option<Millis>,
     /// The connection to the primary.
@@ -129,6 +133,7 @@ impl Replication {
             primary: None,
             generation: 0,
             link: LinkState::Connect,
+            intake: Intake::Idle,
             down_since: None,
             peer: None,
             sync_bytes: [0; 2],
@@ -182,6 +187,15 @@ impl Replication {
     /// Sleeps until the primary changes, or the time is over.
     pub fn wait_for_change(&self, state: &mut MutexGuard<'_, State>, at_most: Duration) {
         let _ = self.bell.wait_for(state, at_most);
+    }
+
+    /// Gives the journal to the sockets of the replicas that keep up. A reply may be sent only after this call, so that it
+    /// shows nothing that they would lack after a crash of this process.
+    #[inline]
+    pub fn send_to_replicas(&self, journal: &Journal) {
+        if !self.replicas.is_empty() {
+            self.replicas.push(journal, &self.counts.sent);
+        }
     }
 
     /// Whether another server is followed.

@@ -36,3 +36,14 @@ impl LinkState {
         }
     }
 }
+
+/// Whether a replica may have received writes that it has not applied yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Intake {
+    /// It has not.
+    Idle,
+    /// The stream is open, or a pause holds its end back.
+    Open,
+    /// A promotion has closed the link, and waits until the rest of the stream is applied.
+    Draining,
+}

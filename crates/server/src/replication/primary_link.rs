@@ -10,7 +10,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use larder_cluster::membership::SyncRefusal;
-use larder_cluster::replication::{Link, LinkConfig, LinkError, Output, Phase, Position};
+use larder_cluster::replication::{
+    ACK_GAP_MS, Link, LinkConfig, LinkError, Output, Phase, Position,
+};
 use larder_commands::Args;
 use larder_engine::request::may_write;
 use larder_engine::restrictions::Restriction;
@@ -18,10 +20,11 @@ use larder_net::{ReadOutcome, Stream, Until, WriteOutcome};
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::request::{RequestLimits, RequestParser, Step};
 use larder_store::DbIndex;
+use parking_lot::MutexGuard;
 
 use super::host::ReplicationHost;
-use super::primary::{LinkState, Primary};
-use super::{failover, roles};
+use super::primary::{Intake, LinkState, Primary};
+use super::{State, failover, roles};
 use crate::client::connection::Client;
 use crate::client::session::Role;
 use crate::durability::apply::{Applied, Applier, ApplyError};
@@ -95,11 +98,17 @@ fn follow(server: &dyn ReplicationHost) {
             applier = Applier::new(server, database);
         }
         let begun = Instant::now();
-        let end = Call::new(server, &primary, generation, &mut applier).run();
+        let mut call = Call::new(server, &primary, generation, &mut applier);
+        let end = call.run();
+        let was_connected = replication.state().link == LinkState::Connected;
+        call.finish();
         applier.give_up_transaction();
+        if close_intake(server, generation) {
+            continue;
+        }
         if !matches!(end, End::Changed | End::Stopping) {
             let Primary { host, port } = &primary;
-            let link = replication.state().link;
+            let link = if was_connected { LinkState::Connected } else { replication.state().link };
             if let End::Link(LinkError::Timeout(_)) = end {
                 // Tools look for these words.
                 warning(match link {
@@ -114,20 +123,15 @@ fn follow(server: &dyn ReplicationHost) {
         }
         rest = rest_after(&end, rest);
         let refuses = matches!(end, End::Link(LinkError::Protocol(_) | LinkError::Refused(_)));
-        let mut state = replication.state();
+        let state = replication.state();
         if state.generation != generation {
             soon = AGAIN_SOON;
             continue;
         }
         // Only a link that lived is worth an attempt at once.
-        let worked = state.link == LinkState::Connected && begun.elapsed() > LOOK;
-        state.link = LinkState::Connect;
-        state.down_since = state.down_since.or(Some(now()));
-        state.peer = None;
+        let worked = was_connected && begun.elapsed() > LOOK;
         let hands_over = state.asks_failover;
-        drop(state);
-        server.link_changed();
-        replication.refresh(&server.config());
+        note_link_down(server, state);
         if hands_over && refuses {
             failover::refused(server);
         }
@@ -141,6 +145,30 @@ fn follow(server: &dyn ReplicationHost) {
             replication.wait_for_change(&mut state, rest);
         }
     }
+}
+
+fn note_link_down(server: &dyn ReplicationHost, mut state: MutexGuard<'_, State>) {
+    state.link = LinkState::Connect;
+    state.down_since = state.down_since.or(Some(now()));
+    state.peer = None;
+    drop(state);
+    server.link_changed();
+    server.replication().refresh(&server.config());
+}
+
+/// Notes that nothing of a link is left to apply. A promotion that has waited for that gets time to happen before the next
+/// link is opened. Returns true if it has happened.
+fn close_intake(server: &dyn ReplicationHost, generation: u64) -> bool {
+    let replication = server.replication();
+    let mut state = replication.state();
+    if std::mem::replace(&mut state.intake, Intake::Idle) != Intake::Draining {
+        return false;
+    }
+    replication.ring();
+    if state.generation == generation {
+        replication.wait_for_change(&mut state, AGAIN);
+    }
+    state.generation != generation
 }
 
 /// How long to wait for the next link. A copy costs the primary much, and where one was refused the next mostly is, too.
@@ -202,27 +230,70 @@ impl<'s, 'a> Call<'s, 'a> {
         Call { server, primary, generation, applier, input, parser, held_back, copying }
     }
 
-    fn run(mut self) -> End {
-        match self.live() {
-            Ok(never) => match never {},
-            Err(end) => end,
+    fn run(&mut self) -> End {
+        let mut wire = match self.connect() {
+            Ok(wire) => wire,
+            Err(end) => return end,
+        };
+        let Err(end) = self.live(&mut wire);
+        let is_broken = matches!(end, End::Io(_) | End::Closed | End::Link(LinkError::Timeout(_)));
+        if is_broken && wire.link.phase() == Phase::Streaming {
+            return self.drain(&mut wire).err().unwrap_or(end);
         }
+        end
+    }
+
+    /// Takes all that has arrived on a broken link. An acknowledgement can fail while the socket still holds writes that the
+    /// primary has acknowledged to its clients.
+    fn drain(&mut self, wire: &mut Wire) -> Result<(), End> {
+        wire.peer.connection.stream.shutdown();
+        loop {
+            while let Some(output) = wire.link.poll() {
+                if !matches!(output, Output::Send(_)) {
+                    self.obey(wire, output)?;
+                }
+            }
+            let ReadOutcome::Bytes(count) = wire.peer.connection.stream.read(&mut wire.buffer)
+            else {
+                return Ok(());
+            };
+            self.take(wire, count)?;
+        }
+    }
+
+    /// Applies what a pause has held back of an ended link, once the pause is over or a promotion needs it.
+    fn finish(mut self) {
+        let (server, replication) = (self.server, self.server.replication());
+        while self.held_back && self.check().is_ok() {
+            if !self.is_paused() {
+                if let Err(end) = self.apply_input(&mut false) {
+                    warning(&format!("The rest of the primary's stream is not applied: {end}"));
+                }
+                continue;
+            }
+            let mut state = replication.state();
+            if state.generation == self.generation && state.link == LinkState::Connected {
+                note_link_down(server, state);
+            } else if state.intake == Intake::Open {
+                replication.wait_for_change(&mut state, LOOK);
+            }
+        }
+        replication.held_back.store(0, Ordering::Relaxed);
     }
 
     fn timeout(&self) -> Duration {
         Duration::from_secs(self.server.config().repl_timeout.into())
     }
 
-    fn live(&mut self) -> Result<std::convert::Infallible, End> {
-        let mut wire = self.connect()?;
+    fn live(&mut self, wire: &mut Wire) -> Result<std::convert::Infallible, End> {
         loop {
             self.check()?;
             while let Some(output) = wire.link.poll() {
-                self.obey(&mut wire, output)?;
+                self.obey(wire, output)?;
             }
-            self.receive(&mut wire)?;
+            self.receive(wire)?;
             if self.held_back && !self.is_paused() {
-                self.repeat(&mut wire)?;
+                self.repeat(wire)?;
             }
             if wire.link.phase() == Phase::Streaming {
                 // What has come to the disk meanwhile is news, too.
@@ -342,29 +413,36 @@ impl<'s, 'a> Call<'s, 'a> {
             self.held_back && self.input.len() > server.config().client_query_buffer_limit;
         // Only the stream adds to what the log has yet to take. (And who hands over must hear that it may follow.)
         let adds = wire.link.phase() == Phase::Streaming;
-        if is_full || (adds && server.durability().log_lags(&server.journal)) {
+        let must_wait = is_full || (adds && server.durability().log_lags(&server.journal));
+        if must_wait && !self.is_draining() {
             // The rest stays on its way: memory would have to keep it. That is no silence of the primary.
             std::thread::sleep(LOOK);
             return Ok(wire.link.received(now(), &[])?);
         }
         match wire.peer.connection.stream.read(&mut wire.buffer) {
-            ReadOutcome::Bytes(count) => {
-                let replication = self.server.replication();
-                replication.heard.store(now().0, Ordering::Relaxed);
-                replication.counts.received.fetch_add(count as u64, Ordering::Relaxed);
-                wire.link.received(now(), wire.buffer.get(..count).unwrap_or(&[]))?;
-            }
+            ReadOutcome::Bytes(count) => self.take(wire, count)?,
             ReadOutcome::WouldBlock => {
-                let is_syncing = wire.counts_synced && wire.link.awaits_disk();
-                wire.peer
-                    .connection
-                    .stream
-                    .wait(Until::Readable, if is_syncing { SYNC_LOOK } else { LOOK });
+                let at_most = if wire.counts_synced && wire.link.awaits_disk() {
+                    SYNC_LOOK
+                } else if wire.link.owes_acknowledgement() {
+                    Duration::from_millis(ACK_GAP_MS.unsigned_abs())
+                } else {
+                    LOOK
+                };
+                wire.peer.connection.stream.wait(Until::Readable, at_most);
             }
             ReadOutcome::Closed => return Err(End::Closed),
             ReadOutcome::Failed(error) => return Err(error.into()),
         }
         Ok(())
+    }
+
+    /// Hands the first `count` bytes of the buffer to the link.
+    fn take(&self, wire: &mut Wire, count: usize) -> Result<(), End> {
+        let replication = self.server.replication();
+        replication.heard.store(now().0, Ordering::Relaxed);
+        replication.counts.received.fetch_add(count as u64, Ordering::Relaxed);
+        Ok(wire.link.received(now(), wire.buffer.get(..count).unwrap_or(&[]))?)
     }
 
     fn obey(&mut self, wire: &mut Wire, output: Output) -> Result<(), End> {
@@ -415,6 +493,7 @@ impl<'s, 'a> Call<'s, 'a> {
         {
             let mut state = self.server.replication().state();
             state.link = LinkState::Connected;
+            state.intake = Intake::Open;
             state.down_since = None;
         }
         self.server.link_changed();
@@ -427,6 +506,12 @@ impl<'s, 'a> Call<'s, 'a> {
         server.restrictions.has(Restriction::Paused)
             && server.is_paused(true, now())
             && !server.is_shutting_down()
+            && !self.is_draining()
+    }
+
+    /// Whether a promotion waits for the rest of the stream.
+    fn is_draining(&self) -> bool {
+        self.server.replication().state().intake == Intake::Draining
     }
 
     /// Whether a pause holds this request back. The primary goes on asking how far this server is, and hears it.
@@ -442,15 +527,22 @@ impl<'s, 'a> Call<'s, 'a> {
     fn repeat(&mut self, wire: &mut Wire) -> Result<(), End> {
         let server = self.server;
         let mut asked = false;
-        let result = self.repeat_input(&mut asked);
-        let waits = if self.held_back { self.input.len() } else { 0 };
-        server.replication().held_back.store(waits, Ordering::Relaxed);
-        server.wake_all();
-        server.journal.wake();
+        let result = self.apply_input(&mut asked);
         wire.link.applied(now(), server.journal.end(), server.durability().durable());
         if asked {
             wire.link.acknowledge(now());
         }
+        result
+    }
+
+    /// The same without acknowledgements. `asked` is set if the primary asks for one.
+    fn apply_input(&mut self, asked: &mut bool) -> Result<(), End> {
+        let server = self.server;
+        let result = self.repeat_input(asked);
+        let waits = if self.held_back { self.input.len() } else { 0 };
+        server.replication().held_back.store(waits, Ordering::Relaxed);
+        server.wake_all();
+        server.journal.wake();
         result
     }
 

@@ -1,5 +1,5 @@
 //! Those who follow this server: who they are and how far, for the threads that feed them and for everybody who
-//! asks. The lock of the list is a leaf; it knows no journal.
+//! asks. The lock of the list is a leaf.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -9,7 +9,9 @@ use larder_cluster::replication::{Offset, ReplicaState, Stage};
 use larder_cluster::roster::Credentials;
 use parking_lot::Mutex;
 
+use super::outlet::{Outlet, Pushed};
 use crate::client::connection::Client;
+use crate::durability::journal::Journal;
 use crate::system::clock::now;
 
 /// One replica.
@@ -20,8 +22,8 @@ pub struct Replica {
     pub replica_state: Mutex<ReplicaState>,
     /// In no-loss mode: the term and the life that its acknowledgements count for.
     pub credentials: Option<Credentials>,
-    /// The end of what was sent to it.
-    sent: AtomicU64,
+    /// The journal on its way to it.
+    pub outlet: Outlet,
     /// It acknowledged something since its snapshot was sent.
     pub acknowledged: AtomicBool,
     gone: AtomicBool,
@@ -35,7 +37,7 @@ impl Replica {
             client,
             credentials: replica_state.member.as_deref().and_then(Credentials::parse),
             replica_state: Mutex::new(replica_state),
-            sent: AtomicU64::new(0),
+            outlet: Outlet::default(),
             acknowledged: AtomicBool::new(false),
             gone: AtomicBool::new(false),
             heard: AtomicI64::new(now().0),
@@ -63,22 +65,12 @@ impl Replica {
         Millis(self.heard.load(Ordering::Relaxed))
     }
 
-    /// The stream was sent up to here.
-    pub fn note_sent(&self, offset: Offset) {
-        self.sent.store(offset.0, Ordering::Release);
-    }
-
-    /// The end of what was sent.
-    pub fn sent(&self) -> Offset {
-        Offset(self.sent.load(Ordering::Acquire))
-    }
-
     /// Whether it follows the stream and does not have all of it. What was only sent may be lost when the connection
     /// ends; but one that acknowledges nothing tells no more.
     pub fn lags(&self, end: Offset) -> bool {
         let replica_state = self.replica_state.lock();
         let is_silent = !replica_state.capabilities.psync2 && replica_state.acked == Offset(0);
-        let has = if is_silent { self.sent() } else { replica_state.acked };
+        let has = if is_silent { self.outlet.sent() } else { replica_state.acked };
         replica_state.stage == Stage::Online && has < end
     }
 
@@ -98,6 +90,8 @@ impl Replica {
 pub struct Replicas {
     list: Mutex<Vec<Arc<Replica>>>,
     count: AtomicUsize,
+    /// The end of the journal at the last complete [`Replicas::push`].
+    pushed: AtomicU64,
 }
 
 impl Replicas {
@@ -130,6 +124,22 @@ impl Replicas {
     /// All, in the order in which they came.
     pub fn all(&self) -> Vec<Arc<Replica>> {
         self.list.lock().clone()
+    }
+
+    /// Writes the journal to the replicas that keep up, and adds the bytes to `counter`.
+    pub(super) fn push(&self, journal: &Journal, counter: &AtomicU64) {
+        let end = journal.end();
+        if self.pushed.load(Ordering::Acquire) == end.0 {
+            return;
+        }
+        for replica in self.all().iter().filter(|replica| replica.outlet.keeps_up()) {
+            let stream = &replica.client.connection.stream;
+            if replica.outlet.push(journal, stream, counter) != Pushed::All {
+                // The replica's thread sends the rest, or ends the link.
+                journal.ring();
+            }
+        }
+        self.pushed.store(end.0, Ordering::Release);
     }
 
     /// Ends all links: they are to ask anew.

@@ -1,6 +1,7 @@
-//! Becoming a replica, and a primary again. Everything here runs in the exclusive section.
+//! Becoming a replica, and a primary again. The role changes only in the exclusive section.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use larder_cluster::replication::{Position, ReplicationId};
 use larder_commands::Flags;
@@ -8,7 +9,7 @@ use larder_commands::Flags;
 use super::fresh_id;
 use super::history::keep_history;
 use super::host::ReplicationHost;
-use super::primary::{LinkState, Primary};
+use super::primary::{Intake, LinkState, Primary};
 use crate::blocking::Waiter;
 use crate::client::connection::Client;
 use crate::durability::journal::Mode;
@@ -80,6 +81,36 @@ fn return_to_loaded_history(server: &dyn ReplicationHost) {
     drop(state);
     server.name_history();
     server.journal.append_raw(point.database, &[]);
+}
+
+/// Prepares a promotion: closes the link, so that its thread applies the writes that have arrived. The primary may have
+/// acknowledged them. Returns true once none is left.
+pub fn drain_link(server: &dyn ReplicationHost) -> bool {
+    let mut state = server.replication().state();
+    if state.intake == Intake::Open {
+        state.intake = Intake::Draining;
+        if let Some(peer) = &state.peer {
+            peer.connection.stream.shutdown();
+        }
+        server.replication().ring();
+    }
+    state.intake == Intake::Idle
+}
+
+/// Applies the writes that have arrived, and then becomes a primary. Call it outside of the exclusive section.
+pub fn drain_and_lead(server: &dyn ReplicationHost) {
+    /// The caller is the cluster bus, which must not fall silent. A socket holds far less work than this.
+    const DRAIN_MAX: Duration = Duration::from_secs(1);
+    let replication = server.replication();
+    if !drain_link(server) {
+        let until = Instant::now() + DRAIN_MAX;
+        let mut state = replication.state();
+        while state.intake != Intake::Idle && Instant::now() < until {
+            replication
+                .wait_for_change(&mut state, until.saturating_duration_since(Instant::now()));
+        }
+    }
+    server.exclusively(|_| lead(server));
 }
 
 /// Is a primary from now on: what it followed stays known, so that those who followed the same can go on here.

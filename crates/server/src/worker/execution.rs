@@ -395,8 +395,8 @@ impl Worker {
                     let outcome = runner.run_exclusive(&mut client.session, token, args, others);
                     retry = answer(&mut client.session, outcome);
                     debug_assert!(
-                        matches!(retry, None | Some(Retry::Paused | Retry::Forward)),
-                        "no other thread holds a slot in the exclusive section"
+                        !matches!(retry, Some(Retry::Exclusive | Retry::Reports)),
+                        "the exclusive section has every worker's state"
                     );
                 }
                 let Some(own) = others.get_mut(self.number) else {
@@ -407,7 +407,7 @@ impl Worker {
                 own.put_back(token, client);
             })
         });
-        if begun.is_none() {
+        if begun.is_none() || retry == Some(Retry::Barred) {
             self.queues.barred.is_last = true;
         }
         let mut client = state.take(token)?;

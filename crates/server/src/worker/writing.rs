@@ -39,8 +39,9 @@ impl Worker {
         }
     }
 
-    /// Writes every connection that has something to send, once.
+    /// Writes the replicas, and then every connection that has something to send, once.
     pub(super) fn flush(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        self.server.replication.send_to_replicas(&self.server.journal);
         let mut dirty = std::mem::take(&mut self.queues.dirty);
         for token in dirty.drain(..) {
             self.write(state, token);
@@ -149,7 +150,11 @@ impl Worker {
         let exceeds = |worker: &Worker, state: &mut MutexGuard<'_, WorkerState>| {
             state.client(token).is_some_and(|c| worker.limits.output_exceeded(c, worker.now))
         };
-        exceeds(self, state) && (!self.send(state, token) || exceeds(self, state))
+        if !exceeds(self, state) {
+            return false;
+        }
+        self.server.replication.send_to_replicas(&self.server.journal);
+        !self.send(state, token) || exceeds(self, state)
     }
 
     /// Waits for what a connection may do next; false if that is impossible.

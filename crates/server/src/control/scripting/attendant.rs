@@ -218,6 +218,7 @@ impl Counter<'_> {
         if !is_safe || client.session.delivery.overflown || client.session.delivery.wrote {
             return false;
         }
+        self.server.replication.send_to_replicas(&self.server.journal);
         let unsent = client.session.out.get(client.session.delivery.sent..).unwrap_or_default();
         let WriteOutcome::Bytes(count) = client.connection.stream.write(unsent) else {
             return false;

@@ -94,7 +94,7 @@ impl ReplicaSender<'_> {
         let (count, offset) = (tags.len(), position.offset);
         notice(&format!("{peer} is sent {count} changed keys, as of offset {offset}"));
         server.replication().counts.changes.fetch_add(1, Ordering::Relaxed);
-        self.replica.note_sent(offset);
+        self.replica.outlet.note_sent(offset);
         let mark = mark();
         let line = format!("+CHANGES {} {offset}\r\n", position.id);
         self.send(&[line.as_bytes(), b"$EOF:", &mark, b"\r\n"].concat(), Some(reader))?;
