@@ -1,6 +1,7 @@
 //! Failure detection: a node that does not answer is suspected; when a majority of the primaries with slots suspects it, it has
 //! failed, and everybody is told.
 
+use larder_base::Slot;
 use larder_base::time::Millis;
 
 use super::action::LogLevel;
@@ -168,7 +169,17 @@ impl Core {
         self.members.reports_about(node.key).filter(valid).count()
     }
 
+    /// A node that has just joined counts only the primaries that it has heard from, so its majority may be too small.
+    fn knows_the_voters(&self) -> bool {
+        self.has_keepers()
+            || self.members.me.is_voter()
+            || self.members.overview().slots == Slot::COUNT
+    }
+
     fn fail_if_agreed(&mut self, key: NodeKey) {
+        if !self.knows_the_voters() {
+            return;
+        }
         let wanted = self.members.quorum() - usize::from(self.members.me.is_voter());
         let agreed = |members: &Members| {
             let node = members.get(key).filter(|node| node.health == Health::Suspected);
