@@ -10,16 +10,21 @@ use crate::slot_import::SlotImport;
 pub(super) enum Stage {
     /// Data comes.
     Arriving,
-    /// All data is here. The slots may be requested on this bus link only, which the source closes if it keeps them.
-    Prepared(LinkId),
+    /// All data is here.
+    Prepared {
+        /// The slots may be requested on this bus link only, which the source closes if it keeps them.
+        link: LinkId,
+        /// When this stage began. The source had paused its writes shortly before.
+        since: Millis,
+    },
     /// The source was asked for the slots, and its answer to this ping is the decision.
     Requested(Ping),
     /// On a replica: all data is here, and the source may release the slots at any moment.
     Complete,
     /// All data is here, and the source's decision is not known.
     Undecided {
-        /// When this stage began.
-        since: Millis,
+        /// Since when the source's shard no longer claims the slots.
+        released: Option<Millis>,
         /// The source may still accept a request until this moment.
         open_until: Millis,
         /// A ping that was sent to the source after that moment.
@@ -47,4 +52,12 @@ pub(super) struct Ping {
 pub(super) struct Import {
     pub about: SlotImport,
     pub stage: Stage,
+    /// A ping that was sent to the source after the move began.
+    pub greeting: Option<Ping>,
+}
+
+impl Import {
+    pub const fn new(about: SlotImport, stage: Stage) -> Import {
+        Import { about, stage, greeting: None }
+    }
 }

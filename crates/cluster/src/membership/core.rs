@@ -68,6 +68,8 @@ pub struct Core {
     pub(super) promised: SlotSet,
     /// Slots that come here, or to this replica's primary, whole.
     pub(super) imports: Vec<Import>,
+    /// Slots that the targets of moves may request now, by target.
+    pub(super) granted: Vec<(NodeId, SlotSet)>,
     /// Slots that have left this shard, while their keys may still be here.
     pub(super) departed: Departed,
     /// Set if nothing but its keys says that this node owns its slots.
@@ -122,6 +124,7 @@ impl Core {
             abandoned: BTreeMap::new(),
             promised: SlotSet::new(),
             imports: Vec::new(),
+            granted: Vec::new(),
             departed: Departed::default(),
             presumed: None,
             election: None,
@@ -173,6 +176,7 @@ impl Core {
         let before = self.now;
         self.now = before.max(now);
         self.notice_standstill(before);
+        self.expire_manual_failover();
         match event {
             Event::Tick => self.tick(),
             Event::Configure(settings) => {

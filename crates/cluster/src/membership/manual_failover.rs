@@ -11,6 +11,8 @@ use crate::bus::{Body, Kind};
 
 /// The pause of the primary lasts so many times longer than the failover may, so that it cannot end too early.
 const PAUSE_FACTOR: i64 = 2;
+/// The primary waits this much longer than the replica, so that it hears of an election that was won at the last moment.
+const NEWS_MS: i64 = 500;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ManualFailover {
@@ -110,9 +112,10 @@ impl Core {
         else {
             return;
         };
-        self.end_manual_failover();
+        // A pause that is in force goes on without a gap, because the offset that it has reported must stay final.
+        self.granted.clear();
         let ms = self.manual_failover_ms();
-        self.manual.until = Some(self.now.saturating_add(ms));
+        self.manual.until = Some(self.now.saturating_add(ms.saturating_add(NEWS_MS.min(ms / 2))));
         self.manual.replica = Some(replica);
         let until = self.now.saturating_add(ms.saturating_mul(PAUSE_FACTOR));
         self.push(Action::PauseWrites { until });
@@ -120,8 +123,8 @@ impl Core {
     }
 
     /// Whether the offset in this node's messages is final.
-    pub(super) const fn is_paused_for_failover(&self) -> bool {
-        self.manual.replica.is_some() && self.data.writes_paused
+    pub(super) fn is_paused_for_failover(&self) -> bool {
+        self.manual.replica.is_some() && self.data.writes_paused && !self.is_releasing_slots()
     }
 
     /// The data plane reported: the pause took effect, or the stream was applied up to the target.
@@ -155,12 +158,17 @@ impl Core {
         self.manual_failover_reported();
     }
 
-    /// Gives up a manual failover that takes too long, and keeps the replica informed meanwhile.
-    pub(super) fn tick_manual_failover(&mut self) {
+    /// Gives up a manual failover that takes too long. This precedes every event: a replica that was paused must not count
+    /// the votes that wait in its sockets, because its primary accepts writes again.
+    pub(super) fn expire_manual_failover(&mut self) {
         if self.manual.until.is_some_and(|until| self.now > until) {
             self.log(LogLevel::Warning, "Manual failover timed out.".to_owned());
             self.end_manual_failover();
         }
+    }
+
+    /// Keeps the replica informed during a manual failover.
+    pub(super) fn tick_manual_failover(&mut self) {
         if let Some(replica) = self.manual.replica {
             self.send_ping(replica, Kind::Ping);
         }

@@ -11,9 +11,6 @@ use super::node::NodeKey;
 use crate::node_id::NodeId;
 use crate::slot_set::SlotSet;
 
-/// A slot that its source gave up is taken when nobody has claimed it for so long: whoever got it instead says so at once.
-const ABANDONED_MS: i64 = 300;
-
 impl Core {
     /// Whether SETSLOT would do this now. A runtime that tells the replicas first asks before.
     ///
@@ -162,8 +159,10 @@ impl Core {
             .map(|(slot, _)| (*slot, self.abandoned.get(slot).copied().unwrap_or(now)))
             .collect();
         self.abandoned = abandoned;
-        let due = self.abandoned.iter().filter(|(_, since)| now.since(**since) >= ABANDONED_MS);
-        for slot in due.map(|(slot, _)| *slot).collect::<Vec<_>>() {
+        for (slot, since) in self.abandoned.clone() {
+            if !self.has_heard_all_claims(since, self.members.owner(slot)) {
+                continue;
+            }
             self.abandoned.remove(&slot);
             self.members.importing.remove(&slot);
             self.members.assign(slot, Some(self.members.me.key));

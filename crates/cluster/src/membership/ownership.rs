@@ -2,14 +2,20 @@
 //! user's word.
 
 use larder_base::Slot;
+use larder_base::time::Millis;
 
 use super::action::LogLevel;
 use super::core::Core;
 use super::event::LinkId;
 use super::node::{Node, NodeKey, NodeRole};
-use crate::bus::{Body, ExtensionSet, Header};
+use crate::bus::{Body, ExtensionSet, Header, Kind};
 use crate::node_id::NodeId;
 use crate::slot_set::SlotSet;
+
+/// A slot that its owner has released stays free for at least this long, so that the node that got it can claim it.
+const ABANDONED_MS: i64 = 300;
+/// Time between an answer and the next ping to a node whose claims are awaited.
+const ASK_AGAIN_MS: i64 = 100;
 
 /// What a primary says that it owns.
 struct Claim<'a> {
@@ -26,6 +32,7 @@ impl Core {
         &mut self,
         sender: NodeKey,
         header: &Header,
+        kind: Kind,
         followed: Option<NodeKey>,
     ) {
         let Some(node) = self.members.get(sender).filter(|_| self.heeds_claims(header)) else {
@@ -37,7 +44,11 @@ impl Core {
         let reclaims = is_primary && self.members.unclaimed.intersects(&header.slots);
         if known != Some(&header.slots) || reclaims {
             if is_primary {
-                let claim = Claim { epoch: header.config_epoch, slots: &header.slots, followed };
+                let slots = match kind == Kind::Ping && followed.is_none() {
+                    true => &self.without_late_request(sender, header),
+                    false => &header.slots,
+                };
+                let claim = Claim { epoch: header.config_epoch, slots, followed };
                 self.claims_received(sender, &claim);
             }
             self.correct(sender, header);
@@ -45,6 +56,25 @@ impl Core {
         if is_primary {
             self.resolve_collision(header);
         }
+    }
+
+    /// Whether every node that could own a slot which `source` released at `since` has answered after that, so that its claim
+    /// would be known here. Pings the nodes that have not.
+    pub(super) fn has_heard_all_claims(&mut self, since: Millis, source: Option<NodeKey>) -> bool {
+        let may_own = |node: &&Node| {
+            Some(node.key) != source && !node.handshake && (!node.is_failed() || node.owns_slots())
+        };
+        let unheard =
+            || self.members.others().filter(may_own).filter(|node| node.answered < Some(since));
+        let is_due = |node: &&Node| {
+            node.ping_sent.is_none()
+                && node.pong_received.is_none_or(|at| self.since(at) >= ASK_AGAIN_MS)
+        };
+        let has_heard_all = unheard().next().is_none();
+        for key in unheard().filter(is_due).map(|node| node.key).collect::<Vec<_>>() {
+            self.send_ping(key, Kind::Ping);
+        }
+        has_heard_all && self.since(since) >= ABANDONED_MS
     }
 
     /// Tells a node that claims slots by an older epoch than their owner who that is. It may be a primary that was replaced
@@ -167,8 +197,9 @@ impl Core {
                 continue;
             }
             // A slot on its way here is closed by the user (SETSLOT), whatever its source says meanwhile. A replica learns of it
-            // by its primary's claim.
-            if !follows && self.members.importing.contains_key(&slot) {
+            // by its primary's claim. A third node's claim counts: the move was given up, and the slot has gone there instead.
+            let source = self.members.importing.get(&slot);
+            if !follows && source.is_some_and(|source| in_shard || *source == claimant) {
                 continue;
             }
             let older = owner.and_then(|key| self.members.get(key));

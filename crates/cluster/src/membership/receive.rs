@@ -209,7 +209,7 @@ impl Core {
         let followed = self.members.get(key).and_then(Node::primary);
         if !self.awaits_heir(key, header) {
             self.learn_role(key, header);
-            self.learn_claims(key, header, followed);
+            self.learn_claims(key, header, kind, followed);
             if kind == Kind::Pong {
                 self.delete_departed(key, header);
             }

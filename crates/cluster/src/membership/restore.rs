@@ -114,8 +114,8 @@ impl Core {
         self.last_vote_epoch = conf.last_vote_epoch;
         self.following.history = conf.synced_history;
         let import = |about: SlotImport| match conf.complete_imports.contains(&about.name) {
-            true => Import { about, stage: Stage::Complete },
-            false => Import { about, stage: Stage::Arriving },
+            true => Import::new(about, Stage::Complete),
+            false => Import::new(about, Stage::Arriving),
         };
         self.imports = conf.imports.into_iter().take(IMPORTS_MAX).map(import).collect();
         self.upkeep.removals.has_left = conf.left_cluster;

@@ -1,4 +1,7 @@
-//! The source's side of a slot move: calling a move off, and removing the keys of slots that have left.
+//! The source's side of a slot move: granting it, calling it off, and removing the keys of slots that have left.
+//!
+//! A target requests slots with a claim in a PING. Such a claim counts only while the move is granted, and a grant lives in this
+//! process alone. So a request that arrives after a call-off, a restart or a failover of the source takes nothing.
 //!
 //! Every node of the shard records the slots that left, in nodes.conf too. Their keys are hidden at once. The primary deletes
 //! them when the new owner has confirmed its claim, so a restart or a failover in between leaves none behind. Keys of other
@@ -31,9 +34,36 @@ impl Core {
         node.is_some_and(|node| node.reports(status::PRESENT))
     }
 
-    /// Calls off a move after the target was allowed to request the slots. The request can come on one link only, so closing that
-    /// link ensures that a late request is never read.
+    /// Lets `target` request these slots. Writes are paused until it has, or until [`Core::keep_slots`].
+    pub(super) fn grant_slots(&mut self, target: NodeId, slots: SlotSet) -> Reply {
+        if self.manual.replica().is_some() {
+            return fail("A failover occurred during slot export");
+        }
+        self.granted.push((target, slots));
+        ok()
+    }
+
+    /// The claims in a primary's PING, without the slots of this shard that it has no grant for. A node that really owns them also
+    /// claims them in its PONG, so it is asked for one.
+    pub(super) fn without_late_request(&mut self, sender: NodeKey, header: &Header) -> SlotSet {
+        let may_request = header.status & status::PRESENT != 0 && !self.shares_shard(sender);
+        let own = self.members.my_primary().filter(|node| may_request && node.key != sender);
+        let Some(own) = own.filter(|node| node.slots.intersects(&header.slots)) else {
+            return header.slots.clone();
+        };
+        let grants = self.granted.iter().filter(|(target, _)| *target == header.sender);
+        let refused = grants.fold(own.slots.clone(), |rest, (_, slots)| rest.difference(slots));
+        let is_asked = self.members.get(sender).is_some_and(|node| node.ping_sent.is_some());
+        if refused.intersects(&header.slots) && !is_asked {
+            self.send_ping(sender, Kind::Ping);
+        }
+        header.slots.difference(&refused)
+    }
+
+    /// Calls off a granted move. The link on which the request would come is closed too, so that the request cannot be taken for
+    /// that of a later move.
     pub(super) fn keep_slots(&mut self, target: NodeId, slots: &SlotSet) -> Reply {
+        self.granted.retain(|(_, granted)| !granted.intersects(slots));
         let me = self.members.me.key;
         if slots.iter().any(|slot| self.members.owner(slot) != Some(me)) {
             return fail("Slots are no longer owned by myself");
@@ -83,12 +113,22 @@ impl Core {
         self.members.me.is_primary() && self.unconfirmed_slots().any(|slot| slots.contains(slot))
     }
 
+    /// Whether a working node is about to claim slots that this primary has released. A replica that took over now would claim
+    /// them too.
+    pub(super) fn is_releasing_slots(&self) -> bool {
+        let owners = self.unconfirmed_slots().filter_map(|slot| self.members.owner(slot));
+        let mut owners = owners.filter_map(|key| self.members.get(key));
+        !self.has_keepers() && owners.any(|node| self.is_in_contact(node))
+    }
+
     fn unconfirmed_slots(&self) -> impl Iterator<Item = Slot> + '_ {
         self.departed.slots.iter().filter(|slot| !self.departed.deleting.contains(*slot))
     }
 
     /// Forgets departed slots that have no keys any more or are coming back, and asks the owners of the others to confirm.
     pub(super) fn review_departed(&mut self) {
+        let own = &self.members.me.slots;
+        self.granted.retain(|(_, slots)| slots.difference(own).is_empty());
         if self.departed.slots.is_empty() {
             return;
         }

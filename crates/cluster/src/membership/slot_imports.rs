@@ -13,15 +13,12 @@ use super::action::{Action, CommandError, LogLevel};
 use super::arriving::{Import, Ping, Stage};
 use super::commands::{Reply, fail, ok};
 use super::core::Core;
-use super::event::LinkId;
 use super::node::{Node, NodeKey};
 use crate::bus::{self, Kind, Message};
 use crate::node_id::NodeId;
 use crate::slot_import::{IMPORTS_MAX, SlotImport};
 use crate::slot_set::SlotSet;
 
-/// As for a slot that is moved by SETSLOT: whoever got it instead says so at once.
-const ABANDONED_MS: i64 = 300;
 /// A node that inherits a complete import waits this long before it believes that the source keeps the slots: the request of
 /// the former primary may still be on its way.
 const UNDECIDED_MS: i64 = 30_000;
@@ -74,7 +71,9 @@ impl Core {
         if self.imports.iter().any(|import| import.about.name == about.name) {
             return fail("A slot migration of this name is under way");
         }
-        self.imports.push(Import { about, stage: Stage::Arriving });
+        let mut import = Import::new(about, Stage::Arriving);
+        import.greeting = self.ping_source(&import);
+        self.imports.push(import);
         // A restart must find out that the keys are not its own.
         self.save_now();
         self.topology_changed();
@@ -98,21 +97,30 @@ impl Core {
     /// All data is here. Chooses the link for the request before the source grants it, so the source knows which link to close.
     pub(super) fn prepare_import(&mut self, name: NodeId) -> Reply {
         let import = self.import_named(name).filter(|import| import.stage == Stage::Arriving);
-        let Some(import) = import else { return fail(NO_SUCH_IMPORT) };
-        // The source knows whose link it is once it has answered on it.
-        let is_known = |id: &LinkId| self.links.get(*id).is_some_and(|link| link.answers > 0);
-        let link = self.source_of(import).and_then(|node| node.outbound).filter(is_known);
-        let Some(link) = link else {
-            return fail("There is no cluster bus link to the source node");
-        };
-        self.set_stage(name, Stage::Prepared(link));
-        ok()
+        let Some(import) = import.cloned() else { return fail(NO_SUCH_IMPORT) };
+        // A node also answers strangers. The source has known this node since the move began, so only an answer to a later ping
+        // proves that it knows whose link this is.
+        match import.greeting.map(|ping| (ping.link, self.is_answered(ping))) {
+            Some((link, Some(true))) => {
+                self.set_stage(name, Stage::Prepared { link, since: self.now });
+                return ok();
+            }
+            Some((_, Some(false))) => {}
+            Some((_, None)) | None => {
+                let greeting = self.ping_source(&import);
+                if let Some(import) = self.imports.iter_mut().find(|one| one.about.name == name) {
+                    import.greeting = greeting;
+                }
+            }
+        }
+        fail("There is no cluster bus link to the source node")
     }
 
     /// The source holds writes back and has granted the move: requests the slots from it.
     pub(super) fn request_slots(&mut self, name: NodeId) -> Reply {
         let import = self.import_named(name).filter(|_| self.members.me.is_primary());
-        let Some(Import { about, stage: Stage::Prepared(link) }) = import.cloned() else {
+        let Some(Import { about, stage: Stage::Prepared { link, since }, .. }) = import.cloned()
+        else {
             return fail(NO_SUCH_IMPORT);
         };
         let source = self.links.get(link).and_then(|link| self.members.get(link.node?));
@@ -121,6 +129,10 @@ impl Core {
         };
         if !self.is_in_majority() {
             return fail("This node does not reach a majority of the primaries");
+        }
+        // Valkey accepts a request at any time, also after it has resumed its writes.
+        if !self.awaits_release(about.source) && self.since(since) > self.manual_failover_ms() {
+            return fail("The last step took too long: the source node may accept writes again");
         }
         self.take_greatest_epoch(name);
         let mut header = self.header();
@@ -201,7 +213,7 @@ impl Core {
             return;
         }
         self.imports.retain(|import| import.about.name != about.name);
-        self.imports.push(Import { about, stage: Stage::Arriving });
+        self.imports.push(Import::new(about, Stage::Arriving));
         self.save_unsynced();
         self.topology_changed();
     }
@@ -222,7 +234,7 @@ impl Core {
     /// Ends what a primary left behind that this node has replaced, or its own earlier process.
     pub(super) fn inherit_imports(&mut self) {
         self.take_promised_slots();
-        for Import { about, stage } in self.imports.clone() {
+        for Import { about, stage, .. } in self.imports.clone() {
             if stage.is_complete() {
                 self.set_stage(about.name, self.undecided(UNDECIDED_MS));
             } else {
@@ -232,8 +244,8 @@ impl Core {
     }
 
     fn undecided(&self, open_ms: i64) -> Stage {
-        let (since, open_until) = (self.now, self.now.saturating_add(open_ms));
-        Stage::Undecided { since, open_until, probe: None }
+        let open_until = self.now.saturating_add(open_ms);
+        Stage::Undecided { released: None, open_until, probe: None }
     }
 
     /// Looks after the imports while the source's claims decide them.
@@ -266,7 +278,7 @@ impl Core {
         match import.stage {
             Stage::Dropped => {}
             _ if self.has_other_owner(import) => self.drop_import(name),
-            Stage::Arriving | Stage::Prepared(_) | Stage::Complete => {
+            Stage::Arriving | Stage::Prepared { .. } | Stage::Complete => {
                 let source = self.source_of(import).map(|node| node.key);
                 if import
                     .about
@@ -282,21 +294,27 @@ impl Core {
                 Some(true) if may_take => self.take_slots(&import.about),
                 Some(true) | None => self.set_stage(name, self.undecided(0)),
             },
-            Stage::Undecided { since, .. } if may_take => {
-                if self.since(since) >= ABANDONED_MS {
+            Stage::Undecided { released, open_until, probe } if may_take != released.is_some() => {
+                let released = may_take.then_some(self.now);
+                self.set_stage(name, Stage::Undecided { released, open_until, probe });
+            }
+            // The source may have given this move up, and released the slots to another node since.
+            Stage::Undecided { released: Some(since), .. } => {
+                let source = self.members.key_of(import.about.source);
+                if self.has_heard_all_claims(since, source) {
                     self.take_slots(&import.about);
                 }
             }
             Stage::Undecided { open_until, .. }
                 if self.now < open_until || !self.is_claimed_by_source(import) => {}
             // Silence is no proof: the keys go only when the source still claims the slots in a fresh answer.
-            Stage::Undecided { since, open_until, probe } => {
+            Stage::Undecided { released, open_until, probe } => {
                 match probe.and_then(|probe| self.is_answered(probe)) {
                     Some(true) => self.drop_import(name),
                     Some(false) => {}
                     None => {
                         let probe = self.ping_source(import);
-                        self.set_stage(name, Stage::Undecided { since, open_until, probe });
+                        self.set_stage(name, Stage::Undecided { released, open_until, probe });
                     }
                 }
             }

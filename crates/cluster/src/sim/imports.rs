@@ -3,7 +3,8 @@
 
 use larder_base::Slot;
 
-use super::scenarios::{form, variable};
+use super::node::SimNode;
+use super::scenarios::{for_each_seed, form, settings, variable};
 use super::world::World;
 use crate::membership::{Command, Event, FailoverKind, SlotChange};
 use crate::node_id::NodeId;
@@ -30,10 +31,19 @@ fn moved_slots() -> SlotSet {
     (0..10).filter_map(Slot::new).collect()
 }
 
+fn import_from(source: NodeId, name: NodeId) -> SlotImport {
+    SlotImport { name, source, slots: moved_slots() }
+}
+
+fn grant(world: &mut World, target: usize, name: NodeId) {
+    let (about, target) = (import_from(id(world, SOURCE), name), id(world, target));
+    world.command(SOURCE, Command::OfferSlots { about, target });
+}
+
 /// Begins to move the slots 0 to 9 from node 0 to node 1, and tells the replica of that one, node 4.
 fn begin(world: &mut World) -> NodeId {
     let name = NodeId::parse(&[b'7'; 40]).unwrap();
-    let import = SlotImport { name, source: id(world, SOURCE), slots: moved_slots() };
+    let import = import_from(id(world, SOURCE), name);
     world.command(TARGET, Command::BeginImport(import.clone()));
     world.handle(HEIR, Event::PrimaryImports(import));
     run(world, 20);
@@ -50,6 +60,12 @@ fn begin(world: &mut World) -> NodeId {
 
 /// The source pauses its writes, the last of them reach the target's shard, and the source grants the move.
 fn complete(world: &mut World, name: NodeId) {
+    prepare(world, name);
+    grant(world, TARGET, name);
+}
+
+/// The same without the grant.
+fn prepare(world: &mut World, name: NodeId) {
     world.nodes[SOURCE].paused_until = Some(i64::MAX);
     run(world, 40);
     let writes = writes(world, SOURCE);
@@ -279,6 +295,116 @@ fn no_write_is_lost_when_the_last_step_goes_wrong() {
         }
     }
     assert!(failed.is_empty(), "{failed:#?}");
+}
+
+#[test]
+fn a_request_counts_only_while_the_move_is_granted() {
+    // The request's link stays open in every case, so the grant alone decides.
+    let voids: [fn(&mut World, NodeId); 3] = [
+        |_, _| {},
+        |world, name| {
+            grant(world, TARGET, name);
+            world.command(SOURCE_HEIR, Command::Failover(FailoverKind::Coordinated));
+            run(world, 300);
+            assert!(world.serves(SOURCE_HEIR, 0));
+        },
+        |world, name| {
+            grant(world, TARGET, name);
+            let other = id(world, 2);
+            resume(world, other);
+        },
+    ];
+    let formed = form(40, 3, 6, false);
+    for (case, void) in voids.into_iter().enumerate() {
+        let mut world = formed.clone();
+        let name = begin(&mut world);
+        prepare(&mut world, name);
+        void(&mut world, name);
+        world.command(TARGET, Command::FinishImport(name));
+        run(&mut world, 2000);
+        assert!(!world.serves(TARGET, 0) && !has_data(&world, TARGET), "case {case}");
+        assert!(has_data(&world, SOURCE) && has_data(&world, SOURCE_HEIR), "case {case}");
+        world.check_agreement().unwrap();
+    }
+}
+
+#[test]
+fn a_late_request_takes_nothing_from_a_source_that_was_just_met() {
+    for_each_seed(20, |seed, print| {
+        let mut world = World::new(seed, 2, &settings(), print);
+        world.command(SOURCE, Command::AddSlots(vec![(0, 8191)]));
+        world.command(TARGET, Command::AddSlots(vec![(8192, 16_383)]));
+        let host = SimNode::host(SOURCE);
+        world.command(TARGET, Command::Meet { host, port: 7000, bus_port: None });
+        while !world.serves(SOURCE, 0) || !world.serves(TARGET, 9000) {
+            run(&mut world, 1);
+        }
+        let (name, target) = (NodeId::parse(&[b'7'; 40]).unwrap(), id(&world, TARGET));
+        world.command(TARGET, Command::BeginImport(import_from(id(&world, SOURCE), name)));
+        world.command(TARGET, Command::PrepareImport(name));
+        while !std::mem::take(&mut world.refused).is_empty() && world.now < 5000 {
+            run(&mut world, 1);
+            world.command(TARGET, Command::PrepareImport(name));
+        }
+        grant(&mut world, TARGET, name);
+        resume(&mut world, target);
+        world.command(TARGET, Command::FinishImport(name));
+        run(&mut world, 2000);
+        let is_kept = world.serves(SOURCE, 0) && no_imports(&world);
+        is_kept.then_some(()).ok_or("the source has lost the slots".to_owned())
+    });
+}
+
+#[test]
+fn a_former_target_does_not_take_slots_that_have_gone_to_a_third_node() {
+    const THIRD: usize = 2;
+    let formed = form(41, 3, 6, false);
+    for is_whole in [true, false] {
+        let mut world = formed.clone();
+        let source = id(&world, SOURCE);
+        if is_whole {
+            // The replica of the target inherits a complete import that the source has given up.
+            let (name, target) = (begin(&mut world), id(&world, TARGET));
+            complete(&mut world, name);
+            replace_target(&mut world);
+            resume(&mut world, target);
+        } else {
+            world.command(TARGET, Command::SetSlot(0, SlotChange::Importing(source.to_string())));
+        }
+        let former = if is_whole { HEIR } else { TARGET };
+        let name = NodeId::parse(&[b'8'; 40]).unwrap();
+        world.command(THIRD, Command::BeginImport(import_from(source, name)));
+        run(&mut world, 50);
+        world.command(THIRD, Command::PrepareImport(name));
+        grant(&mut world, THIRD, name);
+        // It hears of the release long before it hears of the new owner.
+        world.weather.cuts.extend([(THIRD, former)]);
+        world.command(THIRD, Command::FinishImport(name));
+        run(&mut world, 900);
+        world.weather.cuts.clear();
+        run(&mut world, 3000);
+        assert!(world.serves(THIRD, 0) && !world.serves(former, 0), "whole: {is_whole}");
+        assert_eq!(world.refused, Vec::<String>::new());
+    }
+}
+
+#[test]
+fn a_failover_of_the_source_in_the_last_step_leaves_one_owner() {
+    let formed = form(42, 3, 6, false);
+    for delay in 0..16 {
+        let mut world = formed.clone();
+        let name = begin(&mut world);
+        complete(&mut world, name);
+        let mut watch = Watch { replicated: writes(&world, SOURCE) };
+        world.command(SOURCE_HEIR, Command::Failover(FailoverKind::Coordinated));
+        run(&mut world, delay);
+        world.command(TARGET, Command::FinishImport(name));
+        for _ in 0..50 {
+            watch.run(&mut world, 1).unwrap();
+        }
+        watch.run(&mut world, 1500).unwrap();
+        world.check_agreement().unwrap();
+    }
 }
 
 #[test]

@@ -245,6 +245,22 @@ fn a_coordinated_failover_loses_no_write() {
 }
 
 #[test]
+fn a_replica_that_wakes_after_its_failover_was_given_up_does_not_take_over() {
+    let formed = form(8, 3, 6, false);
+    for moment in 0..16 {
+        let mut world = formed.clone();
+        world.command(3, Command::Failover(FailoverKind::Coordinated));
+        world.run_until(world.now + moment);
+        if primary_of(&world, 3).is_none() {
+            continue;
+        }
+        world.nodes[3].frozen_until = world.now + 7000;
+        world.run_until(world.now + 9000);
+        assert!(world.serves(0, 0) && primary_of(&world, 3) == Some(0), "paused at {moment} ms");
+    }
+}
+
+#[test]
 fn many_primaries_are_replaced_at_once() {
     let mut world = form(15, 20, 40, false);
     for primary in 0..8 {

@@ -417,6 +417,10 @@ impl<'s> Export<'s> {
         }
         if self.server.cluster().has_keepers() {
             self.offer()?;
+        } else {
+            let (server, job) = (self.server, self.job);
+            let offer = Command::OfferSlots { about: job.about.clone(), target: job.target };
+            server.cluster().command_at_once(&**server, offer).or_else(|why| End::failed(why.0))?;
         }
         self.send(&word("FAILOVER-GRANTED"))
     }
