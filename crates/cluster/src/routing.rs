@@ -121,6 +121,8 @@ pub struct RoutingTable {
     pub departed: SlotSet,
     /// Own slots whose move the keepers are deciding. They are neither read nor written.
     pub frozen: SlotSet,
+    /// This node was reset, as a removal does, and has not joined a cluster since.
+    pub has_left: bool,
     pub(crate) owners: Box<[u16; Slot::COUNT]>,
     pub(crate) myself: u16,
 }
@@ -140,6 +142,7 @@ impl RoutingTable {
             imports: Vec::new(),
             departed: SlotSet::new(),
             frozen: SlotSet::new(),
+            has_left: false,
             owners: Box::new([NOBODY; Slot::COUNT]),
             myself: 0,
         }

@@ -70,12 +70,14 @@ impl Core {
     pub(super) fn leave_cluster(&mut self) {
         self.upkeep.removals = Default::default();
         self.upkeep.removals.has_left = true;
+        self.topology_changed();
     }
 
     /// This node has completed a handshake, so it is part of a cluster.
     pub(super) fn enter_cluster(&mut self) {
         if std::mem::take(&mut self.upkeep.removals.has_left) {
             self.upkeep.removals.returning_until = Some(self.end_of_bans());
+            self.topology_changed();
         }
     }
 

@@ -26,6 +26,13 @@ pub fn of(server: &Server) -> Result<(), &'static str> {
     if is_replica && link != Some(LinkState::Connected) {
         return Err("This replica is not in sync with its primary.");
     }
+    // A witness, and a shard that has no slots yet, have no members.
+    if server.cluster.roster_status().is_some_and(|it| !it.members.is_empty() && !it.is_member) {
+        return Err("This node is not a member of its shard yet: it may lack acknowledged writes.");
+    }
+    if table.has_left && is_uncreated(&table) {
+        return Err("This node was removed from its cluster.");
+    }
     match table.state {
         ClusterState::Down(reason) if server.cluster.is_on() && !is_uncreated(&table) => {
             Err(explain(reason))
