@@ -31,6 +31,7 @@ mod metrics;
 mod migrate;
 mod mixed;
 mod no_loss;
+mod no_loss_restarts;
 mod operating;
 mod operating_refusals;
 mod order;

@@ -12,9 +12,9 @@ use crate::harness::{Client, Folder, refusal, until};
 use crate::up::Up;
 
 /// A cluster, and the nodes of it that are killed or paused.
-struct Trial {
-    cluster: Operated,
-    down: Vec<usize>,
+pub struct Trial {
+    pub cluster: Operated,
+    pub down: Vec<usize>,
 }
 
 impl Trial {
@@ -26,12 +26,12 @@ impl Trial {
         Trial { cluster, down: Vec::new() }
     }
 
-    fn one_shard(lines: &str) -> Trial {
+    pub fn one_shard(lines: &str) -> Trial {
         Trial::create("abc", lines, 3, "--no-loss")
     }
 
     /// Repeats a command until a node executes it. Returns that node and its reply.
-    fn run(&self, line: &str) -> (usize, String) {
+    pub fn run(&self, line: &str) -> (usize, String) {
         let mut answer = None;
         until(&format!("a node executes {line}"), || {
             let up = (0..self.cluster.nodes.len()).filter(|node| !self.down.contains(node));
@@ -43,23 +43,23 @@ impl Trial {
         answer.unwrap()
     }
 
-    fn has(&self, node: usize, field: &str) -> bool {
+    pub fn has(&self, node: usize, field: &str) -> bool {
         self.cluster.ask(node, "INFO cluster").contains(field)
     }
 
-    fn await_members(&self) {
+    pub fn await_members(&self) {
         for node in (0..self.cluster.nodes.len()).filter(|node| !self.down.contains(node)) {
             until("all nodes are members", || self.has(node, "no_loss_in_sync:1"));
         }
     }
 
-    fn signal(&mut self, node: usize, signal: &str) {
+    pub fn signal(&mut self, node: usize, signal: &str) {
         self.cluster.nodes[node].signal(signal);
         self.down.retain(|other| *other != node);
         self.down.extend((signal != "-CONT").then_some(node));
     }
 
-    fn start_again(&mut self, node: usize) {
+    pub fn start_again(&mut self, node: usize) {
         self.cluster.nodes[node].ended();
         self.cluster.nodes[node].start_again().unwrap();
         self.down.retain(|other| *other != node);

@@ -142,6 +142,8 @@ pub struct DataReport {
     pub operator_present: bool,
     /// Whether every write is synced to the AOF (`appendfsync always`).
     pub syncs: bool,
+    /// Whether the AOF is on and has its base.
+    pub has_aof: bool,
 }
 
 /// A subcommand of CLUSTER that changes something. Node ids are as the user typed them.
@@ -190,7 +192,8 @@ pub enum Command {
     /// This replica connects to its primary. The reply is its [`Credentials`](crate::roster::Credentials), or empty outside
     /// of no-loss mode.
     BeginLink,
-    /// On the source of a move while keepers are on: stop serving the slots, and hand them over when the target is ready.
+    /// On the source of a move, whose writes are paused: hand the slots over when the target asks for them. While keepers are
+    /// on, it also stops serving the slots.
     OfferSlots {
         /// The move.
         about: SlotImport,

@@ -55,6 +55,7 @@ impl Core {
             offset: self.data.offset,
             history: self.data.history,
             syncs: self.data.syncs,
+            has_aof: self.data.has_aof,
             is_fit: !self.is_cut_off() && !self.is_recovering(),
             may_stand: !self.settings.replica_no_failover && !self.ending,
             request: self.has_keepers().then(|| self.request()).flatten(),

@@ -50,6 +50,7 @@ pub(super) fn idle_agent(me: NodeId, now: Millis, seed: u64) -> Agent {
         offset: 0,
         history: None,
         syncs: false,
+        has_aof: false,
         is_fit: false,
         may_stand: false,
         request: None,

@@ -4,8 +4,10 @@
 //! Call [`Agent::advance`] after every other input, and ten times a second. Then, in this order: sync [`Agent::saved`] to disk if
 //! [`Agent::must_save`], take the role and the slots from [`Agent::roster`], obey [`Agent::orders`], and send the outputs.
 
+mod comparing;
 mod deciding;
 mod founding;
+mod lasting;
 mod leading;
 mod moving;
 mod standing;
@@ -16,6 +18,7 @@ use std::sync::Arc;
 use larder_base::Rng;
 use larder_base::time::Millis;
 
+use self::comparing::Comparison;
 use self::deciding::Deciding;
 use self::founding::Founding;
 use self::leading::Leading;
@@ -65,6 +68,8 @@ pub struct Agent {
     leading: Option<Leading>,
     /// Set while this node is in such a shard, and `leading` is not.
     standing: Option<Standing>,
+    /// Set after a crash, until this member knows that its files lack nothing that another member has.
+    comparison: Option<Comparison>,
     moves: Moves,
     orders: Orders,
     outputs: VecDeque<Output>,
@@ -82,10 +87,20 @@ impl Agent {
     ) -> Agent {
         let mut rng = Rng::new(seed);
         let mut saved = saved.unwrap_or_default();
-        let goes_on = saved.life.goes_on(loaded, facts.syncs);
-        let id = if goes_on { saved.life.id } else { rng.next_u64() };
-        // This also removes the note of an orderly shutdown, which is true for one start only.
-        saved.life = Life::new(id, goes_on && facts.syncs);
+        let old = std::mem::take(&mut saved.life);
+        let goes_on = old.goes_on(loaded, facts.has_aof);
+        let id = if goes_on { old.id } else { rng.next_u64() };
+        let is_primary = facts.primary == me;
+        // A primary may be the sole member, and may crash again before it leads.
+        let may_be_alone = goes_on && is_primary && facts.has_aof;
+        // This also removes the note of an orderly shutdown, which is true for one start only. For a lasting life it remains
+        // true that its files reach at least that far.
+        saved.life = Life::new(id, may_be_alone || goes_on && facts.syncs);
+        saved.life.ended_at = old.ended_at.filter(|_| may_be_alone);
+        let has_crashed = goes_on && old.ended_at != loaded;
+        let comparison = loaded
+            .filter(|_| has_crashed && !flaws::has(Flaw::RestartSkipsComparison))
+            .map(|loaded| Comparison::new(is_primary.then_some(loaded.offset.0)));
         if let Some(loaded) = loaded {
             saved.life.note_history(loaded.id);
         }
@@ -101,6 +116,7 @@ impl Agent {
             founding: Founding::default(),
             leading: None,
             standing: None,
+            comparison,
             moves: Moves::default(),
             orders: Orders::default(),
             outputs: VecDeque::new(),
@@ -121,6 +137,7 @@ impl Agent {
         self.review_life();
         self.advance_founding();
         self.advance_leading();
+        self.advance_comparison();
         self.advance_standing();
         self.advance_moves();
         self.advance_deciding();
@@ -151,9 +168,13 @@ impl Agent {
             Message::Beat { term, sent, resigns } => self.beat_heard(from, term, sent, resigns),
             Message::Echo { term, sent, life } => {
                 self.echo_heard(Member { node: from, life }, term, sent);
+                self.note_informed(Member { node: from, life }, theirs.number);
             }
             Message::Standing { term, offset, answers } => {
-                self.rival_heard(from, term, offset, answers);
+                self.rival_heard(from, term, offset);
+                if theirs == self.stamp() {
+                    self.offset_heard(from, offset, answers);
+                }
             }
             Message::Ready { name, version } => self.target_ready(from, name, version),
             Message::Declined { name } => self.abandon_import(name),
@@ -212,7 +233,9 @@ impl Agent {
     /// When [`Agent::advance`] is wanted before the next regular call.
     #[must_use]
     pub fn next_step(&self) -> Option<Millis> {
-        let is_busy = self.deciding.is_busy || self.standing.as_ref().is_some_and(Standing::is_due);
+        let is_busy = self.deciding.is_busy
+            || self.standing.as_ref().is_some_and(Standing::is_due)
+            || self.is_securing();
         let soon = is_busy.then(|| self.facts.now.saturating_add(HURRY_MS));
         soon.or_else(|| self.leading.as_ref()?.next_beat())
     }
@@ -317,16 +340,8 @@ impl Agent {
         if !flaws::has(Flaw::CopyKeepsLife) {
             self.is_unsaved |= self.saved.life.is_lasting || self.facts.syncs;
             self.saved.life = Life::new(self.rng.next_u64(), self.facts.syncs);
+            self.comparison = None;
         }
-    }
-
-    fn review_life(&mut self) {
-        // A life that the roster names must not become lasting: its unsynced offsets have been counted.
-        let may_begin = self.facts.primary == self.me && !self.is_member();
-        let life = &mut self.saved.life;
-        let is_lasting = self.facts.syncs && (life.is_lasting || may_begin);
-        self.is_unsaved |= std::mem::replace(&mut life.is_lasting, is_lasting) != is_lasting;
-        self.is_unsaved |= self.facts.history.is_some_and(|id| life.note_history(id));
     }
 
     /// Another node has sent a roster.
@@ -377,6 +392,7 @@ impl Agent {
             self.orders.failures += u64::from(!stays && !flaws::has(Flaw::RepliesOutliveTerm));
         }
         if let Some(entry) = led {
+            self.comparison = None;
             self.lead(entry, was_serving);
         }
         let term = entry.map(|entry| entry.term).filter(|_| self.leading.is_none());
@@ -440,19 +456,27 @@ impl Agent {
         let leading = self.leading.as_ref();
         let term = leading.map_or(0, |leading| leading.term);
         let awaited = leading.map(|leading| leading.awaited(self)).unwrap_or_default();
+        let needs_disk = is_gated
+            && (self.saved.life.is_lasting || self.is_securing())
+            && !flaws::has(Flaw::UnsyncedPrimaryCounts);
+        // A crash would end the life of the only member.
+        let is_exposed = self.is_securing()
+            && !self.saved.life.is_lasting
+            && entry.is_some_and(|entry| entry.members.len() == 1);
         let old = &self.orders;
+        let is_new = term != old.term || awaited != old.awaited || needs_disk != old.needs_disk;
         self.orders = Orders {
             is_gated,
             term,
-            serial: old.serial + u64::from(term != old.term || awaited != old.awaited),
+            serial: old.serial + u64::from(is_new),
             awaited,
-            needs_disk: is_gated
-                && self.saved.life.is_lasting
-                && !flaws::has(Flaw::UnsyncedPrimaryCounts),
+            needs_disk,
             has_too_few,
             // The waiting writes would be acknowledged with too few copies.
             failures: old.failures + u64::from(has_too_few && !old.has_too_few && old.term != 0),
-            lease: leading.and_then(|leading| leading.lease(self.facts.now)),
+            lease: leading
+                .and_then(|leading| leading.lease(self.facts.now))
+                .filter(|_| !is_exposed),
             followed_term,
         };
     }

@@ -25,6 +25,8 @@ pub struct Facts {
     pub history: Option<ReplicationId>,
     /// Every write is synced to its AOF.
     pub syncs: bool,
+    /// It has a complete AOF, which it can sync after every write when it is told to.
+    pub has_aof: bool,
     /// It reaches most keepers, and has no other reason to refuse clients.
     pub is_fit: bool,
     /// It may replace its primary without an operator's command.

@@ -29,6 +29,12 @@ pub(crate) enum Flaw {
     NewPrimaryMovesAtOnce,
     TargetIsReadyEarly,
     SourceResumesByTimer,
+    RestartSkipsComparison,
+    ComparisonIgnoresSilence,
+    OlderFileKeepsLife,
+    SoleMemberIsNotedUnsynced,
+    LastDropPrecedesNote,
+    SyncEndsBeforeJoinerKnows,
 }
 
 #[cfg(test)]

@@ -18,9 +18,10 @@ pub struct Orders {
     pub term: u64,
     /// The replicas whose acknowledgements a reply waits for.
     pub awaited: Vec<Member>,
-    /// Grows whenever `term` or `awaited` changes.
+    /// Grows whenever `term`, `awaited` or `needs_disk` changes.
     pub serial: u64,
-    /// Replies also wait for this node's own disk, even while that fails.
+    /// Replies also wait for this node's own disk, even while that fails. The AOF is then synced after every write, whatever
+    /// `appendfsync` says.
     pub needs_disk: bool,
     /// Writes are refused, because the shard has fewer members than `no-loss-copies`.
     pub has_too_few: bool,
@@ -79,6 +80,8 @@ pub struct Report {
     pub end: u64,
     /// How much of it all awaited members hold, this node included.
     pub safe: u64,
+    /// How much of it is synced to this node's disk.
+    pub synced: u64,
     /// The replicas that are awaited or connected.
     pub replicas: Vec<Progress>,
 }
@@ -189,7 +192,7 @@ impl Ledger {
         }
         let own = if self.orders.needs_disk { synced.min(end) } else { end };
         let safe = self.watermark().min(own);
-        Report { serial: self.orders.serial, end, safe, replicas: self.replicas.clone() }
+        Report { serial: self.orders.serial, end, safe, synced, replicas: self.replicas.clone() }
     }
 
     fn enter(&mut self, member: Member) {

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::flaws::{self, Flaw};
 use super::paxos::{Acceptor, Ballot, Proposal};
 use super::record::{Entry, Mode, Roster};
 use super::words::{Reader, Writer};
@@ -43,9 +44,10 @@ pub(super) struct Life {
     pub id: u64,
     /// Only writes that are synced to this node's AOF count as held by it, so the life outlasts a crash.
     pub is_lasting: bool,
-    /// The replication IDs that the AOF of a lasting life may name, the oldest first.
+    /// The replication IDs that the AOF may name, the oldest first.
     pub histories: Vec<ReplicationId>,
-    /// Where the data was at an orderly shutdown.
+    /// Where the data was at an orderly shutdown, or when this primary prepared to be the sole member. Files that end earlier
+    /// are not those of this life.
     pub ended_at: Option<Position>,
 }
 
@@ -55,21 +57,23 @@ impl Life {
     }
 
     /// Whether a process that has loaded its data up to `loaded` still holds all that this life has acknowledged.
-    pub fn goes_on(&self, loaded: Option<Position>, syncs: bool) -> bool {
+    pub fn goes_on(&self, loaded: Option<Position>, has_aof: bool) -> bool {
         loaded.is_some_and(|loaded| {
+            let is_older = self.ended_at.is_some_and(|noted| loaded.offset < noted.offset)
+                && !flaws::has(Flaw::OlderFileKeepsLife);
             self.ended_at == Some(loaded)
-                || self.is_lasting && syncs && self.histories.contains(&loaded.id)
+                || self.is_lasting && has_aof && self.histories.contains(&loaded.id) && !is_older
         })
     }
 
-    /// Notes the present history; true if that is news.
+    /// Notes the present history; true if that must be saved. A life that is not lasting yet may become so.
     pub fn note_history(&mut self, id: ReplicationId) -> bool {
-        let is_new = self.is_lasting && !self.histories.contains(&id);
+        let is_new = !self.histories.contains(&id);
         if is_new {
             self.histories.push(id);
             self.histories.drain(..self.histories.len().saturating_sub(HISTORIES_MAX));
         }
-        is_new
+        is_new && self.is_lasting
     }
 
     fn write(&self, out: &mut Writer) {

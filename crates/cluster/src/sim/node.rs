@@ -146,6 +146,7 @@ impl SimNode {
             writes_paused: self.paused_until.is_some_and(|until| now < until),
             operator_present: self.operator_present,
             syncs: false,
+            has_aof: false,
         }
     }
 

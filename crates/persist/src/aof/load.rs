@@ -10,6 +10,8 @@ use super::set::LogSet;
 use crate::disk::Disk;
 
 const BUFFER_BYTES: usize = 256 << 10;
+/// An interrupted write ends at a multiple of this, which may happen to be the end of a command.
+const PAGE_BYTES: u64 = 4096;
 
 /// What repeats a log.
 pub trait Repeat {
@@ -70,6 +72,9 @@ pub struct Loaded {
     pub warning: Option<String>,
     /// Where in which history its end is: known if the notes say so, and their sums vouch for every byte since.
     pub place: Option<Place>,
+    /// The same if the last write was interrupted, so that its commands have no sum. It is right only if no other program has
+    /// written to the log.
+    pub torn_place: Option<Place>,
 }
 
 /// Repeats all of it. `accepts_torn`: an end that is missing is accepted.
@@ -113,6 +118,8 @@ pub fn load<D: Disk>(
         let part = offset..found.end;
         let mut whereabouts = Whereabouts::of_a_file(loaded.place.take());
         loaded.commands += commands(&mut source, name, part, repeat, &mut whereabouts)?;
+        let is_torn = found.cut.is_some() || found.end.is_multiple_of(PAGE_BYTES);
+        loaded.torn_place = whereabouts.place.clone().filter(|_| is_torn);
         loaded.place = whereabouts.place();
         repeat.give_up_transaction();
         let [base, all] = &mut loaded.bytes;

@@ -55,7 +55,12 @@ pub(super) fn obey(server: &dyn ClusterHost, mut orders: Orders) {
         (orders.is_gated, orders.term, orders.has_too_few, orders.failures, orders.followed_term)
     };
     if role(&old) == role(&orders) {
-        return no_loss.obey(server, gate, orders);
+        no_loss.obey(server, gate, orders);
+        if old.needs_disk != gate.needs_disk() {
+            // The AOF's thread sleeps for up to 100 ms.
+            server.journal.wake();
+        }
+        return;
     }
     // No command is between its admission and its end here.
     server.exclusively(|_| {

@@ -122,6 +122,7 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         // A replica's AOF begins again with each full sync, and reports no offset until it has a base.
         syncs: syncs_every_write(&server.config())
             && (is_replica || server.durability().durable().is_some()),
+        has_aof: server.durability().durable().is_some(),
     }
 }
 

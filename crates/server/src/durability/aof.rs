@@ -72,10 +72,7 @@ impl Aof {
             let status = self.status.lock();
             if status.on && !status.begins {
                 let rewrites = status.rewriting.is_some();
-                server
-                    .durability()
-                    .gate
-                    .promise(Watermark::Disk, promise(&server.config(), false, rewrites));
+                server.durability().gate.promise(Watermark::Disk, promise(server, false, rewrites));
             }
         }
         self.ring(server);
@@ -133,10 +130,7 @@ pub fn start(server: &Arc<dyn DurabilityHost>, started: Option<Started>) -> io::
     // Before anybody is served, and not when the thread comes to run.
     let log = started.map(|started| Log::new(started, &**server));
     if let Some(log) = &log {
-        server
-            .durability()
-            .gate
-            .promise(Watermark::Disk, promise(&server.config(), log.begins, false));
+        server.durability().gate.promise(Watermark::Disk, promise(&**server, log.begins, false));
     }
     let theirs = Arc::clone(server);
     let thread = std::thread::Builder::new().name("aof".to_owned()).spawn(move || {
@@ -156,10 +150,18 @@ pub fn start(server: &Arc<dyn DurabilityHost>, started: Option<Started>) -> io::
     Ok(())
 }
 
+/// `appendfsync`, unless this node is the sole member of a shard in no-loss mode.
+fn sync_policy(server: &dyn DurabilityHost, config: &Config) -> AppendFsync {
+    if server.durability().gate.needs_disk() { AppendFsync::Always } else { config.appendfsync }
+}
+
 /// What replies wait for, where a log is written.
-fn promise(config: &Config, begins: bool, rewrites: bool) -> Promise {
-    match config.appendfsync {
-        _ if begins || (config.no_appendfsync_on_rewrite && rewrites) => Promise::Nothing,
+fn promise(server: &dyn DurabilityHost, begins: bool, rewrites: bool) -> Promise {
+    let config = server.config();
+    let is_excused =
+        config.no_appendfsync_on_rewrite && rewrites && !server.durability().gate.needs_disk();
+    match sync_policy(server, &config) {
+        _ if begins || is_excused => Promise::Nothing,
         AppendFsync::Always => Promise::All,
         AppendFsync::EverySec => Promise::Second,
         AppendFsync::No => Promise::Nothing,
@@ -169,7 +171,7 @@ fn promise(config: &Config, begins: bool, rewrites: bool) -> Promise {
 /// Lets replies wait for what is configured now: one at a time, see [`Aof::heed`].
 fn renew_promise(server: &dyn DurabilityHost, begins: bool, rewrites: bool) -> Promise {
     let _status = server.durability().aof.status.lock();
-    let promise = promise(&server.config(), begins, rewrites);
+    let promise = promise(server, begins, rewrites);
     if promise != Promise::Nothing {
         server.journal.keep_slot_ends();
     }
@@ -213,7 +215,9 @@ impl Writer {
             if ended {
                 return;
             }
+            // A new log reports offsets before it has a base. No-loss mode must first have noticed that the old one has ended.
             let may_begin = !server.restrictions.has(Restriction::Loading)
+                && !server.durability().gate.needs_disk()
                 && (rewrite || Instant::now() >= self.not_before);
             if on && self.log.is_none() && may_begin {
                 self.begin();
@@ -267,12 +271,15 @@ impl Writer {
         if log.gap && server.journal.records_effects() {
             // Replicas count the keep-alives that are not in the AOF. (What a replica passed over, it may be sent again.)
             log.note_rest(&*server)?;
+            if !log.gap {
+                log.unsynced.get_or_insert_with(Instant::now);
+            }
         }
         let Some(since) = log.unsynced else {
             log.note_clean(&*server);
             return Ok(());
         };
-        match config.appendfsync {
+        match sync_policy(&*server, config) {
             AppendFsync::Always => log.sync(&*server)?,
             AppendFsync::EverySec if !held => {
                 let waiting = log.position.since(log.reader.position());

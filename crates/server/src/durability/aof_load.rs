@@ -7,6 +7,7 @@ use std::io::{self, BufRead};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use larder_cluster::nodes_conf::NodesConf;
 use larder_cluster::replication::{Offset, Position, ReplicationId};
 use larder_commands::Args;
 use larder_persist::aof::Place;
@@ -47,7 +48,8 @@ pub fn start(server: &dyn DurabilityHost) -> Result<Started, String> {
         return first(server, &config, disk);
     };
     let (loaded, database) = load(server, &config, &set)?;
-    let (reader, history) = join(server, loaded.place.as_ref(), database)?;
+    let torn_place = || loaded.torn_place.as_ref().filter(|_| was_in_no_loss_mode(&config));
+    let (reader, history) = join(server, loaded.place.as_ref().or_else(torn_place), database)?;
     let mark = reader.position().0;
     let cut = loaded.cut.as_ref().map(|(name, len)| (name.as_str(), *len));
     // The stream that a replica goes on with selects no database first, and a file begins in the first.
@@ -59,6 +61,17 @@ pub fn start(server: &dyn DurabilityHost) -> Result<Started, String> {
     let before = all.saturating_sub(loaded.last.map_or(0, |last| last.end));
     server.durability().aof.note(|status| status.base_size = all);
     Ok(Started { set, reader, before })
+}
+
+/// A member of a shard in no-loss mode stays one only if it knows its position. Other servers do not keep the roster in
+/// nodes.conf, so the roster also proves that the last process with these files was Larder.
+fn was_in_no_loss_mode(config: &Config) -> bool {
+    let roster = || {
+        // The cluster bus reports a file that cannot be read.
+        let text = fs::read_to_string(&config.cluster_config_file).ok()?;
+        NodesConf::parse(&text).ok()??.roster
+    };
+    config.cluster_enabled && roster().is_some_and(|saved| saved.is_no_loss())
 }
 
 /// Repeats the files of a log while workers answer that data is loading; returns the database that it ends in, too.

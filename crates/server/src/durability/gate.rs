@@ -244,6 +244,11 @@ impl CommitGate {
         Permit { replicated, synced, lease }.passes(seen.0, uptime_ms())
     }
 
+    /// Whether no-loss mode relies on this node's AOF, which must then be synced after every write.
+    pub fn needs_disk(&self) -> bool {
+        self.needs_disk.load(Ordering::SeqCst)
+    }
+
     /// Sets the lease of no-loss mode, by [`uptime_ms`]. Call it after the watermark of the same orders is set.
     pub fn set_lease(&self, lease: Option<Millis>, needs_disk: bool) {
         self.needs_disk.store(needs_disk, Ordering::SeqCst);

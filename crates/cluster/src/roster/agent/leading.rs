@@ -3,6 +3,7 @@
 use larder_base::time::Millis;
 
 use super::Agent;
+use super::lasting::Securing;
 use crate::node_id::NodeId;
 use crate::roster::flaws::{self, Flaw};
 use crate::roster::ledger::{Progress, Report};
@@ -27,6 +28,8 @@ pub(super) struct Leading {
     replicas: Vec<Replica>,
     /// The offset that all awaited members hold.
     pub safe: u64,
+    /// Set while this primary syncs its AOF in order to become the sole member.
+    pub securing: Option<Securing>,
     /// How far the gate is behind the journal.
     gate: Lag,
     /// When the gate last had a lease, and when this node was last fit to serve.
@@ -57,6 +60,8 @@ struct Replica {
     /// Its process has ended, or has another life.
     has_ended: bool,
     needs_copy: bool,
+    /// It has saved a roster that names it as a member. Until then it gives up its life when its link breaks.
+    is_informed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +94,16 @@ impl Lag {
 impl Replica {
     const fn new(member: Member, stage: Stage, heard_at: Option<i64>, awake: i64) -> Replica {
         let (lag, echoed) = (Lag::new(awake), None);
-        Replica { member, stage, echoed, heard_at, lag, has_ended: false, needs_copy: false }
+        Replica {
+            member,
+            stage,
+            echoed,
+            heard_at,
+            lag,
+            has_ended: false,
+            needs_copy: false,
+            is_informed: false,
+        }
     }
 
     /// Why replies should not wait for it.
@@ -143,6 +157,15 @@ impl Leading {
         now >= self.serves_from
     }
 
+    /// Whether another member works and, if `must_be_informed`, knows that it is one.
+    pub fn has_backup(&self, agent: &Agent, must_be_informed: bool) -> bool {
+        self.replicas.iter().any(|replica| {
+            replica.stage == Stage::Member
+                && replica.fault(agent.awake, agent.facts.timeout_ms).is_none()
+                && (replica.is_informed || !must_be_informed)
+        })
+    }
+
     pub fn next_beat(&self) -> Option<Millis> {
         (!self.replicas.is_empty()).then_some(self.beat_at)
     }
@@ -173,6 +196,9 @@ impl Agent {
         };
         let Some(leading) = self.leading.as_mut().filter(is_current) else { return };
         leading.safe = report.safe;
+        if let Some(securing) = leading.securing.as_mut().filter(|_| self.orders.needs_disk) {
+            securing.take(report);
+        }
         leading.gate.measure(Some(report.safe), report.end, awake);
         let is_listed = |member| report.replicas.iter().any(|listed| listed.member == member);
         leading.replicas.retain(|one| one.stage != Stage::Connected || is_listed(one.member));
@@ -196,6 +222,7 @@ impl Agent {
             beat_at: now,
             replicas: Vec::new(),
             safe: 0,
+            securing: None,
             gate: Lag::new(awake),
             leased_at: awake + QUARANTINE_MS,
             fit_at: awake,
@@ -208,7 +235,7 @@ impl Agent {
             match (replica.stage, entry.members.contains(&replica.member)) {
                 (Stage::Member, true) => {}
                 (_, true) => {
-                    replica.stage = Stage::Member;
+                    (replica.stage, replica.is_informed) = (Stage::Member, false);
                     lines.push(format!("Replica {node} is in sync: replies wait for it"));
                 }
                 (Stage::Member, false) => {
@@ -245,6 +272,15 @@ impl Agent {
                 replica.heard_at = Some(self.awake);
                 replica.echoed = replica.echoed.max(Some(sent));
             }
+        }
+    }
+
+    /// A replica has answered a beat, and has the roster of this number.
+    pub(super) fn note_informed(&mut self, from: Member, number: u64) {
+        let is_informed = self.entry().is_some_and(|entry| number >= entry.version);
+        let replicas = self.leading.iter_mut().flat_map(|leading| &mut leading.replicas);
+        for replica in replicas.filter(|replica| replica.member == from) {
+            replica.is_informed |= is_informed;
         }
     }
 
@@ -297,6 +333,10 @@ impl Agent {
                 && replica.fault(self.awake, self.facts.timeout_ms).is_none()
         };
         if replicas.clone().all(|replica| wanted(&replica) == (replica.stage == Stage::Member)) {
+            return None;
+        }
+        let drops = replicas.clone().any(|one| one.stage == Stage::Member && !wanted(&one));
+        if drops && !self.may_drop_members() {
             return None;
         }
         let others = replicas.filter(wanted).map(|replica| replica.member);

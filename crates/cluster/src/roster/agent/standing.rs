@@ -77,14 +77,10 @@ impl Agent {
         }
     }
 
-    pub(super) fn rival_heard(&mut self, from: NodeId, term: u64, offset: u64, answers: bool) {
-        let (own, may_stand) = (self.facts.offset, self.may_stand());
-        let Some(standing) = self.standing.as_mut().filter(|standing| standing.term == term) else {
-            return;
-        };
-        standing.has_better_rival |= (offset, self.me) > (own, from);
-        if may_stand && !answers {
-            self.send(from, Message::Standing { term, offset: own, answers: true });
+    pub(super) fn rival_heard(&mut self, from: NodeId, term: u64, offset: u64) {
+        let is_better = (offset, self.me) > (self.facts.offset, from) && from != self.facts.primary;
+        if let Some(standing) = self.standing.as_mut().filter(|standing| standing.term == term) {
+            standing.has_better_rival |= is_better;
         }
     }
 
@@ -93,7 +89,7 @@ impl Agent {
     }
 
     fn may_stand(&self) -> bool {
-        self.is_eligible() && self.facts.may_stand && self.facts.is_fit
+        self.is_eligible() && !self.is_comparing() && self.facts.may_stand && self.facts.is_fit
     }
 
     pub(super) fn advance_standing(&mut self) {
@@ -101,7 +97,8 @@ impl Agent {
             return;
         }
         let (awake, primary) = (self.awake, self.facts.primary);
-        let (is_eligible, stands) = (self.is_eligible(), self.may_stand() && !self.hears_primary());
+        let needs_successor = !self.is_eligible() || self.is_behind_a_member();
+        let stands = self.may_stand() && !self.hears_primary();
         let Some(standing) = &mut self.standing else { return };
         let term = standing.term;
         let message = if primary == self.me {
@@ -109,7 +106,7 @@ impl Agent {
                 standing.failed_at = awake;
                 self.orders.failures += 1;
             }
-            if is_eligible || awake - standing.called_at < CALL_MS {
+            if !needs_successor || awake - standing.called_at < CALL_MS {
                 return;
             }
             standing.called_at = awake;
@@ -144,6 +141,7 @@ impl Agent {
             None if is_primary => (self.is_no_loss() && self.facts.is_fit).then_some(true)?,
             None => is_asked.then_some(false)?,
             Some(_) if !self.is_eligible() => accepts_loss.then_some(true)?,
+            Some(_) if self.is_comparing() => accepts_loss.then_some(false)?,
             Some(standing) => {
                 let wait = COMPARE_MS + if standing.has_better_rival { HEAD_START_MS } else { 0 };
                 let is_due = standing.since.is_some_and(|since| self.awake - since >= wait);

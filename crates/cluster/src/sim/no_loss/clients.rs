@@ -104,7 +104,8 @@ impl World {
         value == earlier || earlier == 0
     }
 
-    /// Each living member of a slot's shard holds all that clients were told of the slot.
+    /// Each living member of a slot's shard holds all that clients were told of the slot, unless its disk has lost some of that
+    /// and it still knows that it must compare.
     pub fn check_members(&mut self) {
         let Some(roster) = self.newest().cloned() else { return };
         for entry in &roster.entries {
@@ -114,6 +115,9 @@ impl World {
                 let Some(process) = process.filter(|one| one.agent.member() == *member) else {
                     continue;
                 };
+                if self.shortened.contains(&node) && process.agent.is_comparing() {
+                    continue;
+                }
                 let lacks = |slot: &usize| {
                     entry.slots.contains(slot_at(*slot))
                         && !self.includes(process.data.values[*slot], self.safe[*slot])

@@ -41,11 +41,15 @@ pub struct Machine {
     pub zone: usize,
     /// It has `appendfsync always`.
     pub syncs: bool,
+    /// It has `appendonly yes`.
+    pub has_aof: bool,
     /// How much faster its clock runs, in thousandths.
     pub drift: i64,
     pub disk: Disk,
     /// The longest time that its disk takes.
     pub disk_ms: u64,
+    /// Until then no sync of the AOF ends.
+    pub aof_stalls_until: i64,
     pub process: Option<Process>,
     pub paused_until: i64,
     /// While the process is down, the machine refuses connections.
@@ -159,6 +163,7 @@ impl Machine {
             offset: process.map_or(0, |process| process.data.end()),
             history: process.map(|process| process.history.id),
             syncs: self.syncs,
+            has_aof: self.has_aof && process.is_none_or(|process| process.durable.is_some()),
             is_fit: true,
             may_stand: true,
             request: process.and_then(|process| process.request.clone()),

@@ -6,6 +6,7 @@
 //! repeats one with its log. `LARDER_SIM_FLAWS` names the broken variants that `every_broken_variant_is_caught` is to try.
 
 mod clients;
+mod disks;
 mod faults;
 mod machine;
 mod moves;

@@ -205,6 +205,7 @@ impl World {
             }
         }
         let Machine { syncs, disk_ms, .. } = self.machines[node];
+        let syncs = syncs || self.process(node).ledger.orders().needs_disk;
         if syncs && !std::mem::replace(&mut self.process(node).is_syncing, true) {
             let at = self.now + 1 + self.rng.below(disk_ms).cast_signed();
             self.post(at, node, Event::Synced);

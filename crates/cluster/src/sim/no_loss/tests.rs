@@ -18,6 +18,12 @@ const SEEDS: u64 = 500;
 
 /// One or two shards in three zones, in no-loss mode, with all replicas in sync.
 fn form(seed: u64, print: bool) -> Result<World, String> {
+    // Half of the seeds give the machines that do not sync every write an AOF too.
+    form_with(seed, print, |machine| machine.has_aof = machine.syncs || seed % 2 == 1)
+}
+
+/// The same, where `equip` chooses what each machine does with its disk.
+pub fn form_with(seed: u64, print: bool, equip: impl Fn(&mut Machine)) -> Result<World, String> {
     let mut rng = Rng::new(seed);
     let (shards, count) = [(1, 3), (2, 4), (2, 6), (2, 5)][rng.below_usize(4)];
     let ids: Vec<NodeId> = (0..count).map(|_| NodeId::random(&mut rng)).collect();
@@ -26,14 +32,17 @@ fn form(seed: u64, print: bool) -> Result<World, String> {
         id: *id,
         zone: index % 3,
         syncs: rng.below(2) < syncing,
+        has_aof: false,
         drift: rng.below(90).cast_signed() - 45,
         disk: Disk { primary: Some(ids[index % shards]), ..Disk::default() },
         disk_ms: 4,
+        aof_stalls_until: 0,
         process: None,
         paused_until: 0,
         refuses: true,
     });
-    let machines = machines.collect();
+    let mut machines: Vec<Machine> = machines.collect();
+    machines.iter_mut().for_each(equip);
     let mut world = World::new(rng, machines, print);
     world.heal();
     let entries = ids.iter().take(shards).enumerate().map(|(shard, id)| {
@@ -45,7 +54,7 @@ fn form(seed: u64, print: bool) -> Result<World, String> {
 }
 
 /// Waits until no-loss mode is on, every node is a member, and every slot takes writes.
-fn recover(world: &mut World) -> Result<(), String> {
+pub fn recover(world: &mut World) -> Result<(), String> {
     let since = world.now;
     let lost_in: [Cell<Option<NodeId>>; SLOTS] = Default::default();
     let is_done = world.serve_until(20, |world| {
@@ -165,36 +174,41 @@ fn every_broken_variant_is_caught() {
     // Each search begins at the seed that caught the variant last time, which keeps the test short.
     let variants = [
         (KeeperForgetsPromise, 1),
-        (ProposerIgnoresAccepted, 43),
+        (ProposerIgnoresAccepted, 57),
         (NewKeepersDecide, 64),
-        (ChangeIgnoresVersion, 4),
+        (ChangeIgnoresVersion, 18),
         (OneAcknowledgementIsEnough, 1),
         (DropEndsWaitAtOnce, 1),
-        (OldTermIsAcknowledged, 7),
-        (ContinuesByOffsetAlone, 3),
+        (OldTermIsAcknowledged, 8),
+        (ContinuesByOffsetAlone, 4),
         (JoinerIsAwaitedLate, 0),
-        (JoinerIsAddedBehind, 217),
+        (JoinerIsAddedBehind, 306),
         (NonMemberLeads, 0),
-        (LivesAreNotCompared, 1),
-        (RestartResumesTerm, 1),
-        (RepliesOutliveTerm, 3),
+        (LivesAreNotCompared, 3),
+        (RestartResumesTerm, 3),
+        (RepliesOutliveTerm, 7),
         (CopyKeepsLife, 2),
-        (UnsyncedReplicaCounts, 29),
-        (UnsyncedPrimaryCounts, 58),
+        (UnsyncedReplicaCounts, 84),
+        (UnsyncedPrimaryCounts, 65),
         (ReadsSkipGate, 0),
         (ReadsSkipLease, 0),
         (LeaseCountsFromAcknowledgement, 0),
         (NewPrimaryServesAtOnce, 8),
-        (NewPrimaryMovesAtOnce, 235),
-        (TargetIsReadyEarly, 21),
-        (SourceResumesByTimer, 430),
+        (NewPrimaryMovesAtOnce, 245),
+        (TargetIsReadyEarly, 22),
+        (SourceResumesByTimer, 258),
     ];
+    assert_all_are_caught(&variants, |seed, print| random_faults(seed, print).map(drop));
+}
+
+/// Searches for a violation with each variant, from its seed on.
+pub fn assert_all_are_caught(variants: &[(Flaw, u64)], run: fn(u64, bool) -> Result<(), String>) {
     let seeds = variable("LARDER_SIM_SEEDS").unwrap_or(SEEDS);
     let is_missed = |(flaw, first): &(Flaw, u64)| {
         CURRENT.set(Some(*flaw));
         // A cluster that merely fails to recover does not count.
         let caught = (*first..first + seeds).map(|seed| seed % seeds).find_map(|seed| {
-            Some((seed, random_faults(seed, false).err().filter(|why| why.starts_with("at "))?))
+            Some((seed, run(seed, false).err().filter(|why| why.starts_with("at "))?))
         });
         println!("{flaw:?}: {caught:?}");
         caught.is_none()
@@ -203,7 +217,7 @@ fn every_broken_variant_is_caught() {
     let is_chosen = |(flaw, _): &(Flaw, u64)| {
         only.as_ref().is_none_or(|names| names.contains(&format!("{flaw:?}")))
     };
-    let missed: Vec<_> = variants.into_iter().filter(is_chosen).filter(is_missed).collect();
+    let missed: Vec<_> = variants.iter().copied().filter(is_chosen).filter(is_missed).collect();
     CURRENT.set(None);
     assert!(missed.is_empty(), "not caught: {missed:?}");
 }

@@ -57,6 +57,8 @@ pub struct World {
     pub loss: u64,
     /// How often a new primary is told to move a slot at once, in thousandths.
     pub hasty_moves: u64,
+    /// The nodes whose disks have lost synced writes.
+    pub shortened: Vec<usize>,
     pub print: bool,
     pub violation: Option<String>,
     /// Every roster that was chosen, and the process that has led in each term.
@@ -87,6 +89,7 @@ impl World {
             delay_ms_max: 3,
             loss: 0,
             hasty_moves: 0,
+            shortened: Vec::new(),
             print,
             violation: None,
             rosters: BTreeMap::new(),
@@ -230,6 +233,9 @@ impl World {
                 self.save(node);
                 return self.obey(node);
             }
+            Event::Synced if self.machines[node].aof_stalls_until > self.now => {
+                return self.post(self.machines[node].aof_stalls_until, node, event);
+            }
             Event::Synced => return self.synced(node),
             Event::Stream(from, number, bytes) => return self.stream(node, from, number, &bytes),
             Event::Bus(from, stamp, message) => self.hear(node, from, stamp, message),
@@ -260,6 +266,10 @@ impl World {
             self.send(node, to, Event::Bus(node, stamp, None));
         }
         self.tend_uplink(node);
+        let Machine { has_aof, syncs, .. } = self.machines[node];
+        if has_aof && !syncs && self.rng.below(10) == 0 {
+            self.post(self.now + 1, node, Event::Synced);
+        }
     }
 
     fn hear(&mut self, node: usize, from: usize, stamp: Stamp, message: Option<Message>) {
@@ -359,12 +369,16 @@ impl World {
         let (new, number) = (new.clone(), process.number);
         let (term, reconnects) = (new.term, old.followed_term != new.followed_term);
         let begins_term = term != old.term && term != 0;
+        let begins_to_sync = new.needs_disk && !old.needs_disk;
         if old.failures != new.failures {
             process.waiting.clear();
         }
         process.ledger.obey(new);
         if begins_term && *self.leaders.entry(term).or_insert(number) != number {
             self.violate(format!("two processes lead in term {term}"));
+        }
+        if begins_to_sync {
+            self.feed(node);
         }
         if reconnects {
             self.close_uplink(node);
