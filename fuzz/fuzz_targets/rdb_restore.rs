@@ -3,11 +3,15 @@
 #![no_main]
 
 use larder_persist::crc64::Crc64;
-use larder_persist::rdb::{Version, dump, restore};
+use larder_persist::rdb::{ProducerUpdate, Version, dump, restore};
 use larder_store::{Payload, Thresholds};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
+    // The producers of a stream are read from behind its value, and from the journal.
+    if let Some(update) = ProducerUpdate::decode(&[b"larder-idmp\x01", bytes].concat()) {
+        update.apply(&mut larder_store::value::stream::Stream::new());
+    }
     let Some((version, value)) = bytes.split_first() else { return };
     let version: u16 = match version % 4 {
         0 => 9,

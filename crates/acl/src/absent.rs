@@ -8,7 +8,7 @@ const NAMES: &[&str] = &[
     "@array arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring \
      arscan arseek arset",
     "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim",
-    "increx sflush trimslots xcfgset xidmprecord xnack",
+    "sflush trimslots",
     "hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop cluster|migration",
     "module|load module|loadex module|unload",
     // Categories of modules

@@ -79,7 +79,7 @@ fn users_are_described_by_the_rules_that_were_given() {
 #[test]
 fn rules_about_what_only_other_servers_have_are_kept_and_decide_nothing() {
     for (rules, wanted) in [
-        ("+@all -XNACK -@array -hotkeys|start", "+@all -xnack -@array -hotkeys|start"),
+        ("+@all -SFLUSH -@array -hotkeys|start", "+@all -sflush -@array -hotkeys|start"),
         // Whether a category has the command is for the other server to know.
         ("+@write -vadd +@read -@json", "-@all +@write -vadd +@read -@json"),
         ("-vadd", "-@all -vadd"),

@@ -35,7 +35,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.6.0",
         complexity: "O(N) where N is the length of the longest string",
         summary: "Combines strings bit by bit and stores the result.",
-        usage: "<AND | OR | XOR | NOT> destkey key [key ...]",
+        usage: "<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]",
         ..Command::data(Group::Bitmap, bitop)
     },
     Command {
@@ -275,34 +275,81 @@ fn join(result: &mut [u8], text: &[u8], operation: impl Fn(u8, u8) -> u8) {
     alone.iter_mut().for_each(|byte| *byte = operation(*byte, 0));
 }
 
-fn bitop(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
-    let combine: fn(&mut [u8], &[u8]) = match () {
-        () if args.is(1, "AND") => |result, text| join(result, text, |a, b| a & b),
-        () if args.is(1, "OR") => |result, text| join(result, text, |a, b| a | b),
-        () if args.is(1, "XOR") => |result, text| join(result, text, |a, b| a ^ b),
-        () if args.is(1, "NOT") => |result, text| join(result, text, |a, _| !a),
-        () => return Err(CommandError::SYNTAX),
-    };
-    let (target, sources) = (args.at(2), args.from(3));
-    let not = args.is(1, "NOT");
-    if not && sources.len() != 1 {
-        return Err(CommandError::text("ERR BITOP NOT must be called with a single source key."));
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Operator {
+    And,
+    Or,
+    Xor,
+    Not,
+    /// Set in the first source and in none of the others.
+    Diff,
+    /// Set in one of the others and not in the first.
+    Diff1,
+    /// Set in the first and in one of the others.
+    AndOr,
+    /// Set in exactly one source.
+    One,
+}
+
+impl Operator {
+    fn parse(args: Args<'_>) -> Result<Operator, CommandError> {
+        use Operator::{And, AndOr, Diff, Diff1, Not, One, Or, Xor};
+        #[rustfmt::skip]
+        const ALL: [(&str, Operator); 8] = [
+            ("AND", And), ("OR", Or), ("XOR", Xor), ("NOT", Not),
+            ("DIFF", Diff), ("DIFF1", Diff1), ("ANDOR", AndOr), ("ONE", One),
+        ];
+        let found = ALL.into_iter().find(|(name, _)| args.is(1, name));
+        match (found.ok_or(CommandError::SYNTAX)?, args.from(3).len()) {
+            ((_, Not), 2..) => {
+                Err(CommandError::text("ERR BITOP NOT must be called with a single source key."))
+            }
+            ((name, Diff | Diff1 | AndOr), 1) => Err(CommandError::new(format!(
+                "ERR BITOP {name} must be called with at least two source keys."
+            ))),
+            ((_, operator), _) => Ok(operator),
+        }
     }
+}
+
+fn bitop(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    let (operator, target, sources) = (Operator::parse(args)?, args.at(2), args.from(3));
     let mut longest = 0;
     for source in sources {
         longest = longest.max(ctx.keys.read_string(source)?.map_or(0, Text::len));
     }
     let mut result = Vec::with_capacity(longest);
+    // For ONE: the bits that any source so far has set.
+    let mut seen = Vec::new();
     let mut room = Vec::new();
-    for (index, source) in sources.iter().enumerate() {
+    // The first source comes last, when the result holds the union of the others.
+    for (index, source) in sources.iter().enumerate().rev() {
         let text = ctx.keys.record(source).and_then(|record| record.text_value());
         let bytes = text.unwrap_or(Text::Bytes(b"")).as_bytes(&mut room);
-        if index == 0 {
+        if index + 1 == sources.len() && operator != Operator::Not {
             result.extend_from_slice(bytes);
             result.resize(longest, 0);
+            if operator == Operator::One {
+                seen.clone_from(&result);
+            }
+            continue;
         }
-        if index > 0 || not {
-            combine(&mut result, bytes);
+        result.resize(longest, 0);
+        match (operator, index) {
+            (Operator::And, _) | (Operator::AndOr, 0) => join(&mut result, bytes, |a, b| a & b),
+            (Operator::Xor, _) => join(&mut result, bytes, |a, b| a ^ b),
+            (Operator::Not, _) => join(&mut result, bytes, |_, b| !b),
+            (Operator::Diff, 0) => join(&mut result, bytes, |others, first| first & !others),
+            (Operator::Diff1, 0) => join(&mut result, bytes, |others, first| others & !first),
+            (Operator::Or | Operator::Diff | Operator::Diff1 | Operator::AndOr, _) => {
+                join(&mut result, bytes, |a, b| a | b);
+            }
+            (Operator::One, _) => {
+                for ((once, seen), byte) in result.iter_mut().zip(&mut seen).zip(bytes) {
+                    *once = (*once & !byte) | (byte & !*seen);
+                    *seen |= byte;
+                }
+            }
         }
     }
     if result.is_empty() {
@@ -312,6 +359,13 @@ fn bitop(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
     } else {
         ctx.keys.set_text(target, &result, Deadline::None, true);
         ctx.keys.signal(target, EventClass::String, "set");
+    }
+    // Only Redis 8.2 and later know the other operators, so replicas get the result.
+    if !matches!(operator, Operator::And | Operator::Or | Operator::Xor | Operator::Not) {
+        match result.is_empty() {
+            true => ctx.effects.replicate_as_if_changed(&[b"DEL", target]),
+            false => ctx.effects.replicate_as(&[b"SET", target, &result]),
+        }
     }
     ctx.reply.count(result.len());
     Ok(Outcome::Done)

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use larder_base::number;
 use larder_base::time::Millis;
-use larder_persist::rdb::{self, DumpError, NoteOptions, Version};
+use larder_persist::rdb::{self, DumpError, NoteOptions, ProducerUpdate, Version};
 use larder_store::eviction::bits;
 use larder_store::settings::EvictionBits;
-use larder_store::{Deadline, EventClass, Hash, Note, RecordRef, Settings};
+use larder_store::value::stream::Stream;
+use larder_store::{Deadline, EventClass, Hash, Note, Payload, RecordRef, Settings, ValueRef};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
@@ -151,7 +152,7 @@ fn restore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
     let told = told(args)?;
     let key = args.at(1);
     if !told.replace && ctx.keys.contains(key) {
-        return Err(CommandError::text("BUSYKEY Target key name already exists."));
+        return Err(CommandError::data("BUSYKEY Target key name already exists."));
     }
     let ttl = args.i64(2)?;
     if ttl < 0 {
@@ -205,6 +206,10 @@ fn restore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
             ctx.effects.replicate_as(&words);
             if older.is_some() {
                 repeat_field_ttl(ctx, key)?;
+                if let Ok(Some(stream)) = ctx.keys.peek::<Stream>(key) {
+                    let repeat = |words: &[&[u8]]| ctx.effects.replicate_as(words);
+                    ProducerUpdate::with_commands_for(stream, key, repeat);
+                }
             }
         }
     }
@@ -234,8 +239,14 @@ pub(crate) fn replicate_item(ctx: &mut Context<'_>, key: &[u8]) {
 }
 
 /// The value of a key that was restored from a newer server's payload, as every replica reads it: without the TTLs of
-/// fields, which follow.
+/// fields and the producers of a stream, which follow.
 fn in_older_form(ctx: &mut Context<'_>, key: &[u8], payload: &[u8]) -> Option<Vec<u8>> {
+    if let Ok(Some(stream)) = ctx.keys.peek::<Stream>(key)
+        && stream.producers().is_some()
+    {
+        let plain = stream.without_producers();
+        return rdb::dump(&Payload::Boxed(ValueRef::Stream(&plain)), Version::DEFAULT).ok();
+    }
     if rdb::payload_version(payload)? <= Version::DEFAULT.number() {
         return None;
     }

@@ -1,13 +1,34 @@
 //! What a handler answers when it refuses: an error line in Redis's words. Knows no reply encoding.
 
-use std::borrow::Cow;
-
 use larder_base::limits::ERROR_TEXT_BYTES_MAX;
 use larder_store::WrongType;
 
 /// An error reply, its code word included; the reply writer keeps line breaks out of it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CommandError(Cow<'static, [u8]>);
+#[derive(Clone, Debug)]
+pub struct CommandError(Text);
+
+/// Each variant holds the cause, so that the error stays three words long: every handler returns room for one.
+#[derive(Clone, Debug)]
+enum Text {
+    Fixed(&'static [u8], Cause),
+    Composed(Box<[u8]>, Cause),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    /// The request is one that this server does not run.
+    Request,
+    /// The request is valid, and does not fit what its keys hold.
+    Data,
+}
+
+impl PartialEq for CommandError {
+    fn eq(&self, other: &CommandError) -> bool {
+        self.as_bytes() == other.as_bytes()
+    }
+}
+
+impl Eq for CommandError {}
 
 impl CommandError {
     /// Options that do not fit together, or are unknown.
@@ -19,24 +40,43 @@ impl CommandError {
     pub const NOT_FLOAT: CommandError = CommandError::text("ERR value is not a valid float");
     /// The key holds another type.
     pub const WRONG_TYPE: CommandError =
-        CommandError::text("WRONGTYPE Operation against a key holding the wrong kind of value");
+        CommandError::data("WRONGTYPE Operation against a key holding the wrong kind of value");
     /// The key must exist and does not.
-    pub const NO_SUCH_KEY: CommandError = CommandError::text("ERR no such key");
+    pub const NO_SUCH_KEY: CommandError = CommandError::data("ERR no such key");
     /// An index beyond the collection.
-    pub const OUT_OF_RANGE: CommandError = CommandError::text("ERR index out of range");
+    pub const OUT_OF_RANGE: CommandError = CommandError::data("ERR index out of range");
     /// A number that must not be negative.
     pub const NOT_POSITIVE: CommandError =
         CommandError::text("ERR value is out of range, must be positive");
     /// The result of an addition does not fit.
     pub const OVERFLOW: CommandError =
-        CommandError::text("ERR increment or decrement would overflow");
+        CommandError::data("ERR increment or decrement would overflow");
     /// Memory is short, and the command would take more.
     pub const OUT_OF_MEMORY: CommandError =
         CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");
 
     /// A fixed text.
     pub const fn text(text: &'static str) -> CommandError {
-        CommandError(Cow::Borrowed(text.as_bytes()))
+        CommandError(Text::Fixed(text.as_bytes(), Cause::Request))
+    }
+
+    /// A fixed text for a valid write that does not fit what its keys hold.
+    pub const fn data(text: &'static str) -> CommandError {
+        CommandError(Text::Fixed(text.as_bytes(), Cause::Data))
+    }
+
+    /// The same text, for a valid write that does not fit what its keys hold.
+    #[must_use]
+    pub fn of_data(mut self) -> CommandError {
+        let (Text::Fixed(_, cause) | Text::Composed(_, cause)) = &mut self.0;
+        *cause = Cause::Data;
+        self
+    }
+
+    /// Whether any server would refuse the write on the same data. A replay may go on after such an error; every other
+    /// error means that this server cannot do what the writer did.
+    pub fn is_of_data(&self) -> bool {
+        matches!(self.0, Text::Fixed(_, Cause::Data) | Text::Composed(_, Cause::Data))
     }
 
     /// A composed text.
@@ -47,12 +87,12 @@ impl CommandError {
     /// A text that quotes bytes of any kind.
     pub fn quoting(mut text: Vec<u8>) -> CommandError {
         text.truncate(ERROR_TEXT_BYTES_MAX);
-        CommandError(Cow::Owned(text))
+        CommandError::whole(text)
     }
 
     /// A text that is not cut: scripts pass data in their errors, and their memory is its bound.
     pub fn whole(text: Vec<u8>) -> CommandError {
-        CommandError(Cow::Owned(text))
+        CommandError(Text::Composed(text.into(), Cause::Request))
     }
 
     /// The wrong number of arguments for a command, named as COMMAND names it ("config|get").
@@ -67,7 +107,10 @@ impl CommandError {
 
     /// The text.
     pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+        match &self.0 {
+            Text::Fixed(text, _) => text,
+            Text::Composed(text, _) => text,
+        }
     }
 }
 

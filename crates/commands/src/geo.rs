@@ -226,7 +226,7 @@ impl<'a> Query<'a> {
         if let Some(sorted) = sorted {
             let center = place(sorted);
             self.center = Some(
-                center.ok_or(CommandError::text("ERR could not decode requested zset member"))?,
+                center.ok_or(CommandError::data("ERR could not decode requested zset member"))?,
             );
         }
         Ok(())

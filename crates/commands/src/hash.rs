@@ -244,7 +244,7 @@ fn hincrby(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
     expire_named(ctx, key, [field])?;
     let old = match ctx.keys.peek::<Hash>(key)?.and_then(|hash| hash.get(field, now)) {
         Some(text) => {
-            text.to_i64().ok_or(CommandError::text("ERR hash value is not an integer"))?
+            text.to_i64().ok_or(CommandError::data("ERR hash value is not an integer"))?
         }
         None => 0,
     };
@@ -268,12 +268,12 @@ fn hincrbyfloat(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Comman
     let mut room = Vec::new();
     let old = match ctx.keys.peek::<Hash>(key)?.and_then(|hash| hash.get(field, now)) {
         Some(text) => LongDouble::parse(text.as_bytes(&mut room))
-            .ok_or(CommandError::text("ERR hash value is not a float"))?,
+            .ok_or(CommandError::data("ERR hash value is not a float"))?,
         None => LongDouble::from_i64(0),
     };
     let sum = old.add(increment);
     if sum.is_nan() || sum.is_infinite() {
-        return Err(CommandError::text("ERR increment would produce NaN or Infinity"));
+        return Err(CommandError::data("ERR increment would produce NaN or Infinity"));
     }
     let text = sum.to_text();
     set_value(ctx, key, field, &text)?;

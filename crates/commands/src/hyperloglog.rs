@@ -26,8 +26,8 @@ const SPARSE_VALUE_MAX: u8 = 32;
 const SEED: u64 = 0xadc8_3b19;
 
 const NOT_VALID: CommandError =
-    CommandError::text("WRONGTYPE Key is not a valid HyperLogLog string value.");
-const CORRUPTED: CommandError = CommandError::text("INVALIDOBJ Corrupted HLL object detected");
+    CommandError::data("WRONGTYPE Key is not a valid HyperLogLog string value.");
+const CORRUPTED: CommandError = CommandError::data("INVALIDOBJ Corrupted HLL object detected");
 
 /// The HyperLogLog commands.
 pub const COMMANDS: &[Command] = &[
@@ -526,7 +526,7 @@ fn to_dense(ctx: &mut Context<'_>, key: &[u8]) -> Result<bool, CommandError> {
 fn pfdebug(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let key = args.at(2);
     let Some(bytes) = find(ctx, key)? else {
-        return Err(CommandError::text("ERR The specified key does not exist"));
+        return Err(CommandError::data("ERR The specified key does not exist"));
     };
     let sparse = bytes.get(4) == Some(&SPARSE);
     if args.is(1, "GETREG") {
@@ -539,7 +539,7 @@ fn pfdebug(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
         registers.0.iter().for_each(|register| ctx.reply.integer(i64::from(*register)));
     } else if args.is(1, "DECODE") {
         if !sparse {
-            return Err(CommandError::text("ERR HLL encoding is not sparse"));
+            return Err(CommandError::data("ERR HLL encoding is not sparse"));
         }
         let mut text = String::new();
         visit(bytes, |_, run, value| {

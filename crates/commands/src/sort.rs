@@ -246,7 +246,7 @@ fn weigh(
     }
     number::parse_f64(text.trim_ascii_start())
         .map(Weight::Number)
-        .ok_or(CommandError::text("ERR One or more scores can't be converted into double"))
+        .ok_or(CommandError::data("ERR One or more scores can't be converted into double"))
 }
 
 fn compare(a: &(Weight, Vec<u8>), b: &(Weight, Vec<u8>)) -> Ordering {

@@ -116,7 +116,7 @@ pub(crate) fn add(
             allowed.filter(|new| !new.is_nan() && old != Some(*new))
         });
         if no_number {
-            return Err(CommandError::text("ERR resulting score is not a number (NaN)"));
+            return Err(CommandError::data("ERR resulting score is not a number (NaN)"));
         }
         last = allowed;
         match (result.old, allowed) {

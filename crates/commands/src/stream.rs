@@ -1,9 +1,11 @@
 //! Commands on streams: adding, listing, deleting and trimming entries. XREAD and XREADGROUP are in `read`, XGROUP and XACK
-//! in `groups`, the pending entries in `claims`, XDELEX and XACKDEL in `deletion`, XINFO in `info`.
+//! in `groups`, the pending entries in `claims`, XDELEX and XACKDEL in `deletion`, XINFO in `info`,
+//! and idempotent producers in `idempotence`.
 
 mod claims;
 mod deletion;
 mod groups;
+mod idempotence;
 mod ids;
 mod info;
 mod read;
@@ -14,6 +16,7 @@ use larder_protocol::reply::Reply;
 use larder_store::EventClass;
 use larder_store::value::stream::{BLOCK_BYTES_MAX, Entry, Stream, StreamId};
 
+use self::idempotence::Message;
 use self::ids::Wanted;
 pub use self::rows::COMMANDS;
 use self::trimming::Options;
@@ -59,10 +62,10 @@ fn write_entries<'a>(
 
 /// The id that an entry gets; `None` if there is none left.
 fn next_id(wanted: Wanted, last: StreamId, now: i64) -> Result<StreamId, CommandError> {
-    const EXHAUSTED: CommandError = CommandError::text(
+    const EXHAUSTED: CommandError = CommandError::data(
         "ERR The stream has exhausted the last possible ID, unable to add more items",
     );
-    const SMALLER: CommandError = CommandError::text(
+    const SMALLER: CommandError = CommandError::data(
         "ERR The ID specified in XADD is equal or smaller than the target stream top item",
     );
     if last == StreamId::MAX {
@@ -107,12 +110,22 @@ fn xadd(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
         return Ok(Outcome::Done);
     }
     let last = stream.map_or(StreamId::MIN, |stream| stream.counters().last_id);
-    let id = next_id(wanted, last, ctx.keys.now().0)?;
+    let message = options.idempotence.clone().map(|option| Message::of(args, option, fields));
+    if let Some(message) = &message
+        && let Some(id) = message.earlier(ctx, key, wanted)?
+    {
+        idempotence::count_duplicate(ctx, key)?;
+        write_id(&mut ctx.reply, id);
+        return Ok(Outcome::Done);
+    }
+    let now = ctx.keys.now();
+    let id = next_id(wanted, last, now.0)?;
     if fields.iter().map(|text| text.len()).sum::<usize>() > BLOCK_BYTES_MAX {
         return Err(CommandError::text("ERR Elements are too large to be stored"));
     }
     let stream = ctx.keys.write_or_create::<Stream>(key)?;
     stream.add(id, fields, limits);
+    idempotence::prune(stream, id, now);
     let text = ctx.effects.are_wanted().then(|| ids::text(id));
     let mut words = text.as_ref().map_or_else(Vec::new, |_| args.all().to_vec());
     if let (Some(place), Some(text)) = (words.get_mut(options.end), &text)
@@ -121,6 +134,9 @@ fn xadd(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
         *place = text;
     }
     let trimmed = options.trim(stream, key, words, &mut ctx.effects);
+    if let Some(message) = message {
+        message.record(ctx, key, id)?;
+    }
     write_id(&mut ctx.reply, id);
     ctx.keys.signal(key, CLASS, "xadd");
     if trimmed > 0 {
@@ -244,17 +260,17 @@ fn xsetid(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError
     let stream = ctx.keys.peek::<Stream>(key)?.ok_or(CommandError::NO_SUCH_KEY)?;
     // Older primaries accept this, and their replicas must follow.
     if !repeats && last_id < stream.counters().max_deleted_id {
-        return Err(CommandError::text(
+        return Err(CommandError::data(
             "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
         ));
     }
     if stream.ends().is_some_and(|(_, last)| last_id < last) {
-        return Err(CommandError::text(
+        return Err(CommandError::data(
             "ERR The ID specified in XSETID is smaller than the target stream top item",
         ));
     }
     if added.is_some_and(|added| added < stream.len()) {
-        return Err(CommandError::text(
+        return Err(CommandError::data(
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }

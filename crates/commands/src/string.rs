@@ -15,10 +15,12 @@ const TOO_LONG: CommandError =
     CommandError::text("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
 
 mod comparison;
+mod increx;
 mod rows;
 
 use comparison::Comparison;
 pub use comparison::compares;
+pub use increx::increments_by_float;
 pub use rows::COMMANDS;
 
 /// Answers a string value.
@@ -420,10 +422,32 @@ fn delete_if(ctx: &mut Context<'_>, key: &[u8], holds: bool) -> Result<Outcome, 
 
 // ---- counters ----
 
+/// The integer that a key holds; 0 if the key is absent.
+#[inline]
+fn stored_integer(text: Option<Text<'_>>) -> Result<i64, CommandError> {
+    text.map_or(Some(0), |text| text.to_i64()).ok_or_else(|| CommandError::NOT_INTEGER.of_data())
+}
+
+/// The same for a fractional number.
+fn stored_float(text: Option<Text<'_>>) -> Result<LongDouble, CommandError> {
+    match text {
+        None => Ok(LongDouble::ZERO),
+        Some(Text::Int(value)) => Ok(LongDouble::from_i64(value)),
+        Some(Text::Bytes(bytes)) => {
+            LongDouble::parse(bytes).ok_or_else(|| CommandError::NOT_FLOAT.of_data())
+        }
+    }
+}
+
+/// The string at a key, for a write.
+fn stored<'c>(ctx: &'c mut Context<'_>, key: &[u8]) -> Result<Option<Text<'c>>, CommandError> {
+    let record = ctx.keys.record(key);
+    record.map(|record| record.text_value().ok_or(CommandError::WRONG_TYPE)).transpose()
+}
+
 fn add(ctx: &mut Context<'_>, key: &[u8], increment: i64) -> Result<Outcome, CommandError> {
     let sum = ctx.keys.update_integer(key, |text| {
-        let old = text.map_or(Some(0), |text| text.to_i64()).ok_or(CommandError::NOT_INTEGER)?;
-        old.checked_add(increment).ok_or(CommandError::OVERFLOW)
+        stored_integer(text)?.checked_add(increment).ok_or(CommandError::OVERFLOW)
     })?;
     ctx.keys.signal(key, EventClass::String, "incrby");
     ctx.reply.integer(sum);
@@ -449,16 +473,10 @@ fn decrby(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError
 
 fn incrbyfloat(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let key = args.at(1);
-    let old = match ctx.keys.record(key) {
-        None => LongDouble::ZERO,
-        Some(record) => match record.text_value().ok_or(CommandError::WRONG_TYPE)? {
-            Text::Int(value) => LongDouble::from_i64(value),
-            Text::Bytes(bytes) => LongDouble::parse(bytes).ok_or(CommandError::NOT_FLOAT)?,
-        },
-    };
+    let old = stored_float(stored(ctx, key)?)?;
     let sum = old.add(LongDouble::parse(args.at(2)).ok_or(CommandError::NOT_FLOAT)?);
     if sum.is_nan() || sum.is_infinite() {
-        return Err(CommandError::text("ERR increment would produce NaN or Infinity"));
+        return Err(CommandError::data("ERR increment would produce NaN or Infinity"));
     }
     let text = sum.to_text();
     ctx.keys.set_text(key, &text, Deadline::Keep, false);

@@ -171,6 +171,10 @@ config! {
     stream_node_max_bytes: usize = "stream-node-max-bytes",
     /// Entries of such a block; 0 = no bound.
     stream_node_max_entries: usize = "stream-node-max-entries",
+    /// Seconds for which a stream remembers a message of an idempotent producer.
+    stream_idmp_duration: u64 = "stream-idmp-duration",
+    /// Messages that it remembers of each producer.
+    stream_idmp_maxsize: u64 = "stream-idmp-maxsize",
     /// Integers.
     set_max_intset_entries: usize = "set-max-intset-entries",
     /// Members.

@@ -7,7 +7,7 @@ mod rules;
 use std::sync::atomic::Ordering;
 
 use larder_commands::{Access, CommandError, Context, Handler, Outcome, regions};
-use larder_regions::{Malformed, Mode, Placeholder, State};
+use larder_regions::{Kind, Malformed, Mode, Placeholder, State};
 use larder_store::{DbIndex, View};
 use smallvec::SmallVec;
 
@@ -123,6 +123,19 @@ fn write_shared(
         for key in shared.iter().filter(|_| has_changed) {
             deltas::record_replacement(engine, context, key).map_err(damaged)?;
         }
+        Ok(outcome)
+    } else if let (Rule::DatedCount, [key]) = (rule, shared) {
+        let prepare = |context: &mut Context<'_>, rule| {
+            SharedWrite::prepare(engine, context, request.args, rule, [*key]).map_err(damaged)
+        };
+        let before = context.keys.deadline(key).flatten();
+        let count = prepare(context, Rule::Count(Kind::String))?;
+        let (outcome, has_changed) = run_handler(context)?;
+        // An expiry time in the past has deleted the key.
+        let after = context.keys.deadline(key);
+        count.finish(engine, context, has_changed && after.is_some()).map_err(damaged)?;
+        let is_dated = has_changed && after != Some(before);
+        prepare(context, Rule::Date)?.finish(engine, context, is_dated).map_err(damaged)?;
         Ok(outcome)
     } else {
         let write =

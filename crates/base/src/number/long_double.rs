@@ -96,6 +96,25 @@ impl LongDouble {
         }
     }
 
+    /// The greatest finite number.
+    pub const MAX: Self = Self {
+        negative: false,
+        class: Class::Finite { mantissa: u64::MAX, exponent: EXPONENT_MAX },
+    };
+
+    /// The number with the other sign.
+    #[must_use]
+    pub fn negated(self) -> Self {
+        Self { negative: !self.negative, ..self }
+    }
+
+    /// Whether this is less than the other number; never if one is no number.
+    #[must_use]
+    pub fn is_below(self, other: Self) -> bool {
+        let difference = self.add(other.negated());
+        difference.negative && !difference.is_zero() && !difference.is_nan()
+    }
+
     /// Whether this is no number: the sum of opposite infinities.
     #[must_use]
     pub fn is_nan(self) -> bool {

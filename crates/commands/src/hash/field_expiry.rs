@@ -64,6 +64,22 @@ fn fields<'b>(args: Args<'b>, at: usize, width: usize) -> Result<&'b [&'b [u8]],
     Ok(named)
 }
 
+/// A replayed request with its options moved before the fields, if some follow them. Redis 8 takes them in either place, and
+/// propagates them where they were.
+fn options_first<'b>(ctx: &Context<'_>, args: Args<'b>, width: usize) -> Option<Vec<&'b [u8]>> {
+    if !ctx.keys.repeats() {
+        return None;
+    }
+    let start = (2..args.len()).find(|at| args.is(*at, "FIELDS"))?;
+    let count = usize::try_from(args.i64(start + 1).ok()?).ok()?;
+    let (fields, options) =
+        args.from(start).split_at_checked(count.checked_mul(width)?.checked_add(2)?)?;
+    // Options that name FIELDS again would be moved for ever.
+    let is_plain =
+        !options.is_empty() && !options.iter().any(|it| it.eq_ignore_ascii_case(b"FIELDS"));
+    is_plain.then(|| [args.span(0, start), options, fields].concat())
+}
+
 /// The deadline named by the argument at a position, which may have passed. What is repeated is not judged by its size.
 ///
 /// # Errors
@@ -89,6 +105,9 @@ fn expire(
     clock: Clock,
     name: &str,
 ) -> Result<Outcome, CommandError> {
+    if let Some(words) = options_first(ctx, args, 1) {
+        return expire(ctx, Args::new(&words), clock, name);
+    }
     let limits = &ctx.settings.thresholds;
     let key = args.at(1);
     let now = ctx.keys.gone_by();
@@ -364,6 +383,9 @@ enum NewDeadline {
 }
 
 pub(super) fn hsetex(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    if let Some(words) = options_first(ctx, args, 2) {
+        return hsetex(ctx, Args::new(&words));
+    }
     let limits = &ctx.settings.thresholds;
     let (key, now) = (args.at(1), ctx.keys.gone_by());
     let (mut at, mut when) = (2, NewDeadline::Drop);

@@ -11,6 +11,7 @@ use super::pair;
 use super::ranges::store;
 use crate::args::Args;
 use crate::context::{Context, Outcome};
+use crate::effects::Effects;
 use crate::error::CommandError;
 use crate::support::bulk;
 
@@ -28,13 +29,22 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the operands that have the member.
+    Count,
 }
 
 impl Aggregate {
+    /// What a member with this score contributes, before it is weighted.
+    fn share(self, score: f64) -> f64 {
+        if self == Aggregate::Count { 1.0 } else { score }
+    }
+
     fn join(self, a: f64, b: f64) -> f64 {
         match self {
             // Opposite infinities cancel out.
-            Aggregate::Sum => Some(a + b).filter(|sum| !sum.is_nan()).unwrap_or(0.0),
+            Aggregate::Sum | Aggregate::Count => {
+                Some(a + b).filter(|sum| !sum.is_nan()).unwrap_or(0.0)
+            }
             // As Redis compares them: of two zeros, or beside NaN, the first stays.
             Aggregate::Min => {
                 if b < a {
@@ -169,6 +179,7 @@ impl Options {
                     b"SUM" => Aggregate::Sum,
                     b"MIN" => Aggregate::Min,
                     b"MAX" => Aggregate::Max,
+                    b"COUNT" => Aggregate::Count,
                     _ => return Err(CommandError::SYNTAX),
                 };
                 next += 2;
@@ -205,7 +216,7 @@ fn unite(sources: &[Option<Weighted<'_>>], aggregate: Aggregate, limits: &Thresh
     let mut scores: HashMap<Vec<u8>, f64> = HashMap::new();
     for (source, weight) in sources.iter().flatten() {
         source.for_each(|member, score| {
-            let score = product(score, *weight);
+            let score = product(aggregate.share(score), *weight);
             scores
                 .entry(member.to_vec())
                 .and_modify(|known| *known = aggregate.join(*known, score))
@@ -229,9 +240,10 @@ fn meet(
     let Some(((first, weight), others)) = sources.split_first() else { return };
     first.until(|member, score| {
         member.with_bytes(|bytes| {
-            let joined = others.iter().try_fold(product(score, *weight), |sum, (other, weight)| {
+            let own = product(aggregate.share(score), *weight);
+            let joined = others.iter().try_fold(own, |sum, (other, weight)| {
                 // Here Redis lets infinity times zero into the sum, where it makes zero.
-                Some(aggregate.join(sum, other.score(bytes)? * *weight))
+                Some(aggregate.join(sum, aggregate.share(other.score(bytes)?) * *weight))
             });
             joined.is_none_or(|score| visit(bytes, score))
         })
@@ -331,8 +343,30 @@ fn keep(
     let limits = &ctx.settings.thresholds;
     let result = combine(sources, &options, how, &Thresholds { zset_entries: 0, ..*limits });
     let result = settled(result, limits);
+    if options.aggregate == Aggregate::Count && ctx.effects.are_wanted() {
+        replicate_result(&mut ctx.effects, args.at(1), &result);
+    }
     store(ctx, args.at(1), result, name);
     Ok(Outcome::Done)
+}
+
+/// Propagates the result itself, because only Redis 8.8 and later know AGGREGATE COUNT.
+fn replicate_result(effects: &mut Effects, key: &[u8], result: &SortedSet) {
+    const MEMBERS_PER_COMMAND: usize = 512;
+    if result.is_empty() {
+        return effects.replicate_as_if_changed(&[b"DEL", key]);
+    }
+    effects.replicate_as(&[b"DEL", key]);
+    let mut members = result.iter().peekable();
+    while members.peek().is_some() {
+        let mut words = vec![b"ZADD".to_vec(), key.to_vec()];
+        for (member, score) in members.by_ref().take(MEMBERS_PER_COMMAND) {
+            let mut digits = Vec::new();
+            number::write_f64(&mut digits, score);
+            words.extend([digits, member.to_vec()]);
+        }
+        effects.replicate_as(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+    }
 }
 
 /// A result in the form that its size asks for. It is put together in the big form, as Redis does, since

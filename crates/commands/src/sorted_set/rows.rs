@@ -146,7 +146,7 @@ pub const COMMANDS: &[Command] = &[
         "6.2.0",
         MEET,
         (
-            "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
+            "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
             "Returns the members that are in all of the sorted sets.",
         ),
         combine::zinter,
@@ -172,7 +172,7 @@ pub const COMMANDS: &[Command] = &[
         "2.0.0",
         MEET,
         (
-            "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
+            "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
             "Stores what ZINTER returns.",
         ),
         combine::zinterstore,
@@ -418,7 +418,7 @@ pub const COMMANDS: &[Command] = &[
         "6.2.0",
         ALL,
         (
-            "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
+            "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
             "Returns the members that are in any of the sorted sets.",
         ),
         combine::zunion,
@@ -431,7 +431,7 @@ pub const COMMANDS: &[Command] = &[
         "2.0.0",
         ALL,
         (
-            "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
+            "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
             "Stores what ZUNION returns.",
         ),
         combine::zunionstore,

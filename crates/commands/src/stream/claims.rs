@@ -1,8 +1,8 @@
-//! XPENDING, XCLAIM and XAUTOCLAIM: the pending entries of a group, and their transfer to another consumer.
+//! XPENDING, XCLAIM, XAUTOCLAIM and XNACK: the pending entries of a group, and their transfer to another consumer.
 
 use larder_base::number;
 use larder_base::time::Millis;
-use larder_store::value::stream::{Pending, Stream, StreamId};
+use larder_store::value::stream::{Pending, RELEASED, Stream, StreamId};
 
 use super::{CLASS, ids, write_entry, write_id};
 use crate::args::Args;
@@ -59,7 +59,7 @@ pub(super) fn xpending(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome,
         write_id(reply, first);
         write_id(reply, last);
         let (mark, mut busy) = (reply.defer(), 0);
-        for consumer in group.consumers().filter(|consumer| consumer.pending() > 0) {
+        for consumer in group.real_consumers().filter(|consumer| consumer.pending() > 0) {
             busy += 1;
             reply.array(2);
             reply.bulk(consumer.name().as_bytes());
@@ -78,13 +78,13 @@ pub(super) fn xpending(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome,
         }
     };
     let all = all.take_while(|pending| pending.id <= listing.end);
-    let shown = all.filter(|pending| listing.min_idle <= 0 || idle(pending) >= listing.min_idle);
+    let shown = all.filter(|pending| pending.is_released() || idle(pending) >= listing.min_idle);
     let (mark, mut count) = (reply.defer(), 0);
     for pending in shown.take(listing.count) {
         reply.array(4);
         write_id(reply, pending.id);
-        reply.bulk(pending.consumer.as_bytes());
-        reply.integer(idle(pending));
+        reply.bulk(pending.owner());
+        reply.integer(if pending.is_released() { -1 } else { idle(pending) });
         reply.integer(i64::try_from(pending.count).unwrap_or(i64::MAX));
         count += 1;
     }
@@ -108,7 +108,7 @@ impl Claim<'_> {
         let (key, group) = (self.key, self.group);
         let parts: [&[u8]; 5] =
             [b"NOGROUP No such key '", key, b"' or consumer group '", group, b"'"];
-        CommandError::quoting(parts.concat())
+        CommandError::quoting(parts.concat()).of_data()
     }
 
     /// Records that the consumer asked for entries, and creates the consumer if it is new. Monitoring tools tell a live
@@ -209,11 +209,16 @@ impl<'a> Claiming<'a> {
         let is_there = stream.get(id).is_some();
         let Some(group) = stream.group_mut(self.claim.group) else { return Claimed::Left };
         let pending = group.pending_at(id).cloned();
-        if !is_there {
+        // XNACK releases deleted entries too, and this claim may be its replay.
+        if !is_there && self.claim.consumer != RELEASED {
             let Some(pending) = pending else { return Claimed::Left };
-            // A replica that claims a deleted entry drops it from the PEL, too.
-            let claim = Claim { consumer: pending.consumer.as_bytes(), ..self.claim };
-            claim.repeat(effects, text, pending.delivered, pending.count, group.last_id);
+            if pending.is_released() {
+                effects.replicate_as(&[b"XACK", self.claim.key, self.claim.group, text]);
+            } else {
+                // A replica that claims a deleted entry drops it from the PEL, too.
+                let claim = Claim { consumer: pending.consumer.as_bytes(), ..self.claim };
+                claim.repeat(effects, text, pending.delivered, pending.count, group.last_id);
+            }
             group.acknowledge(id);
             self.changes += 1;
             return Claimed::Deleted;
@@ -221,7 +226,7 @@ impl<'a> Claiming<'a> {
         let before = match pending {
             Some(pending) => {
                 let idle = self.now.0.saturating_sub(pending.delivered.0);
-                if self.min_idle > 0 && idle < self.min_idle {
+                if self.min_idle > 0 && idle < self.min_idle && !pending.is_released() {
                     return Claimed::Left;
                 }
                 pending.count
@@ -229,7 +234,8 @@ impl<'a> Claiming<'a> {
             None if self.force => 1,
             None => return Claimed::Left,
         };
-        let count = self.count.unwrap_or(before.saturating_add(u64::from(!self.just_id)));
+        let count =
+            self.count.unwrap_or(if self.just_id { before } else { Pending::next_count(before) });
         self.made_consumer |= group.add_consumer(self.claim.consumer, self.now);
         let Some(consumer) = group.hear(self.claim.consumer, self.now) else {
             return Claimed::Left;
@@ -395,4 +401,90 @@ fn check_group(ctx: &mut Context<'_>, claim: Claim<'_>) -> Result<(), CommandErr
     let stream = ctx.keys.peek::<Stream>(claim.key)?;
     let group = stream.and_then(|stream| stream.group(claim.group));
     group.map(|_| ()).ok_or_else(|| claim.no_group())
+}
+
+// ---- XNACK ----
+
+/// What becomes of an entry's delivery count.
+#[derive(Clone, Copy)]
+enum Count {
+    /// SILENT: the last delivery does not count.
+    Lower,
+    /// FAIL
+    Keep,
+    /// FATAL or RETRYCOUNT
+    Set(u64),
+}
+
+struct Releasing {
+    count: Count,
+    /// Entries of the stream that are not pending are released too.
+    force: bool,
+    ids: Vec<StreamId>,
+}
+
+impl Releasing {
+    fn parse(args: Args<'_>) -> Result<Releasing, CommandError> {
+        let mut count = match () {
+            () if args.is(3, "SILENT") => Count::Lower,
+            () if args.is(3, "FAIL") => Count::Keep,
+            () if args.is(3, "FATAL") => Count::Set(i64::MAX.cast_unsigned()),
+            () => return Err(CommandError::text("ERR mode must be SILENT, FAIL, or FATAL")),
+        };
+        let (mut force, mut named, mut at) = (false, None, 4);
+        while at < args.len() {
+            let more = at + 1 < args.len();
+            if args.is(at, "IDS") && more {
+                let len = args.i64(at + 1).ok().and_then(|len| usize::try_from(len).ok());
+                let len = len
+                    .filter(|len| *len > 0)
+                    .ok_or(CommandError::text("ERR numids must be a positive integer"))?;
+                let given = args.from(at + 2).get(..len);
+                named = Some(
+                    given.ok_or(CommandError::text("ERR number of IDs doesn't match numids"))?,
+                );
+                at += 1 + len;
+            } else if args.is(at, "RETRYCOUNT") && more {
+                at += 1;
+                count = Count::Set(u64::try_from(args.i64(at)?).map_err(|_| {
+                    CommandError::text("ERR Invalid RETRYCOUNT value, must be >= 0")
+                })?);
+            } else if args.is(at, "FORCE") {
+                force = true;
+            } else {
+                let parts: [&[u8]; 3] = [b"ERR Unrecognized XNACK option '", args.at(at), b"'"];
+                return Err(CommandError::quoting(parts.concat()));
+            }
+            at += 1;
+        }
+        let named = named.ok_or(CommandError::text("ERR syntax error, expected IDS keyword"))?;
+        let ids = named.iter().map(|text| ids::parse(text, 0)).collect::<Result<_, _>>()?;
+        Ok(Releasing { count, force, ids })
+    }
+}
+
+/// Gives pending entries back to their group. Replicas and the AOF get XCLAIM for the consumer [`RELEASED`].
+pub(super) fn xnack(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    let claim = Claim { key: args.at(1), group: args.at(2), consumer: RELEASED };
+    check_group(ctx, claim)?;
+    let (options, now) = (Releasing::parse(args)?, ctx.keys.now());
+    let stream = ctx.keys.write::<Stream>(claim.key)?.ok_or(CommandError::NO_SUCH_KEY)?;
+    let mut released = 0;
+    for id in options.ids {
+        let is_forced = options.force && stream.get(id).is_some();
+        let Some(group) = stream.group_mut(claim.group) else { break };
+        let before = group.pending_at(id).map(|pending| pending.count);
+        let Some(before) = before.or(is_forced.then_some(0)) else { continue };
+        let count = match options.count {
+            Count::Lower => before.saturating_sub(1),
+            Count::Keep => before,
+            Count::Set(count) => count,
+        };
+        group.release(id, count, now);
+        claim.repeat(&mut ctx.effects, &ids::text(id), Millis(0), count, group.last_id);
+        released += 1;
+    }
+    ctx.reply.count(released);
+    ctx.keys.tally.dirty += released as u64;
+    Ok(Outcome::Done)
 }

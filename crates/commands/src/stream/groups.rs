@@ -1,5 +1,6 @@
 //! XGROUP and XACK: groups and their consumers.
 
+use larder_persist::rdb::ProducerUpdate;
 use larder_store::value::stream::{Group, Stream, StreamId};
 use smallvec::SmallVec;
 
@@ -10,7 +11,7 @@ use crate::context::{Context, Outcome};
 use crate::error::CommandError;
 use crate::table::{Command, Run};
 
-const KEY_NEEDED: CommandError = CommandError::text(
+const KEY_NEEDED: CommandError = CommandError::data(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
      MKSTREAM option to create an empty stream automatically.",
 );
@@ -48,7 +49,7 @@ pub(super) fn bad_options(name: &str, args: Args<'_>) -> CommandError {
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     let parts: [&[u8]; 5] =
         [b"NOGROUP No such consumer group '", group, b"' for key name '", key, b"'"];
-    CommandError::quoting(parts.concat())
+    CommandError::quoting(parts.concat()).of_data()
 }
 
 /// As ENTRIESREAD takes it.
@@ -112,7 +113,7 @@ pub(super) fn create(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
     let id = group_id(args.at(4), stream)?;
     let group = Group::new(name, id, position.entries_read);
     if !ctx.keys.write_or_create::<Stream>(key)?.add_group(group) {
-        return Err(CommandError::text("BUSYGROUP Consumer Group name already exists"));
+        return Err(CommandError::data("BUSYGROUP Consumer Group name already exists"));
     }
     ctx.effects.replicate_as(args.all());
     ctx.reply.ok();
@@ -232,6 +233,9 @@ pub(super) fn write_help(ctx: &mut Context<'_>, lines: &[&str]) {
 
 pub(super) fn xack(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let (key, name) = (args.at(1), args.at(2));
+    if ctx.keys.repeats() && ProducerUpdate::is_in_command(name, args.from(3)) {
+        return super::idempotence::replay(ctx, key, name);
+    }
     let stream = ctx.keys.peek::<Stream>(key)?;
     if stream.and_then(|stream| stream.group(name)).is_none() {
         ctx.reply.integer(0);

@@ -1,7 +1,8 @@
 //! XINFO: what a stream, its groups and their consumers are like.
 
+use larder_base::time::Millis;
 use larder_protocol::reply::Reply;
-use larder_store::value::stream::{Group, Stream, StreamId};
+use larder_store::value::stream::{Consumer, Group, RELEASED, Stream, StreamId};
 
 use super::groups::{bad_options, no_group, subcommand, write_help};
 use super::rows::XINFO;
@@ -24,8 +25,10 @@ fn id(reply: &mut Reply<'_>, name: &str, value: StreamId) {
     write_id(reply, value);
 }
 
-/// What both forms of XINFO STREAM begin with: seven pairs.
-fn write_head(reply: &mut Reply<'_>, stream: &Stream) {
+/// Opens the map of either form of XINFO STREAM, which has `more` pairs behind those written here. The fields of Redis 8.6 appear
+/// only for a stream with idempotent producers, so that other replies stay those of Redis 7.4.
+fn write_head(reply: &mut Reply<'_>, stream: &Stream, more: usize, now: Millis) {
+    reply.map(7 + more + stream.producers().map_or(0, |_| 6));
     let (counters, (blocks, nodes)) = (stream.counters(), stream.shape());
     number(reply, "length", stream.len());
     number(reply, "radix-tree-keys", blocks as u64);
@@ -34,9 +37,19 @@ fn write_head(reply: &mut Reply<'_>, stream: &Stream) {
     id(reply, "max-deleted-entry-id", counters.max_deleted_id);
     number(reply, "entries-added", counters.entries_added);
     id(reply, "recorded-first-entry-id", stream.first_id());
+    if let Some(producers) = stream.producers() {
+        let (totals, (names, messages)) = (producers.totals(), producers.tracked(now));
+        number(reply, "idmp-duration", totals.retention.seconds);
+        number(reply, "idmp-maxsize", totals.retention.messages);
+        number(reply, "pids-tracked", names as u64);
+        number(reply, "iids-tracked", messages as u64);
+        number(reply, "iids-added", totals.added);
+        number(reply, "iids-duplicates", totals.duplicates);
+    }
 }
 
 pub(super) fn stream(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    let now = ctx.keys.now();
     let stream = ctx.keys.read::<Stream>(args.at(2))?.ok_or(CommandError::NO_SUCH_KEY)?;
     let reply = &mut ctx.reply;
     if args.len() > 3 {
@@ -51,11 +64,11 @@ pub(super) fn stream(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
             },
             _ => return Err(bad_options("XINFO", args)),
         };
+        write_head(reply, stream, 2, now);
         write_full(reply, ctx.reply_max, stream, count);
         return Ok(Outcome::Done);
     }
-    reply.map(10);
-    write_head(reply, stream);
+    write_head(reply, stream, 3, now);
     number(reply, "groups", stream.groups_len() as u64);
     let ends = stream.ends();
     for (name, end) in
@@ -71,30 +84,32 @@ pub(super) fn stream(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
 }
 
 fn write_full(reply: &mut Reply<'_>, reply_max: usize, stream: &Stream, count: usize) {
-    reply.map(9);
-    write_head(reply, stream);
     reply.bulk(b"entries");
     write_entries(reply, reply_max, stream.range(StreamId::MIN, StreamId::MAX).take(count));
     reply.bulk(b"groups");
     reply.array(stream.groups_len());
     for group in stream.groups() {
-        reply.map(7);
+        let released = group.consumer(RELEASED).map(Consumer::pending);
+        reply.map(7 + usize::from(released.is_some()));
         reply.bulk(b"name");
         reply.bulk(group.name().as_bytes());
         write_progress(reply, stream, group);
         number(reply, "pel-count", group.pending() as u64);
+        if let Some(released) = released {
+            number(reply, "nacked-count", released as u64);
+        }
         reply.bulk(b"pending");
         reply.array(group.pending().min(count));
         for pending in group.pending_from(StreamId::MIN).take(count) {
             reply.array(4);
             write_id(reply, pending.id);
-            reply.bulk(pending.consumer.as_bytes());
+            reply.bulk(pending.owner());
             reply.integer(pending.delivered.0);
             reply.integer(i64::try_from(pending.count).unwrap_or(i64::MAX));
         }
         reply.bulk(b"consumers");
-        reply.array(group.consumers_len());
-        for consumer in group.consumers() {
+        reply.array(group.real_consumers_len());
+        for consumer in group.real_consumers() {
             reply.map(5);
             reply.bulk(b"name");
             reply.bulk(consumer.name().as_bytes());
@@ -139,7 +154,7 @@ pub(super) fn groups(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
         reply.map(6);
         reply.bulk(b"name");
         reply.bulk(group.name().as_bytes());
-        number(reply, "consumers", group.consumers_len() as u64);
+        number(reply, "consumers", group.real_consumers_len() as u64);
         number(reply, "pending", group.pending() as u64);
         write_progress(reply, stream, group);
     }
@@ -151,8 +166,8 @@ pub(super) fn consumers(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome
     let stream = ctx.keys.read::<Stream>(key)?.ok_or(CommandError::NO_SUCH_KEY)?;
     let group = stream.group(name).ok_or_else(|| no_group(key, name))?;
     let reply = &mut ctx.reply;
-    reply.array(group.consumers_len());
-    for consumer in group.consumers() {
+    reply.array(group.real_consumers_len());
+    for consumer in group.real_consumers() {
         reply.map(4);
         reply.bulk(b"name");
         reply.bulk(consumer.name().as_bytes());

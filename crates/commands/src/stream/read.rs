@@ -71,6 +71,10 @@ impl<'a> Reading<'a> {
                 }
                 reading.reader = Some((args.at(at + 1), args.at(at + 2)));
                 at += 2;
+            } else if grouped && args.is(at, "CLAIM") && more > 0 {
+                return Err(CommandError::text(
+                    "ERR XREADGROUP CLAIM is not supported: use XAUTOCLAIM before XREADGROUP",
+                ));
             } else if args.is(at, "NOACK") {
                 if !grouped {
                     return Err(CommandError::text(
@@ -112,7 +116,7 @@ impl<'a> Reading<'a> {
                 group,
                 b"' in XREADGROUP with GROUP option",
             ];
-            return Err(CommandError::quoting(parts.concat()));
+            return Err(CommandError::quoting(parts.concat()).of_data());
         }
         match (text, self.reader.is_some()) {
             ([sign @ (b'$' | b'+')], true) => Err(CommandError::new(format!(
@@ -348,7 +352,7 @@ fn history(
         if let Some(group) = stream.group_mut(name)
             && let Some(count) = group.pending_at(id).map(|pending| pending.count)
         {
-            group.redeliver(id, now, count.saturating_add(1));
+            group.redeliver(id, now, Pending::next_count(count));
         }
     }
     Ok(())

@@ -1,6 +1,7 @@
 //! The rows of the commands on streams.
 
 use super::deletion::{xackdel, xdelex};
+use super::idempotence::{xcfgset, xidmprecord};
 use super::{claims, groups, info, read, xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
 use crate::support::{Family, READ_ONE};
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
@@ -28,9 +29,11 @@ pub const COMMANDS: &[Command] = &[
     Family(STREAM).row("xackdel", -6, WRITE_FAST, &[KeySpec::one(1, "RW update delete")], "8.2.0", "O(1) for each id",
         ("key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]", "Acknowledges entries for a group and deletes them."), xackdel),
     Command { tips: UNSTEADY, ..Family(STREAM).row("xadd", -5, WRITE_FAST.or(Flags::DENYOOM), UPDATE, "5.0.0", "O(1), O(N) to trim N entries",
-        ("key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]", "Adds an entry and answers its id."), xadd) },
+        ("key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]", "Adds an entry and answers its id."), xadd) },
     Command { tips: UNSTEADY, ..Family(STREAM).row("xautoclaim", -6, WRITE_FAST, DELETE, "6.2.0", "O(N) where N is the count",
         ("key group consumer min-idle-time start [COUNT count] [JUSTID]", "Takes over entries that have been pending for long, a part at a time."), claims::xautoclaim) },
+    Family(STREAM).row("xcfgset", -2, WRITE_FAST, UPDATE, "8.6.0", "O(N) where N is the number of messages that are forgotten",
+        ("key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]", "Sets how long a stream remembers the messages of idempotent producers, and how many."), xcfgset),
     Command { tips: UNSTEADY, ..Family(STREAM).row("xclaim", -6, WRITE_FAST, UPDATE, "5.0.0", "O(log N) for each id, N entries pending",
         ("key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]", "Takes over pending entries."), claims::xclaim) },
     Family(STREAM).row("xdel", -3, WRITE_FAST, DELETE, "5.0.0", "O(1) for each id",
@@ -39,10 +42,14 @@ pub const COMMANDS: &[Command] = &[
         ("key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]", "Deletes entries, with a choice of what happens to groups that refer to them."), xdelex),
     Command { subcommands: XGROUP, ..Family(STREAM).row("xgroup", -2, WRITE.or(Flags::NESTED), &[], "5.0.0", "depends on the subcommand",
         ("", "Container of commands that change groups of consumers."), groups::xgroup) },
+    Family(STREAM).row("xidmprecord", 5, WRITE_FAST.or(Flags::DENYOOM), UPDATE, "8.6.2", "O(log N) where N is the number of remembered messages",
+        ("key pid iid id", "Remembers an existing entry as the message of an idempotent producer."), xidmprecord),
     Command { subcommands: XINFO, ..Family(STREAM).row("xinfo", -2, Flags(0), &[], "5.0.0", "depends on the subcommand",
         ("", "Container of commands that look into streams."), info::xinfo) },
     Family(STREAM).row("xlen", 2, READ.or(Flags::FAST), &[KeySpec::one(1, "RO")], "5.0.0", "O(1)",
         ("key", "Counts the entries of a stream."), xlen),
+    Family(STREAM).row("xnack", -7, WRITE_FAST, UPDATE, "8.8.0", "O(log N) for each id, N entries pending",
+        ("key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]", "Gives pending entries back to the group, so that any consumer can claim them at once."), claims::xnack),
     Command { tips: UNSTEADY, ..Family(STREAM).row("xpending", -3, READ, READ_ONE, "5.0.0", "O(N) where N is the number of entries shown",
         ("key group [[IDLE min-idle-time] start end count [consumer]]", "Shows what was delivered to a group and not acknowledged."), claims::xpending) },
     Family(STREAM).row("xrange", -4, READ, READ_ONE, "5.0.0", "O(N) where N is the number of entries shown",

@@ -1,10 +1,13 @@
 //! The options of XADD and XTRIM that say how long a stream may be, and their effect on a copy: exactly what went here.
 
+use std::ops::Range;
+
 use larder_base::number;
 use larder_store::value::stream::{Bound, Stream, StreamId};
 
 use super::deletion::{self, References};
-use super::ids;
+use super::idempotence;
+use super::ids::{self, Wanted};
 use crate::args::Args;
 use crate::effects::Effects;
 use crate::error::CommandError;
@@ -29,6 +32,8 @@ pub(super) struct Options {
     pub no_stream: bool,
     /// Where the options end: the place of XADD's id.
     pub end: usize,
+    /// The positions of IDMP or IDMPAUTO with its arguments.
+    pub idempotence: Option<Range<usize>>,
     /// The options are those of XADD.
     adds: bool,
     /// KEEPREF, DELREF or ACKED, with the position of that argument.
@@ -82,7 +87,10 @@ impl Options {
             } else if adds && args.is(at, "NOMKSTREAM") {
                 options.no_stream = true;
             } else if adds {
-                break;
+                let found = idempotence::parse_option(args, at, options.idempotence.is_some())?;
+                let Some(words) = found else { break };
+                at = words.end - 1;
+                options.idempotence = Some(words);
             } else {
                 return Err(CommandError::SYNTAX);
             }
@@ -91,7 +99,12 @@ impl Options {
         options.end = at;
         if adds && at < args.len() {
             // Redis reads the id here, so what is wrong with it is told first.
-            ids::wanted(args.at(at))?;
+            let is_given = ids::wanted(args.at(at))? != Wanted::Any;
+            if is_given && options.idempotence.is_some() && !repeats {
+                return Err(CommandError::text(
+                    "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+                ));
+            }
         }
         options.set_limit(limit, adds, repeats, block_entries)?;
         Ok(options)
@@ -123,12 +136,17 @@ impl Options {
             if let (Some(trimming), Some(bound)) = (self.trimming, &bound) {
                 trimming.replace_bound(&mut words, bound);
             }
-            if let Some((_, at)) = self.references {
-                words.remove(at);
-            }
+            let mut positions = 0..;
+            words.retain(|_| positions.next().is_some_and(|at| !self.is_of_redis_8(at)));
             effects.replicate_as(&words);
         }
         trimmed
+    }
+
+    /// Whether the argument at a position belongs to an option that older replicas lack.
+    fn is_of_redis_8(&self, at: usize) -> bool {
+        self.references.is_some_and(|(_, own)| own == at)
+            || self.idempotence.as_ref().is_some_and(|words| words.contains(&at))
     }
 
     fn set_limit(

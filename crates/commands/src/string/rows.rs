@@ -152,6 +152,16 @@ pub const COMMANDS: &[Command] = &[
         ..Command::data(Group::String, super::incrbyfloat)
     },
     Command {
+        name: "increx",
+        arity: -2,
+        flags: GROW_FAST,
+        keys: UPDATE,
+        since: "8.8.0",
+        summary: "Adds to the number at a key within bounds, and sets or removes its TTL.",
+        usage: "key [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
+        ..Command::data(Group::String, super::increx::increx)
+    },
+    Command {
         name: "mget",
         arity: -2,
         flags: READ_FAST,

@@ -146,7 +146,7 @@ pub(super) static ROWS: &[Row] = &[
         "ignore",
         "What a failed replicated command does.",
     )
-    .harmless("it is logged and counted, and the stream goes on"),
+    .harmless("a replica drops the link and takes a full sync"),
     Row::new(
         "watchdog-period",
         Kind::Integer(0, INT),

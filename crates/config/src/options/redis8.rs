@@ -4,7 +4,6 @@
 use super::{INT, Kind, LONG, Row};
 
 const NO_ARRAYS: &str = "there is no array type";
-const NO_IDEMPOTENCE: &str = "XADD has no IDMP option";
 const NO_MIGRATION: &str = "it tunes CLUSTER MIGRATION; slots move by CLUSTER MIGRATESLOTS here";
 const ONE_CONNECTION: &str = "the primary keeps the stream until the full sync is over";
 const SLOWLOG_ENTRY: &str = "an entry of the slow log keeps 32 arguments of 128 bytes";
@@ -126,15 +125,13 @@ pub(super) static ROWS: &[Row] = &[
         Kind::Integer(1, 86400),
         "100",
         "Seconds for which a producer's IDs are remembered.",
-    )
-    .harmless(NO_IDEMPOTENCE),
+    ),
     Row::new(
         "stream-idmp-maxsize",
         Kind::Integer(1, 10000),
         "100",
         "IDs remembered for each producer.",
-    )
-    .harmless(NO_IDEMPOTENCE),
+    ),
     Row::new(
         "vset-force-single-threaded-execution",
         Kind::Bool,

@@ -1,7 +1,7 @@
 //! What each write command means for keys that travel. A command without a rule of its own replaces its shared keys, which is
 //! always correct, though it lets concurrent changes of members lose.
 
-use larder_commands::{Args, CommandError, Group, items};
+use larder_commands::{Args, CommandError, Group, items, string};
 use larder_regions::{Kind, Mode, Settings};
 use larder_store::{DbIndex, View};
 
@@ -26,7 +26,7 @@ impl Invalidates {
         match command {
             "del" | "unlink" | "getdel" | "mc.delete" | "region.invalidate" => Invalidates::Always,
             "delex" | "delifeq" | "expire" | "expireat" | "pexpire" | "pexpireat" | "getex"
-            | "rename" | "renamenx" | "move" => Invalidates::IfRemoved,
+            | "increx" | "rename" | "renamenx" | "move" => Invalidates::IfRemoved,
             _ => Invalidates::Never,
         }
     }
@@ -59,6 +59,8 @@ pub enum Rule {
     Range(&'static str),
     /// An integer is incremented: the string, or the field at position 2.
     Count(Kind),
+    /// The string is incremented, and its expiry time may change too: [`Rule::Count`], then [`Rule::Date`].
+    DatedCount,
     /// A score is incremented by the argument at this position. The member follows it.
     Score(usize),
     /// Registers of a HyperLogLog are raised.
@@ -79,6 +81,7 @@ impl Rule {
             "mc.delete" if items::is_plain_deletion(args) => Rule::Delete,
             "expire" | "expireat" | "pexpire" | "pexpireat" | "persist" | "getex" => Rule::Date,
             "incr" | "incrby" | "decr" | "decrby" => Rule::Count(Kind::String),
+            "increx" if !string::increments_by_float(args) => Rule::DatedCount,
             "pfadd" | "pfmerge" => Rule::Raise,
             "hset" | "hmset" => named(Kind::Hash, (2, 2), true),
             "hdel" => named(Kind::Hash, (2, 1), true),

@@ -5,6 +5,7 @@ use larder_store::{Note, Payload, Thresholds, Value, ValueRef};
 use super::encode::{Output, kind_of};
 use super::input::Input;
 use super::note::PAYLOAD_TAG;
+use super::producers::{self, ProducerUpdate};
 use super::write::{WriteError, check_version};
 use super::{Error, Reason, Version, code, decode, opcode};
 use crate::crc64::Crc64;
@@ -35,6 +36,11 @@ pub fn dump(payload: &Payload<'_>, version: Version) -> Result<Vec<u8>, WriteErr
     let mut out = Output::new(Vec::new(), false, true);
     out.put(&[kind_of(payload, version)?])?;
     out.value(payload, version)?;
+    if let Payload::Boxed(ValueRef::Stream(stream)) = payload
+        && let Some(all) = stream.producers()
+    {
+        out.put(&producers::encode_all(all))?;
+    }
     sealed(out, version)
 }
 
@@ -179,11 +185,17 @@ fn read_value(
 ) -> Result<(Value, Option<Note>), Error> {
     let mut input = Input::new(bytes);
     let kind = input.byte()?;
-    let value = decode::value(&mut input, kind, version, limits)?;
+    let mut value = decode::value(&mut input, kind, version, limits)?;
     if value.as_ref().is_empty() {
         return Err(input.error(Reason::Invalid("an empty collection")));
     }
     let rest = usize::try_from(input.offset()).ok().and_then(|end| bytes.get(end..));
+    if let Value::Stream(stream) = &mut value
+        && let Some(update) = rest.and_then(ProducerUpdate::decode)
+    {
+        update.apply(stream);
+        return Ok((value, None));
+    }
     let note = rest.and_then(|rest| rest.strip_prefix(&PAYLOAD_TAG)?.try_into().ok());
     match note {
         Some(note) if kind == code::STRING => Ok((value, Some(Note::from_bytes(note)))),

@@ -7,6 +7,7 @@ mod encode;
 mod input;
 mod note;
 mod packed;
+mod producers;
 mod read;
 mod stream;
 #[cfg(test)]
@@ -20,6 +21,7 @@ pub use dump::{
     restore_functions, restore_noted, restore_unsummed, with_note,
 };
 pub use note::NoteOptions;
+pub use producers::ProducerUpdate;
 pub use read::{Entry, Eviction, Item, Reader};
 pub use write::{Options, WriteError, Writer};
 

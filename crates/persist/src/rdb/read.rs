@@ -9,6 +9,7 @@ use larder_store::{Note, Thresholds, Value};
 use super::decode;
 use super::input::Input;
 use super::note::AUX_NAME;
+use super::producers::{self, ProducerUpdate};
 use super::{Error, Reason, Version, code, opcode};
 
 /// What a file says next.
@@ -139,6 +140,9 @@ impl<R: BufRead> Reader<R> {
         let item = match self.input.byte()? {
             opcode::AUX => match (self.text()?, self.text()?) {
                 (name, text) if name == AUX_NAME => self.noted_entry(offset, &text)?,
+                (name, text) if name == producers::AUX_NAME => {
+                    self.stream_with_producers(offset, &text)?
+                }
                 (name, text) => Item::Aux(name, text),
             },
             opcode::SELECT => {
@@ -181,6 +185,19 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
+    /// The stream that follows its idempotent producers.
+    fn stream_with_producers(&mut self, offset: u64, update: &[u8]) -> Result<Item, Error> {
+        let first = self.input.byte()?;
+        let mut item = self.entry(offset, first)?;
+        let (Item::Entry(Entry { value: Value::Stream(stream), .. }), Some(update)) =
+            (&mut item, ProducerUpdate::decode(update))
+        else {
+            return Err(Error { offset, reason: Reason::Invalid("damaged producers of a stream") });
+        };
+        update.apply(stream);
+        Ok(item)
+    }
+
     /// A key with what precedes it.
     fn entry(&mut self, offset: u64, first: u8) -> Result<Item, Error> {
         let (mut deadline, mut eviction, mut kind) = (None, None, first);
@@ -194,6 +211,8 @@ impl<R: BufRead> Reader<R> {
                 }
                 opcode::FREQUENCY => eviction = Some(Eviction::Frequency(self.input.byte()?)),
                 opcode::IDLE => eviction = Some(Eviction::IdleSeconds(self.input.length()?)),
+                // KeyDB puts the timestamp of its active replication here.
+                opcode::AUX => drop((self.text()?, self.text()?)),
                 _ => break,
             }
             kind = self.input.byte()?;

@@ -8,7 +8,9 @@
 use std::io::{BufRead, Write};
 
 use larder_base::Millis;
-use larder_store::value::stream::{Group, Pending, Stream, StreamId};
+use larder_store::value::stream::{
+    Group, Name, Pending, ProducerTotals, Retention, Sent, Stream, StreamId,
+};
 use larder_store::{Typed, Value};
 
 use super::encode::Output;
@@ -129,7 +131,7 @@ pub(super) fn stream<R: BufRead>(input: &mut Input<R>, kind: u8) -> Result<Value
         }
     }
     if matches!(kind, code::REDIS_STREAM_4 | code::REDIS_STREAM_5) {
-        skip_producers(input)?;
+        read_producers(input, &mut stream)?;
     }
     Ok(stream.wrap())
 }
@@ -156,10 +158,10 @@ fn read_group<R: BufRead>(input: &mut Input<R>, kind: u8, stream: &Stream) -> Re
     for _ in 0..input.length()? {
         read_consumer(input, kind, &mut group, &pending)?;
     }
-    if kind == code::REDIS_STREAM_5 && input.length()? > 0 {
-        return Err(
-            input.error(Reason::Unsupported("a stream's entries that are pending for nobody"))
-        );
+    let released = if kind == code::REDIS_STREAM_5 { input.length()? } else { 0 };
+    for _ in 0..released {
+        let (id, _, count) = read_unassigned(input, &group, &pending)?;
+        group.release(id, count, Millis(0));
     }
     if group.pending() != pending.len() {
         return Err(invalid(offset, "a pending entry without a consumer"));
@@ -187,29 +189,40 @@ fn read_consumer<R: BufRead>(
     group.set_active(&name, Some(active).filter(|active| *active != NEVER_ACTIVE));
     let consumer = group.hear(&name, seen).ok_or(invalid(offset, "a consumer without a name"))?;
     for _ in 0..input.length()? {
-        let offset = input.offset();
-        let id = StreamId::from_bytes(input.array()?);
-        let known = pending.binary_search_by_key(&id, |one| one.0).ok();
-        let known = known.and_then(|at| pending.get(at)).filter(|_| group.pending_at(id).is_none());
-        let Some((_, delivered, count)) = known else {
-            return Err(invalid(offset, "an entry pending for a consumer, but not for its group"));
-        };
-        let (delivered, count, consumer) = (*delivered, *count, consumer.clone());
-        group.assign(Pending { id, delivered, count, consumer });
+        let (id, delivered, count) = read_unassigned(input, group, pending)?;
+        group.assign(Pending { id, delivered, count, consumer: consumer.clone() });
     }
     Ok(())
 }
 
-/// What producers have sent lately, so that they may send it again (Redis 8.6): there is nothing like it here.
-fn skip_producers<R: BufRead>(input: &mut Input<R>) -> Result<(), Error> {
-    let _settings = (input.length()?, input.length()?);
+/// Reads the id of a pending entry that has no owner yet, and looks the entry up.
+fn read_unassigned<R: BufRead>(
+    input: &mut Input<R>,
+    group: &Group,
+    pending: &[(StreamId, Millis, u64)],
+) -> Result<(StreamId, Millis, u64), Error> {
+    let offset = input.offset();
+    let id = StreamId::from_bytes(input.array()?);
+    let known = pending.binary_search_by_key(&id, |one| one.0).ok();
+    let known = known.and_then(|at| pending.get(at)).filter(|_| group.pending_at(id).is_none());
+    known.copied().ok_or(invalid(offset, "an entry pending for a consumer, but not for its group"))
+}
+
+/// The messages that idempotent producers have sent lately (Redis 8.6).
+fn read_producers<R: BufRead>(input: &mut Input<R>, stream: &mut Stream) -> Result<(), Error> {
+    let retention = Retention { seconds: input.length()?, messages: input.length()? };
+    let mut messages = Vec::new();
     for _ in 0..input.length()? {
-        input.text()?;
+        let producer = Name::new(&input.text()?.into_bytes());
         for _ in 0..input.length()? {
-            input.text()?;
-            read_id(input)?;
+            let token = Name::new(&input.text()?.into_bytes());
+            messages.push(Sent { id: read_id(input)?, producer: producer.clone(), token });
         }
     }
-    let _counts = (input.length()?, input.length()?);
+    let totals = ProducerTotals { retention, added: input.length()?, duplicates: input.length()? };
+    // Redis writes these fields for every stream.
+    if totals != ProducerTotals::default() || !messages.is_empty() {
+        stream.producers_mut().update(totals, messages);
+    }
     Ok(())
 }

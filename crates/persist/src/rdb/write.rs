@@ -5,12 +5,12 @@ use std::io::{self, Write};
 
 use larder_base::Millis;
 use larder_store::snapshot::Head;
-use larder_store::{Kind, Note, Payload, RecordRef, Text};
+use larder_store::{Kind, Note, Payload, RecordRef, Text, ValueRef};
 
 use super::encode::{FieldForm, Output, kind_of};
 use super::note::AUX_NAME;
 use super::read::Eviction;
-use super::{Version, code, opcode};
+use super::{Version, code, opcode, producers};
 
 /// Why writing failed.
 #[derive(Debug, thiserror::Error)]
@@ -147,6 +147,11 @@ impl<W: Write> Writer<W> {
         payload: &Payload<'_>,
     ) -> Result<(), WriteError> {
         let kind = kind_of(payload, self.version)?;
+        if let Payload::Boxed(ValueRef::Stream(stream)) = payload
+            && let Some(all) = stream.producers()
+        {
+            self.aux(producers::AUX_NAME, &producers::encode_all(all))?;
+        }
         self.head(kind, key, deadline, eviction)?;
         self.out.value(payload, self.version)
     }

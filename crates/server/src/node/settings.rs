@@ -30,6 +30,10 @@ pub(crate) fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
             list_size: config.list_max_listpack_size,
             stream_bytes: config.stream_node_max_bytes,
             stream_entries: config.stream_node_max_entries,
+            stream_retention: larder_store::value::stream::Retention {
+                seconds: config.stream_idmp_duration,
+                messages: config.stream_idmp_maxsize,
+            },
             hasher,
         },
         eviction,

@@ -70,6 +70,8 @@ pub struct Thresholds {
     pub stream_bytes: usize,
     /// `stream-node-max-entries`; 0 = no bound
     pub stream_entries: usize,
+    /// `stream-idmp-duration` and `stream-idmp-maxsize`, for a stream that has no settings of its own yet.
+    pub stream_retention: stream::Retention,
     /// Places the members of big collections. Must be keyed by a secret of the process, as members
     /// come from clients; the default is for tests.
     pub hasher: KeyHasher,
@@ -90,6 +92,7 @@ impl Default for Thresholds {
             list_size: -2,
             stream_bytes: 4096,
             stream_entries: 100,
+            stream_retention: stream::Retention::default(),
             hasher: KeyHasher::new(0, 0),
         }
     }

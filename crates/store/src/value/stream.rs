@@ -6,6 +6,7 @@ mod block;
 mod group;
 mod id;
 mod listpack;
+mod producers;
 mod range;
 #[cfg(test)]
 mod tests;
@@ -13,8 +14,9 @@ mod tree;
 
 use self::block::{Block, Cursor};
 pub use self::block::{Entry, Place};
-pub use self::group::{Consumer, Group, Name, Pending};
+pub use self::group::{Consumer, Group, Name, Pending, RELEASED};
 pub use self::id::StreamId;
+pub use self::producers::{ProducerTotals, Producers, Retention, Sent};
 pub use self::range::{Backward, Forward};
 use self::tree::{Keyed, Tree};
 use super::{Kind, Thresholds, Typed, Value, ValueMut, ValueRef};
@@ -37,6 +39,8 @@ struct Body {
     len: u64,
     counters: Counters,
     groups: Tree<Group>,
+    /// `None` until the stream gets an idempotent producer, or settings for one.
+    producers: Option<Box<Producers>>,
 }
 
 /// Counters that outlive the entries they describe.
@@ -441,6 +445,28 @@ impl Stream {
     }
 }
 
+// ---- idempotent producers ----
+
+impl Stream {
+    /// Its idempotent producers, if it ever had one or was configured for them.
+    pub fn producers(&self) -> Option<&Producers> {
+        self.body.producers.as_deref()
+    }
+
+    /// The same to change; they are created if there are none.
+    pub fn producers_mut(&mut self) -> &mut Producers {
+        self.body.producers.get_or_insert_default()
+    }
+
+    /// A copy that shares everything but the producers.
+    #[must_use]
+    pub fn without_producers(&self) -> Stream {
+        let mut copy = self.clone();
+        copy.body.producers = None;
+        copy
+    }
+}
+
 // ---- for the keyspace ----
 
 impl Stream {
@@ -455,7 +481,8 @@ impl Stream {
         let size = |block: &Block| block.memory(owners);
         let tail = self.body.tail.as_ref().map_or(0, size);
         let groups = self.body.groups.memory(owners, |group| group.memory(owners));
-        size_of::<Body>() + self.body.full.memory(owners, size) + tail + groups
+        let producers = self.producers().map_or(0, |producers| producers.memory(owners));
+        size_of::<Body>() + self.body.full.memory(owners, size) + tail + groups + producers
     }
 
     /// About how many allocations there are to free.
@@ -464,7 +491,7 @@ impl Stream {
         const SAMPLE: usize = 16;
         let groups = self.body.groups.iter().take(SAMPLE).map(Group::deep_len);
         let groups = groups.sum::<usize>() * self.groups_len().div_ceil(SAMPLE);
-        self.blocks_len() + groups
+        self.blocks_len() + groups + self.producers().map_or(0, Producers::deep_len)
     }
 
     /// Frees about a leaf of what it holds, without counting; returns about how many allocations, 0 when nothing is left.
@@ -472,6 +499,9 @@ impl Stream {
         let blocks = self.body.full.free_leaf();
         if blocks > 0 {
             return blocks;
+        }
+        if self.body.producers.as_mut().is_some_and(|producers| producers.free_some()) {
+            return 1;
         }
         let Some(name) = self.body.groups.last().map(Keyed::mark) else { return 0 };
         if !self.body.groups.get_mut(name.as_bytes()).is_some_and(Group::free_some) {

@@ -235,3 +235,25 @@ fn up_runs_two_regions_and_finds_them_again() {
         up.stop();
     }
 }
+
+#[test]
+fn increx_counts_in_every_region_and_its_ttl_travels() {
+    let (a, b) = pair(PREFIX);
+    a.ask("INCREX s:gone BYINT 5");
+    a.ask("INCREX s:kept EXAT 4000000000");
+    settle(&[&a, &b]);
+    set_cut(&[&a, &b], true);
+    assert_eq!(a.ask("INCREX s:n BYINT 7 UBOUND 5 SATURATE EXAT 4000000000 ENX"), "5 5");
+    assert_eq!(b.ask("INCREX s:n BYINT 2 EXAT 4000000000 ENX"), "2 2");
+    assert_eq!(b.ask("INCREX s:n BYINT 9 UBOUND 5 PERSIST"), "2 0");
+    b.ask("INCREX s:gone EXAT 1");
+    b.ask("INCREX s:kept PERSIST");
+    a.ask("INCREX s:f BYFLOAT 1.5 EXAT 4000000001");
+    set_cut(&[&a, &b], false);
+    settle(&[&a, &b]);
+    for site in [&a, &b] {
+        assert_eq!(site.ask("MGET s:n s:gone s:kept s:f"), "7 nil 2 1.5");
+        let ends = ["n", "kept", "f"].map(|key| site.ask(&format!("EXPIRETIME s:{key}")));
+        assert_eq!(ends, ["4000000000", "-1", "4000000001"]);
+    }
+}

@@ -1,6 +1,7 @@
 //! The commands that make a stream again: its entries, its counters, its groups with what is pending. They know no file.
 
 use larder_base::number;
+use larder_persist::rdb::ProducerUpdate;
 use larder_store::value::stream::{Entry, Group, Stream, StreamId};
 
 use super::{Staged, command};
@@ -32,6 +33,7 @@ pub(super) fn write(out: &mut Staged<'_>, key: &[u8], stream: &Stream) {
         ],
     );
     stream.groups().for_each(|group| write_group(out, key, group));
+    ProducerUpdate::with_commands_for(stream, key, |words| command(out, words));
 }
 
 fn add(out: &mut Staged<'_>, key: &[u8], entry: &Entry<'_>) {

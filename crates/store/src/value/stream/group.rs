@@ -10,6 +10,10 @@ use super::StreamId;
 use super::block::Place;
 use super::tree::{Keyed, Tree};
 
+/// The consumer that holds the entries which XNACK has released. Replies show these entries without an owner. Files and replicas
+/// get an ordinary consumer, which servers without XNACK can keep too.
+pub const RELEASED: &[u8] = b"larder:nacked";
+
 /// The name of a consumer or a group, reference counted: every pending entry refers to its consumer by it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name(Arc<Vec<u8>>);
@@ -25,7 +29,7 @@ impl Name {
         &self.0
     }
 
-    fn memory(&self) -> usize {
+    pub(super) fn memory(&self) -> usize {
         self.0.len() + 40
     }
 }
@@ -47,6 +51,23 @@ pub struct Pending {
     pub count: u64,
     /// The consumer that owns it.
     pub consumer: Name,
+}
+
+impl Pending {
+    /// Whether it waits for any consumer to claim it, however briefly it has been idle.
+    pub fn is_released(&self) -> bool {
+        self.consumer.as_bytes() == RELEASED
+    }
+
+    /// The name of its consumer in replies; empty if it is released.
+    pub fn owner(&self) -> &[u8] {
+        if self.is_released() { b"" } else { self.consumer.as_bytes() }
+    }
+
+    /// The count after one more delivery. It stays within what XCLAIM can pass to a replica.
+    pub fn next_count(count: u64) -> u64 {
+        count.saturating_add(1).min(i64::MAX.cast_unsigned())
+    }
 }
 
 impl Keyed for Pending {
@@ -182,6 +203,25 @@ impl Group {
     /// All consumers, by name.
     pub fn consumers(&self) -> impl Iterator<Item = &Consumer> {
         self.consumers.iter()
+    }
+
+    /// The consumers that replies show: all but [`RELEASED`].
+    pub fn real_consumers(&self) -> impl Iterator<Item = &Consumer> {
+        self.consumers().filter(|consumer| consumer.name.as_bytes() != RELEASED)
+    }
+
+    /// The number of these consumers.
+    pub fn real_consumers_len(&self) -> usize {
+        self.consumers.len() - usize::from(self.consumer(RELEASED).is_some())
+    }
+
+    /// Makes an entry pending for no real consumer.
+    pub fn release(&mut self, id: StreamId, count: u64, now: Millis) {
+        self.add_consumer(RELEASED, now);
+        self.set_active(RELEASED, Some(now));
+        if let Some(consumer) = self.hear(RELEASED, now) {
+            self.assign(Pending { id, delivered: Millis(0), count, consumer });
+        }
     }
 
     /// A consumer.

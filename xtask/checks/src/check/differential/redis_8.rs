@@ -27,6 +27,21 @@ pub const GROUPS: &[Group] = &[
         "XTRIM $K <MAXLEN_$n|MAXLEN_~_$n|MINID_$I|MINID_~_$I> <KEEPREF|DELREF|ACKED>", "XTRIM $K <DELREF|ACKED> <MAXLEN|MINID> ~ $n LIMIT $n [ACKED]",
         "XDELEX $K [DELREF] [ACKED] IDS $x ($I)", "XACKDEL $K g1 [KEEPREF] [ACKED] IDS $x ($I)", "XGROUP SETID $K <g1|g2> <$I|$>", "XGROUP DESTROY $K g2",
     ]),
+    // Counters with bounds, BITOP's further operators, and AGGREGATE COUNT.
+    plain(15, &[
+        "INCREX $s [BYINT_$i|BYINT_$n] [SATURATE] [LBOUND_$i] [UBOUND_$i] [EX_$S|PX_$P|EXAT_$T|PXAT_$M|PERSIST] [ENX] ; TTL $s",
+        "INCREX $s BYFLOAT <1.5|-0.25|1e3|inf|$i> [SATURATE] [LBOUND_<-2.5|$i>] [UBOUND_<7.25|$i>] [EX_$S|PERSIST]", "SET $s $i", "DEL $s",
+        "BITOP <DIFF|DIFF1|ANDOR|ONE> s0 ($s) ; GET s0", "ZADD $z ($n_$e)",
+        "ZUNION 2 $z $z [WEIGHTS_$n_$n] AGGREGATE COUNT [WITHSCORES]", "ZUNIONSTORE z0 2 $z $z [WEIGHTS_$n_$n] AGGREGATE COUNT ; ZRANGE z0 0 -1 WITHSCORES",
+        "ZINTER 2 $z $z [WEIGHTS_$n_$n] AGGREGATE COUNT [WITHSCORES]", "ZINTERSTORE z0 2 $z $z [WEIGHTS_$n_$n] AGGREGATE COUNT ; ZRANGE z0 0 -1 WITHSCORES",
+    ]),
+    // Released entries, and idempotent producers. The last id of `idmp` lies in the future, so `*` does not depend on the clock.
+    plain(10, &[
+        "XNACK $K <g1|g2> <SILENT|FAIL|FATAL> IDS 3 $I $I $I [RETRYCOUNT_$n] [FORCE]", "XAUTOCLAIM $K <g1|g2> c2 99999999999999 0 [JUSTID]",
+        "XADD idmp 99999999999999-1 f v ; XADD idmp <IDMP_<p|q>_<1|2|3|4>|IDMPAUTO_<p|q>> [MAXLEN_$n] * <f_1|f_2|f_1_g_2|g_2_f_1>",
+        "XADD idmp 99999999999999-1 f v ; XADD idmp IDMP <p|q> <1|2|3|4> * f v ; XLEN idmp", "XCFGSET idmp [IDMP-DURATION_<500|600>] [IDMP-MAXSIZE_<2|3|0>]",
+        "XIDMPRECORD recorded r <1|2> 99999999999999-<1|2|3> ; XADD recorded 99999999999999-<1|2> f v",
+    ]),
     // Hash fields that are read, written or deleted together with their deadlines.
     plain(12, &[
         "HGETEX $h [EX_$S|PX_$P|EXAT_$U|PXAT_$V|PERSIST] FIELDS 1 $e", "HGETEX $h [EX_$S|PX_$P|EXAT_$T|PXAT_$M|PERSIST] FIELDS 3 $e $e $e", "HGETEX $h EX $D FIELDS $n $e $e",
