@@ -148,6 +148,15 @@ impl Families {
         gauge("redis_up", "Always 1: the server answered.", Labels::new(), 1.0);
         let instance = INSTANCE.iter().map(|name| (*name, text(all, name, &[]))).collect();
         gauge("redis_instance_info", "The version, mode and role of the server.", instance, 1.0);
+        if find(all, "master_host", &[]).is_some() {
+            let fields = [
+                ("master_host", "master_host"),
+                ("master_port", "master_port"),
+                ("read_only", "slave_read_only"),
+            ];
+            let labels = fields.map(|(label, field)| (label, text(all, field, &[]))).to_vec();
+            gauge("redis_slave_info", "The primary of this replica.", labels, 1.0);
+        }
         let number = |name| find(all, name, &[]).and_then(Value::number);
         for (name, help, field) in [
             ("redis_config_maxclients", "The option maxclients.", "maxclients"),

@@ -80,3 +80,50 @@ fn info_is_complete_while_a_script_keeps_a_worker_busy() {
     }
     assert_eq!(number(&info, "connected_clients:"), 4);
 }
+
+/// Fields of INFO that redis_exporter names with other words, and the beginning of that name.
+const RENAMED: &[(&str, &str)] = &[
+    ("active_defrag_hits", "defrag_hits"),
+    ("active_defrag_key", "defrag_key"),
+    ("active_defrag_misses", "defrag_misses"),
+    ("aof_current_rewrite_time", "aof_current_rewrite_duration"),
+    ("aof_last_rewrite_time", "aof_last_rewrite_duration"),
+    ("expired_time_cap_reached_count", "expired_time_cap_reached"),
+    ("rdb_current_bgsave_time", "rdb_current_bgsave_duration"),
+    ("rdb_last_bgsave_time", "rdb_last_bgsave_duration"),
+    ("repl_backlog_histlen", "repl_backlog_history"),
+    ("repl_backlog_size", "replication_backlog"),
+    ("sync_full", "replica_resyncs_full"),
+    ("sync_partial_err", "replica_partial_resync_denied"),
+    ("sync_partial_ok", "replica_partial_resync_accepted"),
+    ("used_cpu", "cpu"),
+];
+
+#[test]
+fn every_number_of_info_is_a_metric() {
+    const UNITS: &[&str] =
+        &["total", "in", "s", "sec", "seconds", "ms", "msec", "milliseconds", "us", "usec"];
+    let web = crate::harness::web::Web::start("all-metrics", &["--appendonly", "yes"]);
+    let info = web.server.ask("INFO everything").remove(0);
+    let (_, metrics) = web.get("/metrics");
+    let names: Vec<_> = metrics.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
+    let has_metric = |field: &&str| {
+        let field = RENAMED.iter().fold((*field).to_owned(), |it, (a, b)| it.replace(a, b));
+        let words = field.split(['_', '-']).filter(|word| !UNITS.contains(word));
+        names.iter().any(|name| words.clone().all(|word| name.contains(word)))
+    };
+    let fields = info.lines().filter_map(|line| line.split_once(':'));
+    let numbers = fields.filter(|(_, value)| value.trim_end_matches('%').parse::<f64>().is_ok());
+    // These are free text, and consist of digits only by chance.
+    let is_text =
+        |field: &&str| field.contains("replid") || field.contains("_id") || field.contains("git");
+    let numbers = numbers.map(|(field, _)| field).filter(|field| !is_text(field));
+    // Without a certificate these fields are 0, which an alert would take for an expired one.
+    let numbers = numbers.filter(|field| !field.ends_with("_cert_expires_in_seconds"));
+    let (found, missing): (Vec<_>, Vec<_>) = numbers.partition(has_metric);
+    assert!(found.len() > 150 && missing.is_empty(), "{missing:?}");
+    for name in ["redis_slowlog_last_id", "redis_config_client_output_buffer_limit_bytes"] {
+        assert!(names.contains(&name), "{name}");
+    }
+    assert!(metrics.contains("redis_latency_percentiles_usec{cmd=\"info\",quantile=\"99\"}"));
+}

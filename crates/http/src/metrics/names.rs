@@ -4,6 +4,10 @@ use super::sample::{Sample, Unit, Value};
 
 /// The server's name, and redis_exporter's without its prefix.
 const ESTABLISHED: &[(&str, &str)] = &[
+    ("active_defrag_hits", "defrag_hits"),
+    ("active_defrag_key_hits", "defrag_key_hits"),
+    ("active_defrag_key_misses", "defrag_key_misses"),
+    ("active_defrag_misses", "defrag_misses"),
     ("aof_buffer_length", "aof_buffer_length"),
     ("aof_current_rewrite_time_sec", "aof_current_rewrite_duration_seconds"),
     ("aof_delayed_fsync", "aof_delayed_fsync"),
@@ -21,6 +25,8 @@ const ESTABLISHED: &[(&str, &str)] = &[
     ("expired_stale_perc", "expired_stale_percentage"),
     ("expired_time_cap_reached_count", "expired_time_cap_reached_total"),
     ("instantaneous_eventloop_duration_usec", "instantaneous_eventloop_duration_usec"),
+    ("io_threaded_reads_processed", "io_threaded_reads_processed"),
+    ("io_threaded_writes_processed", "io_threaded_writes_processed"),
     ("lazyfreed_objects", "lazyfreed_objects"),
     ("loading", "loading_dump_file"),
     ("master_last_io_seconds_ago", "master_last_io_seconds_ago"),
@@ -32,6 +38,7 @@ const ESTABLISHED: &[(&str, &str)] = &[
     ("mem_clients_slaves", "mem_clients_slaves"),
     ("mem_not_counted_for_evict", "mem_not_counted_for_eviction_bytes"),
     ("migrate_cached_sockets", "migrate_cached_sockets_total"),
+    ("module_fork_last_cow_size", "module_fork_last_cow_size"),
     ("rdb_current_bgsave_time_sec", "rdb_current_bgsave_duration_seconds"),
     ("rdb_last_bgsave_time_sec", "rdb_last_bgsave_duration_seconds"),
     ("rdb_last_load_keys_expired", "rdb_last_load_expired_keys"),
@@ -60,28 +67,8 @@ const ESTABLISHED: &[(&str, &str)] = &[
 /// Beginnings of the server's names, and what redis_exporter has in their place.
 const PREFIXES: &[(&str, &str)] = &[("used_memory", "memory_used"), ("used_cpu", "cpu")];
 
-/// Beginnings of the names that are left out: constants, labels of other metrics, and figures that Prometheus derives better.
-const LEFT_OUT: &[&str] = &[
-    "active_defrag_",
-    "arch_bits",
-    "command_mean_time",
-    "current_active_defrag",
-    "instantaneous_input",
-    "instantaneous_output",
-    "io_threaded_",
-    "listener_",
-    "lru_clock",
-    "module_fork_",
-    "monotonic_clock",
-    "multiplexing_api",
-    "redis_git_",
-    "replica_port",
-    "replica_state",
-    "replica_type",
-    "server_mode",
-    "total_active_defrag",
-    "uptime_in_days",
-];
+/// Names that are left out, because they are labels of other metrics.
+const LEFT_OUT: &[&str] = &["replica_port", "replica_state"];
 
 /// Words of the server's names that state a unit of time, which the rule replaces.
 const TIME_WORDS: &[&str] =
@@ -94,7 +81,7 @@ pub fn is_status(name: &str) -> bool {
 
 /// The name of a sample in Prometheus, and the factor for its value; `None` if it is left out.
 pub fn of(sample: &Sample) -> Option<(String, f64)> {
-    if LEFT_OUT.iter().any(|start| sample.name.starts_with(start)) {
+    if LEFT_OUT.contains(&sample.name.as_str()) {
         return None;
     }
     let established = ESTABLISHED.iter().find(|(own, _)| *own == sample.name);

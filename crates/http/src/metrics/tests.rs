@@ -72,3 +72,15 @@ fn labels_from_clients_are_escaped_and_never_repeated() {
     let error = || sample("error_replies", Plain, &[("error", "a\"\\\nb")], Counter(1.0));
     assert_lines(vec![error(), error()], &[r#"redis_errors_total{err="a\"\\\nb"} 1.0"#]);
 }
+
+#[test]
+fn defragmentation_has_the_names_of_redis_exporter() {
+    let samples = vec![
+        sample("active_defrag_running", Plain, &[], Gauge(5.0)),
+        sample("active_defrag_hits", Plain, &[], Counter(1.0)),
+        sample("active_defrag_key_misses", Plain, &[], Counter(2.0)),
+    ];
+    let lines =
+        ["redis_active_defrag_running 5.0", "redis_defrag_hits 1.0", "redis_defrag_key_misses 2.0"];
+    assert_lines(samples, &lines);
+}

@@ -14,6 +14,9 @@ pub fn all(server: &Server, may_run: &dyn Fn(&[&str]) -> bool) -> Vec<Sample> {
     let snapshot = Snapshot::take(server);
     let mut samples = Vec::new();
     for group in SECTIONS.iter().flat_map(|section| section.read(&snapshot)) {
+        samples.extend(
+            group.samples.iter().flat_map(|one| percentiles(&snapshot, one, &group.labels)),
+        );
         samples.extend(group.samples.into_iter().filter_map(|one| convert(one, &group.labels)));
     }
     let is_ready = Value::Gauge(readiness::of(server).is_ok().into());
@@ -24,6 +27,15 @@ pub fn all(server: &Server, may_run: &dyn Fn(&[&str]) -> bool) -> Vec<Sample> {
         let [slow, ..] = &server.logs;
         let length = Value::Gauge(slow.len() as f64);
         samples.push(plain("slowlog_length", "Entries in the slow log.", length));
+    }
+    if may_run(&["SLOWLOG", "GET"]) {
+        samples.extend(last_slow_command(server));
+    }
+    if may_run(&["LATENCY", "LATEST"]) {
+        samples.extend(latency_spikes(server));
+    }
+    if may_run(&["CONFIG", "GET", "client-output-buffer-limit"]) {
+        samples.extend(output_limits(server));
     }
     if may_run(&["CLUSTER", "INFO"])
         && let Ok(membership::Value::Verbatim(text)) = server.cluster.query(&Query::Info)
@@ -36,6 +48,80 @@ pub fn all(server: &Server, may_run: &dyn Fn(&[&str]) -> bool) -> Vec<Sample> {
 fn plain(name: &str, help: &str, value: Value) -> Sample {
     let (name, help) = (name.to_owned(), help.to_owned());
     Sample { name, help, unit: Unit::Plain, labels: Labels::new(), value }
+}
+
+fn gauge(name: &str, help: &str, labels: Labels, value: f64) -> Sample {
+    Sample { labels, ..plain(name, help, Value::Gauge(value)) }
+}
+
+/// The percentiles that INFO shows of a command's run times.
+fn percentiles(snapshot: &Snapshot<'_>, sample: &metric::Sample, labels: &Labels) -> Vec<Sample> {
+    let histogram = match &sample.value {
+        metric::Value::Distribution(all) if sample.metric.name == "command_latency" => all,
+        _ => return Vec::new(),
+    };
+    let one = |share: &f64| {
+        let labels = [labels.as_slice(), &[("quantile", share.to_string())]].concat();
+        let usec = histogram.percentile(*share) as f64;
+        gauge("latency_percentiles_usec", "Percentiles of the run times of calls.", labels, usec)
+    };
+    snapshot.options.latency_tracking_info_percentiles.iter().map(one).collect()
+}
+
+fn last_slow_command(server: &Server) -> [Sample; 2] {
+    let [slow, ..] = &server.logs;
+    let (id, usec) = slow.newest(1).first().map_or((0, 0), |last| (last.id, last.amount));
+    let help = "The run time of the newest entry in the slow log.";
+    [
+        gauge(
+            "slowlog_last_id",
+            "The ID of the newest entry in the slow log.",
+            Labels::new(),
+            id as f64,
+        ),
+        gauge("last_slow_execution_duration_seconds", help, Labels::new(), usec as f64 / 1e6),
+    ]
+}
+
+fn latency_spikes(server: &Server) -> Vec<Sample> {
+    let mut samples = Vec::new();
+    for (name, event) in server.latency.events() {
+        let Some((at_s, ms)) = event.samples.back() else { continue };
+        for (metric, help, value) in [
+            ("latency_spike_last", "The Unix time of an event's last spike.", *at_s as f64),
+            (
+                "latency_spike_duration_seconds",
+                "The length of an event's last spike.",
+                *ms as f64 / 1e3,
+            ),
+        ] {
+            samples.push(gauge(metric, help, vec![("event_name", name.to_owned())], value));
+        }
+    }
+    samples
+}
+
+fn output_limits(server: &Server) -> Vec<Sample> {
+    const BYTES: &str = "config_client_output_buffer_limit_bytes";
+    const SECONDS: &str = "config_client_output_buffer_limit_overcome_seconds";
+    let limits = server.config().client_output_buffer_limit;
+    let mut samples = Vec::new();
+    for (class, of) in
+        [("normal", limits.normal), ("slave", limits.replica), ("pubsub", limits.pubsub)]
+    {
+        for (metric, limit, value) in
+            [(BYTES, "hard", of.hard), (BYTES, "soft", of.soft), (SECONDS, "soft", of.soft_seconds)]
+        {
+            let labels = vec![("class", class.to_owned()), ("limit", limit.to_owned())];
+            samples.push(gauge(
+                metric,
+                "The option client-output-buffer-limit.",
+                labels,
+                value as f64,
+            ));
+        }
+    }
+    samples
 }
 
 fn cluster_field(line: &str) -> Option<Sample> {
