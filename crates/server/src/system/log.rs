@@ -1,5 +1,5 @@
 //! The server's log: lines as Redis writes them (process, role, local time, level, text), to the standard output or
-//! to a file. It must never be given a secret, nor a client's bytes that were not escaped.
+//! to a file. It must never be given a secret. It escapes control characters, since a text may quote a client or a peer.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -83,11 +83,29 @@ pub fn line(level: Level, text: &str) {
     let local_s = at_s.saturating_add(clock::local_offset_s(at_s));
     let local = Duration::new(u64::try_from(local_s).unwrap_or(0), since.subsec_nanos());
     let role = if FOLLOWS.load(Ordering::Relaxed) { 'S' } else { 'M' };
+    let text = escaped(text);
     let line = format!("{}:{role} {} {mark} {text}\n", std::process::id(), moment(local));
     let _ = match FILE.get() {
         Some(path) => append(path).and_then(|mut file| file.write_all(line.as_bytes())),
         None => io::stdout().lock().write_all(line.as_bytes()),
     };
+}
+
+/// The text without characters that could begin a line of their own, steer a terminal, or reverse the direction of writing.
+pub fn escaped(text: &str) -> String {
+    let mut safe = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            _ if c.is_ascii_control() => {
+                safe.extend(c.to_string().as_bytes().escape_ascii().map(char::from))
+            }
+            '\u{80}'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                safe.extend(c.escape_unicode())
+            }
+            _ => safe.push(c),
+        }
+    }
+    safe
 }
 
 /// Writes an important line.
