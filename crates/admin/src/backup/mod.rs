@@ -17,6 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use larder_base::Millis;
 use larder_cluster::layout::{Address, Health, Node};
+use larder_config::folder::sync_folder;
 
 use crate::connection::{Access, Cause, Connection, Error};
 use crate::info::Info;
@@ -99,11 +100,11 @@ fn sources(survey: &Survey, owner: &Node) -> Vec<Address> {
 fn save(session: &mut Session, folder: &Path) -> Result<(), Failure> {
     let unusable = |error| disk_failure(folder, &error);
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(unusable)?;
-    let handle = files::lock(folder, File::try_lock).map_err(Failure::new)?;
+    let _lock = files::lock(folder, File::try_lock).map_err(Failure::new)?;
     let mut names = Names { created_ms: now().0, given: Vec::new() };
     let committed = collect(session, folder, &mut names).and_then(|shards| {
         let manifest = Manifest::new(names.created_ms, shards);
-        commit(&manifest, folder, &handle).map_err(unusable)?;
+        commit(&manifest, folder).map_err(unusable)?;
         Ok(manifest)
     });
     let manifest = committed.inspect_err(|_| {
@@ -111,7 +112,7 @@ fn save(session: &mut Session, folder: &Path) -> Result<(), Failure> {
             let _ = fs::remove_file(folder.join(name));
         }
     })?;
-    handle.sync_all().map_err(unusable)?;
+    sync_folder(folder).map_err(unusable)?;
     // These are the files of the earlier backup, of interrupted runs, and of repeated snapshots.
     for name in files::names_in(folder).map_err(Failure::new)? {
         if manifest::is_shard_file(&name) && manifest.shards.iter().all(|shard| shard.file != name)
@@ -291,7 +292,7 @@ fn create(path: &Path) -> io::Result<File> {
 }
 
 /// Replaces the manifest in one step, after the names of the snapshots are on disk.
-fn commit(manifest: &Manifest, folder: &Path, handle: &File) -> io::Result<()> {
+fn commit(manifest: &Manifest, folder: &Path) -> io::Result<()> {
     let (text, path) = (manifest.render()?, folder.join(manifest::FILE_NAME));
     // This proves that the snapshots have each slot once.
     Manifest::parse(text.as_bytes()).map_err(io::Error::other)?;
@@ -299,7 +300,7 @@ fn commit(manifest: &Manifest, folder: &Path, handle: &File) -> io::Result<()> {
     let mut file = create(&draft)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    handle.sync_all()?;
+    sync_folder(folder)?;
     fs::rename(draft, path)
 }
 

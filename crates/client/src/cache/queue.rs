@@ -88,7 +88,17 @@ impl FileLog {
         if self.files.last() != Some(&first) {
             self.files.push(first);
         }
-        File::open(&self.folder)?.sync_all()
+        const EBADF: i32 = 9;
+        match File::open(&self.folder)?.sync_all() {
+            // Some file systems cannot sync a folder, and say so by EINVAL or EBADF. The disk has not failed.
+            Err(error)
+                if error.kind() == io::ErrorKind::InvalidInput
+                    || error.raw_os_error() == Some(EBADF) =>
+            {
+                Ok(())
+            }
+            synced => synced,
+        }
     }
 }
 

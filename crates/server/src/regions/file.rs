@@ -60,5 +60,5 @@ fn replace(path: &str, text: &str) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(&temporary, path)?;
     let folder = Path::new(path).parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+    crate::config::folder::sync_folder(folder.unwrap_or(Path::new(".")))
 }
