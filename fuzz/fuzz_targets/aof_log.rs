@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader, Cursor};
 
 use larder_persist::aof::{Item, LogError, LogReader, scan};
-use larder_persist::check::check_data;
+use larder_persist::check::{FormOnly, check_data};
 use libfuzzer_sys::fuzz_target;
 
 fn read(source: impl BufRead) -> (Vec<Item>, Option<LogError>) {
@@ -29,7 +29,7 @@ fuzz_target!(|bytes: &[u8]| {
         let (_, error) = read(&bytes[..whole]);
         assert!(error.is_none(), "the whole part is whole");
     }
-    let _ = check_data(Cursor::new(bytes));
+    let _ = check_data(Cursor::new(bytes), &mut FormOnly);
     if let Ok(found) = scan(&mut Cursor::new(bytes), 0) {
         let end = usize::try_from(found.end).expect("within the bytes");
         let (_, error) = read(&bytes[..end]);

@@ -11,7 +11,7 @@ use larder_persist::check::{CheckError, Summary, check};
 use larder_server::config::{RawConfig, meant, text};
 use larder_server::control::table::catalog;
 use larder_server::server::acl_file;
-use larder_server::startup::registry;
+use larder_server::startup::{registry, rehearsal};
 
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -50,7 +50,9 @@ fn verify(path: &Path) -> Result<Summary, CheckError> {
     if source.get_ref().metadata()?.len() == 0 {
         return Err(io::Error::other("the file is empty: there are no data in it").into());
     }
-    check(source, &mut |name| open(&beside(path, name)))
+    rehearsal::with(crate::memory_probe(), |rehearsal| {
+        check(source, &mut |name| open(&beside(path, name)), rehearsal)
+    })
 }
 
 /// Whether it is a redis.conf, by its name or by its first line that is no comment.

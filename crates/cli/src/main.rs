@@ -96,7 +96,11 @@ fn serve(base: Option<&Path>, args: Vec<OsString>) -> ExitCode {
     #[cfg(target_os = "linux")]
     pieces::install();
     alloc::purge_beside();
-    let memory = MemoryProbe {
+    finish(larder_server::startup::serve(&raw, memory_probe()))
+}
+
+fn memory_probe() -> MemoryProbe {
+    MemoryProbe {
         used: alloc::used_memory,
         allocator: "jemalloc-5.3.1",
         figures: alloc::figures,
@@ -106,8 +110,7 @@ fn serve(base: Option<&Path>, args: Vec<OsString>) -> ExitCode {
             #[cfg(target_os = "linux")]
             pages::start(alloc::used_memory);
         },
-    };
-    finish(larder_server::startup::serve(&raw, memory))
+    }
 }
 
 /// Prints the error, if any, and returns the exit status 0 or 1.

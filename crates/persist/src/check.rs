@@ -1,13 +1,36 @@
 //! Verifies RDB files, logs and manifests and says where they break; tells how long a log with a torn tail must
 //! be cut. It opens no file: the caller hands the bytes over, and cuts.
 
-use std::io::{self, BufRead, Read, Seek};
+use std::io::{self, BufRead, Read, Seek, SeekFrom};
 
 use larder_store::Thresholds;
 
-use crate::aof::{LogError, Manifest, ManifestError, scan};
+use crate::aof::{Item, LogError, LogReader, Manifest, ManifestError, scan};
 use crate::limits::MANIFEST_BYTES_MAX;
 use crate::rdb::{self, Version};
+
+/// Finds out whether a server can run what the files hold. It gets their contents in order.
+pub trait Rehearsal {
+    /// Takes a key of an RDB part.
+    fn key(&mut self, entry: rdb::Entry);
+
+    /// Tries a logged command.
+    ///
+    /// # Errors
+    /// Why a server would refuse the log.
+    fn command(&mut self, args: &[Vec<u8>]) -> Result<(), String>;
+}
+
+/// Verifies only the form of the files.
+pub struct FormOnly;
+
+impl Rehearsal for FormOnly {
+    fn key(&mut self, _: rdb::Entry) {}
+
+    fn command(&mut self, _: &[Vec<u8>]) -> Result<(), String> {
+        Ok(())
+    }
+}
 
 /// What a file turned out to be, and what is in it.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -59,6 +82,9 @@ pub enum CheckError {
     /// It breaks in its log.
     #[error("{0}")]
     Log(#[from] LogError),
+    /// Its log has a command that cannot be run.
+    #[error("at byte {0}: {1}")]
+    Command(u64, String),
     /// The manifest breaks.
     #[error("{0}")]
     Manifest(#[from] ManifestError),
@@ -93,6 +119,7 @@ impl CheckError {
             CheckError::Log(_)
             | CheckError::Rdb(_)
             | CheckError::Trailing(..)
+            | CheckError::Command(..)
             | CheckError::Manifest(_)
             | CheckError::TornInside(_)
             | CheckError::Io(_)
@@ -108,10 +135,11 @@ impl CheckError {
 pub fn check<R: BufRead + Seek>(
     mut source: R,
     open: &mut dyn FnMut(&[u8]) -> io::Result<R>,
+    rehearsal: &mut dyn Rehearsal,
 ) -> Result<Summary, CheckError> {
     match first_byte(&mut source)? {
-        Some(b'f') => check_manifest(source, open),
-        Some(b'R' | b'V' | b'*' | b'#') | None => check_data(source),
+        Some(b'f') => check_manifest(source, open, rehearsal),
+        Some(b'R' | b'V' | b'*' | b'#') | None => check_data(source, rehearsal),
         Some(_) => Err(CheckError::Unknown),
     }
 }
@@ -120,10 +148,13 @@ pub fn check<R: BufRead + Seek>(
 ///
 /// # Errors
 /// Where and why it breaks.
-pub fn check_data<R: BufRead + Seek>(mut source: R) -> Result<Summary, CheckError> {
+pub fn check_data<R: BufRead + Seek>(
+    mut source: R,
+    rehearsal: &mut dyn Rehearsal,
+) -> Result<Summary, CheckError> {
     let mut summary = Summary::default();
     if !matches!(first_byte(&mut source)?, Some(b'R' | b'V')) {
-        return check_log(source, 0, summary);
+        return check_log(source, 0, summary, rehearsal);
     }
     let mut reader = rdb::Reader::new(source, &Thresholds::default())?;
     summary.version = Some(reader.version());
@@ -132,6 +163,7 @@ pub fn check_data<R: BufRead + Seek>(mut source: R) -> Result<Summary, CheckErro
             rdb::Item::Entry(entry) => {
                 summary.keys += 1;
                 summary.volatile += u64::from(entry.deadline.is_some());
+                rehearsal.key(entry);
             }
             rdb::Item::EmptyKey(_) => summary.empty += 1,
             rdb::Item::Function(_) => summary.functions += 1,
@@ -149,7 +181,7 @@ pub fn check_data<R: BufRead + Seek>(mut source: R) -> Result<Summary, CheckErro
     let mut source = reader.into_source()?;
     match first_byte(&mut source)? {
         None => Ok(summary),
-        Some(b'*' | b'#') => check_log(source, offset, summary),
+        Some(b'*' | b'#') => check_log(source, offset, summary, rehearsal),
         Some(_) => Err(CheckError::Trailing(rest_len(source)?, offset)),
     }
 }
@@ -158,8 +190,16 @@ fn check_log<R: BufRead + Seek>(
     mut source: R,
     offset: u64,
     mut summary: Summary,
+    rehearsal: &mut dyn Rehearsal,
 ) -> Result<Summary, CheckError> {
     let found = scan(&mut source, offset)?;
+    source.seek(SeekFrom::Start(offset))?;
+    let mut reader = LogReader::new(source.take(found.end.saturating_sub(offset)), offset);
+    while let Some(item) = reader.next_item()? {
+        if let Item::Command { offset, args } = item {
+            rehearsal.command(&args).map_err(|reason| CheckError::Command(offset, reason))?;
+        }
+    }
     if let Some(torn) = found.cut {
         return Err(torn.into());
     }
@@ -172,6 +212,7 @@ fn check_log<R: BufRead + Seek>(
 fn check_manifest<R: BufRead + Seek>(
     source: R,
     open: &mut dyn FnMut(&[u8]) -> io::Result<R>,
+    rehearsal: &mut dyn Rehearsal,
 ) -> Result<Summary, CheckError> {
     let mut text = Vec::new();
     source.take(MANIFEST_BYTES_MAX as u64 + 1).read_to_end(&mut text)?;
@@ -179,7 +220,9 @@ fn check_manifest<R: BufRead + Seek>(
     let mut summary = Summary::default();
     let files: Vec<_> = manifest.base.iter().chain(&manifest.increments).collect();
     for (n, file) in files.iter().enumerate() {
-        let part = open(&file.name).map_err(CheckError::Io).and_then(check_data);
+        let part = open(&file.name)
+            .map_err(CheckError::Io)
+            .and_then(|source| check_data(source, rehearsal));
         match part {
             Ok(part) => {
                 summary.version = summary.version.or(part.version);

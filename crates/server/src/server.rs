@@ -232,7 +232,8 @@ impl Server {
             self.spread.set(self.workers.len());
         }
         self.set_config(config);
-        self.cluster.configure(&self.config());
+        let differs = self.replication.state().differs;
+        self.cluster.configure(&self.config(), differs);
         self.observe();
     }
 

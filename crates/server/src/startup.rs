@@ -3,6 +3,7 @@
 
 pub mod launcher;
 pub mod registry;
+pub mod rehearsal;
 
 use std::io;
 use std::path::Path;

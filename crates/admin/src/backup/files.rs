@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use larder_base::Slot;
 use larder_cluster::SlotSet;
+use larder_persist::aof::halves;
 use larder_persist::rdb::{Entry, Item, Reader};
 use larder_store::{DbIndex, Thresholds};
 use sha2::{Digest, Sha256};
@@ -26,6 +27,8 @@ pub enum Content {
     Library(Vec<u8>),
     /// The name of a module whose data is left out.
     Module(String),
+    /// The file says that it is the base of an AOF.
+    AofBase,
 }
 
 impl Snapshot {
@@ -34,12 +37,13 @@ impl Snapshot {
         let named = |error: &dyn std::fmt::Display| format!("{}: {error}", self.path.display());
         let file = File::open(&self.path).map_err(|error| named(&error))?;
         let source = BufReader::with_capacity(BUFFER_BYTES, file);
-        let mut reader =
-            Reader::new(source, &Thresholds::default()).map_err(|error| named(&error))?;
+        let reader = Reader::new(source, &Thresholds::default()).map_err(|error| named(&error))?;
         let (mut slots, mut is_region) = (self.slots.clone(), false);
-        let items = std::iter::from_fn(move || reader.next_item().transpose());
-        Ok(items.filter_map(move |item| match item {
+        Ok(items(reader).filter_map(move |item| match item {
             Err(error) => Some(Err(named(&error))),
+            Ok(Item::Aux(name, value)) if halves::marks_base(&name, &value) => {
+                Some(Ok(Content::AofBase))
+            }
             Ok(Item::Aux(name, _)) => {
                 is_region |= name == b"larder-regions";
                 None
@@ -62,6 +66,23 @@ impl Snapshot {
             Ok(_) => None,
         }))
     }
+}
+
+/// The items of a file. They end with an error if the file goes on with the commands of an AOF.
+fn items(reader: Reader<BufReader<File>>) -> impl Iterator<Item = Result<Item, String>> {
+    let mut reader = Some(reader);
+    let mut next = move || -> Result<Option<Item>, Box<dyn std::error::Error>> {
+        let Some(mut open) = reader.take() else { return Ok(None) };
+        if let Some(item) = open.next_item()? {
+            reader = Some(open);
+            return Ok(Some(item));
+        }
+        match halves::commands_follow(open.into_source()?)? {
+            true => Err(format!("{}. {}", halves::COMMANDS_FOLLOW, halves::CURE).into()),
+            false => Ok(None),
+        }
+    };
+    std::iter::from_fn(move || next().map_err(|error| error.to_string()).transpose())
 }
 
 /// The size of a file, and its SHA-256 checksum in hexadecimal.

@@ -6,6 +6,7 @@
 mod checks;
 mod source;
 mod values;
+mod whole;
 
 use std::path::PathBuf;
 

@@ -9,7 +9,7 @@ use larder_base::{Millis, Slot};
 use larder_cluster::SlotSet;
 use larder_persist::rdb::Entry;
 
-use super::values;
+use super::{values, whole};
 use crate::backup::files::{self, Content, Snapshot};
 use crate::backup::manifest::{self, Manifest, Shard};
 use crate::operation::Failure;
@@ -68,6 +68,7 @@ impl Source {
                     "{path} is damaged: its size or checksum is not that in the manifest"
                 ));
             }
+            whole::check_file(&snapshot.path)?;
             source.scan(&snapshot, seen.as_mut(), now)?;
             if shard.is_some_and(|shard| shard.keys != source.keys - before) {
                 return Err(format!("The manifest is damaged: {path} has another number of keys"));
@@ -123,6 +124,11 @@ impl Source {
                         ));
                     }
                 }
+                Content::AofBase => {
+                    self.warnings.insert(format!(
+                        "{path} is the base of an append-only file. Writes that came after it are not in it."
+                    ));
+                }
                 Content::Module(name) => {
                     self.warnings.insert(format!("The data of the module {name} is left out."));
                 }
@@ -172,6 +178,7 @@ fn list(folder: &Path) -> Result<Vec<(Snapshot, Option<Shard>)>, String> {
             manifest::FILE_NAME
         ));
     }
+    whole::check_folder(folder, &names)?;
     let plain = |name: &String| (Snapshot { path: folder.join(name), slots: SlotSet::all() }, None);
     let listed: Vec<_> = names.iter().filter(|name| name.ends_with(".rdb")).map(plain).collect();
     if listed.is_empty() {

@@ -53,7 +53,7 @@ pub enum LoadError {
     #[error("{0}: {1}")]
     Snapshot(String, String),
     /// A command is refused.
-    #[error("{0}: {2}, at byte {1}")]
+    #[error("{0}, at byte {1}: {2}")]
     Command(String, u64, String),
 }
 

@@ -1,6 +1,7 @@
 //! The append-only file: a log of commands, the manifest that says which files make it up, and the work on these
 //! files. It knows no command's meaning but MULTI and EXEC, and no file but through `disk`.
 
+pub mod halves;
 pub mod load;
 mod log;
 mod manifest;

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::check::{CheckError, check};
+use crate::check::{CheckError, FormOnly, check};
 use crate::crc64::Crc64;
 
 fn log(commands: &[&[&str]]) -> Vec<u8> {
@@ -229,14 +229,18 @@ fn check_follows_a_manifest_and_says_what_to_cut() {
     let base = crate::rdb::Writer::new(Vec::new(), crate::rdb::Options::default()).unwrap();
     let base = base.finish().unwrap();
     let run = |one: &[u8], two: &[u8]| {
-        check(std::io::Cursor::new(manifest.to_vec()), &mut |name| {
-            Ok(std::io::Cursor::new(match name {
-                b"base" => base.clone(),
-                b"one" => one.to_vec(),
-                b"two" => two.to_vec(),
-                _ => return Err(std::io::ErrorKind::NotFound.into()),
-            }))
-        })
+        check(
+            std::io::Cursor::new(manifest.to_vec()),
+            &mut |name| {
+                Ok(std::io::Cursor::new(match name {
+                    b"base" => base.clone(),
+                    b"one" => one.to_vec(),
+                    b"two" => two.to_vec(),
+                    _ => return Err(std::io::ErrorKind::NotFound.into()),
+                }))
+            },
+            &mut FormOnly,
+        )
     };
     let summary = run(&good, &good).unwrap();
     assert_eq!((summary.files, summary.commands), (3, 2));
@@ -246,15 +250,19 @@ fn check_follows_a_manifest_and_says_what_to_cut() {
     assert_eq!(error.cut(), None);
     assert!(error.to_string().starts_with("one: Unexpected end"), "{error}");
     let preamble = [base.as_slice(), &good, torn].concat();
-    let error = check(std::io::Cursor::new(&preamble[..]), &mut |_| {
-        Err(std::io::ErrorKind::NotFound.into())
-    });
+    let error = check(
+        std::io::Cursor::new(&preamble[..]),
+        &mut |_| Err(std::io::ErrorKind::NotFound.into()),
+        &mut FormOnly,
+    );
     let whole = (base.len() + good.len()) as u64;
     assert_eq!(error.unwrap_err().cut(), Some((None, whole)));
     let trailing = [base.as_slice(), b"x"].concat();
-    let error = check(std::io::Cursor::new(&trailing[..]), &mut |_| {
-        Err(std::io::ErrorKind::NotFound.into())
-    });
+    let error = check(
+        std::io::Cursor::new(&trailing[..]),
+        &mut |_| Err(std::io::ErrorKind::NotFound.into()),
+        &mut FormOnly,
+    );
     assert!(matches!(error, Err(CheckError::Trailing(1, _))));
 }
 

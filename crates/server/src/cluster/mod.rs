@@ -246,11 +246,14 @@ impl Cluster {
     }
 
     /// Takes a changed configuration over at once: what CLUSTER NODES shows of this node is what CONFIG SET said just before.
-    pub fn configure(&self, config: &Config) {
+    /// A replica that `differs` from its primary does not stand for election.
+    pub fn configure(&self, config: &Config, differs: bool) {
         if !self.on {
             return;
         }
-        let event = Event::Configure(Box::new(settings::settings(config)));
+        let mut settings = settings::settings(config);
+        settings.replica_no_failover |= differs;
+        let event = Event::Configure(Box::new(settings));
         let newer = self.core.lock().as_mut().map(|core| {
             core.handle(self.clock(), event);
             core.routing()

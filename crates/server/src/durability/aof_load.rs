@@ -31,7 +31,7 @@ use super::{databases, save};
 use crate::config::Config;
 use crate::config::folder::sync_folder;
 use crate::system::clock::now;
-use crate::system::log::{notice, warning};
+use crate::system::log::{escaped, notice, warning};
 
 /// Commands repeated before others get to look at the data.
 const TURN: u64 = 256;
@@ -249,6 +249,21 @@ fn first(
     Ok(Started { set, reader, before })
 }
 
+/// Why an AOF with such a command is not loaded, and what helps.
+pub fn refusal(error: &ApplyError) -> String {
+    let cause = match error {
+        ApplyError::Unknown(name) => {
+            format!("Unknown command '{name}' reading the append only file")
+        }
+        other => other.to_string(),
+    };
+    let cause = escaped(&cause);
+    format!(
+        "{cause}. Larder does not skip a write: load the file with the server and the options that wrote it, and run \
+         BGREWRITEAOF there"
+    )
+}
+
 /// Repeats commands.
 struct Repeater<'s, 'a, 'g> {
     server: &'s dyn DurabilityHost,
@@ -282,15 +297,11 @@ impl Repeat for Repeater<'_, '_, '_> {
         let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         match self.applier.apply(self.applier_state, Args::new(&words), &[]) {
             Ok(_) => Ok(()),
-            Err(ApplyError::Failed { name, reason }) => {
-                // Redis goes on as well: an error then was an error when it was first run.
+            Err(ApplyError::PassedOver { name, reason }) => {
                 warning(&format!("A command of the log failed: {name}: {reason}"));
                 Ok(())
             }
-            Err(ApplyError::Unknown(name)) => {
-                Err(format!("Unknown command '{name}' reading the append only file"))
-            }
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(refusal(&error)),
         }
     }
 

@@ -6,7 +6,7 @@
 //! journal.
 
 use larder_base::rng::Rng;
-use larder_commands::{Args, Flags, Run};
+use larder_commands::{Args, CommandError, Flags, Run};
 use larder_engine::registry::Entry;
 use larder_engine::reporting::Ready;
 use larder_engine::request::{self, OwnedArgs};
@@ -46,9 +46,32 @@ pub enum ApplyError {
         /// Its error.
         reason: String,
     },
+    /// It does not fit the data, where that is no fault of this server. It is recorded, and the stream can go on.
+    #[error("command '{name}' failed: {reason}")]
+    PassedOver {
+        /// The command.
+        name: &'static str,
+        /// Its error.
+        reason: String,
+    },
     /// The link that it came over is not wanted any more; nothing was done.
     #[error("there is another primary now")]
     Outdated,
+}
+
+impl ApplyError {
+    fn of(name: &'static str, fault: &CommandError, may_pass_over: bool) -> ApplyError {
+        let reason = String::from_utf8_lossy(fault.as_bytes()).into_owned();
+        match may_pass_over && fault.is_of_data() {
+            true => ApplyError::PassedOver { name, reason },
+            false => ApplyError::Failed { name, reason },
+        }
+    }
+}
+
+/// Whether a request has its place in the stream, and the next one may follow.
+fn goes_on(result: &Result<(), ApplyError>) -> bool {
+    matches!(result, Ok(()) | Err(ApplyError::PassedOver { .. }))
 }
 
 /// What a request was.
@@ -79,6 +102,8 @@ pub struct Applier<'s> {
     server: &'s dyn DurabilityHost,
     db: DbIndex,
     alone: bool,
+    /// It only tries an AOF of some other server, which may have been a region or a node of a cluster.
+    rehearses: bool,
     /// Which generation of links the requests come over, if they do.
     generation: Option<u64>,
     queue: Option<Queue>,
@@ -104,7 +129,17 @@ impl<'s> Applier<'s> {
     pub fn new(server: &'s dyn DurabilityHost, db: DbIndex) -> Applier<'s> {
         let rng = Rng::new(now().0.cast_unsigned());
         let (out, ready) = (Vec::new(), Vec::new());
-        Applier { server, db, alone: false, generation: None, queue: None, rng, out, ready }
+        Applier {
+            server,
+            db,
+            alone: false,
+            rehearses: false,
+            generation: None,
+            queue: None,
+            rng,
+            out,
+            ready,
+        }
     }
 
     /// What follows comes over a link of this generation, and counts only as long as that is wanted.
@@ -116,6 +151,11 @@ impl<'s> Applier<'s> {
     /// waits for a key is served.
     pub fn alone(server: &'s dyn DurabilityHost) -> Applier<'s> {
         Applier { alone: true, ..Applier::new(server, DbIndex(0)) }
+    }
+
+    /// The same on a server that exists only to try an AOF.
+    pub fn rehearsing(server: &'s dyn DurabilityHost) -> Applier<'s> {
+        Applier { rehearses: true, ..Applier::alone(server) }
     }
 
     /// The database that is selected.
@@ -133,7 +173,8 @@ impl<'s> Applier<'s> {
     /// calls this wakes workers (`Server::wake_all`) and readers of the journal afterwards.
     ///
     /// # Errors
-    /// Why it cannot be repeated. Only what `Failed` is recorded nevertheless: it has its place in the stream.
+    /// Why it cannot be repeated. Only what is `PassedOver` is recorded nevertheless. After any other error nothing
+    /// more may be repeated, and a part of a transaction may have been run.
     pub fn apply(
         &mut self,
         applier_state: &mut ApplierGuard<'_>,
@@ -197,7 +238,7 @@ impl<'s> Applier<'s> {
     fn index(&self, text: &[u8]) -> Option<DbIndex> {
         let number = larder_base::number::parse_i64(text)?;
         let db = u8::try_from(number).ok()?;
-        region_state::can_select(self.server, db).then_some(DbIndex(db))
+        (self.rehearses || region_state::can_select(self.server, db)).then_some(DbIndex(db))
     }
 
     fn replay_region_state(
@@ -207,9 +248,10 @@ impl<'s> Applier<'s> {
         raw: &[u8],
     ) -> Result<Applied, ApplyError> {
         let replay = |this: &mut Self, _: &mut WorkerState| {
-            let replayed = region_state::replay(this.server, args);
+            region_state::replay(this.server, args)
+                .map_err(|reason| ApplyError::Failed { name: region_state::RECORD, reason })?;
             this.record(raw);
-            replayed.map_err(|reason| ApplyError::Failed { name: region_state::RECORD, reason })
+            Ok(())
         };
         // Marks alone change twice a second, and need no exclusive section.
         match args.at(1).is_empty() {
@@ -248,14 +290,14 @@ impl<'s> Applier<'s> {
             self.check_control(entry, args)?;
             let changes = entry.command.flags.has(Flags::WRITE) || entry.command.name == "function";
             let change = |this: &mut Self, state: &mut WorkerState| {
-                let result = this.control(state, db, entry, args);
+                this.control(state, db, entry, args)?;
                 if changes {
                     this.record(raw);
                 } else {
                     // A message is heard once.
                     this.record_stream_only(raw);
                 }
-                result
+                Ok(())
             };
             let result = if changes {
                 self.exclusively(applier_state, change)
@@ -323,6 +365,9 @@ impl<'s> Applier<'s> {
                         let slots = if whole { Slots::All } else { Slots::Declared };
                         this.repeat(state, slots, std::slice::from_ref(part), None)
                     };
+                    if !goes_on(&one) {
+                        return one;
+                    }
                     result = result.and(one);
                 }
                 this.record(&queue.raw);
@@ -339,7 +384,7 @@ impl<'s> Applier<'s> {
         result
     }
 
-    /// Data commands, with all their slots locked. The first error is told; the others are run nevertheless.
+    /// Data commands, with all their slots locked. They run up to the first error that is not passed over.
     fn repeat(
         &mut self,
         state: &mut WorkerState,
@@ -348,7 +393,7 @@ impl<'s> Applier<'s> {
         raw: Option<&[u8]>,
     ) -> Result<(), ApplyError> {
         let records = self.records();
-        let Applier { server, db: selected, rng, out, ready, .. } = self;
+        let Applier { server, db: selected, generation, rng, out, ready, .. } = self;
         // How long a text may be was decided elsewhere, too, perhaps by another `proto-max-bulk-len`.
         let longest = usize::try_from(TEXT_BYTES_MAX).unwrap_or(usize::MAX);
         let mut settings = Settings::clone(&server.settings);
@@ -379,17 +424,21 @@ impl<'s> Applier<'s> {
             let outcome = execution.call(request, ready);
             let failed = outcome.is_err();
             if let Err(fault) = outcome {
-                let reason = String::from_utf8_lossy(fault.as_bytes()).into_owned();
-                let name = request.entry.command.name;
-                result = result.and(Err(ApplyError::Failed { name, reason }));
+                // The writer of an AOF would load the same: `redis.set_repl` can leave earlier writes out of the file. And the
+                // data of a writable replica may differ on purpose.
+                let may_pass_over = generation.is_none() || !server.config().replica_read_only;
+                result = Err(ApplyError::of(request.entry.command.name, &fault, may_pass_over));
             }
             // No client reads the answers.
             execution.reply().truncate(0);
             let ended = Ticks::now();
             let nanos = ended.nanos_since(std::mem::replace(&mut begun, ended));
             state.count(request.entry.number(request.args), nanos, failed, tracks);
+            if !goes_on(&result) {
+                break;
+            }
         }
-        if let Some(raw) = raw.filter(|_| records) {
+        if let Some(raw) = raw.filter(|_| records && goes_on(&result)) {
             server.journal.append_raw(*selected, raw);
         }
         execution.commit(&mut state.stats, ready);
@@ -407,7 +456,7 @@ impl<'s> Applier<'s> {
             "swapdb" if !has(1) || !has(2) => Err(ApplyError::Arguments("swapdb")),
             "flushdb" | "flushall" | "swapdb" | "publish" | "spublish" => Ok(()),
             "function" if FunctionRegistry::is_change(args) => Ok(()),
-            "cluster" if self.server.settings.in_cluster => Ok(()),
+            "cluster" if self.server.settings.in_cluster || self.rehearses => Ok(()),
             name => Err(ApplyError::Misplaced(name)),
         }
     }
@@ -440,9 +489,13 @@ impl<'s> Applier<'s> {
                 stats.dirty += 1;
             }
             "function" => {
-                server.functions.repeat(args);
+                server
+                    .functions
+                    .repeat(args)
+                    .map_err(|fault| ApplyError::of(name, &fault, false))?;
                 stats.dirty += 1;
             }
+            "cluster" if self.rehearses => {}
             "cluster" => {
                 server.replay_cluster_command(args).map_err(|_| ApplyError::Arguments(name))?
             }

@@ -12,6 +12,7 @@ use larder_base::number;
 use larder_base::slot::Slot;
 use larder_cluster::replication::{Offset, Position, ReplicationId};
 use larder_commands::deletion;
+use larder_persist::aof::halves;
 use larder_persist::rdb::{self, Entry, Item, Options, Reader, WriteError, Writer};
 use larder_protocol::encode::encode_command;
 use larder_script::Functions;
@@ -243,6 +244,10 @@ pub enum Due {
 /// What was loaded.
 #[derive(Clone, Debug, Default)]
 pub struct Loaded {
+    /// The file says that it is the base of an AOF.
+    pub is_aof_base: bool,
+    /// Members that had a TTL in KeyDB, and have none here.
+    lost_member_ttls: u64,
     /// Keys put into the keyspace.
     pub keys: usize,
     /// Keys that were due already.
@@ -414,6 +419,12 @@ fn read(
     }
     hand_on(&mut batch);
     loaded.bytes = reader.offset();
+    if loaded.lost_member_ttls > 0 {
+        warning(&format!(
+            "{} members had a TTL from KeyDB's EXPIREMEMBER, and are loaded without it. For hash fields, set it again with HEXPIRE",
+            loaded.lost_member_ttls
+        ));
+    }
     if !changes {
         server.functions.replace(libraries);
     }
@@ -434,6 +445,8 @@ fn entry_of(
         Item::Aux(name, value) if changes && name == CHANGED => remove_keys(server, &value),
         Item::Aux(name, value) => {
             server.durability().load_progress.hear(&name, &value);
+            loaded.is_aof_base |= halves::marks_base(&name, &value);
+            loaded.lost_member_ttls += u64::from(name == b"keydb-subexpire-when");
             loaded.keep_note(name, value);
         }
         Item::Sizes { keys, .. } => putting.expect(keys),

@@ -11,6 +11,7 @@ use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 use larder_engine::restrictions::Restriction;
+use larder_persist::aof::halves;
 use larder_persist::rdb::{self, WriteError};
 use larder_store::DbIndex;
 use larder_store::snapshot::{self, Snapshot};
@@ -364,8 +365,9 @@ fn load(server: &dyn DurabilityHost, due: Due) -> Result<Option<Loaded>, String>
     };
     let begun = Instant::now();
     server.durability().load_progress.begin(file.metadata().map_or(0, |about| about.len()));
-    let source = BufReader::with_capacity(1 << 20, file);
-    let loaded = rdb_file::load(server, source, due)
+    let mut source = BufReader::with_capacity(1 << 20, file);
+    let loaded = rdb_file::load(server, &mut source, due)
+        .and_then(|loaded| check_whole(&path, source, &loaded).map(|()| loaded))
         .map_err(|error| format!("{}: {error}", path.display()))?;
     for (place, count) in server.durability().saves.loaded.iter().zip([loaded.keys, loaded.expired])
     {
@@ -378,6 +380,38 @@ fn load(server: &dyn DurabilityHost, due: Due) -> Result<Option<Loaded>, String>
         loaded.expired
     ));
     Ok(Some(loaded))
+}
+
+/// Refuses the first part of an AOF in the place of an RDB file. `source` is what the data was loaded from.
+fn check_whole(path: &Path, mut source: BufReader<File>, loaded: &Loaded) -> Result<(), String> {
+    let later_writes = || -> io::Result<Option<String>> {
+        io::Seek::seek(&mut source, io::SeekFrom::Start(loaded.bytes))?;
+        if halves::commands_follow(source)? {
+            return Ok(Some(halves::COMMANDS_FOLLOW.to_owned()));
+        }
+        let real = std::fs::canonicalize(path)?;
+        let (Some(folder), Some(name)) = (real.parent(), real.file_name()) else { return Ok(None) };
+        // A file may be readable in a folder that cannot be listed.
+        let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+        let names: Vec<_> =
+            entries.map(|it| it.file_name().to_string_lossy().into_owned()).collect();
+        let open = |name: &str| File::open(folder.join(name)).map(BufReader::new);
+        let later = halves::later_writes(&name.to_string_lossy(), &names, open)?;
+        Ok(later.map(|later| {
+            format!(
+                "it is only the base of an append-only file (AOF), and {later} holds later writes"
+            )
+        }))
+    };
+    if let Some(cause) = later_writes().map_err(|error| error.to_string())? {
+        return Err(format!("{cause}. {}", halves::CURE));
+    }
+    if loaded.is_aof_base {
+        warning(
+            "The RDB file is the base of an append-only file. Writes that came after it are not in it",
+        );
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -57,13 +57,20 @@ impl FunctionRegistry {
 
     /// Repeats a change that a log or a primary holds. A snapshot shows the libraries of the moment when it is written, which may be
     /// after this change: so a library may be there already, or be gone. What follows in the stream brings the same end about.
-    pub fn repeat(&self, args: Args<'_>) {
+    ///
+    /// # Errors
+    /// The change would fail without any other library too, so this server cannot make it.
+    pub fn repeat(&self, args: Args<'_>) -> Result<(), CommandError> {
         if let Err(fault) = self.apply(args, true) {
+            if !args.is(1, "DELETE") {
+                FunctionRegistry::default().apply(args, true)?;
+            }
             let reason = String::from_utf8_lossy(fault.as_bytes()).into_owned();
             crate::system::log::notice(&format!(
                 "A change of the functions was passed over: {reason}"
             ));
         }
+        Ok(())
     }
 
     /// Does what a request of FUNCTION says that [`FunctionRegistry::is_change`]; gives the name of a library that was loaded.

@@ -109,9 +109,22 @@ pub const ROLE: &[Metric] = &[
             })
         },
     ),
-    Metric::gauge("slave_priority", Number, "The option replica-priority.", |s| {
-        of_link(s, |_| Count(s.options.replica_priority.into()))
-    }),
+    Metric::gauge(
+        "replica_diverged",
+        Flag,
+        "Whether this replica could not run a write of its primary, and awaits a full sync.",
+        |s| of_link(s, |link| Value::flag(link.differs)),
+    ),
+    Metric::gauge(
+        "slave_priority",
+        Number,
+        "The option replica-priority; 0 while the replica has diverged, so that no Sentinel promotes it.",
+        |s| {
+            of_link(s, |link| {
+                Count(if link.differs { 0 } else { s.options.replica_priority.into() })
+            })
+        },
+    ),
     Metric::gauge("slave_read_only", Flag, "Whether this replica refuses writes.", |s| {
         of_link(s, |_| Value::flag(s.options.replica_read_only))
     }),

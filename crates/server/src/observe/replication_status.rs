@@ -31,6 +31,8 @@ pub struct Link {
     pub state: LinkState,
     /// When the primary last sent data.
     pub heard: Millis,
+    /// The replica could not run a write of its primary.
+    pub differs: bool,
     /// When the link broke.
     pub down_since: Option<Millis>,
     /// Bytes of a full sync that were received, and that were announced.
@@ -73,6 +75,7 @@ impl ReplicationStatus {
                 primary,
                 state: state.link,
                 heard: Millis(replication.heard.load(Ordering::Relaxed)),
+                differs: state.differs,
                 down_since: state.down_since,
                 sync_bytes: state.sync_bytes,
             });

@@ -13,7 +13,7 @@ use crate::durability::point::Point;
 pub fn point(server: &dyn ReplicationHost) -> Option<Point> {
     let (id, synced) = {
         let state = server.replication().state();
-        (state.history.id, state.synced)
+        (state.history.id, state.synced && !state.differs)
     };
     if !synced || !server.replication().kept.load(Ordering::Acquire) {
         return None;

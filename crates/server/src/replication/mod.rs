@@ -50,6 +50,8 @@ pub struct State {
     pub history: ReplicationHistory,
     /// The data is a point of that history: whoever holds the same point may continue.
     pub synced: bool,
+    /// This replica could not run a write of its primary. It needs a full sync, and does not take over by itself until then.
+    pub differs: bool,
     /// The server that is followed; `None`: this is a primary.
     pub primary: Option<Primary>,
     /// Grows with every change of the primary: a link of an older one ends.
@@ -130,6 +132,7 @@ impl Replication {
         let state = State {
             history: ReplicationHistory::new(fresh_id()),
             synced: true,
+            differs: false,
             primary: None,
             generation: 0,
             link: LinkState::Connect,

@@ -62,6 +62,11 @@ enum End {
     Closed,
     #[error("the stream makes no sense: {0}")]
     Stream(String),
+    #[error(
+        "a write of the primary cannot be run here: {0}. This replica is out of date, and takes over only by hand, until a full \
+         sync has replaced its data. If this happens again, upgrade this replica or stop sending such writes"
+    )]
+    Differs(ApplyError),
     #[error("{0}")]
     Refused(#[from] SyncRefusal),
     #[error("{0}")]
@@ -101,8 +106,13 @@ fn follow(server: &dyn ReplicationHost) {
         let mut call = Call::new(server, &primary, generation, &mut applier);
         let end = call.run();
         let was_connected = replication.state().link == LinkState::Connected;
-        call.finish();
+        let end = call.finish().err().unwrap_or(end);
         applier.give_up_transaction();
+        let differs = matches!(end, End::Differs(_));
+        if differs {
+            // A replica that was promoted meanwhile is the reference now.
+            server.exclusively(|_| roles::set_differs(server, replication.is_replica()));
+        }
         if close_intake(server, generation) {
             continue;
         }
@@ -129,7 +139,7 @@ fn follow(server: &dyn ReplicationHost) {
             continue;
         }
         // Only a link that lived is worth an attempt at once.
-        let worked = was_connected && begun.elapsed() > LOOK;
+        let worked = !differs && was_connected && begun.elapsed() > LOOK;
         let hands_over = state.asks_failover;
         note_link_down(server, state);
         if hands_over && refuses {
@@ -171,9 +181,14 @@ fn close_intake(server: &dyn ReplicationHost, generation: u64) -> bool {
     state.generation != generation
 }
 
-/// How long to wait for the next link. A copy costs the primary much, and where one was refused the next mostly is, too.
+/// How long to wait for the next link. A copy costs the primary much, and where one was refused or did not
+/// last, the next mostly fares no better.
 fn rest_after(end: &End, last: Duration) -> Duration {
-    if matches!(end, End::Snapshot(_)) { (last.max(AGAIN) * 2).min(AGAIN_MAX) } else { AGAIN }
+    if matches!(end, End::Snapshot(_) | End::Differs(_)) {
+        (last.max(AGAIN) * 2).min(AGAIN_MAX)
+    } else {
+        AGAIN
+    }
 }
 
 /// One link, from its connection to its end.
@@ -262,13 +277,11 @@ impl<'s, 'a> Call<'s, 'a> {
     }
 
     /// Applies what a pause has held back of an ended link, once the pause is over or a promotion needs it.
-    fn finish(mut self) {
+    fn finish(mut self) -> Result<(), End> {
         let (server, replication) = (self.server, self.server.replication());
         while self.held_back && self.check().is_ok() {
             if !self.is_paused() {
-                if let Err(end) = self.apply_input(&mut false) {
-                    warning(&format!("The rest of the primary's stream is not applied: {end}"));
-                }
+                self.apply_input(&mut false)?;
                 continue;
             }
             let mut state = replication.state();
@@ -279,6 +292,7 @@ impl<'s, 'a> Call<'s, 'a> {
             }
         }
         replication.held_back.store(0, Ordering::Relaxed);
+        Ok(())
     }
 
     fn timeout(&self) -> Duration {
@@ -361,7 +375,7 @@ impl<'s, 'a> Call<'s, 'a> {
             state.peer = Some(Arc::clone(&peer));
             state.link = LinkState::Handshake;
             let position = Position { id: state.history.id, offset: server.journal.end() };
-            (state.synced.then_some(position), state.asks_failover)
+            ((state.synced && !state.differs).then_some(position), state.asks_failover)
         };
         let password = config.primaryauth.reveal();
         let auth =
@@ -602,8 +616,7 @@ impl<'s, 'a> Call<'s, 'a> {
             };
             match outcome {
                 Ok(applied) => *asked |= applied == Applied::GetAck,
-                Err(error @ ApplyError::Failed { .. }) => {
-                    // As Redis does: the primary is right, whatever it says.
+                Err(error @ ApplyError::PassedOver { .. }) => {
                     server.replication().counts.failed.fetch_add(1, Ordering::Relaxed);
                     warning(&format!("The primary's stream could not be repeated: {error}"));
                 }
@@ -612,7 +625,8 @@ impl<'s, 'a> Call<'s, 'a> {
                     break;
                 }
                 Err(error) => {
-                    result = Err(End::Stream(error.to_string()));
+                    server.replication().counts.failed.fetch_add(1, Ordering::Relaxed);
+                    result = Err(End::Differs(error));
                     break;
                 }
             }

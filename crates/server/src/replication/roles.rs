@@ -129,7 +129,7 @@ pub fn lead(server: &dyn ReplicationHost) {
         if let Some(peer) = state.peer.take() {
             peer.connection.stream.shutdown();
         }
-        was_synced = state.synced;
+        was_synced = !std::mem::take(&mut state.differs) && state.synced;
         if was_synced {
             state.history.promote(fresh_id(), server.journal.end());
         } else {
@@ -187,6 +187,20 @@ pub fn disown(server: &dyn ReplicationHost, others: &mut Others<'_>) {
         replication.begin_history();
         server.set_journal(Mode::Own, Some(server.journal.end()));
     }
+}
+
+/// Records whether this replica lacks a write that it could not run. It keeps its place in the history meanwhile, because the
+/// cluster compares that place with a restarted primary's before the data is given up.
+pub fn set_differs(server: &dyn ReplicationHost, differs: bool) {
+    let replication = server.replication();
+    if std::mem::replace(&mut replication.state().differs, differs) == differs {
+        return;
+    }
+    if differs {
+        replication.state().link = LinkState::Connect;
+        replication.replicas.close_all();
+    }
+    enact(server);
 }
 
 /// The data is no point of the history any more: a log that begins with it must not say so, or a start would go on from there.

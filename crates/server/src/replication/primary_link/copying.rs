@@ -333,6 +333,7 @@ impl<'s> Call<'s, '_> {
             state.history.replace(id);
             state.synced = true;
         }
+        roles::set_differs(server, false);
         server.name_history();
         let open_slots = loaded.note("cluster-slot-states").unwrap_or_default();
         let imports = loaded.note("larder-slot-imports").unwrap_or_default();
