@@ -187,8 +187,20 @@ impl Stream {
         source: Option<IpAddr>,
         at_most: Duration,
     ) -> io::Result<Stream> {
+        Stream::connect_to_any((host, port).to_socket_addrs()?, source, at_most)
+    }
+
+    /// The same for the first of these addresses that accepts the connection.
+    ///
+    /// # Errors
+    /// The system's, for the last address.
+    pub fn connect_to_any(
+        addresses: impl IntoIterator<Item = SocketAddr>,
+        source: Option<IpAddr>,
+        at_most: Duration,
+    ) -> io::Result<Stream> {
         let mut failed = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
-        for address in (host, port).to_socket_addrs()? {
+        for address in addresses {
             match connect_to(address, source, at_most) {
                 Ok(fd) => {
                     let local = TcpStream::from(fd.try_clone()?).local_addr()?.to_string();

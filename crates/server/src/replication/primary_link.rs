@@ -88,7 +88,7 @@ pub fn start(server: &Arc<dyn ReplicationHost>) -> io::Result<()> {
 fn follow(server: &dyn ReplicationHost) {
     let replication = server.replication();
     let mut applier = Applier::new(server, server.journal.database().unwrap_or(DbIndex(0)));
-    let (mut rest, mut soon) = (AGAIN, AGAIN_SOON);
+    let (mut rest, mut soon, mut refusals) = (AGAIN, AGAIN_SOON, 0);
     while !server.stopping.load(Ordering::Acquire) {
         let mut state = replication.state();
         let Some(primary) = state.primary.clone() else {
@@ -103,7 +103,7 @@ fn follow(server: &dyn ReplicationHost) {
             applier = Applier::new(server, database);
         }
         let begun = Instant::now();
-        let mut call = Call::new(server, &primary, generation, &mut applier);
+        let mut call = Call { refusals, ..Call::new(server, &primary, generation, &mut applier) };
         let end = call.run();
         let was_connected = replication.state().link == LinkState::Connected;
         let end = call.finish().err().unwrap_or(end);
@@ -133,8 +133,10 @@ fn follow(server: &dyn ReplicationHost) {
         }
         rest = rest_after(&end, rest);
         let refuses = matches!(end, End::Link(LinkError::Protocol(_) | LinkError::Refused(_)));
+        refusals += usize::from(refuses || matches!(end, End::Link(LinkError::NotReady(_))));
         let state = replication.state();
         if state.generation != generation {
+            refusals = 0;
             soon = AGAIN_SOON;
             continue;
         }
@@ -203,6 +205,8 @@ struct Call<'s, 'a> {
     /// What has come waits for the end of a pause.
     held_back: bool,
     copying: Option<Copying>,
+    /// How many earlier links were refused.
+    refusals: usize,
 }
 
 /// A link and what it runs over.
@@ -242,7 +246,17 @@ impl<'s, 'a> Call<'s, 'a> {
         let (held_back, copying) = (false, None);
         server.replication().held_back.store(0, Ordering::Relaxed);
         applier.serve_link(generation);
-        Call { server, primary, generation, applier, input, parser, held_back, copying }
+        Call {
+            server,
+            primary,
+            generation,
+            applier,
+            input,
+            parser,
+            held_back,
+            copying,
+            refusals: 0,
+        }
     }
 
     fn run(&mut self) -> End {
@@ -327,10 +341,14 @@ impl<'s, 'a> Call<'s, 'a> {
         // An attempt cannot be interrupted, and after a failover the new primary's replies wait for this replica.
         let is_awaited = self.server.replication().no_loss.orders().followed_term.is_some();
         let timeout = if is_awaited { AGAIN } else { self.timeout() };
+        // A name may also stand for servers that cannot be followed, this one included, so each refusal moves on to the next.
+        let mut addresses: Vec<_> = (host, port).to_socket_addrs()?.collect();
+        let first = self.refusals % addresses.len().max(1);
+        addresses.rotate_left(first);
         if let Some(source) = &self.server.config().bind_source_addr {
             let address = (source.as_str(), 0).to_socket_addrs().map(|mut found| found.next());
             let stream = address.and_then(|address| {
-                Stream::connect(host, port, address.map(|found| found.ip()), timeout)
+                Stream::connect_to_any(addresses.clone(), address.map(|found| found.ip()), timeout)
             });
             match stream {
                 Ok(stream) => return Ok(stream),
@@ -348,7 +366,7 @@ impl<'s, 'a> Call<'s, 'a> {
                 }
             }
         }
-        Stream::connect(host, port, None, timeout)
+        Stream::connect_to_any(addresses, None, timeout)
     }
 
     fn connect(&self) -> Result<Wire, End> {
