@@ -9,6 +9,7 @@ pub mod compression;
 pub mod defragmentation;
 pub mod evictions;
 pub mod functions;
+pub mod handed_over;
 pub mod listening;
 pub mod memcached;
 pub mod memory;
@@ -40,6 +41,7 @@ use self::client_slots::WorkerState;
 use self::defragmentation::Defragmentation;
 use self::evictions::Evictions;
 use self::functions::FunctionRegistry;
+use self::handed_over::HandedOverList;
 use self::memory::MemoryProbe;
 use self::settings::settings_of;
 use self::slow_scripts::AllScripts;
@@ -367,6 +369,8 @@ pub struct ConnectionCounts {
     pub unauthenticated: AtomicUsize,
     /// Those refused since the start or CONFIG RESETSTAT.
     pub rejected: AtomicU64,
+    /// The open ones that threads of their own serve, apart from replicas.
+    pub handed_over: HandedOverList,
 }
 
 /// What the engine reaches of the server.

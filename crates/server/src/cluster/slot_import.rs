@@ -29,6 +29,7 @@ use crate::client::connection::Client;
 use crate::config::AppendFsync;
 use crate::durability::region_state;
 use crate::execution::{Caller, Execution, Origin};
+use crate::node::handed_over::{Buffered, HandedOver};
 use crate::request::Request;
 use crate::system::clock::{Ticks, now};
 use crate::system::log::notice;
@@ -76,10 +77,12 @@ fn tell_end(server: &dyn ClusterHost, name: NodeId, complete: bool) {
 /// Takes a connection over that brings slots; it has left its worker.
 pub fn take_over(server: &Arc<dyn ClusterHost>, client: Client, about: SlotImport) {
     let name = about.name;
+    let request: &[&[u8]] = &[b"CLUSTER", b"SYNCSLOTS", b"ESTABLISH"];
+    let (client, buffered) = server.connected.handed_over.add(client, request);
     let theirs = Arc::clone(server);
     let thread = std::thread::Builder::new().name("slot-import".to_owned());
     let begun = thread.spawn(move || {
-        Import::new(&theirs, client, about).serve();
+        Import::new(&theirs, client, about).serve(buffered);
         theirs.connected.open.fetch_sub(1, Ordering::AcqRel);
     });
     if let Err(error) = begun {
@@ -90,7 +93,7 @@ pub fn take_over(server: &Arc<dyn ClusterHost>, client: Client, about: SlotImpor
 
 struct Import<'s> {
     server: &'s Arc<dyn ClusterHost>,
-    client: Client,
+    client: Arc<HandedOver>,
     job: Arc<SlotJob>,
     requests: Requests,
     db: DbIndex,
@@ -101,7 +104,11 @@ struct Import<'s> {
 }
 
 impl<'s> Import<'s> {
-    fn new(server: &'s Arc<dyn ClusterHost>, client: Client, about: SlotImport) -> Import<'s> {
+    fn new(
+        server: &'s Arc<dyn ClusterHost>,
+        client: Arc<HandedOver>,
+        about: SlotImport,
+    ) -> Import<'s> {
         let me = server.cluster().table().myself().map_or(about.source, |node| node.id);
         // How long a text may be was decided elsewhere, perhaps by another `proto-max-bulk-len`.
         let mut settings = Settings::clone(&server.settings);
@@ -119,7 +126,7 @@ impl<'s> Import<'s> {
         }
     }
 
-    fn serve(mut self) {
+    fn serve(mut self, buffered: Buffered) {
         let server = self.server;
         let about = self.job.about.clone();
         // Keys that an earlier move left behind would mix with those that come.
@@ -140,7 +147,7 @@ impl<'s> Import<'s> {
             about.slots.len(),
             about.source
         ));
-        match self.receive() {
+        match self.receive(buffered) {
             Ok(()) => {
                 self.job.enter(Stage::Success);
                 notice(&format!("Slot migration {name} is done: this node owns the slots"));
@@ -154,11 +161,8 @@ impl<'s> Import<'s> {
         }
     }
 
-    fn receive(&mut self) -> Result<(), End> {
-        let rest = std::mem::take(&mut self.client.session.out)
-            .split_off(self.client.session.delivery.sent);
-        self.send(&[&rest[..], b"+OK\r\n"].concat())?;
-        let mut input = std::mem::take(&mut self.client.connection.input).into_bytes();
+    fn receive(&mut self, Buffered { mut input, output }: Buffered) -> Result<(), End> {
+        self.send(&[&output[..], b"+OK\r\n"].concat())?;
         let mut buffer = vec![0; 256 * 1024];
         loop {
             self.obey_all(&input)?;
@@ -171,14 +175,15 @@ impl<'s> Import<'s> {
                 return self.request_slots();
             }
             self.check()?;
-            match self.client.connection.stream.read(&mut buffer) {
+            if self.client.is_closed() {
+                return End::because("CLIENT KILL or a change of its user closed the connection");
+            }
+            match self.client.stream().read(&mut buffer) {
                 ReadOutcome::Bytes(count) => {
                     self.job.heard();
                     input.extend_from_slice(buffer.get(..count).unwrap_or(&[]));
                 }
-                ReadOutcome::WouldBlock => {
-                    self.client.connection.stream.wait(Until::Readable, LOOK)
-                }
+                ReadOutcome::WouldBlock => self.client.stream().wait(Until::Readable, LOOK),
                 ReadOutcome::Closed | ReadOutcome::Failed(_) => {
                     return End::because(
                         "Connection lost to source. Check CLUSTER GETSLOTMIGRATIONS on the source node for more information.",
@@ -421,11 +426,11 @@ impl<'s> Import<'s> {
     fn send(&mut self, bytes: &[u8]) -> Result<(), End> {
         let (mut rest, begun) = (bytes, Instant::now());
         while !rest.is_empty() {
-            match self.client.connection.stream.write(rest) {
+            match self.client.stream().write(rest) {
                 WriteOutcome::Bytes(0) if begun.elapsed() > Duration::from_secs(5) => {
                     return End::because("The source node does not listen");
                 }
-                WriteOutcome::Bytes(0) => self.client.connection.stream.wait(Until::Writable, LOOK),
+                WriteOutcome::Bytes(0) => self.client.stream().wait(Until::Writable, LOOK),
                 WriteOutcome::Bytes(count) => rest = rest.get(count..).unwrap_or(&[]),
                 WriteOutcome::Failed(_) => return End::because("Connection lost to source"),
             }

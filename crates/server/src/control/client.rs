@@ -330,6 +330,8 @@ fn list(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
     let others = others.filter(|client| !client.session.is_gone());
     let (replicas, primary) = links(call.runner.server);
     let links = replicas.iter().map(|replica| &replica.client).chain(primary.as_deref());
+    let handed_over = call.runner.server.connected.handed_over.all();
+    let links = links.chain(handed_over.iter().map(|it| &it.client));
     let mut chosen: Vec<ClientView<'_>> = own
         .into_iter()
         .chain(others.chain(links).map(Client::view))
@@ -384,6 +386,11 @@ fn kill(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
     }
     if let Some(primary) = primary.filter(|primary| filter.has(primary.view(), now)) {
         primary.connection.stream.shutdown();
+        killed += 1;
+    }
+    let handed_over = call.runner.server.connected.handed_over.all();
+    for connection in handed_over.iter().filter(|it| filter.has(it.client.view(), now)) {
+        connection.close();
         killed += 1;
     }
     if !filter.skip_me && filter.has(call.client(), now) {

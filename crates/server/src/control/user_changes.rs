@@ -11,6 +11,7 @@ use larder_store::DbIndex;
 use crate::client::session::Session;
 use crate::config::Config;
 use crate::dispatch::runner::Call;
+use crate::node::handed_over::HandedOver;
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Space};
 use crate::request::Request;
@@ -52,6 +53,21 @@ pub fn enact(call: &mut Call<'_, '_, '_>, users: Users) {
             replica.close();
         }
     }
+    for connection in server.connected.handed_over.all() {
+        if !may_stay(server, &users, &connection) {
+            connection.close();
+        }
+    }
+}
+
+/// Whether the user of a region link or a slot import could still open it. Such a connection writes without further checks.
+fn may_stay(server: &Server, users: &Users, connection: &HandedOver) -> bool {
+    let (session, args) = (&connection.client.session, Args::new(connection.request));
+    let found = users.find(session.username()).zip(server.registry.find(args.at(0)));
+    found.is_some_and(|(user, entry)| {
+        let request = Request::resolve(&server.keyspace, entry, args, None);
+        crate::dispatch::rights::judge(user, &request, session.db).is_ok()
+    })
 }
 
 /// Gives the default user the password of the configuration, since CONFIG SET changed that.
