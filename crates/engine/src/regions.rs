@@ -5,12 +5,15 @@ mod effect;
 mod shadow;
 pub mod values;
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_protocol::encode::encode_command;
-use larder_regions::{Clock, Head, Mark, Marks, MarksUpdate, Mode, Settings, Slots, Stamp, State};
+use larder_regions::{
+    Clock, Head, Mark, Marks, MarksUpdate, Mode, Reading, Settings, Slots, Stamp, State, SteadyTime,
+};
 use larder_store::{DbIndex, View};
 use parking_lot::RwLock;
 
@@ -24,6 +27,10 @@ pub struct Regions {
     pub settings: Versions<Settings>,
     /// The source of stamps.
     pub clock: Clock,
+    /// The time that stamps are made from.
+    pub time: SteadyTime,
+    /// Reads a clock that never jumps. The server sets it before it confirms `time`.
+    pub uptime: OnceLock<fn() -> Millis>,
     /// Memory is full and tombstones cannot be collected, so no more may be added for absent keys.
     pub refuses_tombstones: AtomicBool,
     marks: RwLock<Marks>,
@@ -35,6 +42,8 @@ impl Default for Regions {
         Regions {
             settings: Versions::new(Settings::default()),
             clock: Clock::default(),
+            time: SteadyTime::default(),
+            uptime: OnceLock::new(),
             refuses_tombstones: AtomicBool::new(false),
             marks: RwLock::default(),
             resets: AtomicU64::new(0),
@@ -74,7 +83,12 @@ impl Regions {
     /// The stamp for a write to a key with this head.
     pub fn stamp(&self, now: Millis, head: &Head) -> Stamp {
         let own = self.settings.own().map(|own| own.id).unwrap_or_default();
-        self.clock.next(now, own, head.made)
+        self.clock.next(self.steady(now), own, head.made)
+    }
+
+    /// The time for stamps, when the wall clock shows `wall`.
+    pub fn steady(&self, wall: Millis) -> Millis {
+        self.uptime.get().map_or(wall, |uptime| self.time.at(Reading { wall, uptime: uptime() }))
     }
 
     /// The marks of all slots.

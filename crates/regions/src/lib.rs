@@ -10,6 +10,7 @@ mod sim;
 mod slot_map;
 mod stamp;
 mod state;
+mod steady;
 mod variant;
 
 pub use bytes::Malformed;
@@ -18,3 +19,4 @@ pub use settings::{InvalidSettings, Member, Mode, REGIONS_MAX, Settings};
 pub use slot_map::{SlotMap, Slots};
 pub use stamp::{Clock, RegionId, Stamp};
 pub use state::{Cell, Cells, Head, Kind, Placeholder, Received, Share, State};
+pub use steady::{Reading, SteadyTime};

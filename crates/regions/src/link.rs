@@ -20,13 +20,15 @@ pub use self::sender::Sender;
 use crate::bytes::Malformed;
 use crate::marks::Marks;
 use crate::slot_map::{SlotMap, Slots};
+pub use crate::stamp::CLOCK_OFFSET_MS_MAX;
 use crate::stamp::Stamp;
 use crate::state::{Received, State, fingerprint};
 
 /// The version of the link protocol, the argument of `REGION LINK`.
 pub const PROTOCOL: &str = "1";
-/// How far the clocks of two regions may differ.
-pub const CLOCK_OFFSET_MS_MAX: i64 = 5000;
+/// How far ahead the stamps in the data may be. The clocks agreed when the link began, so such stamps stem from a time when one
+/// was wrong. The bound limits how long their tombstones stay.
+pub const AHEAD_MS_MAX: i64 = 24 * 3_600_000;
 /// The keys after which a round of a comparison takes no further slot.
 const ROUND_KEYS: usize = if cfg!(test) { 2 } else { 8192 };
 /// The rounds of a comparison that may be unfinished at once.

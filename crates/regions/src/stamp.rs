@@ -4,6 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use larder_base::time::Millis;
 
+/// How far the clocks of two regions may differ.
+pub const CLOCK_OFFSET_MS_MAX: i64 = 5000;
+
 const REGION_BITS: u32 = 3;
 const REGION_MASK: u64 = (1 << REGION_BITS) - 1;
 /// The bits below the milliseconds: a counter and the region.
@@ -45,6 +48,11 @@ impl Stamp {
         Millis((self.0 >> LOW_BITS).cast_signed())
     }
 
+    /// Whether the stamp is further ahead of `now` than a correct clock of another region can be.
+    pub fn is_ahead_of(self, now: Millis) -> bool {
+        self.time().since(now) > CLOCK_OFFSET_MS_MAX
+    }
+
     /// The region that wrote.
     pub fn region(self) -> RegionId {
         let [low, ..] = (self.0 & REGION_MASK).to_le_bytes();
@@ -64,20 +72,34 @@ impl Stamp {
     }
 }
 
-/// Issues the stamps of one server. Each exceeds all that it has issued or observed.
+/// Issues the stamps of one server. Each exceeds all that it has issued or observed, apart from those that a wrong
+/// clock has put far ahead.
 #[derive(Debug, Default)]
 pub struct Clock(AtomicU64);
 
 impl Clock {
-    /// A new stamp, which also exceeds `above`.
+    /// A new stamp, which also exceeds `above`. If `above` is far ahead, later stamps need not exceed this one, so a key
+    /// that was written under a wrong clock does not move the stamps of all other keys.
     pub fn next(&self, now: Millis, region: RegionId, above: Stamp) -> Stamp {
         let after = |last: u64| {
-            let counted = (last.max(above.0) | REGION_MASK).saturating_add(1);
+            let counted = (last | REGION_MASK).saturating_add(1);
             counted.max(Stamp::at(now).0) & !REGION_MASK | u64::from(region.0)
         };
+        let observed = if above.is_ahead_of(now) { 0 } else { above.0 };
+        let advance = |last: u64| Some(after(last.max(observed)));
         let (Ok(last) | Err(last)) =
-            self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(after(last)));
-        Stamp(after(last))
+            self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance);
+        Stamp(after(last.max(above.0)))
+    }
+
+    /// Returns to `now` from a time far ahead, but not below `have`, the highest mark. That is the state after a restart.
+    /// Another region must have confirmed `now`, and no stamp may be issued meanwhile.
+    pub fn rewind(&self, now: Millis, have: Stamp) {
+        let wanted = Stamp::at(now).max(have);
+        let last = Stamp(self.0.load(Ordering::Relaxed));
+        if last.is_ahead_of(wanted.time().saturating_add(CLOCK_OFFSET_MS_MAX)) {
+            self.0.store(wanted.0, Ordering::Relaxed);
+        }
     }
 
     /// Takes note of a stamp from elsewhere.
@@ -101,5 +123,29 @@ mod tests {
         assert!(clock.next(Millis(900), region, foreign) > foreign);
         clock.observe(Stamp::at(Millis(3000)));
         assert_eq!(clock.next(Millis(900), region, Stamp::NONE).time(), Millis(3000));
+    }
+
+    #[test]
+    fn a_key_that_is_far_ahead_moves_no_other_stamps() {
+        let (clock, region, ahead) = (Clock::default(), RegionId(1), Stamp::at(Millis(900_000)));
+        let first = clock.next(Millis(1000), region, ahead);
+        assert!(first > ahead && first.region() == region);
+        assert!(clock.next(Millis(1000), region, first) > first);
+        assert_eq!(clock.next(Millis(1000), region, Stamp::NONE).time(), Millis(1000));
+    }
+
+    #[test]
+    fn a_clock_rewinds_only_from_far_ahead_and_stays_above_the_marks() {
+        let (clock, now) = (Clock::default(), Millis(1000));
+        let next = || clock.next(now, RegionId(1), Stamp::NONE);
+        clock.observe(Stamp::at(Millis(6000)));
+        clock.rewind(now, Stamp::NONE);
+        assert_eq!(next().time(), Millis(6000));
+        clock.observe(Stamp::at(Millis(900_000)));
+        let have = Stamp::at(Millis(500_000));
+        clock.rewind(now, have);
+        assert!(next() > have && next().time() == have.time());
+        clock.rewind(now, Stamp::NONE);
+        assert_eq!(next().time(), now);
     }
 }

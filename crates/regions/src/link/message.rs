@@ -149,6 +149,15 @@ impl<'a> Message<'a> {
         Ok(message)
     }
 
+    /// Splits encoded messages behind the first one that reaches `bytes`.
+    pub fn split(messages: &[u8], bytes: usize) -> Result<(&[u8], &[u8]), Malformed> {
+        let mut rest = if messages.len() <= bytes { &[] } else { messages };
+        while messages.len() - rest.len() < bytes.min(messages.len()) {
+            Message::decode(&mut rest)?;
+        }
+        Ok(messages.split_at(messages.len() - rest.len()))
+    }
+
     fn tag(&self) -> u8 {
         match self {
             Message::Hello(_) => 1,

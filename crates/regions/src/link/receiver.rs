@@ -4,8 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use larder_base::Slot;
+use larder_base::time::Millis;
 
-use super::{Arrival, CLOCK_OFFSET_MS_MAX, Ledger, LinkError, Message, Node, ROUNDS_MAX, Survey};
+use super::{
+    AHEAD_MS_MAX, Arrival, CLOCK_OFFSET_MS_MAX, Ledger, LinkError, Message, Node, ROUNDS_MAX,
+    Survey,
+};
 use crate::settings::{Member, Settings};
 use crate::slot_map::{SlotMap, Slots};
 use crate::stamp::Stamp;
@@ -92,7 +96,7 @@ impl Receiver {
                 }
                 (Message::Ping(offset), Some(_)) => Message::Ack(offset).encode(out),
                 (Message::Mark(clock, have), Some(id)) => {
-                    self.observe(clock, node)?;
+                    let clock = self.accept_clock(clock, &have, node)?;
                     node.ledger(|ledger| {
                         self.report(ledger);
                         ledger.note_mark(id, clock, &have, now);
@@ -104,15 +108,33 @@ impl Receiver {
         Ok(())
     }
 
-    fn observe(&self, stamp: Stamp, node: &mut impl Node) -> Result<(), LinkError> {
-        let ahead = stamp.time().since(node.now());
-        if ahead > CLOCK_OFFSET_MS_MAX {
+    /// The stamp up to which a mark with this clock counts here.
+    fn accept_clock(
+        &self,
+        clock: Stamp,
+        have: &SlotMap<Stamp>,
+        node: &mut impl Node,
+    ) -> Result<Stamp, LinkError> {
+        let now = node.now();
+        let newest = have.runs().map(|(_, have)| have).max().unwrap_or_default();
+        // If the clocks of all regions were ahead together, so are their marks, and the sender's clock cannot fall below these.
+        if newest.is_ahead_of(now) {
+            self.check_ahead(clock, now, AHEAD_MS_MAX)?;
+            return Ok(clock.min(Stamp::at(now)));
+        }
+        self.check_ahead(clock, now, CLOCK_OFFSET_MS_MAX)?;
+        node.observe(clock);
+        Ok(clock)
+    }
+
+    fn check_ahead(&self, stamp: Stamp, now: Millis, limit_ms: i64) -> Result<(), LinkError> {
+        let ahead = stamp.time().since(now);
+        if ahead > limit_ms {
             return Err(LinkError(format!(
                 "region '{}' sends stamps that are {ahead} ms ahead of the clock of '{}': synchronize the clocks",
                 self.from.name, self.settings.own_name
             )));
         }
-        node.observe(stamp);
         Ok(())
     }
 
@@ -131,7 +153,11 @@ impl Receiver {
         if self.settings.mode_of(key) != Some(state.mode()) || !self.slots.get(slot) {
             return Err(LinkError::new("the peer sent a key outside the agreed prefixes or slots"));
         }
-        self.observe(state.head.made, node)?;
+        let (made, now) = (state.head.made, node.now());
+        self.check_ahead(made, now, AHEAD_MS_MAX)?;
+        if !made.is_ahead_of(now) {
+            node.observe(made);
+        }
         let received = node.receive(key, state, how)?;
         if received.had_dead_writes {
             self.findings.for_sender.insert(slot);
@@ -154,7 +180,10 @@ impl Receiver {
         if self.rounds.len() == ROUNDS_MAX || !slots.without(&self.slots).is_empty() {
             return Err(LinkError::out_of_turn());
         }
-        self.observe(settled.values_in(slots).max().unwrap_or_default(), node)?;
+        // New writes must exceed what has settled, even if that is ahead.
+        let newest = settled.values_in(slots).max().unwrap_or_default();
+        self.check_ahead(newest, node.now(), AHEAD_MS_MAX)?;
+        node.observe(newest);
         let is_stale = |have: Stamp, settled| have < settled && !Variant::NoStaleCheck.is_on();
         let stale = node.marks().zip(&settled, |own, theirs| is_stale(own.have, theirs)).and(slots);
         if !stale.is_empty() {

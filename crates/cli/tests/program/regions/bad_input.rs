@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use larder_base::time::Millis;
 use larder_regions::link::{Frames, Hello, Message, put_frame};
-use larder_regions::{Settings, Slots, Stamp, State};
+use larder_regions::{Settings, SlotMap, Slots, Stamp, State};
 use larder_testing::{Peer, free_port};
 
 use super::{Site, create, geo, pair, set_cut, settle};
@@ -58,11 +58,13 @@ fn a_link_is_refused_for_wrong_clocks_and_foreign_keys() {
         State::invalidation(Stamp::at(now().saturating_add(ahead_ms)), None).encode(&mut bytes);
         bytes
     };
-    let (usual, early) = (deletion(0), deletion(600_000));
-    let cases: [(i64, &[Message<'_>], &str); 5] = [
+    let (usual, early) = (deletion(0), deletion(25 * 3_600_000));
+    let mark = Message::Mark(Stamp::at(now().saturating_add(600_000)), SlotMap::default());
+    let cases: [(i64, &[Message<'_>], &str); 6] = [
         (600_000, &[], "ms ahead of that of"),
         (-600_000, &[], "ms behind that of"),
         (0, &[Message::Change(b"c:k", &early)], "synchronize the clocks"),
+        (0, &[mark], "synchronize the clocks"),
         (0, &[Message::Change(b"local", &usual)], "outside the agreed prefixes"),
         (0, &[Message::Change(b"c:k", b"junk")], "malformed"),
     ];
