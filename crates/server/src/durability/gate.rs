@@ -153,6 +153,22 @@ impl CommitGate {
         if passed { Passage::Open } else { Passage::Wait }
     }
 
+    /// Up to where the journal may leave this node for another region: as far as no failover, and with `appendfsync always`
+    /// no crash, can undo it. Read the journal's end before this, and [`CommitGate::failures`] after it.
+    pub fn confirmed(&self) -> Offset {
+        let syncs_all = self.promise_of(Watermark::Disk) == Promise::All as u8;
+        let on_disk = if syncs_all { self.durable() } else { Offset(u64::MAX) };
+        if !self.awaits_replicas() {
+            return on_disk;
+        }
+        let mut end = on_disk.min(Offset(self.replicas.reached.load(Ordering::SeqCst)));
+        if self.needs_disk.load(Ordering::SeqCst) {
+            end = end.min(self.durable());
+        }
+        // Without the lease, the watermark says nothing: a primary whose term has ended awaits no replica.
+        if self.is_confirmed(end) { end } else { Offset(0) }
+    }
+
     /// Up to where the journal is on disk.
     pub fn durable(&self) -> Offset {
         Offset(self.disk.reached.load(Ordering::SeqCst))
@@ -367,6 +383,25 @@ mod tests {
         assert!(gate.is_closing());
         gate.promise(Watermark::Replicas, Promise::Nothing);
         assert!(!gate.is_closing());
+    }
+
+    #[test]
+    fn the_journal_is_confirmed_up_to_every_required_watermark_and_only_under_a_lease() {
+        let gate = CommitGate::new(Restrictions::default());
+        gate.reach(Watermark::Disk, Offset(10));
+        gate.reach(Watermark::Replicas, Offset(20));
+        gate.promise(Watermark::Disk, Promise::Second);
+        assert_eq!(gate.confirmed(), Offset(u64::MAX));
+        gate.promise(Watermark::Replicas, Promise::All);
+        assert_eq!(gate.confirmed(), Offset(20));
+        gate.set_lease(Some(Millis::MAX), true);
+        assert_eq!(gate.confirmed(), Offset(10));
+        gate.set_lease(None, false);
+        assert_eq!(gate.confirmed(), Offset(0));
+        gate.promise(Watermark::Replicas, Promise::Nothing);
+        gate.promise(Watermark::Disk, Promise::All);
+        gate.set_failure(Some("No space left on device".to_owned()));
+        assert_eq!(gate.confirmed(), Offset(10));
     }
 
     #[test]

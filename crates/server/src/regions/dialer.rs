@@ -2,6 +2,7 @@
 //! a link to each. On a replica it only keeps the list of that region's servers fresh, for the time after a failover.
 
 use std::collections::BTreeMap;
+use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -16,8 +17,9 @@ use larder_regions::link::{Hello, LinkError, Message, NodeAddress, PROTOCOL, Wel
 
 use super::host::{Peer, RegionHost};
 use super::outgoing::{self, Session};
+use super::time;
 use super::wire::{HANDSHAKE, Wire};
-use crate::system::clock::now;
+use crate::system::clock::uptime_ms;
 
 const TICK: Duration = Duration::from_millis(50);
 /// The longest pause between two attempts.
@@ -105,8 +107,29 @@ impl Dialer<'_> {
         self.peer.member.addresses.iter().chain(named).find(|it| !tried.contains(it)).cloned()
     }
 
+    /// Dials the servers behind an address until no link is missing. A host name may stand for several, such as a primary and
+    /// its replicas.
     fn dial(&mut self, address: &str) -> Result<(), LinkError> {
-        let stream = self.connect(address)?;
+        let Address { host, port } = parse(address)?;
+        let (mut has_answered, mut refusal, mut unreachable) = (false, None, None);
+        for socket in (host.as_str(), port).to_socket_addrs().map_err(failed)? {
+            match Stream::connect_to_any([socket], None, HANDSHAKE) {
+                Err(error) => unreachable = Some(failed(error)),
+                Ok(stream) => {
+                    match self.secure(stream, &host).and_then(|it| self.link(address, it)) {
+                        Ok(()) if self.unlinked().is_empty() => return Ok(()),
+                        Ok(()) => has_answered = true,
+                        Err(error) => _ = refusal.get_or_insert(error),
+                    }
+                }
+            }
+        }
+        // A server often listens on only one of its IPv4 and IPv6 addresses, so an answer says more than a failure to connect.
+        refusal.or(unreachable.filter(|_| !has_answered)).map_or(Ok(()), Err)
+    }
+
+    /// Greets one server, and starts a link if it owns slots that have none.
+    fn link(&mut self, address: &str, stream: Stream) -> Result<(), LinkError> {
         self.log_in(&stream)?;
         let incarnation = self.server.links().ledger.lock().incarnation();
         let welcome = self.greet(&stream, incarnation)?;
@@ -138,11 +161,8 @@ impl Dialer<'_> {
         Ok(())
     }
 
-    fn connect(&self, address: &str) -> Result<Stream, LinkError> {
-        let parse = |text: &str| text.parse::<Address>().map_err(|it| LinkError(it.to_string()));
-        let failed = |error: std::io::Error| LinkError(error.to_string());
-        let Address { host, port } = parse(address)?;
-        let stream = Stream::connect(&host, port, None, HANDSHAKE).map_err(failed)?;
+    /// Adds TLS to a connection to this host, if links use it.
+    fn secure(&self, stream: Stream, host: &str) -> Result<Stream, LinkError> {
         if !self.server.config().tls_regions {
             return Ok(stream);
         }
@@ -151,7 +171,7 @@ impl Dialer<'_> {
         let stream = stream.connect_tls(&tls, HANDSHAKE).map_err(failed)?;
         // The nodes of a cluster often share a certificate for the region's name, and announce IP addresses.
         let configured = self.peer.member.addresses.iter().filter_map(|text| parse(text).ok());
-        let mut names = configured.map(|address| address.host).chain([host.clone()]);
+        let mut names = configured.map(|address| address.host).chain([host.to_owned()]);
         match names.any(|name| stream.certificate_is_for(&name)) {
             true => Ok(stream),
             false => Err(LinkError(format!("its certificate does not list the name {host}"))),
@@ -185,14 +205,16 @@ impl Dialer<'_> {
 
     fn greet(&self, stream: &Stream, incarnation: u64) -> Result<Welcome, LinkError> {
         let (settings, to) = (self.server.regions.settings.clone(), self.peer.member.name.clone());
-        let (mut wire, time) = (Wire::new(stream, &[]), now());
+        let (mut wire, reading) = (Wire::new(stream, &[]), time::read());
+        let time = reading.wall;
         wire.send_message(&Message::Hello(Box::new(Hello { settings, to, time, incarnation })))?;
         let welcome = match Message::decode(&mut &wire.expect(HANDSHAKE)?[..])? {
             Message::Welcome(welcome) => *welcome,
             Message::Refused(reason) => return Err(LinkError::new(reason)),
             _ => return Err(LinkError::new("the peer sent a message out of turn")),
         };
-        let halfway = time.saturating_add(now().since(time) / 2);
+        time::confirm(&**self.server, reading);
+        let halfway = time.saturating_add(uptime_ms().since(reading.uptime) / 2);
         self.peer.state.lock().clock_offset_ms = Some(welcome.time.since(halfway));
         Ok(welcome)
     }
@@ -209,6 +231,14 @@ impl Dialer<'_> {
         nodes.sort_by(|a, b| a.address.cmp(&b.address));
         self.peer.state.lock().nodes = nodes;
     }
+}
+
+fn parse(address: &str) -> Result<Address, LinkError> {
+    address.parse::<Address>().map_err(|error| LinkError(error.to_string()))
+}
+
+fn failed(error: std::io::Error) -> LinkError {
+    LinkError(error.to_string())
 }
 
 /// Sends a command, and returns the text of its error if it fails.

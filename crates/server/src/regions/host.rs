@@ -24,7 +24,7 @@ pub trait RegionHost: ClusterHost {
 /// The links of this server to other regions.
 #[derive(Default)]
 pub struct RegionLinks {
-    /// Held while a frame from any link is handled. It is taken before all other locks.
+    /// Held while messages from any link are handled. It is taken before all other locks.
     pub(super) receiving: Mutex<()>,
     /// The situation that the ledger is about. It is locked before the ledger, and both after the applier's state.
     pub(super) situation: Mutex<Option<Situation>>,
@@ -33,6 +33,8 @@ pub struct RegionLinks {
     pub(super) peers: Mutex<Vec<Arc<Peer>>>,
     /// The text of regions.conf as it was last read or written.
     pub(super) saved: Mutex<String>,
+    /// Since when the wall clock differs from the time that another region has confirmed.
+    pub(super) stepped: Mutex<Option<Instant>>,
     /// Whether the timekeeper's thread exists.
     pub(super) is_running: AtomicBool,
     /// The slots that were repaired because their data was too old.

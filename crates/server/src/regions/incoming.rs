@@ -2,38 +2,46 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use larder_base::Slot;
 use larder_cluster::layout::Address;
 use larder_regions::Slots;
-use larder_regions::link::{Hello, LinkError, Message, NodeAddress, Receiver, Welcome};
+use larder_regions::link::{Hello, LinkError, Message, NodeAddress, PROTOCOL, Receiver, Welcome};
+use parking_lot::MutexGuard;
 
-use super::host::{Peer, RegionHost};
+use super::host::RegionHost;
 use super::primary::Primary;
+use super::time;
 use super::wire::{HANDSHAKE, Wire};
 use crate::client::connection::Client;
+use crate::node::handed_over::HandedOver;
 use crate::system::clock::now;
 use crate::system::log::warning;
 
 /// A sender may be silent for this long while it reads a big slot.
 const SILENCE: Duration = Duration::from_secs(30);
+/// The bytes of messages that are handled before the other links get a turn.
+const PORTION: usize = 64 << 10;
+/// How often a link that waits for its turn checks whether it has ended.
+const LOOK: Duration = Duration::from_millis(100);
+const REQUEST: &[&[u8]] = &[b"REGION", b"LINK", PROTOCOL.as_bytes()];
 
 /// Takes over a connection from another region.
-pub fn take_over(server: &Arc<dyn RegionHost>, mut client: Client) {
+pub fn take_over(server: &Arc<dyn RegionHost>, client: Client) {
+    let (client, buffered) = server.connected.handed_over.add(client, REQUEST);
     let theirs = Arc::clone(server);
     let thread = std::thread::Builder::new().name("region-in".to_owned());
     let begun = thread.spawn(move || {
-        let early = std::mem::take(&mut client.connection.input).into_bytes();
-        let unsent = client.session.out.get(client.session.delivery.sent..).unwrap_or_default();
-        let mut wire = Wire::new(&client.connection.stream, &early);
-        let served = wire.send_raw(unsent).and_then(|()| serve(&*theirs, &mut wire));
+        let mut wire = Wire::new(client.stream(), &buffered.input);
+        let served =
+            wire.send_raw(&buffered.output).and_then(|()| serve(&*theirs, &client, &mut wire));
         if let Err(LinkError(reason)) = served
             && wire.send_message(&Message::Refused(&reason)).is_ok()
         {
             // Closing over unread input would reset the connection, and the sender might never read the reason.
-            let until = now().saturating_add(1000);
-            while now() < until && wire.expect(Duration::from_secs(1)).is_ok() {}
+            let (begun, limit) = (Instant::now(), Duration::from_secs(1));
+            while begun.elapsed() < limit && wire.expect(limit).is_ok() {}
         }
         theirs.connected.open.fetch_sub(1, Ordering::AcqRel);
     });
@@ -44,12 +52,16 @@ pub fn take_over(server: &Arc<dyn RegionHost>, mut client: Client) {
 }
 
 /// Serves a link. An error is a refusal that the sender is to hear.
-fn serve(server: &dyn RegionHost, wire: &mut Wire<'_>) -> Result<(), LinkError> {
+fn serve(
+    server: &dyn RegionHost,
+    client: &HandedOver,
+    wire: &mut Wire<'_>,
+) -> Result<(), LinkError> {
     let Message::Hello(hello) = Message::decode(&mut &wire.expect(HANDSHAKE)?[..])? else {
         return Err(LinkError::new("the peer sent a message out of turn"));
     };
+    let served = receive(server, client, wire, &hello);
     let peer = server.links().peer(&hello.settings.own_name);
-    let served = receive(server, wire, &hello, peer.as_deref());
     if let (Err(LinkError(reason)), Some(peer)) = (&served, peer) {
         peer.state.lock().incoming_error = Some(reason.clone());
     }
@@ -58,14 +70,17 @@ fn serve(server: &dyn RegionHost, wire: &mut Wire<'_>) -> Result<(), LinkError> 
 
 fn receive(
     server: &dyn RegionHost,
+    client: &HandedOver,
     wire: &mut Wire<'_>,
     hello: &Hello,
-    peer: Option<&Peer>,
 ) -> Result<(), LinkError> {
     // Before the settings are read: if they change later, the first write fails.
     let mut data = Primary::new(server);
     let (links, settings) = (server.links(), &*server.regions.settings);
-    let from = hello.check(settings, now())?;
+    let reading = time::read();
+    time::catch_up(server, hello, reading);
+    let from = hello.check(settings, reading.wall)?;
+    time::confirm_by_sender(server, reading)?;
     let nodes = other_nodes(server);
     let welcome = {
         let ledger = links.ledger.lock();
@@ -74,23 +89,55 @@ fn receive(
     };
     wire.send_message(&Message::Welcome(Box::new(welcome)))?;
     let mut receiver = Receiver::new(settings.clone(), from.clone(), hello.incarnation);
-    let (mut out, mut result) = (Vec::new(), Ok(()));
-    // A lost connection is the sender's to report.
-    while let (Ok(()), Ok(frame)) = (&result, wire.expect(SILENCE)) {
-        let only = links.receiving.lock();
-        result = receiver.handle(&frame, &mut data, &mut out).and_then(|()| data.check());
-        drop(only);
-        server.journal.wake();
-        server.wake_all();
-        if let Some(peer) = peer {
-            peer.received_bytes.fetch_add(std::mem::take(&mut wire.traffic)[1], Ordering::Relaxed);
+    // The dialer discards what it reads behind the `Welcome`, so keep-alives begin when the sender has spoken again.
+    wire.wait(SILENCE);
+    let result = wire.keeping_alive(&[], |wire| {
+        let mut out = Vec::new();
+        // A lost connection is the sender's to report.
+        while let Ok(frame) = wire.expect(SILENCE) {
+            // A link can be older than the entry of its region, which the timekeeper adds.
+            if let Some(peer) = links.peer(&from.name) {
+                let received = std::mem::take(&mut wire.traffic)[1];
+                peer.received_bytes.fetch_add(received, Ordering::Relaxed);
+            }
+            let mut rest = &frame[..];
+            while !rest.is_empty() {
+                let Some(only) = take_turn(server, client, wire) else { return Ok(()) };
+                time::check(server)?;
+                let portion;
+                (portion, rest) = Message::split(rest, PORTION)?;
+                let handled = receiver.handle(portion, &mut data, &mut out);
+                drop(only);
+                server.journal.wake();
+                server.wake_all();
+                handled.and_then(|()| data.check())?;
+            }
+            if wire.send(&mut out).is_err() {
+                break;
+            }
         }
-        if result.is_err() || wire.send(&mut out).is_err() {
-            break;
-        }
-    }
+        Ok(())
+    });
     receiver.stop(&mut links.ledger.lock());
     result
+}
+
+/// Waits until no other link handles messages. A link that is closed, or whose sender has given up, gets no turn, so copies of
+/// one write do not queue up behind a pause.
+fn take_turn<'s>(
+    server: &'s dyn RegionHost,
+    client: &HandedOver,
+    wire: &Wire<'_>,
+) -> Option<MutexGuard<'s, ()>> {
+    loop {
+        let turn = server.links().receiving.try_lock_for(LOOK);
+        if client.is_closed() || (turn.is_none() && wire.is_lost()) {
+            return None;
+        }
+        if turn.is_some() {
+            return turn;
+        }
+    }
 }
 
 /// The other nodes of this cluster as clients are told of them, or else the replicas.

@@ -4,6 +4,7 @@
 //! - [`host`]: the runtime's state;
 //! - `primary`: the data as links see it;
 //! - `timekeeper`: the thread that advances the marks and collects tombstones;
+//! - `time`: steps of the wall clock;
 //! - `dialer`, `outgoing`, [`incoming`], `wire`: finding the servers of other regions, and both ends of a link;
 //! - `file`: regions.conf;
 //! - [`setup`]: changes of the settings;
@@ -17,6 +18,7 @@ mod outgoing;
 mod primary;
 pub mod setup;
 pub mod status;
+mod time;
 mod timekeeper;
 mod wire;
 

@@ -1,4 +1,5 @@
-//! The thread `region-out`, one for each outgoing link. It reads the journal, and drives the link's sender.
+//! The thread `region-out`, one for each outgoing link. It reads the journal, and drives the link's sender. Like a reply,
+//! nothing leaves before the commit gate has confirmed the part of the journal that it depends on.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,15 +12,16 @@ use larder_net::Stream;
 use larder_regions::RegionId;
 use larder_regions::link::{Beat, LinkError, Message, Sender, Welcome};
 
-use super::host::{BEAT, Peer, RegionHost};
+use super::host::{Peer, RegionHost};
 use super::primary::{self, Primary};
+use super::time;
 use super::wire::Wire;
 use crate::cluster::slot_stream::{Garbled, Requests};
 use crate::replication::lag::Lag;
-use crate::system::clock::now;
+use crate::system::clock::uptime_ms;
 use crate::system::log::notice;
 
-/// The bytes that are taken from the journal at a time.
+/// The bytes that are taken from the journal or from a comparison at a time, so that a large key travels in many frames.
 const PORTION: usize = 256 << 10;
 /// Writes gather for this long, so that a busy link makes few system calls and compresses well.
 const GATHER: Duration = Duration::from_millis(2);
@@ -36,6 +38,8 @@ pub struct Session {
     pub incarnation: u64,
     /// The ledger's generation when the connection started.
     generation: u64,
+    /// The [`failures`](crate::durability::gate::CommitGate::failures) of the commit gate when the session began.
+    failures: u32,
     reader: Reader,
     lag: Lag,
     /// When the receiver last answered.
@@ -49,17 +53,45 @@ impl Session {
         region: RegionId,
         incarnation: u64,
     ) -> Result<Session, LinkError> {
+        let failures = server.durability().gate.failures();
         let reader = server.journal.join(server.journal.end()).map_err(|_| changed())?;
         let (sender, lag) = (Sender::new(region, reader.position().0), Lag::default());
-        Ok(Session { sender, incarnation, generation: 0, reader, lag, alive: Instant::now() })
+        let alive = Instant::now();
+        Ok(Session { sender, incarnation, generation: 0, failures, reader, lag, alive })
     }
 
     /// Whether the journal may be kept any longer for this session.
     pub fn can_resume(&mut self, server: &dyn RegionHost) -> bool {
+        self.alive.elapsed() < PARKED && self.check(server).is_ok()
+    }
+
+    /// Fails if the session cannot go on from its place in the journal.
+    fn check(&mut self, server: &dyn RegionHost) -> Result<(), LinkError> {
+        if !self.reader.is_current(&server.journal) {
+            return Err(changed());
+        }
+        if self.failures != server.durability().gate.failures() {
+            return Err(LinkError::new("the members of this shard did not confirm its writes"));
+        }
         let behind = server.journal.end().since(self.reader.position());
-        self.alive.elapsed() < PARKED
-            && self.reader.is_current(&server.journal)
-            && !self.lag.is_too_long(&server.config(), behind, now())
+        if self.lag.is_too_long(&server.config(), behind, uptime_ms()) {
+            return Err(LinkError::new(
+                "the link lags by more than 'client-output-buffer-limit replica'",
+            ));
+        }
+        Ok(())
+    }
+
+    /// How far the journal may leave this server.
+    fn confirmed(&mut self, server: &dyn RegionHost) -> Result<Offset, LinkError> {
+        let end = server.journal.end().min(server.durability().gate.confirmed());
+        // The gate of a deposed primary is open, but its journal may end in writes that its successor lacks.
+        let no_loss = &server.replication().no_loss;
+        let is_deposed = no_loss.with_ledger(|it| it.orders().followed_term.is_some());
+        if is_deposed || !server.journal.records_effects() {
+            return Err(changed());
+        }
+        self.check(server).map(|()| end)
     }
 
     /// The first messages on a new connection.
@@ -93,85 +125,135 @@ pub struct Link {
 }
 
 /// How far a connection has read the journal.
+#[derive(Default)]
 struct Progress {
     offset: Offset,
     requests: Requests,
+    /// The end of the last whole request before `offset`, where a later connection can resume.
+    parsed: Offset,
+    /// The offset of the last `Ping`.
+    pinged: Offset,
+    /// The last read stopped inside a large write.
+    is_mid_write: bool,
     /// The beat that is to be sent once the journal has been sent up to it.
     beat: Option<Arc<Beat>>,
     last_beat: Arc<Beat>,
-    pinged: Instant,
+}
+
+/// The messages of one step of a comparison that have not been sent yet.
+struct Step {
+    messages: Vec<u8>,
+    sent: usize,
+    /// The end of the journal after the step had read the data.
+    seen: Offset,
+}
+
+impl Step {
+    /// Lets the sender take the next step of its comparison, if it has one.
+    fn take(
+        sender: &mut Sender,
+        data: &mut Primary<'_>,
+        server: &dyn RegionHost,
+    ) -> Result<Option<Step>, LinkError> {
+        let mut messages = Vec::new();
+        let has_stepped = sender.poll(data, &mut messages)?;
+        data.check()?;
+        Ok(has_stepped.then(|| Step { messages, sent: 0, seen: server.journal.end() }))
+    }
+
+    /// Appends some messages to `out`, and returns whether they were the last.
+    fn send_portion(&mut self, out: &mut Vec<u8>) -> Result<bool, LinkError> {
+        let unsent = self.messages.get(self.sent..).unwrap_or_default();
+        let (portion, rest) = Message::split(unsent, PORTION)?;
+        out.extend_from_slice(portion);
+        self.sent += portion.len();
+        Ok(rest.is_empty())
+    }
 }
 
 impl Link {
     /// Sends until the connection ends, and returns the session.
-    pub fn run(self, stream: &Stream, mut session: Session, start: Vec<u8>) -> Session {
-        if let Err(error) = self.send(&mut Wire::new(stream, &[]), &mut session, start) {
+    pub fn run(self, stream: &Stream, mut session: Session, mut start: Vec<u8>) -> Session {
+        let (mut wire, mut ping) = (Wire::new(stream, &[]), Vec::new());
+        // A receiver of version 0.1 sends no keep-alives, but it answers this one.
+        Message::Ping(0).encode(&mut ping);
+        let sent = wire
+            .send(&mut start)
+            .and_then(|()| wire.keeping_alive(&ping, |wire| self.send(wire, &mut session)));
+        if let (Err(error), false) = (sent, self.must_stop()) {
             self.peer.note_failure(format!("{}: {error}", self.address));
         }
+        self.peer.sent_bytes.fetch_add(wire.traffic[0], Ordering::Relaxed);
         session.sender.stop(&mut self.server.links().ledger.lock());
         self.peer.state.lock().links.remove(&self.receiver);
         session
     }
 
-    fn send(
-        &self,
-        wire: &mut Wire<'_>,
-        session: &mut Session,
-        mut out: Vec<u8>,
-    ) -> Result<(), LinkError> {
+    fn must_stop(&self) -> bool {
+        self.stop.load(Ordering::Acquire) || self.server.is_stopping()
+    }
+
+    fn send(&self, wire: &mut Wire<'_>, session: &mut Session) -> Result<(), LinkError> {
         let (server, mut data) = (&*self.server, Primary::new(&*self.server));
-        let mut progress = Progress {
-            offset: session.reader.position(),
-            requests: Requests::default(),
-            beat: None,
-            last_beat: Arc::default(),
-            pinged: Instant::now(),
-        };
-        let mut shown = None;
-        while !self.stop.load(Ordering::Acquire) && !server.is_stopping() {
-            let has_read = self.read_journal(session, &mut progress, &mut out)?;
-            let is_busy = session.sender.poll(&mut data, &mut out)?;
-            if is_busy {
+        let offset = session.reader.position();
+        let mut progress =
+            Progress { offset, parsed: offset, pinged: offset, ..Progress::default() };
+        let (mut step, mut out, mut shown) = (None, Vec::new(), None);
+        while !self.must_stop() {
+            time::check(server)?;
+            if step.is_none() {
+                step = Step::take(&mut session.sender, &mut data, server)?;
+            }
+            let confirmed = session.confirmed(server)?;
+            let has_read = self.read_journal(session, &mut progress, confirmed, &mut out)?;
+            let ready = step.as_mut().filter(|step| step.seen <= confirmed);
+            let is_busy = ready.is_some();
+            if let Some(ready) = ready {
                 // Keys that have left or were flushed meanwhile must not be reported as absent.
                 primary::refresh(server);
-                if server.links().ledger.lock().generation() != session.generation {
-                    return Err(changed());
+                if ready.send_portion(&mut out)? {
+                    step = None;
                 }
-                data.check()?;
             }
-            wire.send(&mut out)?;
+            if server.links().ledger.lock().generation() != session.generation {
+                return Err(changed());
+            }
+            wire.send_while(&mut out, || match self.must_stop() {
+                true => Err(changed()),
+                false => session.check(server),
+            })?;
             while let Some(frame) = wire.receive()? {
                 session.sender.handle(&frame, &mut data)?;
-                session.reader.advance(Offset(session.sender.acknowledged()).min(progress.offset));
+                session.reader.advance(Offset(session.sender.acknowledged()).min(progress.parsed));
                 session.alive = Instant::now();
             }
             let left = session.sender.slots_to_compare();
             wire.check_silence(if left == 0 { SILENCE[0] } else { SILENCE[1] })?;
-            if !session.can_resume(server) {
-                return Err(LinkError::new(
-                    "the link lags by more than 'client-output-buffer-limit replica'",
-                ));
-            }
             if session.sender.is_accepted() && shown.replace(left) != Some(left) {
                 self.show(session, left);
             }
-            self.peer.sent_bytes.fetch_add(std::mem::take(&mut wire.traffic)[0], Ordering::Relaxed);
-            let is_behind = server.journal.end().since(progress.offset) >= PORTION as u64;
+            // A write counts when all of it has been sent.
+            if !progress.is_mid_write {
+                let sent = std::mem::take(&mut wire.traffic)[0];
+                self.peer.sent_bytes.fetch_add(sent, Ordering::Relaxed);
+            }
             match () {
-                () if is_busy || is_behind => {}
+                () if is_busy || progress.offset < confirmed => {}
                 () if left > 0 || !session.sender.is_accepted() => wire.wait(GATHER),
-                () if has_read => std::thread::sleep(GATHER),
+                () if has_read || confirmed < server.journal.end() => std::thread::sleep(GATHER),
                 () => server.journal.wait_beyond(progress.offset, IDLE),
             }
         }
         Ok(())
     }
 
-    /// Hands this region's deltas and the next beat to the sender. Returns whether the journal had anything new.
+    /// Hands a portion of this region's deltas before `confirmed`, and the next beat, to the sender. Returns whether the
+    /// journal had anything new.
     fn read_journal(
         &self,
         session: &mut Session,
         progress: &mut Progress,
+        confirmed: Offset,
         out: &mut Vec<u8>,
     ) -> Result<bool, LinkError> {
         let (journal, links) = (&self.server.journal, self.server.links());
@@ -180,27 +262,40 @@ impl Link {
             progress.beat.get_or_insert_with(|| Arc::clone(&latest));
             progress.last_beat = latest;
         }
-        let parts = session.reader.read_from(journal, progress.offset, PORTION);
-        let parts = parts.map_err(|_| changed())?;
-        for part in &parts {
-            let read = progress.requests.take(part.bytes(), |args, _| {
+        let from = progress.offset;
+        let end = confirmed.min(from.plus(PORTION as u64));
+        let parts = if end > from {
+            session.reader.read_from(journal, from, PORTION)
+        } else {
+            Ok(Vec::new())
+        };
+        for part in parts.map_err(|_| changed())?.iter().take_while(|part| part.start < end) {
+            let wanted = usize::try_from(end.since(part.start)).unwrap_or(usize::MAX);
+            let bytes = part.bytes().get(..wanted).unwrap_or(part.bytes());
+            let read = progress.requests.take(bytes, |args, raw| {
+                progress.parsed = progress.parsed.plus(raw.len() as u64);
                 if let Some((key, delta)) = Effect::own_delta(args) {
                     session.sender.change(key, delta, out);
                 }
                 Ok::<(), Garbled>(())
             });
             read.map_err(|_| LinkError::new("the journal cannot be read"))?;
-            progress.offset = part.end();
+            progress.offset = part.start.plus(bytes.len() as u64);
+            progress.is_mid_write =
+                bytes.len() < part.bytes().len() && part.bytes().len() > PORTION / 2;
         }
-        if let Some(beat) = progress.beat.take_if(|beat| beat.offset <= progress.offset.0) {
+        // The marks of a beat count the received writes before its offset, so these must be confirmed too.
+        if let Some(beat) =
+            progress.beat.take_if(|beat| beat.offset <= progress.offset.min(confirmed).0)
+        {
             session.sender.beat(&beat, &mut links.ledger.lock(), out);
-            progress.pinged = Instant::now();
-        } else if progress.pinged.elapsed() > BEAT * 2 {
-            // There are no beats while writes are paused or a script runs.
-            Message::Ping(session.sender.acknowledged()).encode(out);
-            progress.pinged = Instant::now();
         }
-        Ok(!parts.is_empty())
+        // The acknowledgement releases the journal and lets a later connection resume, also inside a large key.
+        if progress.parsed.since(progress.pinged) >= PORTION as u64 {
+            progress.pinged = progress.parsed;
+            Message::Ping(progress.parsed.0).encode(out);
+        }
+        Ok(progress.offset > from)
     }
 
     fn show(&self, session: &Session, left: usize) {

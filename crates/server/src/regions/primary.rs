@@ -202,7 +202,7 @@ fn damaged(key: &[u8]) -> LinkError {
 
 impl Node for Primary<'_> {
     fn now(&self) -> Millis {
-        now()
+        self.server.regions.steady(now())
     }
 
     fn ledger<R>(&mut self, work: impl FnOnce(&mut Ledger) -> R) -> R {

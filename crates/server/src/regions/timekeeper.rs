@@ -12,7 +12,7 @@ use larder_store::DbIndex;
 
 use super::host::{BEAT, Peer, RegionHost};
 use super::primary::{self, Primary};
-use super::{dialer, file};
+use super::{dialer, file, time};
 use crate::durability::region_state;
 use crate::system::clock::now;
 use crate::system::log::warning;
@@ -45,6 +45,7 @@ pub fn run(server: &Arc<dyn RegionHost>) {
     let mut keeper = Timekeeper { server, beaten: begun, pass, audit, file_error: None };
     while !server.is_stopping() {
         primary::refresh(&**server);
+        time::watch(&**server);
         keeper.keep_dialers();
         if keeper.beaten.elapsed() >= BEAT {
             keeper.beaten = Instant::now();
@@ -101,8 +102,13 @@ impl Timekeeper<'_> {
             if is_paused || ledger.owned().is_empty() {
                 return;
             }
-            let (now, margin_ms) = (now(), server.config().region_tombstone_margin * 1000);
-            let (clock, old) = (regions.clock.next(now, own.id, Stamp::NONE), regions.marks());
+            let margin_ms = server.config().region_tombstone_margin * 1000;
+            let (now, old) = (regions.steady(now()), regions.marks());
+            if regions.time.is_confirmed() {
+                let have = old.runs().map(|(_, mark)| mark.have).max();
+                regions.clock.rewind(now, have.unwrap_or_default());
+            }
+            let clock = regions.clock.next(now, own.id, Stamp::NONE);
             let marks = ledger.advance(&old, clock, margin_ms, now);
             let have = marks.map(|mark| mark.have);
             if marks != old {

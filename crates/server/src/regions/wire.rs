@@ -1,13 +1,19 @@
-//! The socket of a link: frames in and out, with a limit on how long the peer may be silent.
+//! The socket of a link: frames in and out, with a limit on how long the peer may be silent. An end that is busy sends
+//! keep-alives from a second thread, so silence means that the peer or the network is gone.
 
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use larder_net::{ReadOutcome, Stream, Until, WriteOutcome};
 use larder_regions::link::{Frames, LinkError, Message, put_frame};
+use parking_lot::Mutex;
 
 /// How long a peer may take to answer while a link starts.
 pub const HANDSHAKE: Duration = Duration::from_secs(3);
-/// How long a peer may refuse to take any bytes.
+/// An end that has sent nothing for this long sends a keep-alive.
+const KEEP_ALIVE: Duration = Duration::from_millis(500);
+/// How long a peer may neither take nor send any bytes.
 const BLOCKED: Duration = Duration::from_secs(10);
 /// The room that an idle buffer keeps.
 pub const KEPT_BYTES: usize = 1 << 20;
@@ -19,11 +25,48 @@ pub struct Wire<'c> {
     stream: &'c Stream,
     frames: Frames,
     input: Box<[u8]>,
-    output: Vec<u8>,
+    output: Arc<Mutex<Output>>,
     /// When the peer last sent bytes, or took bytes that had to wait.
     heard: Instant,
     /// The bytes sent and received since they were last counted.
     pub traffic: [u64; 2],
+}
+
+/// The bytes that the socket has not taken yet.
+struct Output {
+    bytes: Vec<u8>,
+    taken: usize,
+    /// When the socket last took any.
+    moved: Instant,
+    /// Why a keep-alive could not be sent.
+    failure: Option<LinkError>,
+}
+
+impl Output {
+    /// Writes what the socket takes without waiting, and returns how much that was.
+    fn write(&mut self, stream: &Stream) -> Result<usize, LinkError> {
+        let count = match stream.write(self.bytes.get(self.taken..).unwrap_or_default()) {
+            WriteOutcome::Bytes(0) => return Ok(0),
+            WriteOutcome::Bytes(count) => count,
+            WriteOutcome::Failed(error) => return Err(lost(&error)),
+        };
+        (self.taken, self.moved) = (self.taken + count, Instant::now());
+        if self.taken == self.bytes.len() {
+            self.taken = 0;
+            self.bytes.clear();
+            self.bytes.shrink_to(KEPT_BYTES);
+        }
+        Ok(count)
+    }
+
+    fn keep_alive(&mut self, stream: &Stream, messages: &[u8]) {
+        if self.bytes.is_empty() && self.moved.elapsed() >= KEEP_ALIVE {
+            put_frame(&mut self.bytes, messages);
+        }
+        if !self.bytes.is_empty() && self.failure.is_none() {
+            self.failure = self.write(stream).err();
+        }
+    }
 }
 
 impl<'c> Wire<'c> {
@@ -31,23 +74,54 @@ impl<'c> Wire<'c> {
     pub fn new(stream: &'c Stream, early: &[u8]) -> Wire<'c> {
         let (mut frames, input) = (Frames::default(), vec![0; 64 << 10].into());
         frames.push(early);
-        Wire { stream, frames, input, output: Vec::new(), heard: Instant::now(), traffic: [0; 2] }
+        let heard = Instant::now();
+        let output = Output { bytes: Vec::new(), taken: 0, moved: heard, failure: None };
+        Wire { stream, frames, input, output: Arc::new(Mutex::new(output)), heard, traffic: [0; 2] }
+    }
+
+    /// Runs `work`, and meanwhile sends a frame with these encoded messages whenever nothing else is sent.
+    pub fn keeping_alive<R>(
+        &mut self,
+        messages: &[u8],
+        work: impl FnOnce(&mut Self) -> Result<R, LinkError>,
+    ) -> Result<R, LinkError> {
+        let (stream, output) = (self.stream, Arc::clone(&self.output));
+        std::thread::scope(|scope| {
+            let (_running, ended) = channel::<()>();
+            let thread = std::thread::Builder::new().name("region-alive".to_owned());
+            let begun = thread.spawn_scoped(scope, move || {
+                while ended.recv_timeout(KEEP_ALIVE) == Err(RecvTimeoutError::Timeout) {
+                    output.lock().keep_alive(stream, messages);
+                }
+            });
+            begun.map_err(|error| LinkError(format!("no thread: {error}")))?;
+            work(self)
+        })
+    }
+
+    /// Whether a keep-alive has found the connection closed.
+    pub fn is_lost(&self) -> bool {
+        self.output.lock().failure.is_some()
     }
 
     /// Sends encoded messages as one frame, and clears them.
     pub fn send(&mut self, messages: &mut Vec<u8>) -> Result<(), LinkError> {
+        self.send_while(messages, || Ok(()))
+    }
+
+    /// The same, but while the peer takes no data, the wait ends as soon as `check` fails.
+    pub fn send_while(
+        &mut self,
+        messages: &mut Vec<u8>,
+        check: impl FnMut() -> Result<(), LinkError>,
+    ) -> Result<(), LinkError> {
         if messages.is_empty() {
             return Ok(());
         }
-        let mut output = std::mem::take(&mut self.output);
-        put_frame(&mut output, messages);
-        let sent = self.send_raw(&output);
-        for buffer in [messages, &mut output] {
-            buffer.clear();
-            buffer.shrink_to(KEPT_BYTES);
-        }
-        self.output = output;
-        sent
+        put_frame(&mut self.output.lock().bytes, messages);
+        messages.clear();
+        messages.shrink_to(KEPT_BYTES);
+        self.flush(check)
     }
 
     /// Sends one message.
@@ -58,29 +132,33 @@ impl<'c> Wire<'c> {
     }
 
     /// Sends bytes as they are.
-    pub fn send_raw(&mut self, mut bytes: &[u8]) -> Result<(), LinkError> {
+    pub fn send_raw(&mut self, bytes: &[u8]) -> Result<(), LinkError> {
+        self.output.lock().bytes.extend_from_slice(bytes);
+        self.flush(|| Ok(()))
+    }
+
+    fn flush(&mut self, mut check: impl FnMut() -> Result<(), LinkError>) -> Result<(), LinkError> {
         let (mut blocked, mut unread) = (None::<Instant>, 0);
-        self.traffic[0] += bytes.len() as u64;
-        while !bytes.is_empty() {
-            match self.stream.write(bytes) {
-                WriteOutcome::Bytes(0) => {
-                    if blocked.get_or_insert_with(Instant::now).elapsed() > BLOCKED {
-                        return Err(LinkError::new("the peer takes no data"));
-                    }
-                    // The peer may be blocked too, on its answers.
-                    if unread < UNREAD_BYTES_MAX {
-                        unread += self.read()?;
-                    }
-                    self.stream.wait(Until::Writable, Duration::from_millis(10));
+        let output = Arc::clone(&self.output);
+        let mut output = output.lock();
+        while !output.bytes.is_empty() {
+            let count = output.write(self.stream)?;
+            self.traffic[0] += count as u64;
+            if count > 0 {
+                if blocked.take().is_some() {
+                    self.heard = Instant::now();
                 }
-                WriteOutcome::Bytes(count) => {
-                    bytes = bytes.get(count..).unwrap_or_default();
-                    if blocked.take().is_some() {
-                        self.heard = Instant::now();
-                    }
-                }
-                WriteOutcome::Failed(error) => return Err(lost(&error)),
+                continue;
             }
+            // The peer may be blocked too, on its answers.
+            if unread < UNREAD_BYTES_MAX {
+                unread += self.read()?;
+            }
+            if self.heard.max(*blocked.get_or_insert_with(Instant::now)).elapsed() > BLOCKED {
+                return Err(LinkError::new("the peer takes no data"));
+            }
+            check()?;
+            self.stream.wait(Until::Writable, Duration::from_millis(10));
         }
         Ok(())
     }

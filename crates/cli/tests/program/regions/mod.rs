@@ -3,6 +3,7 @@
 mod bad_input;
 mod faults;
 mod invalidate;
+mod links;
 mod members;
 mod shared;
 
