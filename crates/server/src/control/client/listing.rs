@@ -1,0 +1,101 @@
+//! CLIENT LIST and CLIENT KILL. They reach the connections of all workers, and those that threads of their own serve.
+
+use std::sync::Arc;
+
+use larder_commands::{Args, CommandError};
+
+use super::filter::Filter;
+use crate::client::connection::Client;
+use crate::client::view::ClientView;
+use crate::control::valkey_fields::client_line;
+use crate::dispatch::runner::Call;
+use crate::pubsub::Address;
+use crate::replication::replicas::Replica;
+use crate::server::{Server, leaving};
+
+pub(super) fn list(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let filter = Filter::for_list(args)?;
+    check_users(call, &filter)?;
+    let now = call.runner.now;
+    let own = Some(call.client()).filter(|_| !filter.skip_me);
+    let others = call.others.iter().flat_map(|others| others.iter());
+    let others = others
+        .flat_map(|state| &state.clients)
+        .filter_map(|client_slot| client_slot.client.as_deref());
+    let others = others.filter(|client| !client.session.is_gone());
+    let (replicas, primary) = links(call.runner.server);
+    let links = replicas.iter().map(|replica| &replica.client).chain(primary.as_deref());
+    let handed_over = call.runner.server.connected.handed_over.all();
+    let links = links.chain(handed_over.iter().map(|it| &it.client));
+    let mut chosen: Vec<ClientView<'_>> = own
+        .into_iter()
+        .chain(others.chain(links).map(Client::view))
+        .filter(|client| filter.has(*client, now))
+        .collect();
+    chosen.sort_by_key(|client| client.session.id);
+    let mut text = String::new();
+    for client in chosen {
+        text.push_str(&client_line(call.runner.server, client.describe(now)));
+        text.push('\n');
+    }
+    call.reply().verbatim(text.as_bytes());
+    Ok(())
+}
+
+fn check_users(call: &Call<'_, '_, '_>, filter: &Filter<'_>) -> Result<(), CommandError> {
+    let users = call.runner.server.users.all();
+    filter.check_users(|name| users.find(name).is_some())
+}
+
+/// The connections of replication, which no worker has.
+fn links(server: &Server) -> (Vec<Arc<Replica>>, Option<Arc<Client>>) {
+    (server.replication.replicas.all(), server.replication.state().peer.clone())
+}
+
+pub(super) fn kill(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let old_form = args.len() == 3;
+    let filter = if old_form { Filter::address(args.at(2)) } else { Filter::for_kill(args)? };
+    check_users(call, &filter)?;
+    let now = call.runner.now;
+    let mut killed = 0;
+    if let Some(others) = &mut call.others {
+        for (worker, state) in others.iter_mut().enumerate() {
+            for (at, client_slot) in state.clients.iter_mut().enumerate() {
+                let generation = client_slot.generation();
+                if let Some(client) = client_slot
+                    .client
+                    .as_mut()
+                    .filter(|c| !c.session.is_gone() && filter.has(c.view(), now))
+                {
+                    let token = u64::from(generation) << 32 | at as u64;
+                    leaving::dismiss(call.runner.server, Address { worker, token }, client);
+                    killed += 1;
+                }
+            }
+        }
+    }
+    let (replicas, primary) = links(call.runner.server);
+    for replica in replicas.iter().filter(|replica| filter.has(replica.client.view(), now)) {
+        replica.close();
+        killed += 1;
+    }
+    if let Some(primary) = primary.filter(|primary| filter.has(primary.view(), now)) {
+        primary.connection.stream.shutdown();
+        killed += 1;
+    }
+    let handed_over = call.runner.server.connected.handed_over.all();
+    for connection in handed_over.iter().filter(|it| filter.has(it.client.view(), now)) {
+        connection.close();
+        killed += 1;
+    }
+    if !filter.skip_me && filter.has(call.client(), now) {
+        call.session.close();
+        killed += 1;
+    }
+    match (old_form, killed) {
+        (true, 0) => return Err(CommandError::text("ERR No such client")),
+        (true, _) => call.reply().ok(),
+        (false, count) => call.reply().integer(count),
+    }
+    Ok(())
+}
