@@ -15,7 +15,7 @@ mod variant;
 
 pub use bytes::Malformed;
 pub use marks::{Mark, Marks, MarksUpdate};
-pub use settings::{InvalidSettings, Member, Mode, REGIONS_MAX, Settings};
+pub use settings::{InvalidSettings, Member, Mode, Origin, REGIONS_MAX, Settings};
 pub use slot_map::{SlotMap, Slots};
 pub use stamp::{Clock, RegionId, Stamp};
 pub use state::{Cell, Cells, Head, Kind, Placeholder, Received, Share, State};

@@ -60,6 +60,32 @@ pub struct Settings {
     pub prefixes: Vec<(Vec<u8>, Mode)>,
 }
 
+/// The group that some data comes from, and the epoch of its settings then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    group: u64,
+    epoch: u64,
+}
+
+impl Origin {
+    /// Reads the form that `Display` writes.
+    pub fn parse(text: &[u8]) -> Option<Origin> {
+        let (group, epoch) = std::str::from_utf8(text).ok()?.split_once(' ')?;
+        Some(Origin { group: u64::from_str_radix(group, 16).ok()?, epoch: epoch.parse().ok()? })
+    }
+
+    /// Whether a server may have held this data when it joined the group of these settings.
+    pub fn precedes(self, settings: &Settings) -> bool {
+        self.group != settings.group && settings.own().is_none_or(|own| self.epoch < own.joined)
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x} {}", self.group, self.epoch)
+    }
+}
+
 /// The reason why settings are refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -68,6 +94,13 @@ pub struct InvalidSettings(String);
 impl Settings {
     /// Begins a line of regions.conf that holds a region's name and the address of one of its servers.
     pub const SEEN: &str = "seen ";
+
+    /// The name of the note that holds the settings in a snapshot.
+    pub const NOTE: &str = "larder-regions";
+    /// The name of the note that holds the marks.
+    pub const MARKS_NOTE: &str = "larder-region-marks";
+    /// The name of the note in a backup of a region, which has neither settings nor stamps. It holds the [`Origin`].
+    pub const BACKUP_NOTE: &str = "larder-unstamped";
 
     /// Reads regions.conf, which holds the settings and lines that begin with [`Settings::SEEN`].
     pub fn from_file(text: &str) -> Result<Settings, InvalidSettings> {
@@ -78,6 +111,17 @@ impl Settings {
     /// This region, unless the server is none.
     pub fn own(&self) -> Option<&Member> {
         self.member(&self.own_name)
+    }
+
+    /// The settings of a server that leaves its region, while the region stays in the group.
+    #[must_use]
+    pub fn left(&self) -> Settings {
+        Settings { members: Vec::new(), ..self.clone() }
+    }
+
+    /// The origin of data that is written under these settings.
+    pub fn origin(&self) -> Origin {
+        Origin { group: self.group, epoch: self.epoch }
     }
 
     /// The region with this name.
@@ -238,6 +282,19 @@ mod tests {
         assert_eq!(settings.mode_of(b"a b%:1"), Some(Mode::Invalidate));
         assert_eq!(settings.mode_of(b"page:count:1"), Some(Mode::Shared));
         assert_eq!(settings.mode_of(b"a"), None);
+    }
+
+    #[test]
+    fn only_data_of_an_earlier_group_precedes_a_region() {
+        let settings: Settings = SAMPLE.parse().unwrap();
+        let (group, joined) = (settings.group, settings.own().unwrap().joined);
+        for (group, epoch, precedes) in
+            [(!group, joined - 1, true), (!group, joined, false), (group, joined - 1, false)]
+        {
+            let origin = Origin::parse(Origin { group, epoch }.to_string().as_bytes()).unwrap();
+            assert_eq!(origin.precedes(&settings), precedes, "{origin}");
+        }
+        assert_eq!(Origin::parse(b"1"), None);
     }
 
     #[test]

@@ -63,6 +63,8 @@ pub enum Action {
     DropImport(SlotImport),
     /// Delete all data (CLUSTER RESET on a replica).
     DeleteAll,
+    /// The node is no longer part of its cluster (CLUSTER RESET), so it is not part of that cluster's region either.
+    LeaveRegion,
     /// Answer no write before this moment; then resume by itself. Report with [`Event::Data`](super::Event::Data) once the
     /// last write is part of the offset.
     PauseWrites {

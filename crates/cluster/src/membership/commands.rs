@@ -194,6 +194,7 @@ impl Core {
             self.forget_identity();
         }
         self.reset_agent();
+        self.push(Action::LeaveRegion);
         ok()
     }
 

@@ -381,6 +381,7 @@ impl World {
                     core.handle(clock, Event::ImportDropped(import.name));
                 }
             }
+            Action::LeaveRegion => {}
             Action::DeleteAll => self.nodes[node].data = Data::empty(&mut self.rng),
             Action::PauseWrites { until } => {
                 let until = self.now + until.since(clock);

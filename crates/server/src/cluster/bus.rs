@@ -378,6 +378,9 @@ impl Bus {
             }
             Action::DropImport(about) => slot_import::discard(&server, about),
             Action::DeleteAll => slots::delete_all(&*server),
+            Action::LeaveRegion => {
+                server.exclusively(|_| crate::durability::region_state::leave(&*server));
+            }
             Action::PauseWrites { until } => {
                 let left = until.since(server.cluster().clock());
                 let until = now().saturating_add(left.max(0));

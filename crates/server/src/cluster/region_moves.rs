@@ -53,7 +53,19 @@ pub fn import(server: &dyn ClusterHost, args: Args<'_>, slots: &SlotSet) -> Resu
         if own.own().is_none() || own.epoch < settings.epoch {
             keep_history(server);
             region_state::change_settings(server, &settings);
+            server.save_region_settings();
         }
         Ok(())
     })
+}
+
+/// Refuses slots from a source that has not named its region, if this node has one. Their keys would enter the region.
+///
+/// # Errors
+/// The source is not a node of this region.
+pub fn check_source(server: &Node, has_named_region: bool) -> Result<(), String> {
+    match server.regions.settings.own().filter(|_| !has_named_region) {
+        Some(own) => Err(format!("This node is region '{}', and the source is not", own.name)),
+        None => Ok(()),
+    }
 }

@@ -101,6 +101,8 @@ struct Import<'s> {
     rng: Rng,
     /// When something was sent last.
     sent: Instant,
+    /// The source has sent the settings of its region.
+    has_named_region: bool,
 }
 
 impl<'s> Import<'s> {
@@ -123,6 +125,7 @@ impl<'s> Import<'s> {
             settings,
             rng: Rng::new(now().0.cast_unsigned()),
             sent: Instant::now(),
+            has_named_region: false,
         }
     }
 
@@ -231,6 +234,7 @@ impl<'s> Import<'s> {
             return End::because("The source node sends data out of turn");
         }
         if args.is(0, region_state::RECORD) {
+            self.has_named_region = true;
             return region_moves::import(&**self.server, args, &self.job.about.slots).map_err(End);
         }
         if args.is(0, "SELECT") {
@@ -251,6 +255,7 @@ impl<'s> Import<'s> {
             _ if args.is(2, "ACK") && self.job.stage() != Stage::WaitingForAck => return Ok(()),
             Stage::WaitingForAck if args.is(2, "ACK") => (Stage::ReceivingSnapshot, "ACK"),
             Stage::ReceivingSnapshot if args.is(2, "SNAPSHOT-EOF") => {
+                region_moves::check_source(self.server, self.has_named_region).map_err(End)?;
                 // The changes behind the snapshot are a stream of their own. Valkey begins it in database 0 without a SELECT.
                 self.db = DbIndex(0);
                 // The source is not paused yet, so the bulk of the data has time to reach the replicas and the disk.

@@ -136,6 +136,7 @@ fn replica_of(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
                 call.retry = Some(Retry::Barred);
                 return Ok(());
             }
+            crate::regions::claim::note_promotion(server);
             roles::lead(server);
             notice(&format!("MASTER MODE enabled (user request from {peer})"));
         }

@@ -27,7 +27,7 @@ use super::journal::{Mode, OutOfReach, Reader};
 use super::point::Point;
 use super::rdb_file::{self, Due};
 use super::save_state::SaveError;
-use super::{databases, save};
+use super::{databases, region_state, save};
 use crate::config::Config;
 use crate::config::folder::sync_folder;
 use crate::system::clock::now;
@@ -97,7 +97,9 @@ pub(super) fn reload(
     databases::flush_all(server, now(), false);
     let counted = (applier_state.stats, std::mem::take(&mut applier_state.commands));
     let config = server.config();
-    let loaded = repeat_files(server, &config, set, Applier::alone(server), applier_state, false);
+    let loaded = region_state::keeping_settings(server, || {
+        repeat_files(server, &config, set, Applier::alone(server), applier_state, false)
+    });
     if loaded.is_err() {
         // Part of the data is worse than none.
         databases::flush_all(server, now(), false);
@@ -236,6 +238,7 @@ fn first(
         // No client changes anything yet: a second snapshot is the same.
         let again = server.exclusively(|_| server.keyspace.begin_snapshot());
         let Ok(mut snapshot) = again else { return Err("too many snapshots at once".to_owned()) };
+        snapshot.region_state = region_state::of(server);
         written = attempt(&mut snapshot);
         rdb_file::finish(server, snapshot);
     }

@@ -250,6 +250,9 @@ impl<'s> Applier<'s> {
         let replay = |this: &mut Self, _: &mut WorkerState| {
             region_state::replay(this.server, args)
                 .map_err(|reason| ApplyError::Failed { name: region_state::RECORD, reason })?;
+            if this.generation.is_some() && !args.at(1).is_empty() {
+                this.server.save_region_settings();
+            }
             this.record(raw);
             Ok(())
         };

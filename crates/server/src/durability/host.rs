@@ -61,6 +61,9 @@ pub trait DurabilityHost: Deref<Target = Node> + Send + Sync {
     /// The runtime's state.
     fn durability(&self) -> &Durability;
 
+    /// Brings regions.conf up to date with settings that have just changed. A failure is logged and retried.
+    fn save_region_settings(&self);
+
     /// Sets the writer of the journal, and its offset if that begins again. Only in the exclusive section.
     fn set_journal(&self, mode: Mode, from: Option<Offset>);
 

@@ -15,6 +15,7 @@ use larder_commands::deletion;
 use larder_persist::aof::halves;
 use larder_persist::rdb::{self, Entry, Item, Options, Reader, WriteError, Writer};
 use larder_protocol::encode::encode_command;
+use larder_regions::Settings;
 use larder_script::Functions;
 use larder_store::keyspace::Located;
 use larder_store::snapshot::{self, Snapshot};
@@ -111,20 +112,20 @@ fn write_keys(
     write_notes(server, &mut writer, only, notes)?;
     let (mut selected, mut failed) = (None, None);
     let mut wanted = true;
+    // Without the notes of its region, no server would load the shadow database.
+    let has_stamps = snapshot.region_state.is_some();
+    let is_wanted = |db: DbIndex, key: &[u8]| {
+        (has_stamps || db != DbIndex::SHADOW)
+            && only.is_none_or(|only| only.contains(&KeyFingerprint::of(key)))
+    };
     let mut pace = Pace::of(server.config().rdb_key_save_delay);
     let (step, staged) = if pace.is_slow() { (1, 0) } else { (STEP, STAGED) };
     loop {
         let more = snapshot.step(&server.keyspace, step, &mut |item| {
-            if let Some(only) = only {
-                match &item {
-                    snapshot::Item::Record(_, record) => {
-                        wanted = only.contains(&KeyFingerprint::of(record.key()));
-                    }
-                    snapshot::Item::Begin(head) => {
-                        wanted = only.contains(&KeyFingerprint::of(head.key))
-                    }
-                    snapshot::Item::Member(..) | snapshot::Item::End => {}
-                }
+            match &item {
+                snapshot::Item::Record(db, record) => wanted = is_wanted(*db, record.key()),
+                snapshot::Item::Begin(head) => wanted = is_wanted(head.db, head.key),
+                snapshot::Item::Member(..) | snapshot::Item::End => {}
             }
             if wanted
                 && failed.is_none()
@@ -356,7 +357,7 @@ fn load_keys(
     };
     let loaded = putting.failed.into_inner().map_or(result, Err)?;
     if std::ptr::eq(keyspace, &server.keyspace) {
-        region_state::load(server, loaded.region_notes(), server.is_replica())?;
+        region_state::load(server, loaded.region_notes())?;
     }
     Ok(loaded)
 }
@@ -444,6 +445,9 @@ fn entry_of(
         Item::Entry(entry) => return (!is_in(&loaded.imported, &entry.key)).then_some(entry),
         Item::Aux(name, value) if changes && name == CHANGED => remove_keys(server, &value),
         Item::Aux(name, value) => {
+            if changes && name == Settings::NOTE.as_bytes() {
+                region_state::begin_changes(server, &value);
+            }
             server.durability().load_progress.hear(&name, &value);
             loaded.is_aof_base |= halves::marks_base(&name, &value);
             loaded.lost_member_ttls += u64::from(name == b"keydb-subexpire-when");

@@ -8,12 +8,14 @@ use larder_protocol::encode::encode_command;
 use larder_regions::{Mark, Marks, MarksUpdate, Settings, Slots};
 use larder_store::DbIndex;
 
+use super::host::DurabilityHost;
 use crate::node::Node;
+use crate::system::log::notice;
 
 /// The name of the record in streams.
 pub const RECORD: &str = "REGION.STATE";
 /// The names of the notes in a snapshot, in the order of the record's arguments.
-pub const NOTES: [&str; 2] = ["larder-regions", "larder-region-marks"];
+pub const NOTES: [&str; 2] = [Settings::NOTE, Settings::MARKS_NOTE];
 
 /// The present settings and marks, if the server is a region.
 pub fn of(server: &Node) -> Option<[Vec<u8>; 2]> {
@@ -55,14 +57,21 @@ pub fn check_room(server: &Node) -> Result<(), String> {
 
 /// Lets settings take effect. Only in the exclusive section, or while data is loading.
 pub fn install(server: &Node, settings: &Settings) {
+    drop_foreign_stamps(server, settings);
+    adopt(server, settings);
+}
+
+/// The stamps of one membership mean nothing in another.
+fn drop_foreign_stamps(server: &Node, settings: &Settings) {
+    if server.regions.is_on() && server.regions.settings.identity() != settings.identity() {
+        flush(server, false);
+    }
+}
+
+fn adopt(server: &Node, settings: &Settings) {
     let regions = &server.regions;
     if regions.settings.identity() != settings.identity() {
-        let was_on = regions.is_on();
         regions.reset_marks();
-        if was_on {
-            // The stamps of another membership mean nothing now.
-            server.background.free_tables(server.keyspace.flush(DbIndex::SHADOW), 0, false);
-        }
     }
     regions.settings.set(settings);
     server.restrictions.set(Restriction::Region, regions.is_on());
@@ -73,26 +82,41 @@ pub fn install(server: &Node, settings: &Settings) {
 /// # Errors
 /// It is malformed.
 pub fn replay(server: &Node, args: Args<'_>) -> Result<(), String> {
-    apply(server, [args.at(1), args.at(2)])
+    if !args.at(1).is_empty() {
+        install(server, &parse_settings(server, args.at(1))?);
+    }
+    apply_marks(server, args.at(2))
 }
 
-/// Takes over the notes of a snapshot that was loaded completely. A primary that reloads its file keeps its settings.
+/// Prepares for the changed keys of a primary with these settings, before the first of them is loaded.
+pub fn begin_changes(server: &Node, settings: &[u8]) {
+    // `load` reports malformed settings.
+    if let Ok(settings) = parse_settings(server, settings) {
+        drop_foreign_stamps(server, &settings);
+    }
+}
+
+/// Takes over the notes of a snapshot that was loaded completely. The shadow database is the snapshot's, so it stays.
 ///
 /// # Errors
 /// They are malformed.
-pub fn load(server: &Node, notes: [Option<&[u8]>; 2], is_replica: bool) -> Result<(), String> {
-    let [settings, marks] = notes.map(Option::unwrap_or_default);
-    if settings.is_empty() && is_replica {
-        install(server, &Settings::default());
+pub fn load(server: &Node, notes: [Option<&[u8]>; 2]) -> Result<(), String> {
+    match notes[0] {
+        Some(settings) => adopt(server, &parse_settings(server, settings)?),
+        None => install(server, &Settings::default()),
     }
-    let keeps_settings = !is_replica && server.regions.settings.epoch > 0;
-    apply(server, [if keeps_settings { b"" } else { settings }, marks])
+    apply_marks(server, notes[1].unwrap_or_default())
 }
 
-fn apply(server: &Node, [settings, marks]: [&[u8]; 2]) -> Result<(), String> {
-    if !settings.is_empty() {
-        install(server, &parse_settings(server, settings)?);
-    }
+/// Runs `reload`, which reads the files of a running server. Whatever they hold, the server stays the region that it is.
+pub fn keeping_settings<R>(server: &Node, reload: impl FnOnce() -> R) -> R {
+    let settings = &*server.regions.settings;
+    let result = reload();
+    install(server, settings);
+    result
+}
+
+fn apply_marks(server: &Node, marks: &[u8]) -> Result<(), String> {
     if !marks.is_empty() {
         server.regions.update_marks(&MarksUpdate::decode(marks).map_err(|it| it.to_string())?);
     }
@@ -104,6 +128,15 @@ pub fn change_settings(server: &Node, settings: &Settings) {
     install(server, settings);
     if server.journal.records_effects() {
         server.journal.append(DbIndex(0), &record([settings.to_string().as_bytes(), b""]));
+    }
+}
+
+/// Makes a primary an ordinary server. Its region stays in the group. Only in the exclusive section.
+pub fn leave(server: &dyn DurabilityHost) {
+    if server.regions.is_on() {
+        change_settings(server, &server.regions.settings.left());
+        server.save_region_settings();
+        notice(&format!("This server has left region '{}'", server.regions.settings.own_name));
     }
 }
 

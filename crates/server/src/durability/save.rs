@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use larder_engine::restrictions::Restriction;
 use larder_persist::aof::halves;
 use larder_persist::rdb::{self, WriteError};
+use larder_regions::{Origin, Settings};
 use larder_store::DbIndex;
 use larder_store::snapshot::{self, Snapshot};
 
@@ -321,6 +322,9 @@ pub fn reload(
     saves: bool,
     empties: bool,
 ) -> Result<(), String> {
+    if !empties && server.regions.is_on() {
+        return Err("a region cannot add the keys of a file to its own".to_owned());
+    }
     if saves {
         save_now(server, dirty).map_err(|error| error.to_string())?;
     }
@@ -330,7 +334,7 @@ pub fn reload(
             server.background.free_tables(server.keyspace.flush(DbIndex(db)), 0, true);
         }
     }
-    load(server, Due::Skip).map(drop)
+    super::region_state::keeping_settings(server, || load(server, Due::Skip)).map(drop)
 }
 
 /// Fills the keyspace from the file, if there is one, at the start: if its data is a point of a history, that goes on.
@@ -342,6 +346,10 @@ pub fn load_at_start(server: &dyn DurabilityHost) -> Result<(), String> {
     let follows = server.config().replicaof.is_some();
     let loaded = load(server, if follows { Due::Keep } else { Due::Tell })?;
     server.durability().saves.began_from_snapshot.store(loaded.is_some(), Ordering::Relaxed);
+    let note = loaded.as_ref().and_then(|loaded| loaded.note(Settings::BACKUP_NOTE));
+    if let Some(origin) = note.and_then(Origin::parse) {
+        server.durability().saves.backup_origin.get_or_init(|| origin);
+    }
     let point = loaded.and_then(|loaded| Point::noted(&loaded, server.keyspace.databases()));
     if let Some(point) = point
         && !server.journal.is_active()

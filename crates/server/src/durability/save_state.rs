@@ -41,6 +41,8 @@ pub struct Saves {
     pub(super) loaded: [AtomicUsize; 2],
     /// The start has loaded the snapshot file.
     pub began_from_snapshot: AtomicBool,
+    /// Where that file came from, if it was the backup of a region.
+    pub backup_origin: std::sync::OnceLock<larder_regions::Origin>,
 }
 
 /// What became of the last save, and when.
@@ -88,6 +90,7 @@ impl Saves {
             ended_at: AtomicU64::new(u64::MAX),
             loaded: [AtomicUsize::new(0), AtomicUsize::new(0)],
             began_from_snapshot: AtomicBool::new(false),
+            backup_origin: std::sync::OnceLock::new(),
         }
     }
 

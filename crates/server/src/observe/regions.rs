@@ -21,6 +21,12 @@ pub const REGION: &[Metric] = &[
     Metric::text("region_name", "The name of this server's region.", |s| {
         of_region(s, || Text(s.server.regions.settings.own_name.clone()))
     }),
+    Metric::gauge(
+        "region_confirmed",
+        Flag,
+        "Whether this server is sure to be its region. A possible copy sends nothing to other regions.",
+        |s| of_region(s, || Value::flag(s.server.region_links.is_confirmed())),
+    ),
     Metric::gauge("region_shadow_keys", Number, "Keys that have stamps or tombstones.", |s| {
         of_region(s, || Value::of(s.server.keyspace.len(DbIndex::SHADOW)))
     }),

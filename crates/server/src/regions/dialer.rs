@@ -83,6 +83,9 @@ impl Dialer<'_> {
 
     /// Tries one server after the other, until one has answered and no link is missing.
     fn dial_all(&mut self) {
+        if let Some(doubt) = super::claim::doubt(&**self.server) {
+            return self.peer.note_failure(doubt);
+        }
         let (mut tried, mut failure) = (Vec::new(), None);
         while let Some(address) = self.next_address(&tried) {
             match self.dial(&address) {
@@ -134,7 +137,7 @@ impl Dialer<'_> {
         let incarnation = self.server.links().ledger.lock().incarnation();
         let welcome = self.greet(&stream, incarnation)?;
         self.remember(address, &welcome);
-        if !welcome.owned.overlaps(&self.unlinked()) {
+        if !welcome.owned.overlaps(&self.unlinked()) || !self.server.links().is_confirmed() {
             return Ok(());
         }
         let (server, receiver) = (self.server, welcome.incarnation);

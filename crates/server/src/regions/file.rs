@@ -1,5 +1,7 @@
 //! regions.conf: the settings of this region and the servers that other regions have named. The settings are in the data too,
-//! but a server that saves no data must not forget that it is a region.
+//! but only this file says that the server is the region and not a copy of it.
+//!
+//! A `seen` line for the own region holds the port at which this server was confirmed. Version 0.1 ignores that line.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -13,8 +15,18 @@ use crate::durability::region_state::check_room;
 
 const SEEN: &str = Settings::SEEN;
 
+/// Stands in place of the port while the server is in doubt.
+const UNCONFIRMED: &str = "unconfirmed";
+
+/// What a server knows of its region when it starts.
+pub struct Saved {
+    pub settings: Settings,
+    /// Whether the server was sure to be the region, and still has the port that it had then.
+    pub is_confirmed: bool,
+}
+
 /// Reads the file, if there is one.
-pub fn read(server: &dyn RegionHost) -> Result<Option<Settings>, String> {
+pub fn read(server: &dyn RegionHost) -> Result<Option<Saved>, String> {
     let path = server.config().region_config_file.clone();
     let text = match fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -22,21 +34,42 @@ pub fn read(server: &dyn RegionHost) -> Result<Option<Settings>, String> {
     };
     let settings = Settings::from_file(&text).map_err(|error| error.to_string());
     let settings = settings.and_then(|settings| check_room(server).map(|()| settings));
+    let settings = settings.map_err(|reason| format!("Cannot use {path}: {reason}"))?;
+    let is_confirmed = lines_of(&text, &settings.own_name).all(|line| line == home(server));
     *server.links().saved.lock() = text;
-    settings.map(Some).map_err(|reason| format!("Cannot use {path}: {reason}"))
+    Ok(Some(Saved { settings, is_confirmed }))
+}
+
+/// The port that tells this server from a copy of its folder.
+fn home(server: &dyn RegionHost) -> String {
+    let config = server.config();
+    format!(":{}", if config.port == 0 { config.tls_port } else { config.port })
 }
 
 /// The servers of a region that the file lists.
 pub fn seen(server: &dyn RegionHost, region: &str) -> Vec<NodeAddress> {
     let saved = server.links().saved.lock();
-    let pairs = saved.lines().filter_map(|line| line.strip_prefix(SEEN)?.split_once(' '));
     let node = |address: &str| NodeAddress { address: address.to_owned(), slots: Slots::default() };
-    pairs.filter(|(name, _)| *name == region).map(|(_, address)| node(address)).collect()
+    // The file may stem from a time when that region was this server's own.
+    let is_server = |text: &&str| *text != UNCONFIRMED && !text.starts_with(':');
+    lines_of(&saved, region).filter(is_server).map(node).collect()
 }
 
-/// Writes these settings, unless the file has them already.
-pub fn write(server: &dyn RegionHost, settings: &Settings) -> Result<(), String> {
+fn lines_of<'t>(text: &'t str, region: &str) -> impl Iterator<Item = &'t str> {
+    let pairs = text.lines().filter_map(|line| line.strip_prefix(SEEN)?.split_once(' '));
+    pairs.filter(move |(name, _)| *name == region).map(|(_, rest)| rest)
+}
+
+/// Writes the `coming` settings, or else the present ones, unless the file has them already.
+pub fn write(server: &dyn RegionHost, coming: Option<&Settings>) -> Result<(), String> {
+    // The settings are read under this lock, so that no thread replaces the file with older ones.
+    let _writing = server.links().writing.lock();
+    let settings = coming.unwrap_or(&server.regions.settings);
     let mut text = if settings.epoch == 0 { String::new() } else { settings.to_string() };
+    if let Some(own) = settings.own() {
+        let home = if server.links().is_confirmed() { &home(server) } else { UNCONFIRMED };
+        text += &format!("{SEEN}{} {home}\n", own.name);
+    }
     for member in settings.peers() {
         let nodes = server.links().peer(&member.name).map(|peer| peer.state.lock().nodes.clone());
         for node in nodes.unwrap_or_else(|| seen(server, &member.name)) {

@@ -10,6 +10,7 @@ use larder_regions::{Member, Slots};
 use parking_lot::Mutex;
 
 use crate::cluster::host::ClusterHost;
+use crate::replication::primary::Primary;
 use crate::system::log::warning;
 
 /// The time between two marks on a link.
@@ -35,10 +36,26 @@ pub struct RegionLinks {
     pub(super) saved: Mutex<String>,
     /// Since when the wall clock differs from the time that another region has confirmed.
     pub(super) stepped: Mutex<Option<Instant>>,
+    /// Held while regions.conf is composed and written.
+    pub(super) writing: Mutex<()>,
+    /// Why regions.conf could not be written the last time.
+    pub(super) file_error: Mutex<Option<String>>,
+    pub(super) claim: Mutex<Claim>,
     /// Whether the timekeeper's thread exists.
     pub(super) is_running: AtomicBool,
     /// The slots that were repaired because their data was too old.
     pub(super) stale_slots: AtomicU64,
+}
+
+/// How sure this server is that it is the region which its settings name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Claim {
+    #[default]
+    Confirmed,
+    /// It has just stopped replicating this primary, which may still be the region.
+    Promoted(Primary),
+    /// It may be a copy. If it was promoted, this primary was alive then.
+    Unconfirmed(Option<Primary>),
 }
 
 /// When any of this changes, the server may have lost data or changed its peers, so all links start from scratch.
@@ -75,6 +92,11 @@ pub(super) struct PeerState {
 }
 
 impl RegionLinks {
+    /// Whether this server may send to other regions.
+    pub fn is_confirmed(&self) -> bool {
+        *self.claim.lock() == Claim::Confirmed
+    }
+
     pub(super) fn peer(&self, name: &str) -> Option<Arc<Peer>> {
         self.peers.lock().iter().find(|peer| peer.member.name == name).cloned()
     }

@@ -7,9 +7,11 @@
 //! - `time`: steps of the wall clock;
 //! - `dialer`, `outgoing`, [`incoming`], `wire`: finding the servers of other regions, and both ends of a link;
 //! - `file`: regions.conf;
+//! - [`claim`]: whether this server is the region that its files name;
 //! - [`setup`]: changes of the settings;
 //! - [`status`]: the figures for INFO.
 
+pub mod claim;
 mod dialer;
 mod file;
 pub mod host;
@@ -22,4 +24,5 @@ mod time;
 mod timekeeper;
 mod wire;
 
-pub use self::setup::{begin, tick};
+pub use self::claim::begin;
+pub use self::setup::tick;

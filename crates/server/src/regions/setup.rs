@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder_commands::CommandError;
-use larder_engine::journal::Mode;
 use larder_engine::regions::values;
 use larder_regions::Settings;
 use larder_store::DbIndex;
 
-use super::host::RegionHost;
+use super::host::{Claim, RegionHost};
 use super::{file, timekeeper};
 use crate::durability::region_state;
 use crate::node::Node;
@@ -17,22 +16,14 @@ use crate::replication::history::keep_history;
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
 
-/// Takes the settings from regions.conf, unless those in the loaded data are newer. No client is served yet.
-///
-/// # Errors
-/// The file cannot be read.
-pub fn begin(server: &dyn RegionHost) -> Result<(), String> {
-    let saved = file::read(server)?;
-    server.exclusively(|_| {
-        let loaded = &*server.regions.settings;
-        if let Some(saved) = saved.filter(|saved| saved.epoch >= loaded.epoch && saved != loaded) {
-            region_state::change_settings(server, &saved);
-        }
-        if server.regions.is_on() && !server.is_replica() && !server.journal.is_active() {
-            server.set_journal(Mode::Own, None);
-        }
-    });
-    Ok(())
+/// Brings regions.conf up to date, and logs a failure unless the last attempt had the same.
+pub fn save(server: &dyn RegionHost) {
+    let error = file::write(server, None).err();
+    let mut last = server.links().file_error.lock();
+    if let Some(reason) = error.as_ref().filter(|_| error != *last) {
+        warning(&format!("The settings of this region are not saved: {reason}"));
+    }
+    *last = error;
 }
 
 /// Starts the runtime once the server has settings, which may also come from its primary or with a slot. The main thread
@@ -60,9 +51,11 @@ pub fn configure(server: &dyn RegionHost, text: &[u8]) -> Result<(), String> {
         return Err("this server is a replica, and gets its region from its primary".to_owned());
     }
     if settings == *old {
+        confirm(server);
         return Ok(());
     }
-    if settings.epoch <= old.epoch {
+    // A server that has left its region by itself still has the epoch of the group.
+    if settings.epoch < old.epoch || (settings.epoch == old.epoch && old.own().is_some()) {
         return Err(format!("this server has other settings of epoch {}", old.epoch));
     }
     match (old.own(), settings.own()) {
@@ -78,13 +71,20 @@ pub fn configure(server: &dyn RegionHost, text: &[u8]) -> Result<(), String> {
         (None, Some(_)) => check_fitness(server, &settings)?,
         (Some(_), _) | (None, None) => {}
     }
-    file::write(server, &settings)?;
+    file::write(server, Some(&settings))?;
     if settings.own().is_some() {
         keep_history(server);
     }
     region_state::change_settings(server, &settings);
+    confirm(server);
     notice(&describe(&settings));
     Ok(())
+}
+
+/// The operator's word ends any doubt about this server.
+fn confirm(server: &dyn RegionHost) {
+    *server.links().claim.lock() = Claim::Confirmed;
+    save(server);
 }
 
 fn check_fitness(server: &dyn RegionHost, settings: &Settings) -> Result<(), String> {

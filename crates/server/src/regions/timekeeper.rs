@@ -12,7 +12,7 @@ use larder_store::DbIndex;
 
 use super::host::{BEAT, Peer, RegionHost};
 use super::primary::{self, Primary};
-use super::{dialer, file, time};
+use super::{claim, dialer, file, setup, time};
 use crate::durability::region_state;
 use crate::system::clock::now;
 use crate::system::log::warning;
@@ -35,22 +35,22 @@ struct Timekeeper<'s> {
     pass: (Option<u16>, Instant),
     /// The first slot of the next audit, and when the last one began.
     audit: (u16, Instant),
-    file_error: Option<String>,
 }
 
 /// Runs until the server shuts down.
 pub fn run(server: &Arc<dyn RegionHost>) {
     let begun = Instant::now();
     let (pass, audit) = ((None, begun), (0, begun));
-    let mut keeper = Timekeeper { server, beaten: begun, pass, audit, file_error: None };
+    let mut keeper = Timekeeper { server, beaten: begun, pass, audit };
     while !server.is_stopping() {
         primary::refresh(&**server);
         time::watch(&**server);
+        claim::review(&**server);
         keeper.keep_dialers();
         if keeper.beaten.elapsed() >= BEAT {
             keeper.beaten = Instant::now();
             keeper.beat();
-            keeper.keep_file();
+            setup::save(&**server);
         }
         if server.regions.is_on() {
             keeper.watch_memory();
@@ -78,14 +78,6 @@ impl Timekeeper<'_> {
                 Err(error) => warning(&format!("No thread to dial '{}': {error}", member.name)),
             }
         }
-    }
-
-    fn keep_file(&mut self) {
-        let error = file::write(&**self.server, &self.server.regions.settings).err();
-        if let Some(reason) = error.as_ref().filter(|_| error != self.file_error) {
-            warning(&format!("The settings of this region are not saved: {reason}"));
-        }
-        self.file_error = error;
     }
 
     fn beat(&self) {

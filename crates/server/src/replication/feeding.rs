@@ -239,6 +239,7 @@ impl<'s> ReplicaSender<'s> {
             version: version_for(&**server, &replica_state),
             diskless: replica_state.capabilities.eof && server.config().repl_diskless_sync,
             without_data: replica_state.without_data,
+            without_region: replica_state.snapshot_only && server.regions.is_on(),
         };
         if recipe.version == Version::REDIS_FIELD_TTL {
             self.field_ttls.log(&self.replica.client.connection.stream);

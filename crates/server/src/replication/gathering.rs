@@ -21,6 +21,8 @@ pub(crate) struct Recipe {
     pub diskless: bool,
     /// For one who wants only what comes after it.
     pub without_data: bool,
+    /// For a backup of a region: an ordinary file, without the region's settings and stamps.
+    pub without_region: bool,
 }
 
 /// A part of a copy.

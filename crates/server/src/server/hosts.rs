@@ -31,6 +31,10 @@ impl DurabilityHost for Server {
         &self.durability
     }
 
+    fn save_region_settings(&self) {
+        crate::regions::setup::save(self);
+    }
+
     fn set_journal(&self, mode: Mode, from: Option<Offset>) {
         Server::set_journal(self, mode, from);
     }

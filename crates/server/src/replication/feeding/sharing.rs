@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use larder_cluster::replication::Position;
 use larder_persist::rdb::Options;
+use larder_regions::Settings;
 use larder_store::snapshot::Snapshot;
 use parking_lot::Mutex;
 
@@ -218,11 +219,17 @@ impl Copy {
         let (offset, database) = (self.position.offset.to_string(), self.database.to_string());
         let table = self.server.routing_table();
         let (open_slots, imports) = (table.open_slots(), table.slot_imports());
+        let origin = self.server.regions.settings.origin().to_string();
         let mut notes = vec![
             ("repl-stream-db", &*database),
             ("repl-id", self.position.id.as_str()),
             ("repl-offset", &*offset),
         ];
+        if self.recipe.without_region {
+            // No replica may continue from this position, because the stream builds on the stamps.
+            notes = vec![(Settings::BACKUP_NOTE, &origin)];
+            snapshot.region_state = None;
+        }
         if !open_slots.is_empty() {
             notes.push(("cluster-slot-states", &open_slots));
         }
@@ -281,8 +288,12 @@ mod tests {
     use crate::config::Config;
     use crate::replication::gathering::Gathering;
 
-    const DISKLESS: Recipe =
-        Recipe { version: Version::DEFAULT, diskless: true, without_data: false };
+    const DISKLESS: Recipe = Recipe {
+        version: Version::DEFAULT,
+        diskless: true,
+        without_data: false,
+        without_region: false,
+    };
     const BY_FILE: Recipe = Recipe { diskless: false, ..DISKLESS };
 
     fn request(gathering: &Gathering, recipe: Recipe, since: Instant) -> Arc<AtomicBool> {

@@ -282,8 +282,7 @@ impl<'s> Call<'s, '_> {
                     if let Some(beside) = beside {
                         server.replication().replicas.close_all();
                         databases::replace(server, beside, now(), at_once);
-                        region_state::load(server, loaded.region_notes(), true)
-                            .map_err(End::Snapshot)?;
+                        region_state::load(server, loaded.region_notes()).map_err(End::Snapshot)?;
                     }
                     self.adopt(copying, loaded);
                     Ok(())
@@ -335,6 +334,7 @@ impl<'s> Call<'s, '_> {
         }
         roles::set_differs(server, false);
         server.name_history();
+        server.save_region_settings();
         let open_slots = loaded.note("cluster-slot-states").unwrap_or_default();
         let imports = loaded.note("larder-slot-imports").unwrap_or_default();
         let text = String::from_utf8_lossy;
