@@ -43,6 +43,12 @@ impl Info {
         self.text("cluster_enabled") == "0" && self.number("forwarded_requests").is_some()
     }
 
+    /// Whether the server is a region.
+    #[must_use]
+    pub fn is_region(&self) -> bool {
+        self.text("regions_enabled") == "1"
+    }
+
     /// Whether the server is a replica.
     #[must_use]
     pub fn is_replica(&self) -> bool {

@@ -133,7 +133,7 @@ fn change(
 fn show_status(access: Result<Access, String>, address: &Address, json: bool) -> ExitCode {
     let status = access.and_then(|access| {
         Status::of(&mut Pool::new(access, STATUS_TIMEOUT), address)
-            .map_err(|it| format!("{it}\n{}", it.advice.as_deref().unwrap_or_default()))
+            .map_err(|it| format!("{it}\n{}", it.advice()))
     });
     let status = match status {
         Ok(status) => status,

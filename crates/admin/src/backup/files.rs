@@ -45,7 +45,7 @@ impl Snapshot {
                 Some(Ok(Content::AofBase))
             }
             Ok(Item::Aux(name, _)) => {
-                is_region |= name == b"larder-regions";
+                is_region |= name == larder_regions::Settings::NOTE.as_bytes();
                 None
             }
             // A region keeps its stamps there. Restored keys are new writes, and get new ones.

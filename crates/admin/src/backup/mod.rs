@@ -6,6 +6,7 @@
 
 pub(crate) mod files;
 pub mod manifest;
+mod ordinary;
 pub(crate) mod stamp;
 mod transfer;
 
@@ -100,7 +101,10 @@ fn sources(survey: &Survey, owner: &Node) -> Vec<Address> {
 fn save(session: &mut Session, folder: &Path) -> Result<(), Failure> {
     let unusable = |error| disk_failure(folder, &error);
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(unusable)?;
-    let _lock = files::lock(folder, File::try_lock).map_err(Failure::new)?;
+    let _lock = files::lock(folder, File::try_lock).map_err(|reason| {
+        Failure::new(format!("{reason}."))
+            .advise("Wait until the folder is free, or name another one.")
+    })?;
     let mut names = Names { created_ms: now().0, given: Vec::new() };
     let committed = collect(session, folder, &mut names).and_then(|shards| {
         let manifest = Manifest::new(names.created_ms, shards);
@@ -147,7 +151,7 @@ fn collect(session: &mut Session, folder: &Path, names: &mut Names) -> Result<Ve
         }
         if round > 0 {
             let changed =
-                || Failure::new("Slots have moved or a primary has changed during the backup.");
+                || Failure::passing("Slots have moved or a primary has changed during the backup.");
             let failure = failure.take().unwrap_or_else(changed);
             if round == ROUNDS_MAX {
                 return Err(failure);
@@ -217,7 +221,7 @@ enum Missed {
 
 impl Job {
     fn run(&self, access: &Access, timeout: Duration) -> Result<Shard, Missed> {
-        let mut failure = Failure::new("No node has sent a recent snapshot.");
+        let mut failure = Failure::passing("No node has sent a recent snapshot.");
         for address in &self.sources {
             let fetched = match self.fetch(address, access, timeout) {
                 // A Larder node that meets the first TTL of a hash field breaks off, and then sends a newer format.
@@ -269,6 +273,7 @@ impl Job {
         let mut file = create(&self.snapshot.path).map_err(Broken::Sink)?;
         let position = transfer::fetch(connection, &info, &mut file)?;
         file.sync_all().map_err(Broken::Sink)?;
+        ordinary::strip_region(&self.snapshot.path).map_err(Broken::Sink)?;
         // A primary begins a new history when it gets its first replica.
         let is_recent = position.has_reached(&self.written)
             || (is_primary && position.history != self.written.history);

@@ -1,7 +1,7 @@
 //! Tells whether a shard has kept its primary and its slots between two moments. The lock of a session keeps out only this
 //! program, while other tools may move slots and any node may fail. It must never change anything.
 
-use larder_cluster::layout::{Health, ranges_text};
+use larder_cluster::layout::{Health, Node, ranges_text};
 use larder_cluster::{NodeId, SlotSet};
 
 use crate::info::Info;
@@ -25,6 +25,7 @@ pub struct Stamp {
 pub fn await_steady(session: &mut Session) -> Result<(), Failure> {
     let limit =
         if session.options.dry_run { std::time::Duration::ZERO } else { session.options.timeout };
+    session.require_inspected(Node::owns_slots)?;
     session.wait_at_most(limit, obstacle).map_or(Ok(()), |obstacle| {
         let seed = session.seed();
         Err(Failure::new(obstacle).advise(format!(

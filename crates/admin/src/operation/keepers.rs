@@ -55,6 +55,7 @@ fn switch(session: &mut Session, keepers: bool, no_loss: bool) -> Result<Outcome
     if no_loss && !session.options.dry_run {
         session.wait_until(all_are_members)?;
     }
+    session.require_inspected(|_| true)?;
     Ok(outcome)
 }
 

@@ -49,7 +49,8 @@ pub(super) fn close(session: &mut Session, id: NodeId, slots: &SlotSet) -> Resul
     session.refresh()?;
     let address = session.node(id)?.address.clone();
     let Some(line) = session.survey().state(id).and_then(|state| state.myself()) else {
-        return Err(Failure::new(format!("Node {address} is unreachable.")));
+        let failure = Failure::new(format!("Node {address} is unreachable."));
+        return Err(failure.advise("Start it, and run the command again."));
     };
     let migrating: SlotSet =
         line.migrating.iter().filter_map(|(slot, _)| Slot::new(*slot)).collect();

@@ -22,7 +22,7 @@ const LOAD_WINDOW: Duration = Duration::from_secs(2);
 const LOAD_MICROS_MIN: u64 = 2000;
 
 /// Runs `work` in each database of a node that has keys, and returns to database 0.
-pub(super) fn in_each_database(
+pub(crate) fn in_each_database(
     connection: &mut Connection,
     mut work: impl FnMut(&mut Connection, &str) -> Result<(), Error>,
 ) -> Result<(), Error> {

@@ -4,12 +4,14 @@
 use larder_cluster::bus::flags;
 use larder_cluster::layout::{Address, Domain, Finding, Health, Node};
 use larder_cluster::{NodeId, SlotSet};
+use larder_regions::Settings;
 
 use super::failure::Failure;
 use super::session::{Outcome, Session, Task};
 use super::{conditions, keepers, steps};
 use crate::info::Info;
 use crate::plan::{self, Draft, Step};
+use crate::regions::region_at;
 use crate::survey::NodeState;
 
 const HOW_TO_EMPTY: &str = "Name another node. To reuse this one and delete its data, send it FLUSHALL and CLUSTER RESET HARD.";
@@ -59,6 +61,10 @@ pub fn create(
             require_no_keys(node, state)?;
         }
     }
+    // A cluster that has been created may have become a region since.
+    let owners = nodes.iter().filter(|(node, _)| owned == SlotSet::all() && node.owns_slots());
+    let region = region_of(session, owners.map(|(node, _)| &node.address))?;
+    nodes.iter().try_for_each(|(node, _)| require_region(session, node, region))?;
     addresses.iter().zip(&ids).for_each(|(address, id)| session.invite(*id, address));
     session.refresh()?;
     session.lock()?;
@@ -138,6 +144,11 @@ pub fn add(
             return Err(not_empty(node, "it owns slots"));
         }
     }
+    let survey = session.survey();
+    let owners = survey.layout.owners().filter(|node| survey.info(node.id).is_some());
+    let owners: Vec<Address> = owners.map(|node| node.address.clone()).collect();
+    let region = region_of(session, owners.iter())?;
+    nodes.iter().try_for_each(|(node, _)| require_region(session, node, region))?;
     addresses.iter().zip(&new).for_each(|(address, id)| session.invite(*id, address));
     session.refresh()?;
     let mut draft = steps::begin(session)?;
@@ -178,7 +189,7 @@ fn inspect(
         }
         if state.info.as_ref().is_some_and(|info| info.text("loading") == "1") && node.is_primary()
         {
-            return Err(Failure::new(format!("Node {address} is still loading its data.")));
+            return Err(Failure::passing(format!("Node {address} is still loading its data.")));
         }
         if nodes.iter().any(|(other, _)| other.id == node.id) {
             let failure = Failure::new(format!(
@@ -203,6 +214,29 @@ fn require_no_strangers(
     Err(Failure::new(problem).advise(format!(
         "Name another node, or free this one with `larder cluster remove {other} {address}`."
     )))
+}
+
+/// The identity of the region that one of these nodes is.
+fn region_of<'a>(
+    session: &mut Session,
+    nodes: impl Iterator<Item = &'a Address>,
+) -> Result<Option<u64>, Failure> {
+    for address in nodes {
+        if let Some(settings) = region_at(&mut session.pool, address)? {
+            return Ok(Some(settings.identity()));
+        }
+    }
+    Ok(None)
+}
+
+/// Refuses a node that is a region, unless the cluster is that `region`. The node would send the cluster's keys to its group.
+fn require_region(session: &mut Session, node: &Node, region: Option<u64>) -> Result<(), Failure> {
+    let address = &node.address;
+    let found = region_at(&mut session.pool, address)?;
+    let Some(settings) = found.filter(|it| Some(it.identity()) != region) else { return Ok(()) };
+    Err(Failure::new(format!("Node {address} belongs to the region {}.", settings.own_name)).advise(
+        "Name another node. To reuse this one, send it CLUSTER RESET HARD; with Larder 0.1, stop it and delete its files instead.",
+    ))
 }
 
 fn require_no_keys(node: &Node, state: &NodeState) -> Result<(), Failure> {
@@ -307,7 +341,7 @@ fn reset(session: &mut Session, nodes: &[Node]) -> Result<(), Failure> {
     for old in nodes {
         let (node, _) = session.pool.inspect_alone(&old.address)?;
         if node.id != old.id || !node.slots.is_empty() {
-            return Err(Failure::new(format!(
+            return Err(Failure::passing(format!(
                 "Node {} has changed its ID or gained slots.",
                 old.address
             )));
@@ -316,6 +350,11 @@ fn reset(session: &mut Session, nodes: &[Node]) -> Result<(), Failure> {
         session.insist(&old.address, &["CLUSTER", "RESET", "HARD"], |it| {
             it.contains("containing keys")
         })?;
+        // A node of version 0.1 stays its region when it is reset.
+        if let Some(settings) = region_at(&mut session.pool, &old.address)? {
+            let left = Settings { epoch: settings.epoch + 1, ..settings.left() };
+            session.pool.call(&old.address, &["REGION", "CONFIGURE", &left.to_string()])?;
+        }
     }
     Ok(())
 }

@@ -19,8 +19,9 @@ mod settings;
 mod slot_moves;
 mod steps;
 
-pub use failure::Failure;
+pub use failure::{Failure, Remedy};
 pub use keepers::{keepers, no_loss};
+pub(crate) use measure::in_each_database;
 pub use membership::{AddOptions, CreateOptions, add, create, remove};
 pub use repair::{Promotion, failover, fix, rebalance};
 pub use restart::{RestartOptions, restart};

@@ -54,8 +54,15 @@ pub fn failover(
     let (Promotion::To(name) | Promotion::From(name)) = promotion;
     let id = session.find(name)?;
     let node = session.node(id)?.clone();
+    // The other nodes may be out of date about its role. Only a primary that is to be replaced need not answer.
+    let is_replaced = matches!(promotion, Promotion::From(_)) && node.is_primary();
+    session.require_inspected(|other| other.id == id && !is_replaced)?;
     let heir = match (promotion, node.is_primary()) {
         (Promotion::To(_), true) => {
+            if let Some(problem) = conditions::silence(session.survey(), id) {
+                let advice = "Start it, or promote one of its replicas with --from and --force.";
+                return Err(Failure::new(problem).advise(advice));
+            }
             let note = format!(
                 "Node {name} is a primary. To promote one of its replicas, use --from {name}."
             );
@@ -72,7 +79,7 @@ pub fn failover(
         }
     };
     if let Some(problem) = conditions::silence(session.survey(), heir) {
-        return Err(Failure::new(problem));
+        return Err(Failure::new(problem).advise("Start that replica, or name another one."));
     }
     require_possible(session, session.primary_of(heir)?, mode)?;
     let mut draft = Draft::new(session.layout().clone());
@@ -174,6 +181,7 @@ pub fn fix(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure
         session.wait_until(|survey| {
             conditions::serving(survey).or_else(|| conditions::agreed(survey, &[]))
         })?;
+        session.require_inspected(|_| true)?;
     }
     Ok(outcome)
 }

@@ -48,6 +48,7 @@ pub fn restart(session: &mut Session, options: RestartOptions<'_>) -> Result<Out
     session.lock()?;
     // An interrupted run may have left a node on its way back.
     let silence = session.wait_at_most(steps::SETTLE, conditions::all_answer);
+    session.require_inspected(|_| true)?;
     if let Some(problem) = silence.filter(|_| options.restarter.is_none()) {
         let advice = "Start that node, or take it out with `larder cluster remove`. Then run the command again.";
         return Err(Failure::new(problem).advise(advice));
@@ -188,7 +189,7 @@ fn stop(session: &mut Session, id: NodeId, options: RestartOptions<'_>) -> Resul
     }
     if session.node(id)?.owns_slots() {
         if session.layout().replicas_of(id).any(|replica| !replica.health.is_down()) {
-            return Err(Failure::new(format!(
+            return Err(Failure::passing(format!(
                 "Node {} has become a primary meanwhile.",
                 node.address
             )));

@@ -5,7 +5,7 @@ use std::net::ToSocketAddrs;
 use std::time::{Duration, Instant};
 
 use larder_cluster::NodeId;
-use larder_cluster::layout::{Address, Layout, Node};
+use larder_cluster::layout::{Address, Health, Layout, Node};
 use larder_protocol::response::Value;
 
 use super::failure::Failure;
@@ -156,7 +156,10 @@ impl Session {
             let seed = &self.seed;
             let others = self.survey.layout.nodes.iter().filter(|node| node.id != self.survey.seed);
             let mut surveys = others.filter_map(|node| self.pool.survey(&node.address).ok());
-            let lost = || Failure::new(format!("Node {seed} has left the cluster."));
+            let lost = || {
+                Failure::new(format!("Node {seed} has left the cluster."))
+                    .advise("Name another node.")
+            };
             survey =
                 surveys.find(|it| self.survey.layout.node(it.seed).is_some()).ok_or_else(lost)?;
             self.seed = survey.layout.node(survey.seed).map_or(seed, |node| &node.address).clone();
@@ -226,7 +229,7 @@ impl Session {
             self.lock()?;
             let shape = |node: &Node| (node.id, node.role, node.slots.clone());
             if !planned_on.nodes.iter().map(shape).eq(self.layout().nodes.iter().map(shape)) {
-                return Err(Failure::new("The cluster has changed since the plan was made."));
+                return Err(Failure::passing("The cluster has changed since the plan was made."));
             }
         }
         for (index, task) in plan.tasks.iter().enumerate() {
@@ -248,7 +251,8 @@ impl Session {
         let timeout = self.options.timeout;
         self.wait_at_most(timeout, missing).map_or(Ok(()), |obstacle| {
             Err(Failure::new(format!("Gave up after {} s. {obstacle}", timeout.as_secs())).advise(
-                "The nodes' logs tell why. Run the command again to continue; --timeout makes it wait longer.",
+                "The nodes' logs tell why. Remove that cause, or raise --timeout if they only need more time. The command then \
+                 continues where it stopped.",
             ))
         })
     }
@@ -284,7 +288,7 @@ impl Session {
     pub fn node(&self, id: NodeId) -> Result<&Node, Failure> {
         self.layout()
             .node(id)
-            .ok_or_else(|| Failure::new(format!("Node {id} has left the cluster.")))
+            .ok_or_else(|| Failure::passing(format!("Node {id} has left the cluster.")))
     }
 
     /// The present primary of a node's shard. A failover may have replaced the one that a plan names.
@@ -367,6 +371,20 @@ impl Session {
                 ),
             )
         })
+    }
+
+    /// Refuses nodes that run but cannot be inspected. A command cannot know what they hold, or whether they follow.
+    ///
+    /// # Errors
+    /// There is such a node among the `wanted` ones.
+    pub fn require_inspected(&self, wanted: impl Fn(&Node) -> bool) -> Result<(), Failure> {
+        let mut nodes = self.layout().nodes.iter();
+        let Some(node) = nodes.find(|node| node.health == Health::Unknown && wanted(node)) else {
+            return Ok(());
+        };
+        Err(Failure::new(conditions::silence(&self.survey, node.id).unwrap_or_default()).advise(
+            "It seems to run. Make it reachable from here with the same login, or stop it. Then run the command again.",
+        ))
     }
 
     /// Refuses servers that are not in cluster mode.

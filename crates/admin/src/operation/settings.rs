@@ -70,7 +70,7 @@ pub fn set_config(session: &mut Session, options: &[(String, String)]) -> Result
         plan.tasks.push(Task::new(text, move |session| {
             let pairs = options.iter().flat_map(|(name, value)| [name.as_str(), value.as_str()]);
             session.call(id, &["CONFIG", "SET"].into_iter().chain(pairs).collect::<Vec<_>>()).map_err(|failure| {
-                failure.advise("The nodes of the earlier steps have the new value. Run the command again with a value that all accept.")
+                failure.or_advise("The nodes of the earlier steps have the new value. Run the command again with a value that all accept.")
             })?;
             save_config(session, id)
         }));
@@ -81,6 +81,7 @@ pub fn set_config(session: &mut Session, options: &[(String, String)]) -> Result
 /// Locks a cluster whose nodes must all answer. Returns the nodes, replicas first, and a plan with the warnings that apply.
 fn begin<'a>(session: &mut Session) -> Result<(Vec<NodeId>, Plan<'a>), Failure> {
     session.lock()?;
+    session.require_inspected(|_| true)?;
     if let Some(problem) = conditions::all_answer(session.survey()) {
         let advice = "It would miss the change. Start it, or take it out with `larder cluster remove`. Then run the command again.";
         return Err(Failure::new(problem).advise(advice));
@@ -120,7 +121,7 @@ fn save_config(session: &mut Session, id: NodeId) -> Result<(), Failure> {
 fn save(session: &mut Session, id: NodeId, command: &[&str]) -> Result<(), Failure> {
     if session.options.saves_files {
         session.call(id, command).map_err(|failure| {
-            failure.advise(
+            failure.or_advise(
                 "The node uses the new value but has not saved it. Make its file writable and run the command again, \
                  or add --no-save if the file is meant to be read-only.",
             )

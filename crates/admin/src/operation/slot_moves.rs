@@ -8,7 +8,7 @@ use larder_cluster::{NodeId, SlotSet};
 
 use super::failure::Failure;
 use super::session::Session;
-use super::{conditions, key_moves};
+use super::{conditions, key_moves, steps};
 use crate::replies::{self, Migration};
 use crate::survey::Survey;
 
@@ -129,7 +129,7 @@ fn move_atomically(
         }
     };
     let reason = if ended.message.is_empty() { &ended.state } else { &ended.message };
-    if reason.contains("AUTH") && !session.layout().has_keepers() {
+    if reason.contains("AUTH") && steps::whole_slots_only(session.survey()).is_none() {
         session.options.key_by_key = true;
         session.operator.note(&format!(
             "Node {source} cannot log in to {target} with its masterauth, so slots move key by key."
@@ -139,7 +139,8 @@ fn move_atomically(
     let reason = reason.trim_end_matches('.');
     Err(Failure::new(format!(
         "The move from {source} to {target} failed, and its slots stay: {reason}."
-    )))
+    ))
+    .advise("The logs of both nodes tell more. Once the cause is removed, the command continues where it stopped."))
 }
 
 fn migrations(session: &mut Session, node: &Address) -> Result<Vec<Migration>, Failure> {

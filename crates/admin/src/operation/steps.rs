@@ -59,16 +59,7 @@ pub(super) fn settle(session: &mut Session) -> Result<(), Failure> {
             strangers.map(|node| node.id).chain(session.leaving.clone()).collect();
         session.wait_at_most(SETTLE, |survey| conditions::agreed(survey, &ignored));
     }
-    for finding in session.layout().findings() {
-        if let Finding::NodeUnknown(id) = finding
-            && !session.leaving.contains(&id)
-            && let Some(problem) = conditions::silence(session.survey(), id)
-        {
-            let advice = "The other nodes reach it. Make it reachable from here with the same login, and run the command again.";
-            return Err(Failure::new(problem).advise(advice));
-        }
-    }
-    Ok(())
+    session.require_inspected(|_| true)
 }
 
 /// A target that is down may hold the only copy of some keys of its open slots.
@@ -119,16 +110,17 @@ pub(super) fn execute_and_settle(
     let outcome = session.execute(plan)?;
     if !session.options.dry_run {
         session.wait_until(|survey| conditions::calm(survey, &[]))?;
+        // Only the nodes that answered count as calm.
+        session.require_inspected(|_| true)?;
     }
     Ok(outcome)
 }
 
 /// Refuses a plan that would fill a node, or whose replicas could not log in to their primaries.
 pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<(), Failure> {
-    if session.options.key_by_key && session.layout().has_keepers() {
-        return Err(
-            Failure::new("With keepers, slots move whole.").advise("Leave out --key-by-key.")
-        );
+    if let Some(reason) = whole_slots_only(session.survey()).filter(|_| session.options.key_by_key)
+    {
+        return Err(Failure::new(reason).advise("Leave out --key-by-key."));
     }
     let mut incoming: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
     for step in &draft.steps {
@@ -140,6 +132,15 @@ pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<(), Failure>
         }
     }
     incoming.into_iter().try_for_each(|(to, slots)| check_memory(session, to, &slots))
+}
+
+/// Why the nodes refuse to move slots key by key, if they do.
+pub(super) fn whole_slots_only(survey: &Survey) -> Option<&'static str> {
+    if survey.layout.has_keepers() {
+        return Some("With keepers, slots move whole.");
+    }
+    let mut infos = survey.layout.owners().filter_map(|node| survey.info(node.id));
+    infos.any(Info::is_region).then_some("In a region, slots move whole.")
 }
 
 fn check_replication_login(
@@ -181,7 +182,11 @@ fn check_memory(session: &mut Session, to: NodeId, slots: &SlotSet) -> Result<()
         mib(needed),
         mib(free)
     );
-    let other = if evicts { ", or add --key-by-key to let it evict keys" } else { "" };
+    let other = if evicts && whole_slots_only(session.survey()).is_none() {
+        ", or add --key-by-key to let it evict keys"
+    } else {
+        ""
+    };
     Err(Failure::new(problem)
         .advise(format!("Raise its maxmemory and run the command again{other}.")))
 }
@@ -294,7 +299,10 @@ fn replicate(session: &mut Session, id: NodeId, primary: NodeId) -> Result<(), F
         return Ok(());
     }
     if node.owns_slots() {
-        return Err(Failure::new(format!("Node {} has become a primary meanwhile.", node.address)));
+        return Err(Failure::passing(format!(
+            "Node {} has become a primary meanwhile.",
+            node.address
+        )));
     }
     // The node may not have heard of the primary's role yet, or may still be deleting the keys of its former slots.
     session.insist(&node.address, &["CLUSTER", "REPLICATE", primary.as_str()], |refusal| {
@@ -340,7 +348,9 @@ pub(super) fn fail_over(
         match session.wait_at_most(limit, not_primary) {
             None => return session.wait_until(|survey| conditions::slots_agreed(survey, &leaving)),
             Some(problem) if begun.elapsed() > session.options.timeout => {
-                return Err(refusal.unwrap_or_else(|| Failure::new(problem)));
+                return Err(refusal
+                    .unwrap_or_else(|| Failure::new(problem))
+                    .or_advise("The replica's log tells why."));
             }
             Some(_) => {}
         }

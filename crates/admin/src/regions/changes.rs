@@ -6,9 +6,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use larder_regions::{Member, Mode, RegionId, Settings};
 
-use super::{NamedRegion, Primary, Status, addresses_of, group_at, primaries};
-use crate::operation::{Failure, Operator, Options, Outcome};
-use crate::{Address, Pool, replies};
+use super::{NamedRegion, Primary, Servers, Status, addresses_of, group_at, scan, servers};
+use crate::operation::{Failure, Operator, Options, Outcome, Remedy};
+use crate::{Address, Pool};
 
 const POLL: Duration = Duration::from_millis(100);
 /// A link that is down for this long at the end of a command will not come up by itself.
@@ -30,6 +30,67 @@ pub struct Operation<'a> {
 struct Found {
     name: String,
     primaries: Vec<Primary>,
+    /// A warning for each primary that is down, and so keeps its settings.
+    passed_over: Vec<String>,
+}
+
+impl Found {
+    /// A region that is to be in the group. Only nodes that are down and own no slots may be missing.
+    fn staying(name: &str, servers: Servers) -> Result<Found, Failure> {
+        let passed_over = servers.missing.iter().map(|missing| {
+            format!(
+                "{} It keeps its settings; if it comes back as a primary, repeat this command.",
+                missing.failure
+            )
+        });
+        let passed_over = passed_over.collect();
+        let primaries = servers.require(|missing| missing.owns_slots || missing.is_running)?;
+        Ok(Found { name: name.to_owned(), primaries, passed_over })
+    }
+
+    /// A region that is to leave the group. Its servers may be down, but a server that runs has to be told.
+    fn leaving(
+        name: &str,
+        group: &Settings,
+        servers: Result<Servers, Failure>,
+    ) -> Result<Found, Failure> {
+        let warning = |failure: &Failure| {
+            format!(
+                "{failure} Writes that no other region has received from it are lost. If it comes back, its links are refused: \
+                 run `larder geo remove-region ADDRESS {name}` with its own address then."
+            )
+        };
+        let (passed_over, mut primaries) = match servers {
+            Ok(servers) => (
+                servers.missing.iter().map(|missing| warning(&missing.failure)).collect(),
+                servers.require(|missing| missing.is_running)?,
+            ),
+            Err(failure) if matches!(failure.remedy, Remedy::Reach(_)) => {
+                (vec![warning(&failure)], Vec::new())
+            }
+            Err(failure) => {
+                let advice = format!(
+                    "{} If region {name} is given up, stop that server instead.",
+                    failure.advice()
+                );
+                return Err(failure.advise(advice));
+            }
+        };
+        primaries.retain(|it| it.settings.group == group.group && it.settings.own_name == name);
+        Ok(Found { name: name.to_owned(), primaries, passed_over })
+    }
+
+    /// Refuses a server that may be a copy: it would get the change in place of the real region.
+    fn require_confirmed(&self) -> Result<(), Failure> {
+        let Some(Primary { address, .. }) = self.primaries.iter().find(|it| it.is_in_doubt())
+        else {
+            return Ok(());
+        };
+        let name = &self.name;
+        Err(Failure::new(format!("{address} may be a copy of region {name}.")).advise(format!(
+            "If it is the region, run `larder geo add-region {address} {name}=ADDRESS` first. Otherwise name a server of the real region."
+        )))
+    }
 }
 
 /// The settings of a new group, under the name of its first region.
@@ -63,10 +124,7 @@ impl Operation<'_> {
         let mut group = found_group(regions, prefixes)?;
         let mut found = Vec::new();
         for NamedRegion { name, addresses } in regions {
-            found.push(Found {
-                name: name.clone(),
-                primaries: primaries(&mut self.pool, addresses)?,
-            });
+            found.push(Found::staying(name, servers(&mut self.pool, addresses)?)?);
         }
         let is_same = |old: &Settings| {
             let shape = |member: &Member| (member.name.clone(), member.addresses.clone());
@@ -89,7 +147,8 @@ impl Operation<'_> {
             );
         }
         let seed = regions.first().and_then(|region| region.addresses.first());
-        self.apply(&group, &found, warnings, seed)
+        let outcome = self.apply(&group, &found, warnings)?;
+        self.finish(outcome, seed)
     }
 
     /// Adds an empty region to the group of the server at `seed`, or gives a member new addresses.
@@ -98,21 +157,25 @@ impl Operation<'_> {
     /// A region is unreachable, or the new one holds keys that travel.
     pub fn add_region(&mut self, seed: &Address, new: &NamedRegion) -> Result<Outcome, Failure> {
         let (mut group, mut found) = self.find_members(seed, std::slice::from_ref(&new.name))?;
-        let primaries = primaries(&mut self.pool, &new.addresses)?;
-        if primaries.iter().all(|primary| primary.settings.own().is_none()) {
-            primaries.iter().try_for_each(|primary| self.check_empty(primary, &group))?;
+        let region = Found::staying(&new.name, servers(&mut self.pool, &new.addresses)?)?;
+        if region.primaries.iter().all(|primary| primary.settings.own().is_none()) {
+            region.primaries.iter().try_for_each(|primary| self.check_empty(primary, &group))?;
         }
         // The others list it first, so that they keep their tombstones for it.
-        found.push(Found { name: new.name.clone(), primaries });
+        found.push(region);
         let addresses: Vec<String> = new.addresses.iter().map(Address::to_string).collect();
-        if group.member(&new.name).is_none_or(|member| member.addresses != addresses) {
+        // A server refuses settings that are older than those of its last group.
+        if group.member(&new.name).is_none_or(|member| member.addresses != addresses)
+            || newest_epoch(&found) > group.epoch
+        {
             group.epoch = next_epoch(newest_epoch(&found));
             match group.members.iter_mut().find(|member| member.name == new.name) {
                 Some(member) => member.addresses = addresses,
                 None => group.members.push(new_member(&group, new)),
             }
         }
-        self.apply(&checked(group)?, &found, Vec::new(), Some(seed))
+        let outcome = self.apply(&checked(group)?, &found, Vec::new())?;
+        self.finish(outcome, Some(seed))
     }
 
     /// Removes regions from the group of the server at `seed`. They may be unreachable.
@@ -120,33 +183,53 @@ impl Operation<'_> {
     /// # Errors
     /// A region that stays is unreachable.
     pub fn remove_regions(&mut self, seed: &Address, names: &[String]) -> Result<Outcome, Failure> {
+        if let Some(outcome) = self.remove_copy(seed, names)? {
+            return Ok(outcome);
+        }
         let (mut group, mut found) = self.find_members(seed, names)?;
-        let (staying, mut warnings) = (found.len(), Vec::new());
+        let staying = found.len();
         // The seed may belong to a region that was removed while it was unreachable.
         for name in names.iter().filter(|it| group.member(it).is_some() || **it == group.own_name) {
-            let mut left = primaries(&mut self.pool, &addresses_of(&group, name, seed));
-            if let Ok(primaries) = &mut left {
-                primaries
-                    .retain(|it| it.settings.group == group.group && it.settings.own_name == *name);
-            }
-            match left {
-                Ok(primaries) => found.push(Found { name: name.clone(), primaries }),
-                Err(failure) => warnings.push(format!(
-                    "{failure} Writes that no other region has received from {name} are lost. If it comes back, its links are refused."
-                )),
-            }
+            let servers = servers(&mut self.pool, &addresses_of(&group, name, seed));
+            found.push(Found::leaving(name, &group, servers)?);
         }
         if names.iter().any(|name| group.member(name).is_some()) {
             group.members.retain(|member| !names.contains(&member.name));
             group.epoch = next_epoch(newest_epoch(&found));
         }
         let first = found.first().filter(|_| staying > 0).and_then(|it| it.primaries.first());
-        let outcome =
-            self.apply(&group, &found, warnings, first.map(|primary| &primary.address))?;
+        let outcome = self.apply(&group, &found, Vec::new())?;
+        if let Some(primary) = first.filter(|_| outcome == Outcome::Done) {
+            self.wait_for_links(&primary.address)?;
+        }
         if outcome == Outcome::NothingToDo {
             self.operator.note(&format!("The group has no region {}.", names.join(" or ")));
         }
         Ok(outcome)
+    }
+
+    /// If `seed` may be a copy of the one region that is named, takes only that copy out. The real region must stay.
+    fn remove_copy(
+        &mut self,
+        seed: &Address,
+        names: &[String],
+    ) -> Result<Option<Outcome>, Failure> {
+        let group = group_at(&mut self.pool, seed)?;
+        let name = &group.own_name;
+        let mut copy =
+            Found::leaving(name, &group, servers(&mut self.pool, std::slice::from_ref(seed)))?;
+        if names != std::slice::from_ref(name) {
+            return copy.require_confirmed().map(|()| None);
+        }
+        copy.primaries.retain(Primary::is_in_doubt);
+        if copy.primaries.is_empty() {
+            return Ok(None);
+        }
+        let warning = format!(
+            "{seed} may be a copy of region {name}, so only the copy leaves. To remove the region, name a server of another region."
+        );
+        let left = Settings { epoch: group.epoch + 1, ..group.left() };
+        self.apply(&left, &[copy], vec![warning]).map(Some)
     }
 
     /// The newest settings of a group, and all its members but these.
@@ -159,12 +242,17 @@ impl Operation<'_> {
         loop {
             let mut found = Vec::new();
             for name in group.members.iter().map(|it| &it.name).filter(|it| !except.contains(it)) {
-                let primaries = primaries(&mut self.pool, &addresses_of(&group, name, seed));
-                let advice = "All regions that stay in the group must be reachable.";
-                found.push(Found {
-                    name: name.clone(),
-                    primaries: primaries.map_err(|it| it.advise(advice))?,
-                });
+                let servers = servers(&mut self.pool, &addresses_of(&group, name, seed));
+                let region =
+                    servers.and_then(|it| Found::staying(name, it)).map_err(|failure| {
+                        let advice = failure.advice();
+                        let advice = format!(
+                            "All regions that stay in the group must be reachable. {advice}"
+                        );
+                        failure.advise(advice)
+                    })?;
+                region.require_confirmed()?;
+                found.push(region);
             }
             let is_newer = |it: &&Settings| it.group == group.group && it.epoch > group.epoch;
             let Some(newer) = all_settings(&found).find(is_newer) else {
@@ -175,44 +263,38 @@ impl Operation<'_> {
     }
 
     fn check_empty(&mut self, primary: &Primary, group: &Settings) -> Result<(), Failure> {
-        let (address, mut cursor) = (&primary.address, "0".to_owned());
-        loop {
-            let reply = self.pool.call(address, &["SCAN", &cursor, "COUNT", "1000"])?;
-            let [next, keys] = replies::items(&reply) else { return Ok(()) };
-            let mut keys = replies::items(keys).iter().filter_map(|key| key.as_bytes());
-            if keys.any(|key| group.mode_of(key).is_some()) {
-                let failure =
-                    Failure::new(format!("{address} holds keys with the group's prefixes."));
-                return Err(
-                    failure.advise("A region joins empty: delete those keys, or run FLUSHALL.")
-                );
-            }
-            replies::text(next).clone_into(&mut cursor);
-            if matches!(&*cursor, "0" | "") {
+        let address = &primary.address;
+        scan(self.pool.connection(address)?, |_, keys| {
+            if keys.iter().all(|key| group.mode_of(key).is_none()) {
                 return Ok(());
             }
-        }
+            let failure = Failure::new(format!("{address} holds keys with the group's prefixes."));
+            Err(failure.advise("A region joins empty: delete those keys, or run FLUSHALL."))
+        })
     }
 
-    /// Sends the settings to the primaries that lack them, and waits for the links of the group at `seed`.
+    /// Sends the settings to the primaries that lack them, or that are in doubt.
     fn apply(
         &mut self,
         group: &Settings,
         found: &[Found],
-        warnings: Vec<String>,
-        seed: Option<&Address>,
+        mut warnings: Vec<String>,
     ) -> Result<Outcome, Failure> {
         check_distinct(found)?;
         let mut steps = Vec::new();
-        for Found { name, primaries } in found {
+        for Found { name, primaries, passed_over } in found {
+            warnings.extend_from_slice(passed_over);
             let settings = Settings { own_name: name.clone(), ..group.clone() };
-            let lacking: Vec<_> = primaries.iter().filter(|it| it.settings != settings).collect();
+            let lacking: Vec<_> =
+                primaries.iter().filter(|it| it.settings != settings || it.is_in_doubt()).collect();
             lacking.iter().try_for_each(|primary| check_free(primary, &settings))?;
             if !lacking.is_empty() {
                 steps.push((describe(&settings, &lacking), settings.to_string(), lacking));
             }
         }
         if steps.is_empty() {
+            let passed_over = found.iter().flat_map(|region| &region.passed_over);
+            passed_over.for_each(|text| self.operator.note(&format!("Warning: {text}")));
             return Ok(Outcome::NothingToDo);
         }
         let texts: Vec<&str> = steps.iter().map(|step| step.0.as_str()).collect();
@@ -231,7 +313,13 @@ impl Operation<'_> {
                 self.has_begun = true;
             }
         }
-        seed.map_or(Ok(()), |seed| self.wait_for_links(seed)).map(|()| Outcome::Done)
+        Ok(Outcome::Done)
+    }
+
+    /// Waits for the links, also if an earlier run has sent all settings and then failed at this point.
+    fn finish(&mut self, outcome: Outcome, seed: Option<&Address>) -> Result<Outcome, Failure> {
+        let seed = seed.filter(|_| !self.options.dry_run);
+        seed.map_or(Ok(()), |seed| self.wait_for_links(seed)).map(|()| outcome)
     }
 
     fn wait_for_links(&mut self, seed: &Address) -> Result<(), Failure> {
@@ -293,7 +381,7 @@ fn checked(settings: Settings) -> Result<Settings, Failure> {
 
 fn check_distinct(found: &[Found]) -> Result<(), Failure> {
     let mut names = std::collections::BTreeMap::new();
-    for Found { name, primaries } in found {
+    for Found { name, primaries, .. } in found {
         for Primary { address, info, .. } in primaries {
             if let Some(other) = names.insert(info.text("run_id"), name).filter(|it| *it != name) {
                 let failure = Failure::new(format!("{address} would be both {other} and {name}."));

@@ -6,12 +6,14 @@ mod status;
 
 use std::str::FromStr;
 
+use larder_cluster::layout::Health;
 use larder_regions::Settings;
 
 pub use self::changes::{Operation, found_group};
 pub use self::status::{LinkStatus, RegionStatus, Status, links_of};
-use crate::operation::Failure;
-use crate::{Address, Info, Pool, Value};
+use crate::connection::{Cause, Connection, Error};
+use crate::operation::{Failure, Remedy};
+use crate::{Address, Info, Pool, Value, replies};
 
 /// A region as the operator names it: `NAME=HOST:PORT[,HOST:PORT...]`.
 #[derive(Clone, Debug)]
@@ -41,41 +43,111 @@ struct Primary {
     settings: Settings,
 }
 
-/// The primaries of the server or cluster at the first of these addresses that answers.
-fn primaries(pool: &mut Pool, addresses: &[Address]) -> Result<Vec<Primary>, Failure> {
-    let mut failure = Failure::new("A region needs an address.");
+impl Primary {
+    /// Whether it may be a copy of the region that its settings name.
+    fn is_in_doubt(&self) -> bool {
+        self.info.text("region_confirmed") == "0"
+    }
+}
+
+/// The servers of a region, as far as they could be inspected.
+#[derive(Default)]
+struct Servers {
+    primaries: Vec<Primary>,
+    /// The others, apart from replicas that are down: those get the settings from their primaries.
+    missing: Vec<Missing>,
+}
+
+/// A server that did not answer.
+struct Missing {
+    failure: Failure,
+    owns_slots: bool,
+    /// It refuses the login, or the other nodes still reach it.
+    is_running: bool,
+}
+
+impl Servers {
+    /// The primaries, unless one of the missing servers is `needed`.
+    fn require(self, needed: impl Fn(&Missing) -> bool) -> Result<Vec<Primary>, Failure> {
+        self.missing.into_iter().find(needed).map_or(Ok(self.primaries), |it| Err(it.failure))
+    }
+}
+
+/// The server or cluster at the first of these addresses that answers. A refusal is a better explanation than a silence.
+fn servers(pool: &mut Pool, addresses: &[Address]) -> Result<Servers, Failure> {
+    let mut failures = Vec::new();
     for address in addresses {
-        match primaries_at(pool, address) {
-            Ok(primaries) => return Ok(primaries),
-            Err(error) => failure = error,
+        match servers_at(pool, address) {
+            Ok(servers) => return Ok(servers),
+            Err(failure) => failures.push(failure),
         }
     }
-    Err(failure)
+    let best = failures.into_iter().min_by_key(|it| matches!(it.remedy, Remedy::Reach(_)));
+    Err(best.unwrap_or_else(|| Failure::new("A region needs an address.")))
 }
 
-fn primaries_at(pool: &mut Pool, seed: &Address) -> Result<Vec<Primary>, Failure> {
+fn servers_at(pool: &mut Pool, seed: &Address) -> Result<Servers, Failure> {
     let survey = pool.survey_from(seed)?;
-    let mut primaries = Vec::new();
+    let mut servers = Servers::default();
     for node in &survey.layout.nodes {
-        let (address, info) = (node.address.clone(), survey.info(node.id));
-        if let Some(info) = info.filter(|info| info.text("regions_enabled").is_empty()) {
-            let failure =
-                Failure::new(format!("{address} is {}, which has no regions.", info.product()));
-            return Err(failure.advise("All servers of a region must run this version of Larder."));
-        }
-        // A failed primary that has been replaced gets the settings from its successor.
-        if node.is_primary() && (info.is_some() || node.owns_slots()) {
-            let settings = settings_at(pool, &address)?;
-            primaries.push(Primary { address, info: info.cloned().unwrap_or_default(), settings });
+        let address = node.address.clone();
+        match survey.info(node.id) {
+            Some(info) if info.text("regions_enabled").is_empty() => {
+                let failure =
+                    Failure::new(format!("{address} is {}, which has no regions.", info.product()));
+                return Err(
+                    failure.advise("All servers of a region must run this version of Larder.")
+                );
+            }
+            Some(info) if node.is_primary() => {
+                let settings = settings_at(pool, &address)?;
+                servers.primaries.push(Primary { address, info: info.clone(), settings });
+            }
+            None if node.is_primary() || node.health == Health::Unknown => {
+                let reason = survey.state(node.id).and_then(|state| state.error.as_deref());
+                let reason = reason.unwrap_or_default().trim_end_matches('.');
+                let failure = Failure::new(format!("Node {address} is unreachable: {reason}."))
+                    .advise("Make it reachable from here with the same login, and run the command again.");
+                let (owns_slots, is_running) = (node.owns_slots(), node.health == Health::Unknown);
+                servers.missing.push(Missing { failure, owns_slots, is_running });
+            }
+            Some(_) | None => {}
         }
     }
-    match primaries.is_empty() {
-        true => Err(Failure::new(format!("No primary was found through {seed}."))),
-        false => Ok(primaries),
+    match servers.primaries.is_empty() && servers.missing.is_empty() {
+        true => Err(Failure::new(format!("No primary was found through {seed}."))
+            .advise("Name the primary of the region.")),
+        false => Ok(servers),
     }
 }
 
-fn settings_at(pool: &mut Pool, address: &Address) -> Result<Settings, Failure> {
+/// Calls `visit` with all keys of the selected database, a portion at a time.
+pub(crate) fn scan<E: From<Error>>(
+    connection: &mut Connection,
+    mut visit: impl FnMut(&mut Connection, &[&[u8]]) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut cursor = "0".to_owned();
+    loop {
+        let reply = connection.call(&["SCAN", &cursor, "COUNT", "1000"])?;
+        let [next, keys] = replies::items(&reply) else {
+            return Err(connection.error(Cause::Unexpected("SCAN".to_owned())).into());
+        };
+        let keys: Vec<&[u8]> = replies::items(keys).iter().filter_map(Value::as_bytes).collect();
+        visit(connection, &keys)?;
+        replies::text(next).clone_into(&mut cursor);
+        if cursor == "0" {
+            return Ok(());
+        }
+    }
+}
+
+/// The settings of a server that is a region. The server may be Redis or Valkey.
+pub(crate) fn region_at(pool: &mut Pool, address: &Address) -> Result<Option<Settings>, Failure> {
+    let is_region = Info::parse(&pool.text(address, &["INFO"])?).is_region();
+    is_region.then(|| settings_at(pool, address)).transpose()
+}
+
+pub(crate) fn settings_at(pool: &mut Pool, address: &Address) -> Result<Settings, Failure> {
     let reply = pool.call(address, &["REGION", "SETTINGS"])?;
     let Some(text) = Value::as_bytes(&reply) else { return Ok(Settings::default()) };
     let settings = String::from_utf8_lossy(text).parse();
@@ -85,8 +157,12 @@ fn settings_at(pool: &mut Pool, address: &Address) -> Result<Settings, Failure> 
 
 /// The newest settings among the primaries at `seed`, which must be a region.
 fn group_at(pool: &mut Pool, seed: &Address) -> Result<Settings, Failure> {
-    let all = primaries_at(pool, seed)?.into_iter().map(|primary| primary.settings);
+    let Servers { primaries, missing } = servers_at(pool, seed)?;
+    let all = primaries.into_iter().map(|primary| primary.settings);
     all.filter(|it| it.own().is_some()).max_by_key(|it| it.epoch).ok_or_else(|| {
+        if let Some(missing) = missing.into_iter().find(|it| it.owns_slots) {
+            return missing.failure;
+        }
         Failure::new(format!("{seed} is not a region."))
             .advise("Name a server of a region, or make regions with `larder geo create`.")
     })

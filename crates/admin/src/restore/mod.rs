@@ -4,6 +4,7 @@
 //! It leaves no trace of its progress. A second run recognises the work of an interrupted one by comparing values.
 
 mod checks;
+mod region;
 mod source;
 mod values;
 mod whole;
@@ -17,6 +18,7 @@ use larder_persist::rdb::Entry;
 
 use crate::backup::{counted, now, stamp, total};
 use crate::connection::{Connection, Error};
+use crate::info::Info;
 use crate::operation::{Failure, Outcome, Plan, Session, Task};
 use crate::survey::Survey;
 use source::Source;
@@ -53,7 +55,9 @@ pub fn restore(
     })?;
     session.lock()?;
     stamp::await_steady(session)?;
+    session.require_inspected(|_| true)?;
     checks::require_fit(session, source)?;
+    let region_warnings = region::check(session, source, existing)?;
     if existing == Existing::Refuse {
         checks::require_nothing_else(session, source)?;
     }
@@ -63,6 +67,7 @@ pub fn restore(
     let shards = counted(terms.len() as u64, "shard");
 
     let mut plan = Plan { tasks: Vec::new(), warnings: source.warnings.iter().cloned().collect() };
+    plan.warnings.extend(region_warnings);
     if source.expired > 0 {
         plan.warnings.push(format!(
             "Left out because their TTL has passed: {}.",
@@ -139,7 +144,10 @@ fn flush(session: &mut Session) -> Result<(), Failure> {
     for address in primaries(session.survey()) {
         let connection = connection(session, &address)?;
         // The memory must be free before the new keys arrive.
-        connection.call(&["FLUSHALL", "SYNC"])?;
+        match Info::parse(&connection.text(&["INFO"])?).is_region() {
+            true => region::flush(connection)?,
+            false => drop(connection.call(&["FLUSHALL", "SYNC"])?),
+        }
         connection.call(&["FUNCTION", "FLUSH"])?;
     }
     Ok(())
@@ -174,16 +182,8 @@ fn write_keys(session: &mut Session, source: &Source, existing: Existing) -> Res
         }
         for (reply, key) in connection.pipeline(&commands)?.into_iter().zip(keys) {
             connection.checked(reply).map_err(|error| {
-                let failure = Failure::new(format!(
-                    "The key '{}' was refused by {error}",
-                    values::shown(key)
-                ));
-                match error.has_code("OOM") {
-                    true => {
-                        failure.advise("Raise maxmemory or add shards, and run the command again.")
-                    }
-                    false => failure,
-                }
+                let problem = format!("The key '{}' was refused by {error}", values::shown(key));
+                Failure { problem, ..error.into() }
             })?;
         }
         Ok(())
@@ -229,8 +229,8 @@ fn in_batches(
         }
         let slot = Slot::of_key(&entry.key);
         let found = batches.iter_mut().find(|(owner, _)| owner.slots.contains(slot));
-        let (owner, batch) =
-            found.ok_or_else(|| Failure::new(format!("Slot {} has no primary.", slot.get())))?;
+        let (owner, batch) = found
+            .ok_or_else(|| Failure::passing(format!("Slot {} has no primary.", slot.get())))?;
         let is_other_db = batch.entries.first().is_some_and(|first| first.db != entry.db);
         if is_other_db || batch.entries.len() >= BATCH_KEYS || batch.bytes >= BATCH_BYTES {
             hand_over(&owner.address, std::mem::take(batch))?;
@@ -264,8 +264,9 @@ fn confirm(
         }
     }
     stamp::await_steady(session)?;
+    session.require_inspected(|_| true)?;
     if terms(session.survey()) != before {
-        return Err(Failure::new(
+        return Err(Failure::passing(
             "A primary has changed during the restore, so keys may be missing.",
         ));
     }

@@ -129,8 +129,7 @@ pub fn summary(layout: &Layout) -> String {
 
 /// What is wrong, the state of the cluster, and how to go on.
 pub fn explain(failure: &Failure, state: &str) -> String {
-    let advice = failure.advice.as_deref().unwrap_or("Run the same command again to continue.");
-    printable(&format!("{failure}\n{state}\n{advice}"))
+    printable(&format!("{failure}\n{state}\n{}", failure.advice()))
 }
 
 /// Prints a line. A closed pipe must not stop a command half way.

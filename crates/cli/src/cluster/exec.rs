@@ -12,7 +12,8 @@ pub fn run(template: &str, node: &Node) -> Result<(), Failure> {
     if !host.chars().all(is_plain) || host.starts_with('-') {
         return Err(Failure::new(format!(
             "The host name '{host}' is not safe in a shell command."
-        )));
+        ))
+        .advise("Let the node announce another name, or leave out --exec."));
     }
     let line =
         template.replace("{host}", host).replace("{port}", &port).replace("{id}", node.id.as_str());

@@ -29,8 +29,8 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>) -> ExitCode {
     let survey = access.map_err(|reason| (reason, UNKNOWN)).and_then(|access| {
         Pool::new(access, REQUEST_TIMEOUT).survey(&arguments.address).map_err(|error| {
             let code = if error.reply().is_some() { UNKNOWN } else { Verdict::Down.exit_code() };
-            let Failure { problem, advice } = error.into();
-            (format!("{problem}\n{}", advice.unwrap_or_default()).trim_end().to_owned(), code)
+            let failure = Failure::from(error);
+            (format!("{failure}\n{}", failure.advice()), code)
         })
     });
     let survey = match survey {

@@ -34,6 +34,7 @@ mod mixed;
 mod no_loss;
 mod no_loss_restarts;
 mod operating;
+mod operating_advice;
 mod operating_refusals;
 mod order;
 mod other_servers;

@@ -1,7 +1,9 @@
 //! Active-active regions between real servers. Other regions reach each server through a relay, which tests can cut.
 
+mod backups;
 mod bad_input;
 mod faults;
+mod identity;
 mod invalidate;
 mod links;
 mod members;

@@ -1,0 +1,118 @@
+//! What is different when the target is a region: restored and deleted keys are new writes that reach all regions, and database 0
+//! cannot be flushed. It must never write before the plan is confirmed.
+
+use std::time::Duration;
+
+use larder_cluster::layout::Node;
+use larder_persist::rdb::Entry;
+use larder_regions::{Mode, Settings};
+use larder_store::ValueRef;
+
+use super::source::Source;
+use super::{Existing, values};
+use crate::backup::{counted, now};
+use crate::connection::{Connection, Error};
+use crate::info::Info;
+use crate::operation::{Failure, Session, in_each_database};
+use crate::regions::{links_of, scan, settings_at};
+use crate::survey::Survey;
+
+/// Time for links that are just starting.
+const LINK_WAIT: Duration = Duration::from_secs(10);
+
+/// Refuses a restore that a region could not finish, or whose effect on the other regions cannot be known. Returns the
+/// warnings for the plan.
+pub fn check(
+    session: &mut Session,
+    source: &Source,
+    existing: Existing,
+) -> Result<Vec<String>, Failure> {
+    let Some(settings) = settings_of(session)? else { return Ok(Vec::new()) };
+    let shared = count_shared(source, &settings)?;
+    let peers: Vec<&str> = settings.peers().map(|peer| &*peer.name).collect();
+    if peers.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (name, peers) = (&settings.own_name, peers.join(", "));
+    // Only with its links up does the target hold what the other regions hold.
+    let needs_links = existing == Existing::Replace || (existing == Existing::Refuse && shared > 0);
+    let limit = LINK_WAIT.min(session.options.timeout);
+    if let Some(problem) = needs_links.then(|| session.wait_at_most(limit, link_not_up)).flatten() {
+        let problem = format!(
+            "The target is region {name}, and a restore would change keys in {peers} that it may not have received. {problem}"
+        );
+        return Err(Failure::new(problem).advise(
+            "A region that has lost its data gets the shared keys from the others: check with `larder geo status`. \
+             To overwrite them in all regions with the values in the files, add --merge.",
+        ));
+    }
+    let mut warnings = Vec::new();
+    if existing == Existing::Replace {
+        let patterns = [Mode::Shared, Mode::Invalidate].map(|mode| settings.patterns(mode));
+        let patterns = patterns.concat().join(" ");
+        warnings.push(format!(
+            "The target is region {name}. Its keys that match {patterns} are deleted in {peers} too."
+        ));
+    }
+    if shared > 0 {
+        warnings.push(format!(
+            "The target is region {name}, and the files hold {}. They replace newer values in {peers} too, and keys that \
+             were deleted since come back in all regions.",
+            counted(shared, "shared key")
+        ));
+    }
+    Ok(warnings)
+}
+
+fn settings_of(session: &mut Session) -> Result<Option<Settings>, Failure> {
+    let survey = session.survey();
+    let is_region = |node: &&Node| survey.info(node.id).is_some_and(Info::is_region);
+    let address = survey.layout.owners().find(is_region).map(|node| node.address.clone());
+    address.map(|address| settings_at(&mut session.pool, &address)).transpose()
+}
+
+/// The number of keys in the files that would be shared. Fails for one that a region refuses.
+fn count_shared(source: &Source, settings: &Settings) -> Result<u64, Failure> {
+    let (mut count, now) = (0, now());
+    let is_shared = |it: &Entry| it.db == 0 && settings.mode_of(&it.key) == Some(Mode::Shared);
+    source.each_key(|entry| {
+        if !is_shared(&entry) || values::has_expired(&entry, now) {
+            return Ok(());
+        }
+        count += 1;
+        if matches!(entry.value.as_ref(), ValueRef::List(_) | ValueRef::Stream(_))
+            || values::has_field_ttl(&entry.value)
+            || entry.note.is_some()
+        {
+            let problem = format!(
+                "The key '{}' is a list, a stream, a hash with field TTLs or a memcached item, which region {} cannot share.",
+                values::shown(&entry.key),
+                settings.own_name
+            );
+            let advice = "Restore into a server that is not a region, delete or rename such keys, and take a backup there.";
+            return Err(Failure::new(problem).advise(advice));
+        }
+        Ok(())
+    })?;
+    Ok(count)
+}
+
+fn link_not_up(survey: &Survey) -> Option<String> {
+    let links = links_of(survey.layout.owners().filter_map(|node| survey.info(node.id)));
+    let link = links.iter().find(|link| link.state != "up")?;
+    Some(format!("Its link to {} is {}.", link.peer, link.state))
+}
+
+/// Deletes all keys of a primary of a region. Those of database 0 go one by one, so that the other regions follow.
+pub fn flush(connection: &mut Connection) -> Result<(), Error> {
+    in_each_database(connection, |connection, database| {
+        if database != "0" {
+            return connection.call(&["FLUSHDB", "SYNC"]).map(drop);
+        }
+        scan(connection, |connection, keys| {
+            let deletions: Vec<_> = keys.iter().map(|key| vec![b"DEL".as_slice(), key]).collect();
+            let mut replies = connection.pipeline(&deletions)?.into_iter();
+            replies.try_for_each(|reply| connection.checked(reply).map(drop))
+        })
+    })
+}

@@ -1,0 +1,121 @@
+//! `larder cluster backup` and `restore` with regions.
+
+use std::fs;
+use std::path::PathBuf;
+
+use larder_testing::Peer;
+
+use super::{Site, create, pair, set_cut};
+use crate::harness::{Folder, run};
+
+const PREFIXES: &str = "--shared s: --invalidate c:";
+
+/// Runs `larder cluster` on the site's own port, and returns its exit status and all its output.
+fn tool(command: &str, site: &Site, rest: &str) -> (i32, String) {
+    let line = format!("cluster {command} 127.0.0.1:{} {rest}", site.server.port);
+    let output = run(&line.split(' ').collect::<Vec<_>>());
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+/// Takes a backup, and returns its only RDB file.
+fn back_up(site: &Site, folder: &Folder) -> PathBuf {
+    let place = folder.path("backup");
+    let (status, text) = tool("backup", site, &format!("{} --yes", place.display()));
+    assert_eq!(status, 0, "{text}");
+    let mut paths = fs::read_dir(place).unwrap().map(|entry| entry.unwrap().path());
+    paths.find(|path| path.extension().is_some_and(|it| it == "rdb")).unwrap()
+}
+
+#[test]
+fn a_backup_of_a_region_is_an_ordinary_file() {
+    let (a, mut b, folder) = (Site::start(&[]), Site::start(&[]), Folder::new("region-backup"));
+    a.ask("SET s:n 5");
+    create(PREFIXES, &[&a, &b]);
+    b.until("GET s:n", "5");
+    for line in ["INCRBY s:n 10", "SET s:deleted x", "SET local x", "DEL c:k"] {
+        b.ask(line);
+    }
+    let file = back_up(&b, &folder);
+
+    let mut plain = Site::start(&[]);
+    fs::copy(&file, plain.server.home.path("dump.rdb")).unwrap();
+    plain.restart();
+    assert_eq!(plain.field("regions_enabled"), "0");
+    assert_eq!(plain.ask("MGET s:n s:deleted local"), "15 x x");
+    if let Some(program) = Peer::Redis70.program() {
+        let mut redis = larder_testing::Server::plain(&program, &[]).unwrap();
+        redis.kill().unwrap();
+        fs::copy(&file, redis.home.path("dump.rdb")).unwrap();
+        redis.start_again().unwrap();
+        assert_eq!(crate::harness::Client::to(redis.port).ask("GET s:n"), ["15"]);
+    }
+
+    // A replica that starts from the file lacks the stamps, so it must not continue from the file's position.
+    let mut replica = Site::replica_of(&b, &[]);
+    fs::copy(&file, replica.server.home.path("dump.rdb")).unwrap();
+    replica.restart();
+    b.ask("INCR s:n");
+    replica.until("GET s:n", "16");
+
+    // In the folder of the region, the increments in the file must not count twice.
+    a.until("MGET s:n s:deleted", "16 x");
+    a.ask("DEL s:deleted");
+    fs::copy(&file, b.server.home.path("dump.rdb")).unwrap();
+    b.restart();
+    b.until("MGET s:n s:deleted local", "16 nil x");
+    b.until_link("state=up");
+    assert_eq!(a.ask("MGET s:n s:deleted"), "16 nil");
+}
+
+#[test]
+fn a_restore_says_what_it_does_to_the_other_regions() {
+    let ((a, mut b), folder) = (pair(PREFIXES), Folder::new("region-restore"));
+    b.ask("MSET s:cart old s:session x local x");
+    a.until("GET s:cart", "old");
+    // A saved file holds the stamps, as the backups of version 0.1 do.
+    assert_eq!(b.ask("SAVE"), "OK");
+    let file = folder.path("saved.rdb");
+    fs::rename(b.server.home.path("dump.rdb"), &file).unwrap();
+    let restore =
+        |site: &Site, flags| tool("restore", site, &format!("{} {flags}", file.display()));
+
+    set_cut(&[&a, &b], true);
+    a.ask("SET s:cart new");
+    a.ask("DEL s:session");
+    b.restart();
+    for flags in ["--yes --timeout 1", "--replace --dry-run --timeout 1"] {
+        let (status, text) = restore(&b, flags);
+        assert!(status == 1 && text.contains("link to r0 is down"), "{text}");
+    }
+    let (status, text) = restore(&b, "--merge --dry-run");
+    assert!(status == 0 && text.contains("replace newer values in r0"), "{text}");
+    set_cut(&[&a, &b], false);
+    b.until("MGET s:cart s:session local", "new nil nil");
+    b.until_link("state=up");
+
+    a.ask("MSET s:later x c:page x kept x");
+    b.ask("MSET c:page x later x");
+    let mut client = b.server.connect();
+    client.ask("SELECT 2");
+    client.ask("SET later x");
+    b.until("GET s:later", "x");
+    let (status, text) = restore(&b, "--replace --yes");
+    assert!(status == 0 && text.contains("s:* c:* are deleted in r0 too"), "{text}");
+    assert_eq!((b.ask("DBSIZE"), client.ask("DBSIZE")), ("3".into(), vec!["0".to_owned()]));
+    a.until("MGET s:cart s:session s:later c:page kept", "old x nil nil x");
+}
+
+#[test]
+fn a_key_that_a_region_cannot_share_is_refused_before_anything_is_written() {
+    let ((a, _b), plain, folder) = (pair(PREFIXES), Site::start(&[]), Folder::new("region-list"));
+    plain.ask("RPUSH s:list x");
+    a.ask("SET s:kept x");
+    let flags = format!("{} --replace --yes", back_up(&plain, &folder).display());
+    let (status, text) = tool("restore", &a, &flags);
+    assert!(
+        status == 1 && text.contains("'s:list' is a list") && !text.contains("again"),
+        "{text}"
+    );
+    assert_eq!(a.ask("KEYS *"), "s:kept");
+}
