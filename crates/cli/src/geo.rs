@@ -177,6 +177,13 @@ fn table(status: &Status) -> String {
     for (mode, patterns) in [("Shared", &status.shared), ("Invalidate", &status.invalidate)] {
         lines.extend((!patterns.is_empty()).then(|| format!("{mode}: {}", patterns.join(" "))));
     }
+    let rules =
+        status.regions.iter().filter_map(|it| Some(format!("{} in {}", it.rules?, it.name)));
+    lines.push(format!("Merge rules: {}", rules.collect::<Vec<_>>().join(", ")));
+    for region in &status.regions {
+        let waiting = |reason| format!("For newer rules, {} waits for {reason}.", region.name);
+        lines.extend(region.rules_wait_for.as_ref().map(waiting));
+    }
     let problems = status.problems();
     lines.extend(problems.is_empty().then(|| "All links are up.".to_owned()));
     lines.iter().chain(&problems).map(|line| line.trim_end()).collect::<Vec<_>>().join("\n")

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use larder_commands::{Access, CommandError, Context, Handler, Outcome, regions};
 use larder_regions::{Kind, Malformed, Mode, Placeholder, State};
-use larder_store::{DbIndex, View};
+use larder_store::{DbIndex, ExpiryMode, View};
 use smallvec::SmallVec;
 
 use self::deltas::SharedWrite;
@@ -28,7 +28,8 @@ const NO_ROOM: CommandError = CommandError::text(
 
 type Keys<'r> = SmallVec<[&'r [u8]; 2]>;
 
-/// Deletes the shared keys of a write command that are due, and journals that before the command's own effects.
+/// Deletes the shared keys of a write command that are due, and journals that before the command's own effects. A
+/// command that ignores absent keys leaves a due key hidden instead, since another region may have extended its life.
 #[inline(never)]
 pub fn expire_due(
     engine: &Engine,
@@ -38,7 +39,11 @@ pub fn expire_due(
 ) {
     for key in &request.keys {
         if engine.regions.is_shared(keys.db(), key.name) {
-            keys.expire_now(key.name);
+            match rules::ignores_absent_keys(request) {
+                // The look-up deletes the key once no extension can be on its way.
+                true => _ = keys.contains(key.name),
+                false => keys.expire_now(key.name),
+            }
         }
     }
     match unit {
@@ -67,7 +72,9 @@ pub fn run(
         match (mode, invalidates) {
             (Some(Mode::Shared), _) => shared.push(key.name),
             (None, _) | (_, Invalidates::Never) => {}
-            (_, Invalidates::IfRemoved) if !context.keys.contains(key.name) => {}
+            // What a writable replica changes stays on that replica.
+            (_, Invalidates::IfRemoved)
+                if !context.effects.are_wanted() || !is_live(&mut context.keys, key.name) => {}
             (Some(Mode::Invalidate), _) => invalidated.push(key.name),
         }
     }
@@ -86,15 +93,33 @@ pub fn run(
     {
         return Err(NO_ROOM);
     }
-    let rule =
-        if shared.is_empty() { Rule::Replace } else { Rule::of(&mut context.keys, request)? };
-    let outcome = write_shared(engine, context, (request, handler), (rule, &shared), has_others)?;
-    for key in invalidated {
-        if invalidates == Invalidates::Always || !context.keys.contains(key) {
-            invalidate(engine, context, request, key)?;
-        }
+    let before = record::changes(&context.keys);
+    let outcome = if shared.is_empty() {
+        handler(context, request.args)?
+    } else {
+        let rule = Rule::of(&mut context.keys, request)?;
+        write_shared(engine, context, (request, handler), (rule, &shared), has_others)?
+    };
+    invalidated
+        .retain(|key| invalidates == Invalidates::Always || !is_live(&mut context.keys, key));
+    if shared.is_empty() && !invalidated.is_empty() {
+        // The command's own effects come first.
+        let changes = record::changes(&context.keys).saturating_sub(before);
+        context.effects.close(changes, request.args.all());
+        context.effects.replace();
     }
+    invalidated.into_iter().try_for_each(|key| invalidate(engine, context, request, key))?;
     Ok(outcome)
+}
+
+/// Whether clients see the key. A key that is due is not deleted, because that would be journaled before the write that
+/// stored it.
+fn is_live(keys: &mut View<'_>, key: &[u8]) -> bool {
+    let (mode, now) = (keys.expiry_mode(), keys.now());
+    keys.set_expiry_mode(ExpiryMode::Keep);
+    let deadline = keys.deadline(key);
+    keys.set_expiry_mode(mode);
+    deadline.is_some_and(|deadline| deadline.is_none_or(|deadline| deadline > now))
 }
 
 /// Runs the handler, and records what it did to the `shared` keys. With `has_others` it writes other keys too.

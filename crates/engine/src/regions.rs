@@ -5,14 +5,16 @@ mod effect;
 mod shadow;
 pub mod values;
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_protocol::encode::encode_command;
 use larder_regions::{
-    Clock, Head, Mark, Marks, MarksUpdate, Mode, Reading, Settings, Slots, Stamp, State, SteadyTime,
+    Clock, Head, Mark, Marks, MarksUpdate, Mode, Reading, Settings, Slots, Stamp, State,
+    SteadyTime, Writer,
 };
 use larder_store::{DbIndex, View};
 use parking_lot::RwLock;
@@ -35,6 +37,9 @@ pub struct Regions {
     pub refuses_tombstones: AtomicBool,
     marks: RwLock<Marks>,
     resets: AtomicU64,
+    /// The [`Writer::run`], and the stamp at which it began.
+    run: AtomicU32,
+    run_began: AtomicU64,
 }
 
 impl Default for Regions {
@@ -47,6 +52,8 @@ impl Default for Regions {
             refuses_tombstones: AtomicBool::new(false),
             marks: RwLock::default(),
             resets: AtomicU64::new(0),
+            run: AtomicU32::new(0),
+            run_began: AtomicU64::new(0),
         }
     }
 }
@@ -89,6 +96,21 @@ impl Regions {
     /// The time for stamps, when the wall clock shows `wall`.
     pub fn steady(&self, wall: Millis) -> Millis {
         self.uptime.get().map_or(wall, |uptime| self.time.at(Reading { wall, uptime: uptime() }))
+    }
+
+    /// Must be called before the first write to data that may lack some of this region's earlier writes: after a start, a
+    /// promotion or the import of a slot. Increments then go into new shares until the other regions have compared.
+    pub fn begin_run(&self, now: Millis) {
+        let [a, b, c, d, ..] = RandomState::new().hash_one(now.0).to_le_bytes();
+        self.run_began.store(self.stamp(now, &Head::default()).0, Ordering::Release);
+        self.run.store(u32::from_le_bytes([a, b, c, d]), Ordering::Release);
+    }
+
+    /// How this server writes to a slot with these marks. A write of this run settles only after every other region has
+    /// ended its links from the earlier run, and has compared the slot.
+    pub fn writer(&self, mark: Mark) -> Writer {
+        let is_complete = mark.settled.0 > self.run_began.load(Ordering::Acquire);
+        Writer { rules: self.settings.rules, run: self.run.load(Ordering::Acquire), is_complete }
     }
 
     /// The marks of all slots.

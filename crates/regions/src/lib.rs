@@ -4,6 +4,7 @@
 mod bytes;
 pub mod link;
 mod marks;
+mod rules;
 mod settings;
 #[cfg(test)]
 mod sim;
@@ -15,8 +16,11 @@ mod variant;
 
 pub use bytes::Malformed;
 pub use marks::{Mark, Marks, MarksUpdate};
+pub use rules::{Announcement, Rules};
 pub use settings::{InvalidSettings, Member, Mode, Origin, REGIONS_MAX, Settings};
 pub use slot_map::{SlotMap, Slots};
 pub use stamp::{Clock, RegionId, Stamp};
-pub use state::{Cell, Cells, Head, Kind, Placeholder, Received, Share, State};
+pub use state::{
+    Cell, Cells, Head, Kind, Placeholder, Receipt, Received, Role, Share, State, Writer,
+};
 pub use steady::{Reading, SteadyTime};

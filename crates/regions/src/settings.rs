@@ -4,12 +4,15 @@
 use std::fmt::{self, Write};
 use std::str::FromStr;
 
+use crate::rules::Rules;
 use crate::stamp::RegionId;
 
 /// The most regions in one group.
 pub const REGIONS_MAX: usize = 5;
 const PREFIXES_MAX: usize = 256;
 const HEADER: &str = "larder-regions 1";
+/// Larder 0.1 refuses settings with this line and quotes it, so the line names the cure.
+const SECOND_RULES: &str = "rules 2 (needs Larder 0.2.0 or later)";
 
 /// How the keys of a prefix travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +61,8 @@ pub struct Settings {
     pub members: Vec<Member>,
     /// The prefixes of keys in database 0 that travel, in ascending order. The longest match decides.
     pub prefixes: Vec<(Vec<u8>, Mode)>,
+    /// The merge rules in force. The servers raise them by themselves, without a new epoch.
+    pub rules: Rules,
 }
 
 /// The group that some data comes from, and the epoch of its settings then.
@@ -116,7 +121,7 @@ impl Settings {
     /// The settings of a server that leaves its region, while the region stays in the group.
     #[must_use]
     pub fn left(&self) -> Settings {
-        Settings { members: Vec::new(), ..self.clone() }
+        Settings { members: Vec::new(), rules: Rules::First, ..self.clone() }
     }
 
     /// The origin of data that is written under these settings.
@@ -138,6 +143,14 @@ impl Settings {
     /// A number that stands for this region's present membership of this group.
     pub fn identity(&self) -> u64 {
         self.own().map_or(0, |own| self.group ^ (own.joined << 3 | u64::from(own.id.get())))
+    }
+
+    /// These settings as the successor of `old`. Within one membership, the rules never go back.
+    #[must_use]
+    pub fn with_rules_of(&self, old: &Settings) -> Settings {
+        let is_same_member = self.own().is_some() && self.identity() == old.identity();
+        let rules = if is_same_member { self.rules.max(old.rules) } else { self.rules };
+        Settings { rules, ..self.clone() }
     }
 
     /// How a key of database 0 travels; `None` if it stays local.
@@ -187,6 +200,7 @@ impl Settings {
 
     fn read_line(&mut self, line: &str) -> Option<()> {
         match *line.split(' ').collect::<Vec<_>>() {
+            _ if line == SECOND_RULES => self.rules = Rules::Second,
             ["group", number] => self.group = u64::from_str_radix(number, 16).ok()?,
             ["epoch", number] => self.epoch = number.parse().ok()?,
             ["self", name] => name.clone_into(&mut self.own_name),
@@ -210,6 +224,9 @@ impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Settings { group, epoch, own_name, .. } = self;
         writeln!(f, "{HEADER}\ngroup {group:016x}\nepoch {epoch}\nself {own_name}")?;
+        if self.rules == Rules::Second {
+            writeln!(f, "{SECOND_RULES}")?;
+        }
         for Member { name, id, joined, addresses } in &self.members {
             writeln!(f, "region {name} {} {joined} {}", id.get(), addresses.join(","))?;
         }

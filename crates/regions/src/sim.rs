@@ -4,14 +4,17 @@
 mod checks;
 mod faults;
 mod network;
+mod recipes;
 mod server;
 mod workload;
 mod world;
 
 use self::world::World;
+use crate::Rules;
 use crate::variant::{BROKEN, Variant};
 
-fn play(seed: u64) -> Result<(), String> {
+/// Under the second rules, the servers switch to them one by one.
+fn play(seed: u64, rules: Rules) -> Result<(), String> {
     let mut world = World::new(seed);
     for step in 0..120 {
         if matches!(step, 0 | 40) {
@@ -19,6 +22,11 @@ fn play(seed: u64) -> Result<(), String> {
         }
         world.inject_fault();
         world.write_some()?;
+        if rules == Rules::Second {
+            let at = world.rng.below_usize(world.servers.len());
+            world.servers[at].rules = rules;
+            world.follow_recipes()?;
+        }
         world.step()?;
     }
     world.heal()?;
@@ -36,24 +44,30 @@ fn regions_converge_under_random_faults() {
         Some(seed) => seed..seed + 1,
         None => 0..number_from("LARDER_SIM_SEEDS").unwrap_or(60),
     };
-    let failed: Vec<_> = seeds.filter_map(|seed| Some((seed, play(seed).err()?))).take(5).collect();
+    let runs = seeds.flat_map(|seed| [(seed, Rules::First), (seed, Rules::Second)]);
+    let failed: Vec<_> =
+        runs.filter_map(|run| Some((run, play(run.0, run.1).err()?))).take(5).collect();
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
 #[test]
 fn every_broken_rule_is_caught() {
     // To save time, each search begins with a seed that is known to catch the variant.
-    for (variant, first) in [
-        (Variant::NoTieBreak, 496),
-        (Variant::NoFloorFromLosingType, 0),
-        (Variant::SharesByLastStamp, 65),
-        (Variant::CollectByAge, 0),
-        (Variant::CollectByOwnHave, 0),
-        (Variant::NoStaleCheck, 223),
-        (Variant::NoCheckOfOldWrites, 14),
+    for (variant, rules, first) in [
+        (Variant::NoTieBreak, Rules::First, 496),
+        (Variant::NoFloorFromLosingType, Rules::First, 0),
+        (Variant::SharesByLastStamp, Rules::First, 65),
+        (Variant::CollectByAge, Rules::First, 0),
+        (Variant::CollectByOwnHave, Rules::First, 0),
+        (Variant::NoStaleCheck, Rules::First, 223),
+        (Variant::NoCheckOfOldWrites, Rules::First, 14),
+        (Variant::ContinueLostShare, Rules::Second, 103),
+        (Variant::NoCarriedDeadline, Rules::Second, 0),
+        (Variant::InitialReplaces, Rules::Second, 0),
+        (Variant::LaterBoundWins, Rules::Second, 0),
     ] {
         BROKEN.set(Some(variant));
-        let caught = (first..first + 1000).find_map(|seed| Some((seed, play(seed).err()?)));
+        let caught = (first..first + 1000).find_map(|seed| Some((seed, play(seed, rules).err()?)));
         BROKEN.set(None);
         let (seed, reason) = caught.unwrap_or_else(|| panic!("{variant:?} is not caught"));
         println!("{variant:?} is caught by seed {seed}: {reason:.100}");

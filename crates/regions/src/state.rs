@@ -3,6 +3,8 @@
 
 mod encoding;
 mod history;
+mod reactions;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -14,9 +16,12 @@ use larder_base::time::Millis;
 
 pub use self::history::Received;
 pub(crate) use self::history::fingerprint;
+pub use self::reactions::Receipt;
+pub use self::shares::{Role, Share};
 pub use self::values::Placeholder;
+pub use self::writes::Writer;
 use crate::settings::Mode;
-use crate::stamp::{RegionId, Stamp};
+use crate::stamp::Stamp;
 use crate::variant::Variant;
 
 /// The type of a key's state.
@@ -57,8 +62,10 @@ pub struct Head {
     pub kind: Kind,
     /// When the deadline was last set or removed.
     pub dated: Stamp,
-    /// The expiry time.
+    /// The expiry time that was set then. Clients see [`Head::due_at`].
     pub deadline: Option<Millis>,
+    /// The newest write to a key with an expiry time, and that time. It counts once a deletion has killed `dated`.
+    pub carried: Option<(Stamp, Millis)>,
     /// The newest change of any kind. A tombstone is kept until this has settled.
     pub made: Stamp,
 }
@@ -70,19 +77,8 @@ pub struct Cell {
     pub stamp: Stamp,
     /// The value; `None` if it was removed or never written.
     pub value: Option<Vec<u8>>,
-    /// What each region has added since, in the order of the regions.
+    /// What the regions have contributed since, in the order of the regions.
     pub shares: Vec<Share>,
-}
-
-/// What one region has added to a cell.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Share {
-    /// The first addition. The share lives and dies by this stamp.
-    pub first: Stamp,
-    /// The latest addition.
-    pub last: Stamp,
-    /// The sum of the additions, in the form that [`Kind`] names.
-    pub amount: Vec<u8>,
 }
 
 /// Cells by name.
@@ -141,7 +137,14 @@ impl Head {
         if self.dated < self.floor {
             (self.dated, self.deadline) = (Stamp::NONE, None);
         }
+        let oldest = self.floor.max(self.dated.successor());
+        self.carried = self.carried.max(other.carried).filter(|(stamp, _)| *stamp >= oldest);
         self.made = self.made.max(other.made);
+    }
+
+    /// The expiry time that clients see.
+    pub fn due_at(&self) -> Option<Millis> {
+        if self.dated == Stamp::NONE { self.carried.map(|(_, time)| time) } else { self.deadline }
     }
 }
 
@@ -156,10 +159,6 @@ impl Cell {
         self.stamp == Stamp::NONE && self.shares.is_empty()
     }
 
-    fn share_of(&self, region: RegionId) -> Option<&Share> {
-        self.shares.iter().find(|share| share.first.region() == region)
-    }
-
     fn merge(&mut self, other: Cell, kind: Kind) {
         // A failover can repeat a stamp, so the value breaks ties.
         let wins_tie = other.value > self.value && !Variant::NoTieBreak.is_on();
@@ -167,35 +166,16 @@ impl Cell {
             (self.stamp, self.value) = (other.stamp, other.value);
         }
         for share in other.shares {
-            let region = share.first.region();
-            let at = self.shares.partition_point(|own| own.first.region() < region);
-            match self.shares.get_mut(at).filter(|own| own.first.region() == region) {
-                Some(own) => own.merge(share, kind),
-                None => self.shares.insert(at, share),
-            }
+            self.merge_share(share, kind);
         }
     }
 
     fn drop_dead(&mut self, floor: Stamp) {
         let oldest = floor.max(self.stamp);
         self.shares.retain(|share| share.first >= oldest);
+        self.drop_superseded();
         if self.stamp < floor {
             (self.stamp, self.value) = (Stamp::NONE, None);
-        }
-    }
-}
-
-impl Share {
-    fn merge(&mut self, other: Share, kind: Kind) {
-        if kind == Kind::HyperLogLog && self.first == other.first {
-            self.last = self.last.max(other.last);
-            self.amount = values::greatest_registers([&self.amount[..], &other.amount]);
-        } else if Variant::SharesByLastStamp.is_on() {
-            if (other.last, &other) > (self.last, self) {
-                *self = other;
-            }
-        } else if other > *self {
-            *self = other;
         }
     }
 }

@@ -10,6 +10,10 @@ pub enum Variant {
     CollectByOwnHave,
     NoStaleCheck,
     NoCheckOfOldWrites,
+    ContinueLostShare,
+    NoCarriedDeadline,
+    InitialReplaces,
+    LaterBoundWins,
 }
 
 #[cfg(test)]

@@ -319,6 +319,7 @@ impl Server {
             self.replication.begin_history();
         }
         self.journal.set_mode(mode, from);
+        self.regions.begin_run(now());
         if from.is_some() {
             self.replication.waits.begin_anew();
             self.durability.aof.begin_anew();

@@ -14,6 +14,9 @@ const POLL: Duration = Duration::from_millis(100);
 /// A link that is down for this long at the end of a command will not come up by itself.
 const DOWN_MAX: Duration = Duration::from_secs(15);
 
+/// How long a command waits for the newest merge rules once the links are up.
+const RULES_MAX: Duration = Duration::from_secs(3);
+
 /// One run of a command.
 pub struct Operation<'a> {
     /// The connections.
@@ -104,7 +107,7 @@ pub fn found_group(
     prefixes.sort();
     let own_name = regions.first().map(|region| region.name.clone()).unwrap_or_default();
     let (group, epoch) = (RandomState::new().hash_one(0), next_epoch(0));
-    let mut settings = Settings { group, epoch, own_name, members: Vec::new(), prefixes };
+    let mut settings = Settings { group, epoch, own_name, prefixes, ..Settings::default() };
     for region in regions {
         settings.members.push(new_member(&settings, region));
     }
@@ -324,10 +327,17 @@ impl Operation<'_> {
 
     fn wait_for_links(&mut self, seed: &Address) -> Result<(), Failure> {
         let (mut progressed, mut last) = (Instant::now(), (String::new(), 0));
+        let mut up_since = None;
         loop {
             let status = Status::of(&mut self.pool, seed)?;
+            // The first writes to a new group should already follow the newest rules, unless old servers hold those up.
+            let has_rules = status.regions.iter().all(|region| region.rules_wait_for.is_none());
             if status.state() == "up" {
-                return Ok(());
+                if has_rules || up_since.get_or_insert_with(Instant::now).elapsed() > RULES_MAX {
+                    return Ok(());
+                }
+                std::thread::sleep(POLL);
+                continue;
             }
             let (problems, is_down) = (status.problems(), status.state() == "down");
             let now = (problems.concat(), status.regions.iter().map(|it| it.keys).sum());

@@ -34,6 +34,10 @@ pub struct RegionStatus {
     pub keys: u64,
     /// The keys with tombstones.
     pub tombstones: u64,
+    /// The oldest version of the merge rules that one of its primaries uses.
+    pub rules: Option<u64>,
+    /// Why newer rules have not started.
+    pub rules_wait_for: Option<String>,
     /// Its links to the other regions.
     pub links: Vec<LinkStatus>,
 }
@@ -113,6 +117,12 @@ impl RegionStatus {
                 None => self.error = Some(format!("{address} is not a region.")),
             }
         }
+        let members =
+            || primaries.iter().filter(|it| it.settings.own().is_some()).map(|it| &it.info);
+        // Larder 0.1 lacks the field.
+        self.rules = members().map(|info| info.number("region_rules").unwrap_or(1)).min();
+        let mut obstacles = members().map(|info| info.text("region_rules_wait_for"));
+        self.rules_wait_for = obstacles.find(|text| !text.is_empty()).map(str::to_owned);
         self.links = links_of(primaries.iter().map(|primary| &primary.info));
     }
 }

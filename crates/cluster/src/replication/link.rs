@@ -448,7 +448,7 @@ impl Link {
         if let Some((credentials, _)) = self.config.member.clone() {
             self.ask(Asked::Option, &["REPLCONF", "larder-member", &credentials]);
         }
-        self.ask(Asked::OwnKind, &["REPLCONF", "larder", "1"]);
+        self.ask(Asked::OwnKind, &["REPLCONF", "larder", "1", "capa", "region-rules-2"]);
     }
 
     fn identified(&mut self, source: Source) {

@@ -13,6 +13,8 @@ pub struct Capabilities {
     pub eof: bool,
     /// It understands `+CONTINUE <id>`.
     pub psync2: bool,
+    /// It knows the second merge rules of regions.
+    pub second_region_rules: bool,
 }
 
 /// How far the link is.
@@ -192,6 +194,7 @@ impl ReplicaState {
             }
             b"capa" if value.eq_ignore_ascii_case(b"eof") => self.capabilities.eof = true,
             b"capa" if value.eq_ignore_ascii_case(b"psync2") => self.capabilities.psync2 = true,
+            b"capa" if value == b"region-rules-2" => self.capabilities.second_region_rules = true,
             b"capa" => {}
             b"version" => {
                 self.version = version_number(value)
@@ -303,7 +306,10 @@ mod tests {
             "7000",
         ]);
         assert_eq!(answer, Ok(Answer::Ok));
-        assert_eq!(replica_state.capabilities, Capabilities { eof: true, psync2: true });
+        assert_eq!(
+            replica_state.capabilities,
+            Capabilities { eof: true, psync2: true, second_region_rules: false }
+        );
         assert_eq!(replica_state.port, 7000);
         assert_eq!(told(&["version", "8.1.240"]).0.version, 0x0008_01f0);
         assert!(told(&["larder", "1"]).0.is_larder);

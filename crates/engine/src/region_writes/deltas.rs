@@ -6,7 +6,7 @@ use larder_base::Slot;
 use larder_base::number::{parse_f64, parse_i64};
 use larder_commands::{Args, Context, Run, hyperloglog};
 use larder_protocol::response::{self, Value};
-use larder_regions::{Cell, Head, Kind, Malformed, Mode, Stamp, State};
+use larder_regions::{Cell, Cells, Head, Kind, Malformed, Mode, Role, Stamp, State, Writer};
 use larder_store::{Deadline, Text, View};
 use smallvec::SmallVec;
 
@@ -31,6 +31,17 @@ struct Before {
     cell: Cell,
     /// The values of the named members, the names in a range, or the string of a HyperLogLog.
     values: Vec<Option<Vec<u8>>>,
+    /// The cells of the members that are written under a condition.
+    cells: Cells,
+}
+
+/// The stamp of a write, and what else its delta depends on.
+#[derive(Clone, Copy)]
+struct Occasion<'h> {
+    stamp: Stamp,
+    /// The head before the write.
+    head: &'h Head,
+    writer: Writer,
 }
 
 impl<'r> SharedWrite<'r> {
@@ -79,7 +90,13 @@ impl<'r> SharedWrite<'r> {
         let now = context.keys.now();
         for (key, mut before) in std::mem::take(&mut self.keys) {
             let mut state = KeyState::lock(&mut context.keys, key, Mode::Shared);
-            let mut known = State { head: state.head()?, ..State::default() };
+            // A key that the handler has just created is not older than the group, although it has no shadow yet.
+            let head = if before.existed {
+                state.head()?
+            } else {
+                state.stored_head()?.unwrap_or_default()
+            };
+            let mut known = State { head, ..State::default() };
             let stamp = engine.regions.stamp(now, &known.head);
             if let Rule::Date = self.rule
                 && !known.head.kind.has_members()
@@ -95,15 +112,17 @@ impl<'r> SharedWrite<'r> {
             if let Some((_, name)) = self.counted().filter(|_| !before.cell.is_blank()) {
                 known.cells.insert(name.to_vec(), before.cell.clone());
             }
-            let existed = before.existed;
-            let Some(mut delta) =
-                self.delta(state.keys(), key, (stamp, &known.head), before, &popped)
-            else {
+            known.cells.extend(before.cells.clone());
+            let (existed, mark) = (before.existed, engine.regions.mark(Slot::of_key(key).get()));
+            let occasion =
+                Occasion { stamp, head: &known.head, writer: engine.regions.writer(mark) };
+            let Some(mut delta) = self.delta(state.keys(), key, occasion, before, &popped) else {
                 continue;
             };
-            if !existed && delta.has_value() {
-                let settled = engine.regions.mark(Slot::of_key(key).get()).settled;
-                delta = delta.creating(&known.head, settled);
+            if existed {
+                delta = delta.carrying(&known.head, occasion.writer);
+            } else if delta.has_value() {
+                delta = delta.creating(&known.head, mark.settled);
             }
             Effect::Own(&delta).requests(key, |words| context.effects.replicate_as(words));
             state.record_own(known, delta);
@@ -118,6 +137,7 @@ impl<'r> SharedWrite<'r> {
             Rule::Count(kind) => Some((kind, b"")),
             Rule::Score(at) => Some((Kind::SortedSet, self.args.at(at + 1))),
             Rule::Raise => Some((Kind::HyperLogLog, b"")),
+            Rule::Create => Some((Kind::String, b"")),
             _ => None,
         }
     }
@@ -140,6 +160,15 @@ impl<'r> SharedWrite<'r> {
                 before.values =
                     self.names(names).map(|it| values::one(keys, key, kind, it)).collect();
             }
+            (Rule::Offer { kind, names, .. }, _) => {
+                let mut state = KeyState::lock(keys, key, Mode::Shared);
+                let head = state.head()?;
+                for name in self.names(names).filter(|_| head.kind == kind) {
+                    before.cells.insert(name.to_vec(), state.cell(&head, name)?);
+                }
+            }
+            // The handler leaves an existing key alone, so its value need not be read.
+            (Rule::Create, _) if existed => {}
             (Rule::Range(reader), _) if before.existed => {
                 before.values = list_range(engine, context, reader, self.args);
             }
@@ -161,7 +190,7 @@ impl<'r> SharedWrite<'r> {
         &self,
         keys: &mut View<'_>,
         key: &[u8],
-        (stamp, head): (Stamp, &Head),
+        Occasion { stamp, head, writer }: Occasion<'_>,
         before: Before,
         popped: &[Vec<u8>],
     ) -> Option<State> {
@@ -178,6 +207,33 @@ impl<'r> SharedWrite<'r> {
                     cells.filter(|(_, new)| is_unconditional || old.next().flatten() != *new);
                 State::writing(stamp, kind, cells)
             }
+            (Rule::Offer { kind, names, role }, _) => {
+                let mut delta = State::writing(stamp, kind, []);
+                for (name, value) in self.names(names).map(|name| written(kind, name)) {
+                    let cell = before.cells.get(&name).cloned().unwrap_or_default();
+                    let Some(value) =
+                        value.filter(|new| cell.visible(kind).as_deref() != Some(new))
+                    else {
+                        continue;
+                    };
+                    let offer = State::offering(stamp, writer, (kind, role), &name, cell, &value);
+                    let plain = || State::writing(stamp, kind, [(name, Some(value))]);
+                    delta.cells.extend(offer.unwrap_or_else(plain).cells);
+                }
+                delta
+            }
+            (Rule::Create, Some((kind, name))) => {
+                let (value, deadline) =
+                    (written(kind, name).1, record.and_then(|it| it.deadline()));
+                let how = (kind, Role::Initial);
+                match value
+                    .and_then(|it| State::offering(stamp, writer, how, name, before.cell, &it))
+                {
+                    Some(delta) if deadline.is_some() => delta.dated(deadline),
+                    Some(delta) => delta,
+                    None => replacement(keys, key, stamp),
+                }
+            }
             (Rule::Pop { kind, names_key }, _) => {
                 let (named, members) = popped.split_at_checked(usize::from(names_key))?;
                 let members = members.iter().step_by(if kind == Kind::Set { 1 } else { 2 });
@@ -192,11 +248,12 @@ impl<'r> SharedWrite<'r> {
                 let number = |text: Option<&[u8]>| text.and_then(parse_i64).unwrap_or(0);
                 let old = number(before.cell.visible(kind).as_deref());
                 let step = number(written(kind, name).1.as_deref()).wrapping_sub(old);
-                State::counting(stamp, kind, name, before.cell, step)
+                State::counting(stamp, writer, kind, name, before.cell, step)
             }
             (Rule::Score(at), Some((kind, name))) => {
                 let step = parse_f64(self.args.at(at));
-                let shared = step.and_then(|step| State::scoring(stamp, name, before.cell, step));
+                let shared =
+                    step.and_then(|step| State::scoring(stamp, writer, name, before.cell, step));
                 shared.unwrap_or_else(|| State::writing(stamp, kind, [written(kind, name)]))
             }
             (Rule::Raise, _) => {
@@ -204,9 +261,12 @@ impl<'r> SharedWrite<'r> {
                 let old = before.values.into_iter().flatten().next().filter(|_| !is_new);
                 let new = written(Kind::String, b"").1;
                 let raised = raised_registers(old.as_deref(), new.as_deref());
-                let raising =
-                    |raised: Vec<_>| State::raising(stamp, before.cell, raised.into_iter());
-                raised.map_or_else(|| replacement(keys, key, stamp), raising)
+                match raised.map(|it| State::raising(stamp, writer, before.cell, it.into_iter())) {
+                    // The change of the type kills the string's expiry time.
+                    Some(delta) if is_new && before.existed => delta.dated(head.due_at()),
+                    Some(delta) => delta,
+                    None => replacement(keys, key, stamp),
+                }
             }
             (Rule::Date, _) => {
                 let deadline = keys.deadline(key);

@@ -2,7 +2,7 @@
 //! always correct, though it lets concurrent changes of members lose.
 
 use larder_commands::{Args, CommandError, Group, items, string};
-use larder_regions::{Kind, Mode, Settings};
+use larder_regions::{Kind, Mode, Role, Settings};
 use larder_store::{DbIndex, View};
 
 use crate::regions::values;
@@ -16,7 +16,7 @@ const FIELD_TTLS: &str = "TTLs of hash fields";
 pub enum Invalidates {
     /// Even if the key is absent here, since another region may hold it.
     Always,
-    /// If it has removed the key here.
+    /// If it has removed the key here, in whatever way.
     IfRemoved,
     Never,
 }
@@ -25,11 +25,36 @@ impl Invalidates {
     pub fn of(command: &str) -> Invalidates {
         match command {
             "del" | "unlink" | "getdel" | "mc.delete" | "region.invalidate" => Invalidates::Always,
-            "delex" | "delifeq" | "expire" | "expireat" | "pexpire" | "pexpireat" | "getex"
-            | "increx" | "rename" | "renamenx" | "move" => Invalidates::IfRemoved,
-            _ => Invalidates::Never,
+            // These remove a key only if it holds nothing but a lease, and a failed load says nothing about other regions.
+            "cache.release" | "lease.renew" => Invalidates::Never,
+            _ => Invalidates::IfRemoved,
         }
     }
+}
+
+/// Whether a request does nothing to a key that is absent, and leaves no tombstone either.
+pub fn ignores_absent_keys(request: &Request<'_>) -> bool {
+    let args = request.args;
+    match request.entry.command.name {
+        "expire" | "expireat" | "pexpire" | "pexpireat" | "persist" | "getex" | "delex"
+        | "delifeq" | "spop" | "zpopmin" | "zpopmax" | "bzpopmin" | "bzpopmax" | "zmpop"
+        | "bzmpop" | "zremrangebyrank" | "zremrangebyscore" | "zremrangebylex" => true,
+        "set" => has_set_option(args, "XX") || has_set_option(args, "IFEQ"),
+        "zadd" | "geoadd" => (2..first_score(args)).any(|at| args.is(at, "XX")),
+        _ => false,
+    }
+}
+
+/// Whether SET has this option, which the value after `IFEQ` or `IFNE` is not.
+fn has_set_option(args: Args<'_>, option: &str) -> bool {
+    let is_value = |at: usize| at > 3 && (args.is(at - 1, "IFEQ") || args.is(at - 1, "IFNE"));
+    (3..args.len()).any(|at| args.is(at, option) && !is_value(at))
+}
+
+/// The position after the options of ZADD or GEOADD.
+fn first_score(args: Args<'_>) -> usize {
+    let is_option = |at| ["NX", "XX", "GT", "LT", "CH", "INCR"].iter().any(|it| args.is(at, it));
+    (2..args.len()).find(|at| !is_option(*at)).unwrap_or(args.len())
 }
 
 /// How the result of a command on a shared key becomes a delta.
@@ -49,6 +74,10 @@ pub enum Rule {
         /// A member counts as written even if it had that value already.
         is_unconditional: bool,
     },
+    /// The named members are written under a condition, which becomes the role of a share.
+    Offer { kind: Kind, names: (usize, usize), role: Role },
+    /// A string is written if the key is absent. An integer becomes the initial value of a counter.
+    Create,
     /// The members that the reply names are removed.
     Pop {
         kind: Kind,
@@ -76,7 +105,9 @@ impl Rule {
         let (command, args) = (request.entry.command, request.args);
         let named = |kind, names, is_unconditional| Rule::Members { kind, names, is_unconditional };
         Ok(match command.name {
+            "set" if has_set_option(args, "NX") => Rule::Create,
             "set" => Rule::Replace,
+            "setnx" => Rule::Create,
             "del" | "unlink" | "getdel" => Rule::Delete,
             "mc.delete" if items::is_plain_deletion(args) => Rule::Delete,
             "expire" | "expireat" | "pexpire" | "pexpireat" | "persist" | "getex" => Rule::Date,
@@ -85,7 +116,8 @@ impl Rule {
             "pfadd" | "pfmerge" => Rule::Raise,
             "hset" | "hmset" => named(Kind::Hash, (2, 2), true),
             "hdel" => named(Kind::Hash, (2, 1), true),
-            "hsetnx" | "hincrbyfloat" => named(Kind::Hash, (2, 2), false),
+            "hsetnx" => Rule::Offer { kind: Kind::Hash, names: (2, 2), role: Role::Initial },
+            "hincrbyfloat" => named(Kind::Hash, (2, 2), false),
             "hgetdel" => named(Kind::Hash, (4, 1), false),
             "hincrby" => Rule::Count(Kind::Hash),
             "sadd" | "srem" => named(Kind::Set, (2, 1), true),
@@ -110,14 +142,16 @@ impl Rule {
 
     /// ZADD and GEOADD: options, and then groups of `width` arguments that end with the member.
     fn of_scores(args: Args<'_>, width: usize) -> Rule {
-        let is_any = |at: usize, words: &[&str]| words.iter().any(|word| args.is(at, word));
-        let is_option = |at: &usize| is_any(*at, &["NX", "XX", "GT", "LT", "CH", "INCR"]);
-        let first = (2..args.len()).find(|at| !is_option(at)).unwrap_or(args.len());
-        if (2..first).any(|at| args.is(at, "INCR")) {
-            return Rule::Score(first);
+        let first = first_score(args);
+        let has = |option: &str| (2..first).any(|at| args.is(at, option));
+        let (kind, names) = (Kind::SortedSet, (first + width - 1, width));
+        match () {
+            () if has("INCR") => Rule::Score(first),
+            () if has("NX") => Rule::Offer { kind, names, role: Role::Initial },
+            () if has("GT") => Rule::Offer { kind, names, role: Role::AtLeast },
+            () if has("LT") => Rule::Offer { kind, names, role: Role::AtMost },
+            () => Rule::Members { kind, names, is_unconditional: !has("XX") },
         }
-        let is_unconditional = (2..first).all(|at| args.is(at, "CH"));
-        Rule::Members { kind: Kind::SortedSet, names: (first + width - 1, width), is_unconditional }
     }
 }
 

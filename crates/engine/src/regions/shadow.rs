@@ -7,14 +7,15 @@
 use std::collections::BTreeMap;
 
 use larder_base::time::Millis;
+use larder_commands::hyperloglog;
 use larder_regions::link::Arrival;
-use larder_regions::{Cell, Cells, Head, Kind, Malformed, Mode, Received, RegionId, Stamp, State};
+use larder_regions::{Cell, Cells, Head, Kind, Malformed, Mode, Receipt, Received, Stamp, State};
 use larder_store::{
     DbIndex, Deadline, EventClass, ExpiryMode, Hash, HashBuilder, Text, Value, View,
 };
 use smallvec::SmallVec;
 
-use super::values;
+use super::{Effect, Regions, values};
 
 /// The field of the head. The fields of cells begin with `CELL`.
 const HEAD: &[u8] = b"";
@@ -64,6 +65,7 @@ impl<'v, 'k> KeyState<'v, 'k> {
                 kind,
                 dated,
                 deadline,
+                carried: None,
                 made: Stamp::OLDEST,
             }
         }))
@@ -167,16 +169,31 @@ impl<'v, 'k> KeyState<'v, 'k> {
         self.read_for(&other).map(|before| self.merge(before, other))
     }
 
-    /// Screens and merges a state from another region. If it changes anything, `record` first gets what remains of it.
+    /// Screens and merges a state from another region. `record` first gets the effects that repeat this.
     pub fn receive(
         &mut self,
         mut other: State,
         how: Arrival,
-        (own, settled): (RegionId, Stamp),
-        record: impl FnOnce(&State),
+        regions: &Regions,
+        record: &mut dyn FnMut(Effect<'_>),
     ) -> Result<Received, Malformed> {
-        let before = self.read_for(&other)?;
-        let mut received = before.screen(&mut other, own, settled);
+        let own = regions.settings.own().map(|own| own.id).unwrap_or_default();
+        let (now, mark) = (self.keys.now(), regions.mark(self.keys.locate(self.key).slot));
+        let mut before = self.read_for(&other)?;
+        let mut received = before.screen(&mut other, own, mark.settled);
+        let (writer, registers_of) = (regions.writer(mark), hyperloglog::registers_of);
+        let receipt = Receipt { now, settled: mark.settled, writer, registers_of };
+        if self.mode == Mode::Shared && before.head.may_react(&other, &receipt) {
+            let mut newest = before.head;
+            newest.merge(&other.head);
+            if let Some(delta) =
+                self.read()?.reaction(&other, regions.stamp(now, &newest), &receipt)
+            {
+                record(Effect::Own(&delta));
+                self.replay_own(delta)?;
+                before = self.read_for(&other)?;
+            }
+        }
         // After a failover, a new invalidation can have a lower stamp than an earlier one.
         received.changed = how == Arrival::Streamed || {
             let mut after = before.clone();
@@ -184,7 +201,7 @@ impl<'v, 'k> KeyState<'v, 'k> {
             after != before
         };
         if received.changed {
-            record(&other);
+            record(Effect::Received(&other));
             self.merge(before, other);
         }
         Ok(received)

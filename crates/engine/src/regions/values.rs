@@ -4,7 +4,7 @@
 use larder_base::time::Millis;
 use larder_commands::hyperloglog;
 use larder_regions::{Cell, Kind, State};
-use larder_store::{Deadline, EventClass, Hash, RecordRef, Set, SortedSet, Text, View};
+use larder_store::{Deadline, EventClass, Hash, Note, RecordRef, Set, SortedSet, Text, View};
 
 /// The type of a record's state; `None` if regions cannot merge it.
 pub fn kind_of(record: RecordRef<'_>) -> Option<Kind> {
@@ -17,6 +17,14 @@ pub fn kind_of(record: RecordRef<'_>) -> Option<Kind> {
         }
         larder_store::Kind::List | larder_store::Kind::Stream => None,
     }
+}
+
+/// Names a record that would not arrive in other regions as it is.
+pub fn obstacle(record: RecordRef<'_>) -> Option<&'static str> {
+    if record.note().is_some_and(Note::is_durable) {
+        return Some("a memcached item with flags, marks or a CAS value of its own");
+    }
+    kind_of(record).is_none().then_some("a list, a stream or a hash with field TTLs")
 }
 
 /// The value of one cell, if the key has this type.
@@ -72,10 +80,10 @@ pub(crate) fn show(keys: &mut View<'_>, key: &[u8], [before, after]: [&State; 2]
             key,
             kind,
             cell,
-            after.head.deadline.map_or(Deadline::None, Deadline::At),
+            after.head.due_at().map_or(Deadline::None, Deadline::At),
         );
     }
-    let deadline = after.head.deadline;
+    let deadline = after.head.due_at();
     if keys.deadline(key).is_some_and(|shown| shown != deadline) {
         keys.set_deadline(key, deadline);
         keys.signal(
@@ -95,7 +103,7 @@ fn show_string(keys: &mut View<'_>, key: &[u8], kind: Kind, cell: &Cell, deadlin
         "pfadd"
     } else {
         keys.set_string(key, &cell.visible(kind).unwrap_or_default(), deadline);
-        if cell.shares.is_empty() { "set" } else { "incrby" }
+        if cell.increments().next().is_none() { "set" } else { "incrby" }
     };
     keys.signal(key, EventClass::String, event);
 }
@@ -112,7 +120,7 @@ fn show_members(keys: &mut View<'_>, key: &[u8], before: &State, after: &State) 
     for (name, cell) in after.cells.iter().filter(|(_, cell)| cell.is_live()) {
         if old(name) != cell.visible(kind) {
             put_member(keys, key, kind, name, cell);
-            event = Some(if cell.shares.is_empty() { written } else { counted });
+            event = Some(if cell.increments().next().is_none() { written } else { counted });
         }
     }
     for (name, _) in before.cells.iter().filter(|(_, cell)| cell.is_live()) {

@@ -4,6 +4,7 @@ use larder_base::time::Millis;
 
 use super::{CLOCK_OFFSET_MS_MAX, LinkError};
 use crate::bytes::{Input, Malformed, put_bytes, put_list, put_word, require};
+use crate::rules::Rules;
 use crate::settings::{Member, Settings, is_address};
 use crate::slot_map::Slots;
 
@@ -80,6 +81,13 @@ impl Hello {
         if !has_same_members {
             return refuse(format!(
                 "regions '{name}' and '{to}' list different members: repeat the last `larder geo` command"
+            ));
+        }
+        if theirs.rules < own.rules {
+            return refuse(format!(
+                "region '{to}' uses merge rules {}, which this server of '{name}' lacks: upgrade it to Larder {} or later",
+                own.rules.number(),
+                Rules::SECOND_SINCE
             ));
         }
         let offset = self.time.since(now);

@@ -15,7 +15,7 @@ impl World {
     pub fn check_quiet(&self) -> Result<(), String> {
         for key in SHARED.into_iter().chain(CACHED) {
             let (name, states) = (key.escape_ascii(), self.states(key));
-            let shown = |state: &State| visible(state).map(|value| (value, state.head.deadline));
+            let shown = |state: &State| visible(state).map(|value| (value, state.head.due_at()));
             if states.iter().any(|state| shown(state) != shown(&states[0])) {
                 return Err(format!("the regions differ in {name}: {states:?}"));
             }

@@ -74,6 +74,7 @@ impl World {
         server.recent.clear();
         (server.clock, server.now) = (Clock::default(), self.now.saturating_add(server.skew_ms));
         server.observe_marks();
+        server.begin_run(self.now);
         if self.is_lossy {
             server.lost_at = self.now;
         }
@@ -90,6 +91,7 @@ impl World {
         let [source, target] = self.servers.get_disjoint_mut([from, to]).unwrap();
         target.data.copy_slots(&source.data, &slots);
         target.observe_marks();
+        target.begin_run(self.now);
         target.lost_at = target.lost_at.max(source.lost_at);
         source.data.copy_slots(&Data::default(), &slots);
         for (server, owns) in [(source, false), (target, true)] {

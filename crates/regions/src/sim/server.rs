@@ -3,10 +3,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use larder_base::Slot;
+use larder_base::number::parse_i64;
 use larder_base::time::Millis;
 
 use crate::link::{Arrival, Beat, Ledger, LinkError, Node};
-use crate::{Clock, Kind, Mark, Marks, Received, Settings, SlotMap, Slots, Stamp, State};
+use crate::{
+    Clock, Kind, Mark, Marks, Receipt, Received, Rules, Settings, SlotMap, Slots, Stamp, State,
+    Writer,
+};
 
 pub type Key = Vec<u8>;
 
@@ -40,6 +44,29 @@ pub struct Server {
     pub journal: Vec<(Key, Vec<u8>)>,
     pub beat: Beat,
     pub stale_repairs: usize,
+    /// The rules that it writes by.
+    pub rules: Rules,
+    /// Its [`Writer::run`], and the stamp at which that began.
+    run: (u32, Stamp),
+    /// The deltas that it has written on receiving a state, for the history.
+    pub reactions: Vec<(Key, State)>,
+}
+
+/// `SET NX` and `INCR`: no write of another region lowers the count.
+pub const COUNTER: &[u8] = b"s6";
+/// `ZADD GT`: no write of another region lowers the score.
+pub const BOARD: &[u8] = b"s7";
+/// Created with a TTL, changed and deleted: it never lacks a TTL.
+pub const SESSION: &[u8] = b"s8";
+
+/// The number that must never fall, if the key has one.
+pub fn rising_number(key: &[u8], state: &State) -> Option<f64> {
+    let cell = state.cells.values().next()?;
+    match key {
+        COUNTER => Some(i32::try_from(parse_i64(&cell.visible(Kind::String)?)?).ok()?.into()),
+        BOARD => Some(cell.score()),
+        _ => None,
+    }
 }
 
 pub fn slot_of(key: &[u8]) -> u16 {
@@ -79,12 +106,40 @@ impl Server {
             journal: Vec::new(),
             beat: Beat::default(),
             stale_repairs: 0,
+            rules: Rules::First,
+            run: (0, Stamp::NONE),
+            reactions: Vec::new(),
         }
     }
 
     pub fn restart_links(&mut self, incarnation: u64) {
         self.ledger.restart(incarnation, self.settings.peers().map(|peer| peer.id));
         self.ledger.set_owned(self.owned.clone());
+    }
+
+    /// The true time stands for a random number.
+    pub fn begin_run(&mut self, now: Millis) {
+        let newest = self.data.marks.runs().map(|(_, mark)| mark.have).max().unwrap_or_default();
+        let run = u32::try_from(now.0).unwrap().max(self.run.0 + 1);
+        self.run = (run, Stamp::at(self.now).max(newest));
+    }
+
+    pub fn writer(&self, key: &[u8]) -> Writer {
+        let (run, began) = self.run;
+        Writer { rules: self.rules, run, is_complete: self.mark(key).settled > began }
+    }
+
+    fn react(&mut self, key: &[u8], incoming: &State) {
+        let (state, settled) = (self.state(key), self.mark(key).settled);
+        let receipt =
+            Receipt { now: self.now, settled, writer: self.writer(key), registers_of: |_| None };
+        if self.rules == Rules::Second && state.head.may_react(incoming, &receipt) {
+            let stamp = self.stamp(state.head.made.max(incoming.head.made));
+            if let Some(delta) = state.reaction(incoming, stamp, &receipt) {
+                self.record(key, &delta);
+                self.reactions.push((key.to_vec(), delta));
+            }
+        }
     }
 
     pub fn observe_marks(&self) {
@@ -151,10 +206,17 @@ impl Node for Server {
     fn receive(&mut self, key: &[u8], mut new: State, how: Arrival) -> Result<Received, LinkError> {
         assert!(self.owned.get(slot_of(key)), "a link writes to a foreign slot");
         let (own, settled) = (self.settings.own().unwrap().id, self.mark(key).settled);
+        let received = self.state(key).screen(&mut new, own, settled);
+        self.react(key, &new);
         let state = self.data.states.entry(key.to_vec()).or_default();
-        let (before, received) = (state.clone(), state.screen(&mut new, own, settled));
+        let before = state.clone();
         state.merge(new);
         let changed = *state != before;
+        if self.lost_at == Millis(0) && rising_number(key, state) < rising_number(key, &before) {
+            return Err(LinkError(format!(
+                "the peer sent a lower number: {state:?} after {before:?}"
+            )));
+        }
         // A comparison may remove it again, but clients must never see it.
         let deleted = self.data.written.get(key).map(|own| own.head.floor).unwrap_or_default();
         let is_back = |state: &State| {

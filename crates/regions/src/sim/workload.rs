@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 use larder_base::number::parse_i64;
 use larder_base::time::Millis;
 
-use super::server::Key;
+use super::server::{BOARD, COUNTER, Key, SESSION};
 use super::world::World;
-use crate::{Head, Kind, Stamp, State};
+use crate::{Head, Kind, Role, Rules, Stamp, State, Writer};
 
 /// A key that is written once and deleted once, so that only old backups hold it.
 const DOOMED: &[u8] = b"s5";
-pub const SHARED: [&[u8]; 6] = [b"s0", b"s1", b"s2", b"s{a}3", b"s{a}4", DOOMED];
+pub const SHARED: [&[u8]; 9] =
+    [b"s0", b"s1", b"s2", b"s{a}3", b"s{a}4", DOOMED, COUNTER, BOARD, SESSION];
+/// So many of the shared keys get random writes.
+const RANDOM_KEYS: usize = 5;
 pub const CACHED: [&[u8]; 3] = [b"i0", b"i1", b"i{a}2"];
 
 /// What clients see of a key, apart from its expiry time.
@@ -28,7 +31,7 @@ impl World {
     pub fn write_some(&mut self) -> Result<(), String> {
         for _ in 0..self.rng.below(4) {
             // The later keys are written rarely, so that their writes settle.
-            let choices = 1 + self.rng.below_usize(SHARED.len() - 1);
+            let choices = 1 + self.rng.below_usize(RANDOM_KEYS);
             let key = SHARED[self.rng.below_usize(choices)];
             let at = self.random_owner(key);
             self.write_shared(at, key)?;
@@ -79,13 +82,13 @@ impl World {
         let server = &self.servers[at];
         let state = server.data.states.get(key).filter(|state| state.has_value());
         if let Some(State { head, .. }) = state
-            && head.deadline.is_some_and(|deadline| deadline <= time)
+            && head.due_at().is_some_and(|deadline| deadline <= time)
         {
             self.commit(at, key, State::expiry(server.stamp(head.made), head), None);
         }
     }
 
-    fn random_owner(&mut self, key: &[u8]) -> usize {
+    pub fn random_owner(&mut self, key: &[u8]) -> usize {
         let owners = self.owners(key);
         owners[self.rng.below_usize(owners.len())]
     }
@@ -95,7 +98,8 @@ impl World {
         let server = &self.servers[at];
         let before = server.data.states.get(key).cloned().unwrap_or_default();
         let (stamp, now, shown) = (server.stamp(before.head.made), server.now, visible(&before));
-        let mut deadline = before.head.deadline.filter(|_| shown.is_some());
+        let writer = server.writer(key);
+        let mut deadline = before.head.due_at().filter(|_| shown.is_some());
         let later = now.saturating_add(self.rng.below(6000).cast_signed() + 1);
         let number = self.rng.below(9).to_string().into_bytes();
         let (delta, expected) = match self.rng.below(14) {
@@ -111,19 +115,25 @@ impl World {
                     State::writing(stamp, Kind::String, [(Vec::new(), Some(number.clone()))]);
                 (delta.replacing(deadline), Some((Kind::String, [(Vec::new(), number)].into())))
             }
-            _ => self.write_member(stamp, &before, number),
+            _ => self.write_member((stamp, writer), &before, number),
         };
+        let delta = if shown.is_some() { delta.carrying(&before.head, writer) } else { delta };
         let is_creation = shown.is_none() && expected.is_some();
         self.commit(at, key, delta, is_creation.then_some(&before.head));
         let after = &self.servers[at].data.states[key];
-        if visible(after) != expected || (expected.is_some() && after.head.deadline != deadline) {
+        if visible(after) != expected || (expected.is_some() && after.head.due_at() != deadline) {
             return Err(format!("a write to {before:?} gives {after:?}, not {expected:?}"));
         }
         Ok(())
     }
 
     /// A delta for one member or counter, and what it should lead to.
-    fn write_member(&mut self, stamp: Stamp, before: &State, number: Vec<u8>) -> (State, Visible) {
+    fn write_member(
+        &mut self,
+        (stamp, writer): (Stamp, Writer),
+        before: &State,
+        number: Vec<u8>,
+    ) -> (State, Visible) {
         let kinds = [Kind::String, Kind::Hash, Kind::Set, Kind::SortedSet, Kind::HyperLogLog];
         let (kind, mut values) =
             visible(before).unwrap_or((kinds[self.rng.below_usize(kinds.len())], BTreeMap::new()));
@@ -136,7 +146,14 @@ impl World {
         let set = |value: Option<Vec<u8>>| {
             (State::writing(stamp, kind, [(name.clone(), value.clone())]), value)
         };
+        let offer = self.random_offer(writer, kind, old.as_deref(), &number);
         let (delta, new) = match (kind, self.rng.below(3)) {
+            _ if offer.is_some() => {
+                let (role, value) = offer.unwrap();
+                let offered = State::offering(stamp, writer, (kind, role), &name, cell, &value);
+                offered
+                    .map_or_else(|| set(Some(value.clone())), |delta| (delta, Some(value.clone())))
+            }
             (Kind::HyperLogLog, index) => {
                 let (index, value) = (u8::try_from(index).unwrap(), number[0] - b'0' + 1);
                 let old = old.unwrap_or_default();
@@ -145,17 +162,23 @@ impl World {
                 registers.insert(index, value.max(registers.get(&index).copied().unwrap_or(0)));
                 let list = registers.into_iter().flat_map(|(index, value)| [0, index, value]);
                 (
-                    State::raising(stamp, cell, [(index.into(), value)].into_iter()),
+                    State::raising(stamp, writer, cell, [(index.into(), value)].into_iter()),
                     Some(list.collect()),
                 )
             }
             (Kind::String, _) | (Kind::Hash, 0) => {
                 let sum = old.map_or(0, |old| parse_i64(&old).unwrap()) + 2;
-                (State::counting(stamp, kind, &name, cell, 2), Some(sum.to_string().into_bytes()))
+                (
+                    State::counting(stamp, writer, kind, &name, cell, 2),
+                    Some(sum.to_string().into_bytes()),
+                )
             }
             (Kind::SortedSet, 0) => {
                 let sum = old.map_or(0.0, |old| f64::from_le_bytes(old.try_into().unwrap())) + 0.5;
-                (State::scoring(stamp, &name, cell, 0.5).unwrap(), Some(sum.to_le_bytes().to_vec()))
+                (
+                    State::scoring(stamp, writer, &name, cell, 0.5).unwrap(),
+                    Some(sum.to_le_bytes().to_vec()),
+                )
             }
             (_, 1) => set(None),
             (Kind::SortedSet, _) => set(Some(f64::from(number[0]).to_le_bytes().to_vec())),
@@ -166,8 +189,32 @@ impl World {
         (delta, (!values.is_empty()).then_some((kind, values)))
     }
 
+    /// Sometimes, a conditional write whose condition holds.
+    fn random_offer(
+        &mut self,
+        writer: Writer,
+        kind: Kind,
+        old: Option<&[u8]>,
+        number: &[u8],
+    ) -> Option<(Role, Vec<u8>)> {
+        if writer.rules == Rules::First || self.chance(2) {
+            return None;
+        }
+        let score = |step: f64| {
+            let old = old.map_or(0.0, |old| f64::from_le_bytes(old.try_into().unwrap()));
+            (old + step * f64::from(number[0])).to_le_bytes().to_vec()
+        };
+        match (kind, old, self.rng.below(3)) {
+            (Kind::String | Kind::Hash, None, _) => Some((Role::Initial, number.to_vec())),
+            (Kind::SortedSet, None, 0) => Some((Role::Initial, score(1.0))),
+            (Kind::SortedSet, _, 1) => Some((Role::AtMost, score(-1.0))),
+            (Kind::SortedSet, _, _) => Some((Role::AtLeast, score(1.0))),
+            _ => None,
+        }
+    }
+
     /// `created_over` is the head of a key without a value, if the delta creates it.
-    fn commit(&mut self, at: usize, key: &[u8], delta: State, created_over: Option<&Head>) {
+    pub fn commit(&mut self, at: usize, key: &[u8], delta: State, created_over: Option<&Head>) {
         self.log(format_args!("server {at} writes {}: {delta:?}", key.escape_ascii()));
         let server = &mut self.servers[at];
         let with_floor = |settled| match created_over {

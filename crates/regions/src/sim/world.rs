@@ -120,7 +120,11 @@ impl World {
                 self.expire_due(at);
             }
         }
-        self.network.step(&mut self.servers, self.now, &mut self.rng)
+        self.network.step(&mut self.servers, self.now, &mut self.rng)?;
+        for (key, delta) in self.servers.iter_mut().flat_map(|it| it.reactions.drain(..)) {
+            self.history.entry(key).or_default().push(delta);
+        }
+        Ok(())
     }
 
     /// Ends all cuts, and runs until every tombstone should be gone.

@@ -2,12 +2,14 @@
 
 use larder_base::time::Millis;
 
-use super::{Cell, Cells, Head, Kind, Share, State};
+use super::{Cell, Cells, Head, Kind, Role, Share, State};
 use crate::bytes::{Input, Malformed, put_bytes, put_list, put_number, put_word, require};
 use crate::stamp::Stamp;
 
 /// The upper four bits of a head's first byte.
 const VERSION: u8 = 0x10;
+/// The version of a head that ends with [`Head::carried`].
+const VERSION_CARRYING: u8 = 0x20;
 const HAS_DEADLINE: u8 = 0x08;
 const KINDS: [Kind; 7] = [
     Kind::None,
@@ -24,6 +26,8 @@ const HAS_VALUE: u8 = 1;
 const HAS_SHARES: u8 = 2;
 /// The cell's stamp is the one that the reader is given, and is not written.
 const HAS_USUAL_STAMP: u8 = 4;
+/// Each share ends with its role. Otherwise all are totals.
+const HAS_ROLES: u8 = 8;
 
 /// The cells or the bytes of values after which a piece of a big key ends.
 const PIECE_CELLS: usize = 1024;
@@ -67,6 +71,13 @@ impl State {
         }
     }
 
+    /// Whether [`State::encode_pieces`] could have ended a piece after these cells, so that more may follow.
+    pub(super) fn may_be_a_piece(&self) -> bool {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        self.cells.len() >= PIECE_CELLS || bytes.len() >= PIECE_BYTES
+    }
+
     /// Reads the binary form, and checks all that the merge relies on.
     pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
         let mut input = Input(bytes);
@@ -86,7 +97,8 @@ impl Head {
     /// Appends the binary form, which is also that of a state without cells.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let has_deadline = if self.deadline.is_some() { HAS_DEADLINE } else { 0 };
-        out.push(VERSION | has_deadline | self.kind as u8);
+        let version = if self.carried.is_some() { VERSION_CARRYING } else { VERSION };
+        out.push(version | has_deadline | self.kind as u8);
         put_word(out, self.made.0);
         for stamp in [self.floor, self.top, self.dated] {
             // Most stamps equal `made`, and the floor can exceed it by one.
@@ -94,6 +106,10 @@ impl Head {
             put_number(out, if stamp == Stamp::NONE { 0 } else { distance });
         }
         if let Some(deadline) = self.deadline {
+            put_number(out, deadline.0.cast_unsigned());
+        }
+        if let Some((stamp, deadline)) = self.carried {
+            put_number(out, self.top.0.wrapping_sub(stamp.0));
             put_number(out, deadline.0.cast_unsigned());
         }
     }
@@ -105,7 +121,7 @@ impl Head {
 
     fn read(input: &mut Input<'_>) -> Result<Head, Malformed> {
         let (first, made) = (input.byte()?, Stamp(input.word()?));
-        require(first & 0xf0 == VERSION)?;
+        require(matches!(first & 0xf0, VERSION | VERSION_CARRYING))?;
         let kind = *KINDS.get(usize::from(first & 7)).ok_or(Malformed)?;
         let mut stamp = || match input.number()? {
             0 => Ok(Stamp::NONE),
@@ -119,7 +135,34 @@ impl Head {
         let deadline = deadline.map(|time| Millis(time.cast_signed()));
         require(top <= made && dated <= made && (kind == Kind::None) == (top == Stamp::NONE))?;
         require(deadline.is_none() || dated != Stamp::NONE)?;
-        Ok(Head { floor, top, kind, dated, deadline, made })
+        let mut carried = None;
+        if first & 0xf0 == VERSION_CARRYING {
+            let stamp = Stamp(top.0.checked_sub(input.number()?).ok_or(Malformed)?);
+            carried = Some((stamp, Millis(input.number()?.cast_signed())));
+        }
+        Ok(Head { floor, top, kind, dated, deadline, carried, made })
+    }
+}
+
+impl Role {
+    pub(super) fn code(self) -> u64 {
+        match self {
+            Role::Total => 0,
+            Role::Initial => 1,
+            Role::AtLeast => 2,
+            Role::AtMost => 3,
+            Role::Part(run) => 4 + u64::from(run),
+        }
+    }
+
+    fn of_code(code: u64) -> Result<Role, Malformed> {
+        Ok(match code {
+            0 => Role::Total,
+            1 => Role::Initial,
+            2 => Role::AtLeast,
+            3 => Role::AtMost,
+            _ => Role::Part(u32::try_from(code - 4).or(Err(Malformed))?),
+        })
     }
 }
 
@@ -127,10 +170,12 @@ impl Cell {
     /// Appends the binary form. The stamp takes no room if it is `usual`.
     pub fn encode(&self, out: &mut Vec<u8>, usual: Stamp) {
         let flag = |flag: u8, on: bool| if on { flag } else { 0 };
+        let has_roles = self.shares.iter().any(|share| share.role != Role::Total);
         out.push(
             flag(HAS_VALUE, self.value.is_some())
                 | flag(HAS_SHARES, !self.shares.is_empty())
-                | flag(HAS_USUAL_STAMP, self.stamp == usual),
+                | flag(HAS_USUAL_STAMP, self.stamp == usual)
+                | flag(HAS_ROLES, has_roles),
         );
         if self.stamp != usual {
             put_word(out, self.stamp.0);
@@ -143,6 +188,9 @@ impl Cell {
                 put_word(out, share.first.0);
                 put_number(out, share.last.0.wrapping_sub(share.first.0));
                 put_bytes(out, &share.amount);
+                if has_roles {
+                    put_number(out, share.role.code());
+                }
             });
         }
     }
@@ -161,11 +209,14 @@ impl Cell {
         let share = |input: &mut Input<'_>| {
             let first = input.word()?;
             let last = first.checked_add(input.number()?).ok_or(Malformed)?;
-            Ok(Share { first: Stamp(first), last: Stamp(last), amount: input.bytes()?.to_vec() })
+            let amount = input.bytes()?.to_vec();
+            let role =
+                if flags & HAS_ROLES != 0 { Role::of_code(input.number()?)? } else { Role::Total };
+            Ok(Share { first: Stamp(first), last: Stamp(last), amount, role })
         };
         let shares = if flags & HAS_SHARES != 0 { input.list(share)? } else { Vec::new() };
-        require(flags < 8 && (value.is_none() || stamp != Stamp::NONE))?;
-        require(shares.is_sorted_by(|a, b| a.first.region() < b.first.region()))?;
+        require(flags < 16 && (value.is_none() || stamp != Stamp::NONE))?;
+        require(shares.is_sorted_by(|a, b| a.identity() < b.identity()))?;
         Ok(Cell { stamp, value: value.map(<[u8]>::to_vec), shares })
     }
 }

@@ -3,7 +3,7 @@
 
 use larder_base::hash::KeyHasher;
 
-use super::{Head, Kind, State};
+use super::{Head, Kind, Role, Share, State};
 use crate::bytes::{put_bytes, put_word};
 use crate::stamp::{RegionId, Stamp};
 use crate::variant::Variant;
@@ -11,6 +11,7 @@ use crate::variant::Variant;
 /// Names the value of a cell among its parts; the shares go by their regions.
 const VALUE_PART: u8 = u8::MAX;
 const DEADLINE_PART: u64 = 0;
+const CARRIED_PART: u64 = 1;
 
 /// What a state from another region meant here.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,6 +31,17 @@ pub(crate) fn fingerprint(bytes: &[u8]) -> u64 {
 
 fn part(name: &[u8], number: u8) -> u64 {
     fingerprint(name) ^ u64::from(number)
+}
+
+fn share_part(name: &[u8], share: &Share) -> u64 {
+    let of_region = part(name, share.first.region().get());
+    match share.role {
+        Role::Total => of_region,
+        role => {
+            of_region
+                ^ fingerprint([share.first.0, role.code()].map(u64::to_le_bytes).as_flattened())
+        }
+    }
 }
 
 impl State {
@@ -56,6 +68,11 @@ impl State {
             received.had_dead_writes = head.dated >= local.floor;
             (head.dated, head.deadline) = (Stamp::NONE, None);
         }
+        if let Some((stamp, _)) = head.carried.filter(|it| local.carried.is_none() && is_dead(it.0))
+        {
+            received.had_dead_writes |= stamp >= local.floor && stamp > local.dated;
+            head.carried = None;
+        }
         // A repeated invalidation costs one miss, and a dropped one could leave a stale value.
         let is_dead = |stamp: Stamp| is_dead(stamp) && head.kind != Kind::Invalidation;
         for (name, cell) in &mut incoming.cells {
@@ -67,7 +84,7 @@ impl State {
                 (cell.stamp, cell.value) = (Stamp::NONE, None);
             }
             cell.shares.retain(|share| {
-                let held = held.and_then(|held| held.share_of(share.first.region()));
+                let held = held.and_then(|held| held.version_of(share));
                 let newest = held.map_or(local.floor, |held| held.last);
                 received.regained |= is_regained(share.last, newest);
                 let dead = held.is_none() && is_dead(share.first);
@@ -83,9 +100,10 @@ impl State {
     pub fn parts(&self) -> Vec<u64> {
         let mut parts = Vec::new();
         parts.extend((self.head.dated != Stamp::NONE).then_some(DEADLINE_PART));
+        parts.extend(self.head.carried.map(|_| CARRIED_PART));
         for (name, cell) in &self.cells {
             parts.extend((cell.stamp != Stamp::NONE).then(|| part(name, VALUE_PART)));
-            parts.extend(cell.shares.iter().map(|share| part(name, share.first.region().get())));
+            parts.extend(cell.shares.iter().map(|share| share_part(name, share)));
         }
         parts.sort_unstable();
         parts
@@ -100,11 +118,12 @@ impl State {
         if self.head.deadline.is_some() && is_dead(self.head.dated, DEADLINE_PART) {
             (self.head.dated, self.head.deadline) = (Stamp::NONE, None);
         }
+        self.head.carried.take_if(|(stamp, _)| is_dead(*stamp, CARRIED_PART));
         self.cells.retain(|name, cell| {
             if cell.value.is_some() && is_dead(cell.stamp, part(name, VALUE_PART)) {
                 (cell.stamp, cell.value) = (Stamp::NONE, None);
             }
-            cell.shares.retain(|it| !is_dead(it.first, part(name, it.first.region().get())));
+            cell.shares.retain(|it| !is_dead(it.first, share_part(name, it)));
             !cell.is_blank()
         });
     }
@@ -121,7 +140,7 @@ impl State {
     /// A hash for comparing two regions. It leaves out the tombstones up to `settled`, which one side may have forgotten,
     /// and is 0 if nothing else remains. `scratch` is any buffer.
     pub(crate) fn digest(&self, settled: Stamp, scratch: &mut Vec<u8>) -> u64 {
-        let Head { floor, top, kind, dated, deadline, .. } = self.head;
+        let Head { floor, top, kind, dated, deadline, carried, .. } = self.head;
         let has_value = self.has_value();
         scratch.clear();
         let mut put = |tag: u8, stamp: Stamp, name: &[u8], bytes: &[u8]| {
@@ -136,8 +155,11 @@ impl State {
         if top > settled && top >= floor {
             put(1, top, b"", &[kind as u8]);
         }
-        if dated > settled || (has_value && deadline.is_some()) {
+        if dated > settled || (has_value && (deadline.is_some() || carried.is_some())) {
             put(2, dated, b"", &deadline.map_or(0, |time| time.0).to_le_bytes());
+        }
+        if let Some((stamp, time)) = carried.filter(|(stamp, _)| has_value || *stamp > settled) {
+            put(7, stamp, b"", &time.0.to_le_bytes());
         }
         for (name, cell) in &self.cells {
             match &cell.value {
@@ -148,6 +170,9 @@ impl State {
             for share in cell.shares.iter().filter(|it| has_value || it.first > settled) {
                 put(5, share.first, name, &share.amount);
                 put(6, share.last, b"", b"");
+                if share.role != Role::Total {
+                    put(8, Stamp::NONE, b"", &share.role.code().to_le_bytes());
+                }
             }
         }
         if scratch.is_empty() { 0 } else { fingerprint(scratch).max(1) }

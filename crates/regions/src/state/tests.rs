@@ -5,12 +5,12 @@ use larder_base::time::Millis;
 
 use super::*;
 use crate::link::{Frames, Message, put_frame};
-use crate::{Marks, MarksUpdate, Slots};
+use crate::{Marks, MarksUpdate, Rules, Slots};
 
 /// A few writes of three regions that sometimes hear of each other. Stamps are few, so they repeat as after a failover.
 fn history(rng: &mut Rng) -> Vec<State> {
     let mut regions = [(); 3].map(|()| State::default());
-    let mut states = Vec::new();
+    let (mut states, is_of_scores) = (Vec::new(), rng.below(2) == 0);
     for _ in 0..8 {
         let region = rng.below_usize(3);
         let before = if rng.below(4) == 0 { State::default() } else { regions[region].clone() };
@@ -20,21 +20,40 @@ fn history(rng: &mut Rng) -> Vec<State> {
             before.cells.get(name).filter(|_| before.head.kind == kind).cloned().unwrap_or_default()
         };
         let deadline = (rng.below(2) == 0).then(|| Millis(rng.below(3).cast_signed()));
-        let delta = match rng.below(10) {
+        let rules = if rng.below(4) == 0 { Rules::First } else { Rules::Second };
+        let writer =
+            Writer { rules, run: u32::from(rng.below(2) == 0), is_complete: rng.below(2) == 0 };
+        let offer = |kind, role, name: &[u8], value: &[u8]| {
+            let offered =
+                State::offering(stamp, writer, (kind, role), name, cell(kind, name), value);
+            offered.unwrap_or_else(|| State::deletion(stamp))
+        };
+        let score = f64::from(u8::try_from(rng.below(4)).unwrap()).to_le_bytes();
+        // Half of the histories keep to scores, so that their shares meet.
+        let delta = match if is_of_scores {
+            [0, 8, 11, 12, 12, 13][rng.below_usize(6)]
+        } else {
+            rng.below(14)
+        } {
+            10 => offer(Kind::String, Role::Initial, b"", &value),
+            11 => offer(Kind::SortedSet, Role::Initial, &name, &score),
+            12 => offer(Kind::SortedSet, Role::AtLeast, &name, &score),
+            13 => offer(Kind::SortedSet, Role::AtMost, &name, &score),
             0 => State::deletion(stamp),
             1 => State::expiry(stamp, &before.head),
             2 => State::dating(stamp, deadline),
             3 => State::writing(stamp, Kind::String, [(vec![], Some(value))]).replacing(deadline),
             4 => State::writing(stamp, Kind::Hash, [(name, deadline.map(|_| value))]),
             5 => State::writing(stamp, Kind::Set, [(name, deadline.map(|_| Vec::new()))]),
-            6 => State::counting(stamp, Kind::String, b"", cell(Kind::String, b""), 3),
-            7 => State::counting(stamp, Kind::Hash, &name, cell(Kind::Hash, &name), -1),
-            8 => State::scoring(stamp, &name, cell(Kind::SortedSet, &name), 0.1).unwrap(),
+            6 => State::counting(stamp, writer, Kind::String, b"", cell(Kind::String, b""), 3),
+            7 => State::counting(stamp, writer, Kind::Hash, &name, cell(Kind::Hash, &name), -1),
+            8 => State::scoring(stamp, writer, &name, cell(Kind::SortedSet, &name), 0.1).unwrap(),
             _ => {
                 let raised = (u16::try_from(rng.below(3)).unwrap(), value[0] - b'0');
-                State::raising(stamp, cell(Kind::HyperLogLog, b""), [raised].into_iter())
+                State::raising(stamp, writer, cell(Kind::HyperLogLog, b""), [raised].into_iter())
             }
         };
+        let delta = delta.carrying(&before.head, writer);
         regions[region] = merged(&before, &delta);
         let listener = rng.below_usize(3);
         regions[listener] = merged(&regions[listener], &regions[region]);
@@ -52,7 +71,7 @@ fn merged(a: &State, b: &State) -> State {
 #[test]
 fn the_merge_is_commutative_associative_and_idempotent() {
     let mut rng = Rng::new(1);
-    for _ in 0..1000 {
+    for _ in 0..3000 {
         let states = history(&mut rng);
         for _ in 0..10 {
             let [a, b, c] = [(); 3].map(|()| &states[rng.below_usize(states.len())]);
@@ -60,6 +79,58 @@ fn the_merge_is_commutative_associative_and_idempotent() {
             assert_eq!(merged(a, b), merged(b, a), "{a:?} {b:?}");
             assert_eq!(merged(&merged(a, b), c), merged(a, &merged(b, c)), "{a:?} {b:?} {c:?}");
         }
+    }
+}
+
+#[test]
+fn the_shares_of_many_runs_add_up_and_are_folded() {
+    let mut state = State::default();
+    for run in 0..100 {
+        for is_complete in [false, true] {
+            let (stamp, writer) =
+                (Stamp(state.head.made.0 + 8), Writer { rules: Rules::Second, run, is_complete });
+            let cell = state.cells.get(&b""[..]).cloned().unwrap_or_default();
+            state.merge(State::counting(stamp, writer, Kind::String, b"", cell, 1));
+        }
+    }
+    let cell = &state.cells[&b""[..]];
+    assert_eq!(cell.visible(Kind::String).unwrap(), &b"200"[..]);
+    assert!(cell.shares.len() <= 8, "{cell:?}");
+}
+
+#[test]
+fn the_first_rules_write_only_the_first_version() {
+    let (writer, kind) = (Writer::default(), Kind::String);
+    let before =
+        State::writing(Stamp(8), kind, [(vec![], Some(b"1".to_vec()))]).replacing(Some(Millis(9)));
+    let delta = State::counting(Stamp(16), writer, kind, b"", Cell::default(), 1)
+        .carrying(&before.head, writer);
+    assert_eq!((delta.head.carried, delta.cells[&b""[..]].shares[0].role), (None, Role::Total));
+    assert_eq!(
+        State::offering(Stamp(8), writer, (kind, Role::Initial), b"", Cell::default(), b"0"),
+        None
+    );
+}
+
+#[test]
+fn a_big_key_from_before_the_group_outlives_another_type() {
+    let members = (0..2500_u32).map(|number| (number.to_be_bytes().to_vec(), Some(Vec::new())));
+    let set = State::writing(Stamp::OLDEST, Kind::Set, members);
+    let text = State::writing(Stamp::OLDEST, Kind::String, [(vec![], Some(vec![b'x']))]);
+    let receipt = Receipt {
+        now: Millis(1),
+        settled: Stamp::NONE,
+        writer: Writer::default(),
+        registers_of: |_| None,
+    };
+    for (mut local, incoming) in [(set.clone(), text.clone()), (text, set)] {
+        incoming.encode_pieces(|piece| {
+            let piece = State::decode(piece).unwrap();
+            assert!(local.head.may_react(&piece, &receipt));
+            local.merge(local.reaction(&piece, Stamp(800), &receipt).unwrap());
+            local.merge(piece);
+        });
+        assert_eq!((local.head.kind, local.cells.len()), (Kind::Set, 2500));
     }
 }
 

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use larder_base::number;
 use larder_base::time::Millis;
 
-use super::{Cell, Kind, State};
+use super::{Cell, Kind, Role, Share, State};
 
 /// The registers of a HyperLogLog.
 const REGISTERS: usize = 1 << 14;
@@ -37,10 +37,12 @@ impl Cell {
         if self.shares.is_empty() {
             return value.map(Cow::Borrowed);
         }
-        let amounts = self.shares.iter().map(|share| &share.amount[..]);
+        let amounts = self.increments().map(|share| &share.amount[..]);
         Some(Cow::Owned(match kind {
             Kind::String | Kind::Hash => {
-                let Some(base) = value.map_or(Some(0), number::parse_i64) else {
+                let Some(base) =
+                    value.map_or(Some(self.initial().map_or(0, integer)), number::parse_i64)
+                else {
                     return value.map(Cow::Borrowed);
                 };
                 let sum = amounts.map(integer).fold(base, i64::wrapping_add);
@@ -62,34 +64,55 @@ impl Cell {
     pub fn score(&self) -> f64 {
         let base = self.base_score();
         let mut score = base;
-        for (at, share) in self.shares.iter().enumerate() {
+        for (at, share) in self.increments().enumerate() {
             let (from, total) = floats(&share.amount);
             // The increments of a single region round as they do on a plain server.
-            let continues = at == 0 && from.to_bits() == base.to_bits();
+            let continues =
+                (at == 0 || share.role != Role::Total) && from.to_bits() == score.to_bits();
             score = if continues { total } else { score + (total - from) };
         }
         if score.is_nan() { base } else { score }
     }
 
+    /// The score before increments: the value, or else the initial one, within the bounds.
     pub(super) fn base_score(&self) -> f64 {
-        self.value.as_deref().map_or(0.0, float)
+        let bounds = |role| self.with_role(role).map(|bound| float(&bound.amount));
+        let start = self.value.as_deref().or_else(|| self.initial()).map(float);
+        let raised = start.into_iter().chain(bounds(Role::AtLeast)).max_by(f64::total_cmp);
+        raised.into_iter().chain(bounds(Role::AtMost)).min_by(f64::total_cmp).unwrap_or(0.0)
+    }
+
+    /// The shares that add up.
+    pub fn increments(&self) -> impl Iterator<Item = &Share> {
+        self.shares.iter().filter(|share| share.is_increment())
+    }
+
+    fn initial(&self) -> Option<&[u8]> {
+        self.with_role(Role::Initial).next().map(|share| &share.amount[..])
     }
 
     /// Whether the value and the shares have the form that the type demands.
     pub(super) fn fits(&self, kind: Kind) -> bool {
         let value = self.value.as_deref();
-        let mut amounts = self.shares.iter().map(|share| &share.amount[..]);
-        match kind {
-            Kind::None => false,
-            Kind::Invalidation => value.is_none() && amounts.all(|it| !(1..8).contains(&it.len())),
-            Kind::String | Kind::Hash => amounts.all(|amount| amount.len() == 8),
-            Kind::Set => value.is_none_or(<[u8]>::is_empty) && self.shares.is_empty(),
-            Kind::SortedSet => {
-                value.is_none_or(|value| value.len() == 8 && !float(value).is_nan())
-                    && amounts.all(|amount| amount.len() == 16)
+        let is_score = |bytes: &[u8]| bytes.len() == 8 && !float(bytes).is_nan();
+        let fits = |Share { first, last, amount, role }: &Share| match (kind, role) {
+            (Kind::Invalidation, Role::Total) => !(1..8).contains(&amount.len()),
+            (Kind::String | Kind::Hash, Role::Total | Role::Part(_) | Role::Initial) => {
+                amount.len() == 8
             }
-            Kind::HyperLogLog => value.is_none() && amounts.all(is_register_list),
-        }
+            (Kind::SortedSet, Role::Total | Role::Part(_)) => amount.len() == 16,
+            (Kind::SortedSet, _) => is_score(amount) && first == last,
+            (Kind::HyperLogLog, Role::Total | Role::Part(_)) => is_register_list(amount),
+            _ => false,
+        };
+        self.shares.iter().all(fits)
+            && match kind {
+                Kind::None => false,
+                Kind::Invalidation | Kind::HyperLogLog => value.is_none(),
+                Kind::String | Kind::Hash => true,
+                Kind::Set => value.is_none_or(<[u8]>::is_empty),
+                Kind::SortedSet => value.is_none_or(is_score),
+            }
     }
 }
 
@@ -97,7 +120,7 @@ pub(super) fn integer(amount: &[u8]) -> i64 {
     amount.first_chunk().copied().map_or(0, i64::from_le_bytes)
 }
 
-fn float(bytes: &[u8]) -> f64 {
+pub(super) fn float(bytes: &[u8]) -> f64 {
     bytes.first_chunk().copied().map_or(0.0, f64::from_le_bytes)
 }
 

@@ -1,17 +1,72 @@
 //! The deltas that local writes produce. Each takes a new stamp, which exceeds all stamps in the key.
 
+use larder_base::number::parse_i64;
 use larder_base::time::Millis;
 
-use super::values::{Placeholder, floats, integer};
-use super::{Cell, Cells, Head, Kind, Share, State};
+use super::values::{Placeholder, float, floats, greatest_registers, integer};
+use super::{Cell, Cells, Head, Kind, Role, Share, State};
+use crate::rules::Rules;
 use crate::stamp::Stamp;
+use crate::variant::Variant;
+
+/// A region with more shares than this in one cell folds them into one. Each restart or failover can add a share.
+const OWN_SHARES_MAX: usize = 8;
+
+/// What the deltas of a primary depend on, beside the key.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Writer {
+    /// The rules in force.
+    pub rules: Rules,
+    /// A random number that changes whenever the primary may have lost writes that another region holds.
+    pub run: u32,
+    /// The beginning of this run has settled in the key's slot, so the lost writes are back.
+    pub is_complete: bool,
+}
+
+/// The share that an increment goes into.
+struct Target<'c> {
+    first: Stamp,
+    role: Role,
+    /// The shares whose amounts it takes over.
+    replaced: Vec<&'c Share>,
+}
+
+impl Writer {
+    fn target(self, cell: &Cell, stamp: Stamp) -> Target<'_> {
+        let own: Vec<&Share> =
+            cell.increments().filter(|it| it.first.region() == stamp.region()).collect();
+        let is_first = self.rules == Rules::First;
+        let is_complete = self.is_complete || Variant::ContinueLostShare.is_on();
+        if (is_first && own.len() != 1) || (is_complete && own.len() > OWN_SHARES_MAX) {
+            return Target { first: stamp, role: Role::Total, replaced: own };
+        }
+        // Another region may hold a later version of a share from an earlier run, which an increment would overwrite.
+        let role = Role::Part(self.run);
+        let current = own.into_iter().filter(|it| is_first || is_complete || it.role == role);
+        match current.max_by_key(|share| share.first) {
+            Some(share) => Target { first: share.first, role: share.role, replaced: vec![share] },
+            None => Target { first: stamp, role, replaced: Vec::new() },
+        }
+    }
+}
+
+impl Target<'_> {
+    fn share(&self, last: Stamp, amount: Vec<u8>) -> Share {
+        Share { first: self.first, last, amount, role: self.role }
+    }
+}
 
 impl State {
     /// The deletion of an `invalidate` key.
     pub fn invalidation(stamp: Stamp, placeholder: Option<Placeholder<'_>>) -> State {
         let amount = placeholder.map(|it| [&it.deadline.0.to_le_bytes()[..], it.value].concat());
-        let (name, cell) = (Vec::new(), Cell::default());
-        State::adding(stamp, Kind::Invalidation, name, cell, amount.unwrap_or_default())
+        let share = Share {
+            first: stamp,
+            last: stamp,
+            amount: amount.unwrap_or_default(),
+            role: Role::Total,
+        };
+        State::adding(Kind::Invalidation, b"", Cell::default(), share)
     }
 
     /// The deletion of a shared key.
@@ -48,8 +103,22 @@ impl State {
     #[must_use]
     pub fn replacing(mut self, deadline: Option<Millis>) -> State {
         self.head.floor = self.head.made;
-        if deadline.is_some() {
-            (self.head.dated, self.head.deadline) = (self.head.made, deadline);
+        self.dated(deadline)
+    }
+
+    /// Makes a delta also set or remove the expiry time.
+    #[must_use]
+    pub fn dated(mut self, deadline: Option<Millis>) -> State {
+        (self.head.dated, self.head.deadline) = (self.head.made, deadline);
+        self
+    }
+
+    /// Makes a delta carry the expiry time of the key that it changes, in case it survives a concurrent deletion.
+    #[must_use]
+    pub fn carrying(mut self, before: &Head, writer: Writer) -> State {
+        let can_carry = writer.rules >= Rules::Second && !Variant::NoCarriedDeadline.is_on();
+        if can_carry && self.head.dated == Stamp::NONE && self.has_value() {
+            self.head.carried = before.due_at().map(|deadline| (self.head.top, deadline));
         }
         self
     }
@@ -59,48 +128,107 @@ impl State {
     pub fn creating(mut self, before: &Head, settled: Stamp) -> State {
         // This region may have forgotten a leftover that another region still holds.
         self.head.floor = self.head.floor.max(settled);
-        if before.deadline.is_some() && self.head.dated == Stamp::NONE {
+        if self.head.dated == Stamp::NONE && before.due_at().is_some() {
             self.head.dated = self.head.made;
+        } else if self.head.dated == Stamp::NONE && before.floor >= self.head.floor {
+            // The lowest living stamp overrides a time that is carried over from the deleted key, and no other.
+            self.head.dated = before.floor;
         }
         self
     }
 
     /// An increment of a string or a field whose cell was `before`.
-    pub fn counting(stamp: Stamp, kind: Kind, name: &[u8], before: Cell, step: i64) -> State {
-        let sum = before.share_of(stamp.region()).map_or(0, |share| integer(&share.amount));
-        let amount = sum.wrapping_add(step).to_le_bytes().to_vec();
-        State::adding(stamp, kind, name.to_vec(), before, amount)
+    pub fn counting(
+        stamp: Stamp,
+        writer: Writer,
+        kind: Kind,
+        name: &[u8],
+        before: Cell,
+        step: i64,
+    ) -> State {
+        let target = writer.target(&before, stamp);
+        let sum =
+            target.replaced.iter().map(|it| integer(&it.amount)).fold(step, i64::wrapping_add);
+        let share = target.share(stamp, sum.to_le_bytes().to_vec());
+        State::adding(kind, name, before, share)
     }
 
     /// An increment of a score; `None` if an infinite number is involved, which cannot be shared out.
-    pub fn scoring(stamp: Stamp, name: &[u8], before: Cell, step: f64) -> Option<State> {
-        let base = before.base_score();
-        let own = before.share_of(stamp.region()).map(|share| floats(&share.amount));
-        let (from, total) = own.unwrap_or((base, base));
+    pub fn scoring(
+        stamp: Stamp,
+        writer: Writer,
+        name: &[u8],
+        before: Cell,
+        step: f64,
+    ) -> Option<State> {
+        let (base, target) = (before.base_score(), writer.target(&before, stamp));
+        let start = if target.role == Role::Total { base } else { before.score() };
+        let own = target.replaced.iter().map(|share| floats(&share.amount));
+        let own = own.reduce(|(from, total), next| (from, total + (next.1 - next.0)));
+        let (from, total) = own.unwrap_or((start, start));
         let total = if before.is_live() { total + step } else { step };
         if !base.is_finite() || !(total - from).is_finite() {
             return None;
         }
-        let amount = [from.to_le_bytes(), total.to_le_bytes()].concat();
-        Some(State::adding(stamp, Kind::SortedSet, name.to_vec(), before, amount))
+        let share = target.share(stamp, [from.to_le_bytes(), total.to_le_bytes()].concat());
+        Some(State::adding(Kind::SortedSet, name, before, share))
     }
 
     /// Registers of a HyperLogLog that were raised. Only these travel, since shares of registers merge.
-    pub fn raising(stamp: Stamp, before: Cell, raised: impl Iterator<Item = (u16, u8)>) -> State {
+    pub fn raising(
+        stamp: Stamp,
+        writer: Writer,
+        before: Cell,
+        raised: impl Iterator<Item = (u16, u8)>,
+    ) -> State {
         let entry = |(index, value): (u16, u8)| {
             let [high, low] = index.to_be_bytes();
             [high, low, value]
         };
-        let amount = raised.flat_map(entry).collect();
-        State::adding(stamp, Kind::HyperLogLog, Vec::new(), before, amount)
+        let (raised, target): (Vec<u8>, _) =
+            (raised.flat_map(entry).collect(), writer.target(&before, stamp));
+        let folded =
+            target.replaced.iter().filter(|_| target.first == stamp).map(|it| &it.amount[..]);
+        let share = target.share(stamp, greatest_registers(folded.chain([&raised[..]])));
+        State::adding(Kind::HyperLogLog, b"", before, share)
     }
 
-    /// A new amount in this region's share. The delta repeats the cell's value, which the visible sum no longer shows.
-    fn adding(stamp: Stamp, kind: Kind, name: Vec<u8>, mut cell: Cell, amount: Vec<u8>) -> State {
-        let first = cell.share_of(stamp.region()).map_or(stamp, |share| share.first);
-        cell.shares = vec![Share { first, last: stamp, amount }];
-        let head = Head { top: stamp, kind, made: stamp, ..Head::default() };
-        State { head, cells: Cells::from([(name, cell)]) }
+    /// A conditional write that has given a cell this value. As a share with the role of its condition, it leaves
+    /// concurrent increments and better scores in place. `None` if it must be a plain write.
+    pub fn offering(
+        stamp: Stamp,
+        writer: Writer,
+        (kind, role): (Kind, Role),
+        name: &[u8],
+        before: Cell,
+        value: &[u8],
+    ) -> Option<State> {
+        let is_broken = role == Role::Initial && Variant::InitialReplaces.is_on();
+        if writer.rules < Rules::Second || is_broken {
+            return None;
+        }
+        let amount = match kind {
+            Kind::SortedSet => {
+                let counted = before.increments().map(|it| floats(&it.amount));
+                let base = counted.fold(float(value), |base, (from, total)| base - (total - from));
+                Some(base).filter(|base| !base.is_nan())?.to_le_bytes()
+            }
+            _ => parse_i64(value)?.to_le_bytes(),
+        };
+        let share = Share { first: stamp, last: stamp, amount: amount.to_vec(), role };
+        let mut after = before.clone();
+        after.merge_share(share.clone(), kind);
+        after.drop_superseded();
+        // Rounding, or a bound in the other direction, can keep the share from showing the value.
+        (after.visible(kind).as_deref() == Some(value))
+            .then(|| State::adding(kind, name, before, share))
+    }
+
+    /// A new version of one share. The delta repeats the cell's value, which the visible sum no longer shows.
+    fn adding(kind: Kind, name: &[u8], mut cell: Cell, share: Share) -> State {
+        let head = Head { top: share.last, kind, made: share.last, ..Head::default() };
+        cell.shares = vec![share];
+        State { head, cells: Cells::from([(name.to_vec(), cell)]) }
     }
 
     fn of_head(head: Head) -> State {

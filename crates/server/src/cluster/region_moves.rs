@@ -8,6 +8,7 @@ use super::host::ClusterHost;
 use crate::durability::region_state;
 use crate::node::Node;
 use crate::replication::history::keep_history;
+use crate::system::clock::now;
 
 /// The record that makes the target a node of this region; nothing if this is no region.
 pub fn settings_record(server: &Node) -> Vec<u8> {
@@ -39,6 +40,7 @@ pub fn import(server: &dyn ClusterHost, args: Args<'_>, slots: &SlotSet) -> Resu
             return demoted();
         }
         region_state::change_marks(server, &update);
+        server.regions.begin_run(now());
         return Ok(());
     }
     let settings = region_state::parse_settings(server, args.at(1))?;
@@ -54,6 +56,10 @@ pub fn import(server: &dyn ClusterHost, args: Args<'_>, slots: &SlotSet) -> Resu
             keep_history(server);
             region_state::change_settings(server, &settings);
             server.save_region_settings();
+        }
+        let own = &*server.regions.settings;
+        if own.rules < settings.rules {
+            region_state::change_settings(server, &own.with_rules_of(&settings));
         }
         Ok(())
     })

@@ -2,10 +2,11 @@
 
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_regions::link::PROTOCOL;
+use larder_regions::{Announcement, Rules, Settings};
 
 use super::named;
 use crate::dispatch::runner::{Call, ControlCommand};
-use crate::regions::{incoming, setup};
+use crate::regions::{incoming, rules, setup};
 
 const ADMIN: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_MULTI);
 const BASE: Command = Command { since: "0.1.0", ..Command::control(Group::Server) };
@@ -64,6 +65,10 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
             call.runner.stats.dirty += 1;
             call.reply().ok();
         }
+        "link" if args.is(2, Announcement::QUESTION) => {
+            let announcement = rules::announcement(server, incoming::other_nodes(server));
+            call.reply().bulk(announcement.to_string().as_bytes());
+        }
         "link" => {
             if !args.is(2, PROTOCOL) {
                 return Err(CommandError::new(format!(
@@ -76,7 +81,11 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
             call.reply().ok();
         }
         _ if server.regions.settings.epoch == 0 => call.reply().null(),
-        _ => call.reply().bulk(server.regions.settings.to_string().as_bytes()),
+        _ => {
+            // The rules are not the operator's to set, and the tools of 0.1 cannot read them.
+            let settings = Settings { rules: Rules::First, ..server.regions.settings.clone() };
+            call.reply().bulk(settings.to_string().as_bytes());
+        }
     }
     Ok(())
 }

@@ -265,6 +265,7 @@ fn psync(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
         let cure = "only Larder can apply its stream";
         crate::regions::setup::refuse_in_region(server, "A replica that is not Larder", cure)?;
     }
+    state.map_or(Ok(()), |state| crate::regions::rules::check_replica(server, state))?;
     if !is_backup && server.cluster.is_recovering() {
         return Err(CommandError::new(NotReady::Recovering.to_string()));
     }

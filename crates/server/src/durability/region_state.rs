@@ -10,6 +10,7 @@ use larder_store::DbIndex;
 
 use super::host::DurabilityHost;
 use crate::node::Node;
+use crate::system::clock::now;
 use crate::system::log::notice;
 
 /// The name of the record in streams.
@@ -73,7 +74,7 @@ fn adopt(server: &Node, settings: &Settings) {
     if regions.settings.identity() != settings.identity() {
         regions.reset_marks();
     }
-    regions.settings.set(settings);
+    regions.settings.set(&settings.with_rules_of(&regions.settings));
     server.restrictions.set(Restriction::Region, regions.is_on());
 }
 
@@ -127,7 +128,9 @@ fn apply_marks(server: &Node, marks: &[u8]) -> Result<(), String> {
 pub fn change_settings(server: &Node, settings: &Settings) {
     install(server, settings);
     if server.journal.records_effects() {
-        server.journal.append(DbIndex(0), &record([settings.to_string().as_bytes(), b""]));
+        server
+            .journal
+            .append(DbIndex(0), &record([server.regions.settings.to_string().as_bytes(), b""]));
     }
 }
 
@@ -161,6 +164,7 @@ pub fn reset_slot(server: &Node, slot: u16) {
 /// Drops the shadow database and the marks, before all other data goes. Only in the exclusive section.
 pub fn flush(server: &Node, at_once: bool) {
     server.regions.reset_marks();
+    server.regions.begin_run(now());
     if server.keyspace.has_shadow() {
         server.background.free_tables(server.keyspace.flush(DbIndex::SHADOW), 0, at_once);
     }

@@ -1,11 +1,13 @@
 //! The metrics of the section Regions.
 
+use larder_regions::Rules;
 use larder_store::DbIndex;
 
 use crate::observe::metric::Unit::{Bytes, Flag, Milliseconds, Number};
 use crate::observe::metric::Value::{self, Absent, Count, Signed, Text, Word};
 use crate::observe::metric::{Column, Layout, Metric, Table};
 use crate::observe::snapshot::Snapshot;
+use crate::regions::rules;
 use crate::regions::status::{self, LinkState, PeerStatus};
 
 /// A figure that only a region has.
@@ -27,6 +29,15 @@ pub const REGION: &[Metric] = &[
         "Whether this server is sure to be its region. A possible copy sends nothing to other regions.",
         |s| of_region(s, || Value::flag(s.server.region_links.is_confirmed())),
     ),
+    Metric::gauge("region_rules", Number, "The version of the merge rules in force.", |s| {
+        of_region(s, || Count(s.server.regions.settings.rules.number().into()))
+    }),
+    Metric::text("region_rules_wait_for", "Why the newest merge rules have not started.", |s| {
+        let is_waiting =
+            s.server.regions.settings.rules < Rules::Second && !s.server.replication.is_replica();
+        let obstacle = is_waiting.then(|| rules::obstacle(s.server)).flatten();
+        of_region(s, || obstacle.map_or(Absent, |it| Text(it.replace(char::is_control, " "))))
+    }),
     Metric::gauge("region_shadow_keys", Number, "Keys that have stamps or tombstones.", |s| {
         of_region(s, || Value::of(s.server.keyspace.len(DbIndex::SHADOW)))
     }),

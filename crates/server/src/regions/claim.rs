@@ -47,6 +47,10 @@ pub fn begin(server: &dyn RegionHost) -> Result<(), String> {
                 server.disown_history(states);
             }
         }
+        server.regions.begin_run(now());
+        if server.regions.is_on() {
+            super::rules::wait_for_replicas(server);
+        }
         if server.regions.is_on() && !server.is_replica() && !server.journal.is_active() {
             server.set_journal(Mode::Own, None);
         }

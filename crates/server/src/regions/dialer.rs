@@ -12,13 +12,13 @@ use larder_cluster::layout::Address;
 use larder_net::{ReadOutcome, Stream, Until};
 use larder_protocol::encode::encode_command;
 use larder_protocol::response::{self, Value};
-use larder_regions::Slots;
 use larder_regions::link::{Hello, LinkError, Message, NodeAddress, PROTOCOL, Welcome};
+use larder_regions::{Announcement, Rules, Slots};
 
 use super::host::{Peer, RegionHost};
 use super::outgoing::{self, Session};
-use super::time;
 use super::wire::{HANDSHAKE, Wire};
+use super::{rules, time};
 use crate::system::clock::uptime_ms;
 
 const TICK: Duration = Duration::from_millis(50);
@@ -26,8 +26,10 @@ const TICK: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_millis(500);
 /// How often the list of servers is fetched while no link is missing.
 const DISCOVERY: Duration = Duration::from_secs(5);
-/// Longer answers to the login are not from a Redis-compatible server.
-const REPLY_BYTES_MAX: usize = 4096;
+/// The longest pause between two surveys of the rules that the other region knows.
+const SURVEY: Duration = Duration::from_secs(2);
+/// Longer answers are not from a Redis-compatible server. An announcement lists the nodes of a cluster.
+const REPLY_BYTES_MAX: usize = 1 << 20;
 /// The most servers of another region that are remembered.
 const NODES_MAX: usize = 4096;
 
@@ -50,6 +52,7 @@ struct Link {
 pub fn run(server: &Arc<dyn RegionHost>, peer: &Arc<Peer>) {
     let mut dialer = Dialer { server, peer, links: BTreeMap::new(), parked: BTreeMap::new() };
     let (mut dialed, mut pause) = (None::<Instant>, TICK);
+    let (begun, mut next_survey) = (Instant::now(), Instant::now());
     while !server.is_stopping() && !peer.is_dropped.load(Ordering::Acquire) {
         let links = dialer.links.iter();
         let ended: Vec<u64> =
@@ -57,6 +60,13 @@ pub fn run(server: &Arc<dyn RegionHost>, peer: &Arc<Peer>) {
         ended.into_iter().for_each(|receiver| dialer.park(receiver));
         dialer.parked.retain(|_, session| session.can_resume(&**server));
         let is_complete = dialer.unlinked().is_empty();
+        let is_waiting = server.regions.settings.rules < Rules::Second && !server.is_replica();
+        let may_dial = is_complete && server.links().is_confirmed();
+        if is_waiting && may_dial && Instant::now() >= next_survey {
+            rules::survey(&**server, peer, |address| dialer.inquire(address));
+            // A new group starts the rules within moments, while an upgrade can take days.
+            next_survey = Instant::now() + SURVEY.min(begun.elapsed() / 8);
+        }
         if dialed.is_none_or(|then| then.elapsed() >= if is_complete { DISCOVERY } else { pause }) {
             let was_quiet = dialed.is_some_and(|then| then.elapsed() > RETRY * 2);
             pause = if was_quiet { TICK } else { RETRY.min(pause * 2) };
@@ -131,9 +141,25 @@ impl Dialer<'_> {
         refusal.or(unreachable.filter(|_| !has_answered)).map_or(Ok(()), Err)
     }
 
+    /// The announcement of the servers behind an address: none if one of them makes none, and else a ready one's if possible.
+    fn inquire(&self, address: &str) -> Result<Option<Announcement>, LinkError> {
+        let Address { host, port } = parse(address)?;
+        let mut best = Err(LinkError::new("the host has no address"));
+        for socket in (host.as_str(), port).to_socket_addrs().map_err(failed)? {
+            let stream = Stream::connect_to_any([socket], None, HANDSHAKE).map_err(failed);
+            match stream.and_then(|it| self.log_in(&self.secure(it, &host)?)) {
+                Ok(None) => return Ok(None),
+                Ok(Some(answer)) if answer.is_ready || best.is_err() => best = Ok(Some(answer)),
+                Ok(Some(_)) => {}
+                Err(error) => best = best.or(Err(error)),
+            }
+        }
+        best
+    }
+
     /// Greets one server, and starts a link if it owns slots that have none.
     fn link(&mut self, address: &str, stream: Stream) -> Result<(), LinkError> {
-        self.log_in(&stream)?;
+        self.open(&stream)?;
         let incarnation = self.server.links().ledger.lock().incarnation();
         let welcome = self.greet(&stream, incarnation)?;
         self.remember(address, &welcome);
@@ -181,7 +207,8 @@ impl Dialer<'_> {
         }
     }
 
-    fn log_in(&self, stream: &Stream) -> Result<(), LinkError> {
+    /// Logs in, and returns the announcement of the server if it makes one.
+    fn log_in(&self, stream: &Stream) -> Result<Option<Announcement>, LinkError> {
         let config = self.server.config();
         let (user, password) = match config.region_auth.reveal() {
             "" => (&config.primaryuser, config.primaryauth.reveal()),
@@ -195,7 +222,25 @@ impl Dialer<'_> {
                 return Err(LinkError(format!("check 'region-user' and 'region-auth': {text}")));
             }
         }
-        let Some(text) = ask(stream, &["REGION", "LINK", PROTOCOL])? else { return Ok(()) };
+        let answer = call(stream, &["REGION", "LINK", Announcement::QUESTION])?;
+        let text = answer.as_bytes().filter(|_| !answer.is_error()).map(String::from_utf8_lossy);
+        Ok(text.and_then(|text| text.parse().ok()))
+    }
+
+    /// Logs in, adopts newer rules of the other region, and turns the connection into a link.
+    fn open(&self, stream: &Stream) -> Result<(), LinkError> {
+        let (server, answer) = (&**self.server, self.log_in(stream)?);
+        if let Some(answer) = answer.as_ref().filter(|it| rules::is_from(server, self.peer, it)) {
+            rules::start(server, answer.in_force)?;
+        }
+        let Some(text) = ask(stream, &["REGION", "LINK", PROTOCOL])? else {
+            let is_old = answer.is_none() && server.regions.settings.rules == Rules::Second;
+            return if is_old {
+                Err(LinkError(format!("it {}", rules::lacking())))
+            } else {
+                Ok(())
+            };
+        };
         Err(LinkError(match text.split(' ').next() {
             Some("NOAUTH") => "it needs a password: set 'region-auth' on this server".to_owned(),
             Some("NOPERM") => format!("the link's user needs the right +region|link: {text}"),
@@ -246,6 +291,14 @@ fn failed(error: std::io::Error) -> LinkError {
 
 /// Sends a command, and returns the text of its error if it fails.
 fn ask(stream: &Stream, words: &[&str]) -> Result<Option<String>, LinkError> {
+    Ok(match call(stream, words)? {
+        Value::Error(text) => Some(String::from_utf8_lossy(&text).into()),
+        _ => None,
+    })
+}
+
+/// Sends a command, and returns its reply.
+fn call(stream: &Stream, words: &[&str]) -> Result<Value, LinkError> {
     let foreign = || LinkError::new("it is not Larder, or 'tls-regions' does not fit its port");
     let (mut bytes, mut buffer, begun) = (Vec::new(), [0; 512], Instant::now());
     encode_command(&mut bytes, words);
@@ -253,10 +306,7 @@ fn ask(stream: &Stream, words: &[&str]) -> Result<Option<String>, LinkError> {
     bytes.clear();
     while bytes.len() < REPLY_BYTES_MAX {
         match response::parse(&bytes).map_err(|_| foreign())? {
-            Some((Value::Error(text), _)) => {
-                return Ok(Some(String::from_utf8_lossy(&text).into()));
-            }
-            Some(_) => return Ok(None),
+            Some((value, _)) => return Ok(value),
             None if begun.elapsed() > HANDSHAKE => {
                 return Err(LinkError::new("it does not answer"));
             }

@@ -41,6 +41,8 @@ pub struct RegionLinks {
     /// Why regions.conf could not be written the last time.
     pub(super) file_error: Mutex<Option<String>>,
     pub(super) claim: Mutex<Claim>,
+    /// When a replica of an older release may last have been attached, or on its way.
+    pub(super) replicas_in_doubt: Mutex<Option<Instant>>,
     /// Whether the timekeeper's thread exists.
     pub(super) is_running: AtomicBool,
     /// The slots that were repaired because their data was too old.
@@ -88,7 +90,19 @@ pub(super) struct PeerState {
     pub incoming_error: Option<String>,
     /// How far the region's clock is ahead.
     pub clock_offset_ms: Option<i64>,
+    pub rules: Findings,
     logged: Option<Instant>,
+}
+
+/// What the last survey of another region has found.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Findings {
+    /// Every node there knows the second rules.
+    pub is_ready: bool,
+    /// A node there has found the same for this region.
+    pub vouches: bool,
+    /// Why that region is not ready.
+    pub obstacle: Option<String>,
 }
 
 impl RegionLinks {

@@ -81,6 +81,7 @@ fn receive(
     time::catch_up(server, hello, reading);
     let from = hello.check(settings, reading.wall)?;
     time::confirm_by_sender(server, reading)?;
+    super::rules::start(server, hello.settings.rules)?;
     let nodes = other_nodes(server);
     let welcome = {
         let ledger = links.ledger.lock();
@@ -141,7 +142,7 @@ fn take_turn<'s>(
 }
 
 /// The other nodes of this cluster as clients are told of them, or else the replicas.
-fn other_nodes(server: &dyn RegionHost) -> Vec<NodeAddress> {
+pub fn other_nodes(server: &dyn RegionHost) -> Vec<NodeAddress> {
     let node = |host: &str, port, slots| NodeAddress {
         address: Address::new(host, port).to_string(),
         slots,

@@ -8,6 +8,7 @@
 //! - `dialer`, `outgoing`, [`incoming`], `wire`: finding the servers of other regions, and both ends of a link;
 //! - `file`: regions.conf;
 //! - [`claim`]: whether this server is the region that its files name;
+//! - [`rules`]: the switch to newer merge rules;
 //! - [`setup`]: changes of the settings;
 //! - [`status`]: the figures for INFO.
 
@@ -18,6 +19,7 @@ pub mod host;
 pub mod incoming;
 mod outgoing;
 mod primary;
+pub mod rules;
 pub mod setup;
 pub mod status;
 mod time;

@@ -59,7 +59,8 @@ fn situation(server: &dyn RegionHost) -> Situation {
     Situation { epoch, primary_generation: server.primary_generation(), resets }
 }
 
-fn is_serving(server: &dyn RegionHost) -> bool {
+/// Whether the server is a primary that may change its data.
+pub fn is_serving(server: &dyn RegionHost) -> bool {
     server.journal.records_effects()
         && server.cluster().is_before_deadline(now())
         && !server.restrictions.has(Restriction::Loading)
@@ -255,11 +256,8 @@ impl Node for Primary<'_> {
         if self.server.is_out_of_memory() && new.has_value() {
             self.make_room(key)?;
         }
-        let own = regions.settings.own().map(|own| own.id).unwrap_or_default();
         self.change(key, |keys, record| {
-            let settled = regions.mark(keys.locate(key).slot).settled;
-            let mut state = KeyState::lock(keys, key, new.mode());
-            state.receive(new, how, (own, settled), |screened| record(Effect::Received(screened)))
+            KeyState::lock(keys, key, new.mode()).receive(new, how, regions, record)
         })
     }
 

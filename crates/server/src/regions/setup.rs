@@ -50,6 +50,7 @@ pub fn configure(server: &dyn RegionHost, text: &[u8]) -> Result<(), String> {
     if server.is_replica() {
         return Err("this server is a replica, and gets its region from its primary".to_owned());
     }
+    let settings = settings.with_rules_of(old);
     if settings == *old {
         confirm(server);
         return Ok(());
@@ -104,17 +105,15 @@ fn check_fitness(server: &dyn RegionHost, settings: &Settings) -> Result<(), Str
     if !settings.patterns(larder_regions::Mode::Shared).is_empty() {
         let mut view = server.keyspace.view_all(&server.settings, DbIndex(0), now());
         view.for_each_key(|key, record| {
-            if values::kind_of(record).is_none()
-                && settings.mode_of(key) == Some(larder_regions::Mode::Shared)
+            if unmergeable.is_none() && settings.mode_of(key) == Some(larder_regions::Mode::Shared)
             {
-                unmergeable.get_or_insert_with(|| String::from_utf8_lossy(key).into_owned());
+                unmergeable = values::obstacle(record)
+                    .map(|what| (String::from_utf8_lossy(key).into_owned(), what));
             }
         });
     }
-    unmergeable.map_or(Ok(()), |key| {
-        Err(format!(
-            "the key '{key:.100}' is a list, a stream or a hash with field TTLs, which cannot be shared: delete or rename it"
-        ))
+    unmergeable.map_or(Ok(()), |(key, what)| {
+        Err(format!("the key '{key:.100}' is {what}, which cannot be shared: delete or rename it"))
     })
 }
 

@@ -12,7 +12,7 @@ use larder_store::DbIndex;
 
 use super::host::{BEAT, Peer, RegionHost};
 use super::primary::{self, Primary};
-use super::{claim, dialer, file, setup, time};
+use super::{claim, dialer, file, rules, setup, time};
 use crate::durability::region_state;
 use crate::system::clock::now;
 use crate::system::log::warning;
@@ -53,6 +53,7 @@ pub fn run(server: &Arc<dyn RegionHost>) {
             setup::save(&**server);
         }
         if server.regions.is_on() {
+            rules::watch_replicas(&**server);
             keeper.watch_memory();
             keeper.collect();
             keeper.audit();

@@ -7,6 +7,7 @@ mod identity;
 mod invalidate;
 mod links;
 mod members;
+mod merges;
 mod shared;
 
 use std::time::Duration;
