@@ -227,6 +227,7 @@ impl Data {
             reserved: &[],
             reply_max: usize::MAX,
             lacks_memory: false,
+            write_refusal: None,
             cache_counts: larder_commands::CacheCounts::default(),
         };
         if repeats {

@@ -25,8 +25,8 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "cache.get",
         arity: -2,
-        // Hits are served when memory is full, so the handler itself refuses to add a key then.
-        flags: Flags::WRITE.or(Flags::BLOCKING),
+        // Hits are served when memory is full or writes are refused, so the handler itself refuses to take a lease then.
+        flags: Flags::WRITE.or(Flags::BLOCKING).or(Flags::HIT_ONLY_READS),
         keys: ENTRY,
         since: "0.1.0",
         summary: "Returns a cached value with its state, and gives one caller the token to load it.",
@@ -180,17 +180,21 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let options = GetOptions::parse(args, now)?;
     let entry = ctx.keys.read_string(key)?.map(parts).transpose()?;
     let head = entry.map(|(head, _)| head);
-    match entry {
-        Some(entry @ (head, _)) if head.is_servable(now)? => {
+    match (entry, &ctx.write_refusal) {
+        (Some(entry @ (head, _)), refusal) if head.is_servable(now)? => {
             begin_answer(&mut ctx.reply, entry, now, ctx.settings.text_max)?;
-            if !head.wants_refresh(now, ctx.rng) {
+            if refusal.is_some() || !head.wants_refresh(now, ctx.rng) {
                 count(&mut ctx.cache_counts.loads_saved);
                 ctx.reply.null();
                 return Ok(Outcome::Done);
             }
         }
-        Some((head, _)) if head.is_leased(now) => return Ok(wait(ctx, args, &options, &head)),
-        None if ctx.lacks_memory => return Err(CommandError::OUT_OF_MEMORY),
+        // Waiting would be in vain too, because the holder of the lease cannot store its value.
+        (_, Some(refusal)) => return Err(refusal.clone()),
+        (Some((head, _)), None) if head.is_leased(now) => {
+            return Ok(wait(ctx, args, &options, &head));
+        }
+        (None, None) if ctx.lacks_memory => return Err(CommandError::OUT_OF_MEMORY),
         _ => begin_without_value(&mut ctx.reply, b"miss"),
     }
     let (token, lease_until) = (Token::draw(ctx.rng, now), now + options.lease_ms);

@@ -33,6 +33,8 @@ pub struct Context<'a> {
     pub reply_max: usize,
     /// Memory is full, and nothing can be evicted. Only a command that is admitted all the same needs to know.
     pub lacks_memory: bool,
+    /// The error that writes get at present, for a command that is admitted all the same because it may only read.
+    pub write_refusal: Option<CommandError>,
     /// What the CACHE commands did.
     pub cache_counts: CacheCounts,
 }

@@ -58,7 +58,10 @@ pub const COMMANDS: &[(Command, &str)] = &[
         Command {
             name: LIST,
             arity: 4,
-            flags: READS.or(Flags::WHOLE_KEYSPACE).or(Flags::LOCKS_INCREMENTALLY),
+            flags: READS
+                .or(Flags::WHOLE_KEYSPACE)
+                .or(Flags::LOCKS_INCREMENTALLY)
+                .or(Flags::THIS_NODE),
             ..Command::data(Group::Generic, listing::list)
         },
         "scan",

@@ -146,6 +146,8 @@ flags! {
     WHOLE_KEYSPACE = 22, None, "Ours: runs in the exclusive section, over keys it does not declare.";
     APART = 23, None, "Ours: not in the ACL category that its group has.";
     LOCKS_INCREMENTALLY = 24, None, "Ours: by itself it does without the exclusive section, since it locks one slot after the other.";
+    THIS_NODE = 25, None, "Ours: concerns only the node that is asked, so it is never forwarded.";
+    HIT_ONLY_READS = 26, None, "Ours: a write that is admitted while writes could be lost. Its handler obeys `Context::write_refusal`.";
     NESTED = 30, None, "Ours: the other flags are those of the subcommands, and only told of them.";
 }
 

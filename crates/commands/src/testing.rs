@@ -106,6 +106,7 @@ impl CommandHarness {
             reserved: &[],
             reply_max: usize::MAX,
             lacks_memory: false,
+            write_refusal: None,
             cache_counts: crate::CacheCounts::default(),
         };
         let result = handler(&mut context, view);

@@ -54,12 +54,19 @@ pub struct Caller {
     pub reply_max: usize,
     /// Memory was full when its request was admitted.
     pub lacks_memory: bool,
+    /// The error that its writes get at present, because they could be lost.
+    pub write_refusal: Option<CommandError>,
 }
 
 impl Caller {
     /// No client.
-    pub const NONE: Caller =
-        Caller { id: 0, tracker: None, reply_max: usize::MAX, lacks_memory: false };
+    pub const NONE: Caller = Caller {
+        id: 0,
+        tracker: None,
+        reply_max: usize::MAX,
+        lacks_memory: false,
+        write_refusal: None,
+    };
 }
 
 /// Commands that run under one set of slot locks: [`begin`](Self::begin), [`call`](Self::call) for each command, and
@@ -79,7 +86,7 @@ impl<'e, 'a> Execution<'e, 'a> {
     pub fn begin(
         engine: &'e Engine,
         origin: Origin<'a>,
-        caller: Caller,
+        mut caller: Caller,
         reply: Reply<'a>,
         rng: &'a mut Rng,
         view: impl FnOnce() -> View<'a>,
@@ -106,6 +113,7 @@ impl<'e, 'a> Execution<'e, 'a> {
                 },
                 reply_max: caller.reply_max,
                 lacks_memory: caller.lacks_memory,
+                write_refusal: caller.write_refusal.take(),
                 cache_counts: CacheCounts::default(),
             },
             origin,

@@ -78,6 +78,7 @@ impl<'a> Request<'a> {
         }
         // INFO, PING, CONFIG and the like have tips too, but they describe one node.
         let is_shared = match self.row.group {
+            _ if self.has(Flags::THIS_NODE) => false,
             Group::Scripting | Group::Generic => true,
             Group::Cluster => false,
             _ => self.has(Flags::READONLY) || self.has(Flags::WRITE),

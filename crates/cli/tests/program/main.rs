@@ -49,6 +49,7 @@ mod regions;
 mod released;
 mod replicas;
 mod replies;
+mod request_paths;
 mod restarts;
 mod script_memory;
 mod scripts;

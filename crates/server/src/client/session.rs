@@ -225,6 +225,8 @@ pub struct Multi {
     pub needs_memory: bool,
     /// Some command may change data.
     pub writes: bool,
+    /// Some command is refused while a disk fails or too few replicas are connected.
+    pub stores: bool,
     /// Some command is not for a time of loading.
     pub needs_loaded: bool,
     /// Some command is not for a time in which new data is loaded beside the old.

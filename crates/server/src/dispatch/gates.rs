@@ -104,14 +104,20 @@ impl CommandRunner<'_> {
             return Ok(());
         }
         self.check_loaded(session, entry, at_hard_times)?;
-        self.check_disk(session, entry)?;
         let ended = ended(session, entry);
+        let stores = always_writes(entry.command.flags) || ended.is_some_and(|multi| multi.stores);
+        if stores || entry.command.name == "ping" {
+            check_disk(self.server)?;
+        }
         let writes =
             entry.command.flags.has(Flags::WRITE) || ended.is_some_and(|multi| multi.writes);
         let fresh =
             !at_hard_times.has(Flags::STALE) || ended.is_some_and(|multi| multi.needs_fresh);
         super::routing::redirect(self.server, session, entry, writes)?;
-        Ok(self.server.replication.admit(fresh, writes)?)
+        if stores {
+            self.server.replication.check_replicas()?;
+        }
+        Ok(self.server.replication.check_role(fresh, writes)?)
     }
 
     /// Whether the data is there that a command wants.
@@ -134,22 +140,6 @@ impl CommandRunner<'_> {
                 || ended().is_some_and(|multi| multi.needs_settled))
         {
             return Err(LOADING);
-        }
-        Ok(())
-    }
-
-    /// Nothing is changed that could not be kept.
-    #[inline]
-    fn check_disk(&self, session: &Session, entry: Entry) -> Result<(), CommandError> {
-        let server = self.server;
-        let writes = entry.command.flags.has(Flags::WRITE)
-            || entry.command.name == "ping"
-            || ended(session, entry).is_some_and(|multi| multi.writes);
-        if writes && server.durability.saves.have_failed() && server.stops_writes() {
-            return Err(NOT_SAVED);
-        }
-        if writes && server.durability.gate.is_failing() && !follows_without_log(server) {
-            return Err(log_fails(server));
         }
         Ok(())
     }
@@ -240,6 +230,32 @@ impl CommandRunner<'_> {
         self.server.count_error(&String::from_utf8_lossy(error.as_bytes()));
         Outcome::Refused(error)
     }
+}
+
+/// Whether a command with these flags is refused while writes could be lost. CACHE.GET is not, because a hit only reads.
+pub fn always_writes(flags: Flags) -> bool {
+    flags.has(Flags::WRITE) && !flags.has(Flags::HIT_ONLY_READS)
+}
+
+/// The error that writes get while a disk fails or too few replicas are connected.
+#[inline]
+pub fn write_refusal(server: &Server) -> Option<CommandError> {
+    use Restriction::{AofFailing, SaveFailed, TooFewReplicas};
+    if !server.restrictions.has_any([SaveFailed, AofFailing, TooFewReplicas]) {
+        return None;
+    }
+    check_disk(server).and_then(|()| server.replication.check_replicas()).err()
+}
+
+/// Nothing is changed that could not be kept.
+fn check_disk(server: &Server) -> Result<(), CommandError> {
+    if server.durability.saves.have_failed() && server.stops_writes() {
+        return Err(NOT_SAVED);
+    }
+    if server.durability.gate.is_failing() && !follows_without_log(server) {
+        return Err(log_fails(server));
+    }
+    Ok(())
 }
 
 /// Whether the request names a command, in its form, that this client may send at all.

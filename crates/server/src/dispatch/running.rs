@@ -341,6 +341,7 @@ pub fn caller(server: &Server, session: &Session) -> Caller {
         tracker: session.caches().cloned(),
         reply_max: server.reply_max(session),
         lacks_memory: session.running.lacks_memory,
+        write_refusal: gates::write_refusal(server),
     }
 }
 

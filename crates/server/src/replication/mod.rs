@@ -235,16 +235,33 @@ impl Replication {
     /// Redis's, for what is forbidden.
     #[cold]
     pub fn admit(&self, fresh: bool, writes: bool) -> Result<(), CommandError> {
-        const STARVED_FAULT: CommandError =
-            CommandError::text("NOREPLICAS Not enough good replicas to write.");
+        if writes {
+            self.check_replicas()?;
+        }
+        self.check_role(fresh, writes)
+    }
+
+    /// Whether enough replicas are connected for a write.
+    ///
+    /// # Errors
+    /// The reply to the write.
+    pub fn check_replicas(&self) -> Result<(), CommandError> {
+        match self.restrictions.has(Restriction::TooFewReplicas) {
+            true => Err(CommandError::text("NOREPLICAS Not enough good replicas to write.")),
+            false => Ok(()),
+        }
+    }
+
+    /// The part of [`admit`](Self::admit) that applies to a replica.
+    ///
+    /// # Errors
+    /// The reply to the request.
+    pub fn check_role(&self, fresh: bool, writes: bool) -> Result<(), CommandError> {
         const READ_ONLY_FAULT: CommandError =
             CommandError::text("READONLY You can't write against a read only replica.");
         const STALE_FAULT: CommandError = CommandError::text(
             "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
         );
-        if writes && self.restrictions.has(Restriction::TooFewReplicas) {
-            return Err(STARVED_FAULT);
-        }
         if writes && self.restrictions.has(Restriction::ReadOnly) {
             return Err(READ_ONLY_FAULT);
         }

@@ -86,8 +86,9 @@ fn note_dependency(
     }
     let end = server.journal.end();
     // Scripts and transactions can reach keys that the request does not name.
-    let reads_named_keys =
-        !writes && matches!(entry.command.run, Run::Data(_)) && entry.command.fits(args.len());
+    let reads_named_keys = (!writes || flags.has(Flags::HIT_ONLY_READS))
+        && matches!(entry.command.run, Run::Data(_))
+        && entry.command.fits(args.len());
     let seen = match reads_named_keys {
         true => server.journal.end_of(&Scope::of(&Request::resolve(
             &server.keyspace,

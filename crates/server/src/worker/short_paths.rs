@@ -5,6 +5,7 @@ use larder_base::limits::UNREAD_OWN_BYTES_MAX;
 use larder_commands::{Args, Flags, cache, string};
 use larder_engine::registry::Entry;
 use larder_engine::reporting::Ready;
+use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 use larder_store::keyspace::Located;
 use larder_store::{FastReads, Text};
@@ -161,8 +162,11 @@ fn try_get(
     let is_cache_get = entry.command.flags.has(Flags::WRITE);
     let see = |text: Text<'_>| {
         if is_cache_get {
-            // A replica refuses it, as it does every command that may write.
-            return !server.keyspace.is_passive() && cache::answer_hit(reply, args, text, now);
+            // The usual path refuses it on a replica, and for a key that regions share.
+            let may_be_refused = server.keyspace.is_passive()
+                || server.restrictions.has(Restriction::Region)
+                    && server.engine.regions.is_shared(session.db, args.at(1));
+            return !may_be_refused && cache::answer_hit(reply, args, text, now);
         }
         string::answer(reply, text);
         true

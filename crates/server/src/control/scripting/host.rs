@@ -20,7 +20,7 @@ use crate::client::codec;
 use crate::client::rejection::{Rejection, Unserved};
 use crate::client::view::ClientView;
 use crate::control::transactions;
-use crate::dispatch::gates::OUT_OF_MEMORY;
+use crate::dispatch::gates::{self, OUT_OF_MEMORY};
 use crate::dispatch::recorder::CompletedCommand;
 use crate::dispatch::runner::Call;
 use crate::dispatch::{rights, routing, running};
@@ -256,7 +256,9 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             false => fault,
         })?;
         self.check_slots(&request)?;
-        self.has_written |= flags.has(Flags::WRITE);
+        // A hit that is served while writes are refused must not open the gates for the script's later writes.
+        self.has_written |= gates::always_writes(flags)
+            || flags.has(Flags::WRITE) && gates::write_refusal(server).is_none();
         if server.cluster.is_on() {
             self.call.session.note_write(&request);
         }

@@ -1,0 +1,116 @@
+//! A request gets the same reply on every path through the server, and a node answers for itself in every role.
+
+use larder_testing::free_ports;
+
+use crate::harness::memcached::Memcached;
+use crate::harness::nodes::{id_of, join};
+use crate::harness::{Client, Folder, Server, run, until};
+
+/// Clients whose requests take the short path, the path that checks rights, and the path that tracks keys.
+fn clients(server: &Server) -> [Client; 3] {
+    assert_eq!(server.ask("ACL SETUSER app on >example ~?* +@all"), ["OK"]);
+    ["PING", "AUTH app example", "CLIENT TRACKING ON"].map(|line| {
+        let mut client = server.connect();
+        client.ask(line);
+        client
+    })
+}
+
+fn store_entries(server: &Server) {
+    assert_eq!(server.ask("CACHE.SET fresh v TTL 600000"), ["1"]);
+    assert_eq!(server.ask("CACHE.SET old v TTL 1 STALE 600000"), ["1"]);
+    until("it is stale", || server.ask("PTTL old")[0].parse::<u32>().unwrap() < 600_000);
+}
+
+/// Cached values are served without a lease, and everything that would write gets the error with this code.
+fn check_only_reads(server: &Server, code: &str) {
+    let before = server.ask("DEBUG DIGEST");
+    for mut client in clients(server) {
+        assert_eq!(client.ask("CACHE.GET fresh"), ["hit", "v", "nil"]);
+        assert_eq!(client.ask("CACHE.GET old"), ["stale", "v", "nil"]);
+        let script = "return redis.call('CACHE.GET', KEYS[1])";
+        assert_eq!(client.ask(&format!("EVAL \"{script}\" 1 old")), ["stale", "v", "nil"]);
+        for line in [
+            "CACHE.GET missing",
+            "CACHE.SET fresh w TTL 1000",
+            &format!("EVAL \"{script}\" 1 missing"),
+            "EVAL \"redis.call('CACHE.GET', KEYS[1]) redis.call('DEL', KEYS[1])\" 1 fresh",
+        ] {
+            let reply = client.ask(line);
+            assert!(reply[0].starts_with(code), "{line}: {reply:?}");
+        }
+        for line in ["MULTI", "CACHE.GET fresh", "CACHE.GET missing"] {
+            client.ask(line);
+        }
+        let replies = client.ask("EXEC");
+        assert!(replies[..3] == ["hit", "v", "nil"] && replies[3].starts_with(code), "{replies:?}");
+    }
+    assert_eq!(server.ask("DEBUG DIGEST"), before);
+}
+
+#[test]
+fn cached_values_are_served_while_too_few_replicas_are_connected() {
+    let folder = Folder::new("paths-replicas");
+    let server = Server::in_folder(&folder, &["--enable-debug-command", "yes"]);
+    store_entries(&server);
+    assert_eq!(server.ask("CONFIG SET min-replicas-to-write 1"), ["OK"]);
+    check_only_reads(&server, "NOREPLICAS");
+    assert_eq!(server.ask("CONFIG SET min-replicas-to-write 0"), ["OK"]);
+    assert_ne!(server.ask("CACHE.GET old")[2], "nil");
+}
+
+#[test]
+fn cached_values_are_served_while_saves_fail() {
+    let folder = Folder::new("paths-saves");
+    let server = Server::in_folder(&folder, &["--enable-debug-command", "yes"]);
+    store_entries(&server);
+    // A folder in the place of the file makes the last step of a save fail.
+    std::fs::create_dir_all(folder.path("dump.rdb/taken")).unwrap();
+    assert_eq!(server.ask("CONFIG SET save \"3600 1\""), ["OK"]);
+    server.ask("BGSAVE");
+    until("the save has failed", || server.ask("DEL nothing")[0].starts_with("MISCONF"));
+    check_only_reads(&server, "MISCONF");
+}
+
+#[test]
+fn a_shared_key_refuses_cache_get_even_if_it_holds_an_entry() {
+    let folders = ["paths-eu", "paths-us"].map(Folder::new);
+    let [eu, us] = folders.each_ref().map(|folder| Server::in_folder(folder, &[]));
+    let named =
+        [("eu", &eu), ("us", &us)].map(|(name, it)| format!("{name}=127.0.0.1:{}", it.port));
+    let created = run(&["geo", "create", "--yes", "--shared", "s:", &named[0], &named[1]]);
+    assert!(created.status.success(), "{created:?}");
+    assert_eq!(eu.ask("CACHE.SET local v TTL 600000"), ["1"]);
+    assert_eq!(eu.ask("COPY local s:entry"), ["1"]);
+    for mut client in clients(&eu) {
+        assert_eq!(client.ask("CACHE.GET local"), ["hit", "v", "nil"]);
+        let reply = client.ask("CACHE.GET s:entry");
+        assert!(reply[0].contains("cannot be merged between regions"), "{reply:?}");
+    }
+}
+
+#[test]
+fn a_listing_covers_the_node_that_is_asked_in_every_role() {
+    let (folder, first) = (Folder::new("paths-listing"), free_ports(4));
+    let nodes = join(&folder, first, 4);
+    assert_eq!(nodes[2].ask(&format!("CLUSTER REPLICATE {}", id_of(first))), ["OK"]);
+    // The key `b` is in the first shard, and `a` in the second.
+    assert_eq!(Memcached::of(&nodes[3]).ask("set b 0 0 1|1|set a 0 0 1|1"), "STORED|STORED");
+    until("the replica has the key", || nodes[2].ask("DBSIZE") == ["1"]);
+    for (node, keys) in nodes.iter().zip([&["b"][..], &["a"], &["b"], &[]]) {
+        for (request, start, end) in [
+            ("lru_crawler metadump all", "key=", "END"),
+            ("lru_crawler mgdump all", "mg ", "EN"),
+            ("stats cachedump 1 0", "ITEM ", "END"),
+        ] {
+            let reply = Memcached::of(node).ask(request);
+            let mut lines: Vec<&str> = reply.split('|').collect();
+            assert_eq!(lines.pop(), Some(end), "{request}: {reply}");
+            let listed: Vec<&str> = lines
+                .iter()
+                .filter_map(|line| line.strip_prefix(start)?.split(' ').next())
+                .collect();
+            assert_eq!(listed, keys, "{request}: {reply}");
+        }
+    }
+}
