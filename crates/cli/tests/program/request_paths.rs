@@ -114,3 +114,12 @@ fn a_listing_covers_the_node_that_is_asked_in_every_role() {
         }
     }
 }
+
+#[test]
+fn a_replica_explains_xgroup_but_refuses_its_writes() {
+    let folder = Folder::new("paths-help");
+    let nobody = larder_testing::free_port().to_string();
+    let replica = Server::in_folder(&folder, &["--replicaof", "127.0.0.1", &nobody]);
+    assert!(replica.ask("XGROUP HELP")[0].starts_with("XGROUP"));
+    assert!(replica.ask("XGROUP CREATE key group 0 MKSTREAM")[0].starts_with("READONLY"));
+}

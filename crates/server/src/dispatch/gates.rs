@@ -105,12 +105,14 @@ impl CommandRunner<'_> {
         }
         self.check_loaded(session, entry, at_hard_times)?;
         let ended = ended(session, entry);
-        let stores = always_writes(entry.command.flags) || ended.is_some_and(|multi| multi.stores);
+        // XGROUP has the flags of all its subcommands, but its HELP writes nothing.
+        let is_write = entry.command.flags.has(Flags::WRITE) && at_hard_times.has(Flags::WRITE);
+        let stores = is_write && always_writes(entry.command.flags)
+            || ended.is_some_and(|multi| multi.stores);
         if stores || entry.command.name == "ping" {
             check_disk(self.server)?;
         }
-        let writes =
-            entry.command.flags.has(Flags::WRITE) || ended.is_some_and(|multi| multi.writes);
+        let writes = is_write || ended.is_some_and(|multi| multi.writes);
         let fresh =
             !at_hard_times.has(Flags::STALE) || ended.is_some_and(|multi| multi.needs_fresh);
         super::routing::redirect(self.server, session, entry, writes)?;
