@@ -53,6 +53,7 @@ fn main() -> Result<()> {
         "sentinel" => check::sentinel::run(args),
         "slot-moves" => check::slot_moves::run(args),
         "together" => check::together::run(args),
+        "upgrade" => check::upgrade::run(args),
         "installed" => check::installed::run(),
         "compare" => compare::run(args),
         "failover" => failover::run(args),

@@ -154,6 +154,7 @@ pub const LONG: Tier = Tier {
         ),
         step("partitions", &[Need::Namespaces], &[Check("partitions")]),
         step("counting", &[], &[Check("counting")]),
+        step("upgrade", &[], &[Check("upgrade")]),
         step("flips", &[], &[Check("flips")]),
         step("prometheus", &[Node, Need::Prometheus], &[Check("monitoring prometheus")]),
         step("status-page", &[Node, Need::Chromium], &[Check("monitoring page")]),

@@ -2,7 +2,7 @@
 
 pub mod clients;
 pub mod differential;
-mod generator;
+pub mod generator;
 
 use std::net::TcpStream;
 use std::process::{Command, Stdio};

@@ -28,3 +28,4 @@ pub mod restarts;
 pub mod sentinel;
 pub mod slot_moves;
 pub mod together;
+pub mod upgrade;

@@ -1,0 +1,210 @@
+//! A client's connection in any of the protocols, and its replies in a form that can be compared.
+
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::TcpStream;
+
+use anyhow::{Context, Result, ensure};
+use larder_protocol::encode::encode_command;
+use larder_protocol::response::{Value, parse};
+use larder_testing::PATIENCE;
+
+use super::case::{Check, PASSWORD, Request, Words};
+use crate::check::conformance::render;
+use crate::check::memcached::generator::packet;
+use crate::process::text_of;
+
+const NOOP: u8 = 0x0a;
+const LOGIN: u8 = 0x21;
+/// The opaque value of the request that marks the end of a binary reply.
+const FENCE: u32 = 1;
+
+/// The replies to one case.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Answer {
+    /// All of them, without CAS values and times.
+    pub text: String,
+    /// The first error among them.
+    pub error: Option<String>,
+}
+
+/// A connection.
+pub struct Wire {
+    stream: BufReader<TcpStream>,
+    /// The number of unread replies to the login and to the commands that precede a request.
+    unread: usize,
+    /// Whether the server has closed it.
+    pub is_closed: bool,
+}
+
+impl Wire {
+    /// Connects, and sends a login in the protocol of a request. Its reply is read with that of the request.
+    pub fn open(port: u16, user: &str, request: &Request) -> Result<Wire> {
+        let stream = TcpStream::connect(("127.0.0.1", port))?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        let stream = BufReader::with_capacity(256 << 10, stream);
+        let mut wire = Wire { stream, unread: 1, is_closed: false };
+        match request {
+            Request::Resp(_) => wire.send_resp(&[["AUTH", user, PASSWORD]])?,
+            Request::Text(_) => {
+                let login = format!("{user} {PASSWORD}");
+                let request = format!("set login 0 0 {}\r\n{login}\r\nmn\r\n", login.len());
+                wire.write(request.as_bytes())?;
+            }
+            Request::Binary { .. } => {
+                let login = format!("\0{user}\0{PASSWORD}");
+                wire.send_binary(LOGIN, [b"", b"PLAIN", login.as_bytes()])?;
+            }
+        }
+        Ok(wire)
+    }
+
+    /// Sends a command before the next request. It must succeed.
+    pub fn precede(&mut self, command: &str) -> Result<()> {
+        self.unread += 1;
+        self.send_resp(&[[command]])
+    }
+
+    /// Sends a request. `fill` replaces the placeholders of a word.
+    pub fn send(&mut self, request: &Request, fill: &dyn Fn(&[u8]) -> Vec<u8>) -> Result<()> {
+        match request {
+            Request::Resp(commands) => {
+                let filled = |words: &Words| words.iter().map(|word| fill(word)).collect();
+                self.send_resp(&commands.iter().map(filled).collect::<Vec<Words>>())
+            }
+            Request::Text(text) => self.write(&[&fill(text.as_bytes())[..], b"mn\r\n"].concat()),
+            Request::Binary { opcode, extras, key, value } => {
+                self.send_binary(*opcode, [extras, &fill(key.as_bytes()), &fill(value.as_bytes())])
+            }
+        }
+    }
+
+    /// Reads the replies to the request that was sent.
+    pub fn receive(&mut self, request: &Request, check: Check) -> Result<Answer> {
+        for _ in 0..std::mem::take(&mut self.unread) {
+            let error = match request {
+                Request::Resp(_) => first_error(&self.read_value()?),
+                Request::Text(_) => self.read_text()?.error,
+                Request::Binary { .. } => self.read_binary()?.error,
+            };
+            ensure!(error.is_none(), "before the request: {error:?}");
+        }
+        let commands = match request {
+            Request::Resp(commands) => commands,
+            Request::Text(_) => return self.read_text(),
+            Request::Binary { .. } => return self.read_binary(),
+        };
+        let mut answer = Answer::default();
+        if check == Check::Disrupts {
+            let line = self.read_line()?.context("the server closed the connection")?;
+            return Ok(Answer { error: line.strip_prefix('-').map(str::to_owned), text: line });
+        }
+        for _ in commands {
+            let mut reply = self.read_value()?;
+            if let (Check::Unordered, Value::Array(items)) = (check, &mut reply) {
+                items.sort_by_cached_key(render);
+            }
+            answer.error = answer.error.or_else(|| first_error(&reply));
+            answer.text += &(render(&reply) + " ");
+        }
+        Ok(answer)
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        Ok(self.stream.get_mut().write_all(bytes)?)
+    }
+
+    fn send_resp<W: AsRef<[u8]>>(&mut self, commands: &[impl AsRef<[W]>]) -> Result<()> {
+        let mut bytes = Vec::new();
+        commands.iter().for_each(|words| encode_command(&mut bytes, words.as_ref()));
+        self.write(&bytes)
+    }
+
+    fn send_binary(&mut self, opcode: u8, parts: [&[u8]; 3]) -> Result<()> {
+        self.write(&[packet(opcode, 0, 0, parts), packet(NOOP, FENCE, 0, [b""; 3])].concat())
+    }
+
+    /// Waits for input, and returns false at the end of the connection.
+    fn has_input(&mut self) -> Result<bool> {
+        loop {
+            self.is_closed = match self.stream.fill_buf() {
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                Err(error) if error.kind() == ErrorKind::ConnectionReset => true,
+                input => input.context("no reply in time")?.is_empty(),
+            };
+            return Ok(!self.is_closed);
+        }
+    }
+
+    fn read_value(&mut self) -> Result<Value> {
+        let mut bytes = Vec::new();
+        loop {
+            ensure!(self.has_input()?, "the server closed the connection");
+            let before = bytes.len();
+            bytes.extend_from_slice(self.stream.buffer());
+            let parsed = parse(&bytes).context("not RESP")?;
+            self.stream.consume(parsed.as_ref().map_or(bytes.len(), |(_, used)| *used) - before);
+            if let Some((value, _)) = parsed {
+                return Ok(value);
+            }
+        }
+    }
+
+    fn read_line(&mut self) -> Result<Option<String>> {
+        if !self.has_input()? {
+            return Ok(None);
+        }
+        let mut line = Vec::new();
+        self.stream.read_until(b'\n', &mut line)?;
+        Ok(Some(String::from_utf8_lossy(line.trim_ascii_end()).into_owned()))
+    }
+
+    /// Reads up to the reply to `mn`. No value of the sweep looks like a line of the protocol.
+    fn read_text(&mut self) -> Result<Answer> {
+        let mut answer = Answer::default();
+        while let Some(line) = self.read_line()?.filter(|line| line != "MN") {
+            let mut words: Vec<&str> = line.split(' ').collect();
+            match words[0] {
+                "ERROR" | "CLIENT_ERROR" | "SERVER_ERROR" => {
+                    answer.error.get_or_insert(line.clone());
+                }
+                "VALUE" => words.truncate(4),
+                _ => words.retain(|flag| !flag.starts_with(['c', 'l', 't'])),
+            }
+            answer.text += &(words.join(" ") + " | ");
+        }
+        answer.text += if self.is_closed { "closed" } else { "" };
+        Ok(answer)
+    }
+
+    fn read_binary(&mut self) -> Result<Answer> {
+        /// Success, and the statuses that describe an item: not found, exists and not stored.
+        const NO_ERRORS: [u8; 4] = [0, 1, 2, 5];
+        let mut answer = Answer::default();
+        while self.has_input()? {
+            let mut header = [0; 24];
+            self.stream.read_exact(&mut header)?;
+            let [_, _, length, opaque, ..] = *header.as_chunks().0 else { break };
+            let mut body = vec![0; u32::from_be_bytes(length) as usize];
+            self.stream.read_exact(&mut body)?;
+            if u32::from_be_bytes(opaque) == FENCE {
+                return Ok(answer);
+            }
+            let reply = format!("{:#04x} {}", header[7], body.escape_ascii());
+            if !NO_ERRORS.contains(&header[7]) {
+                answer.error.get_or_insert(reply.clone());
+            }
+            answer.text += &(reply + " | ");
+        }
+        answer.text += "closed";
+        Ok(answer)
+    }
+}
+
+fn first_error(value: &Value) -> Option<String> {
+    match value {
+        Value::Error(_) => Some(text_of(value.clone())),
+        Value::Array(items) => items.iter().find_map(first_error),
+        _ => None,
+    }
+}

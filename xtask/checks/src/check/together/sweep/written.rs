@@ -1,0 +1,131 @@
+//! Requests for the commands whose valid or harmless arguments cannot be guessed from their usage. A command that is
+//! listed here gets no derived requests.
+
+use anyhow::{Context, Result};
+
+use super::case::Check::{self, Answered, Disrupts, Exact, InCluster, Success};
+use super::case::{Batch, Case, MISSING, Request, STRING, Words, count_keys};
+use super::table::Row;
+use crate::check::conformance::split;
+
+/// The commands that are meant to stop a server.
+pub const EXEMPT: &[&str] = &["shutdown"];
+
+/// The source of `$SCRIPT`, and its digest.
+pub const SCRIPT: &str = "return redis.call('GET', KEYS[1])";
+pub const SCRIPT_DIGEST: &str = "d3c21d0c2b9ca22f82737626a27bcaf5d288f99f";
+/// The source of `$LIBRARY`.
+pub const LIBRARY: &str = "#!lua name=sweep\nredis.register_function{function_name = 'read', flags = {'no-writes'}, \
+                           callback = function(keys) return redis.call('GET', keys[1]) end}";
+
+/// The command, the check, and the commands that are sent, separated by ` ; `. At most one of them changes a key.
+/// The disrupting requests come in the order of the harm that they do.
+#[rustfmt::skip]
+const LINES: &[(&str, Check, &str)] = &[
+    ("acl|cat", Success, "ACL CAT ; ACL CAT string"),
+    ("acl|dryrun", Success, "ACL DRYRUN limited GET 1"),
+    ("acl|load", Answered, "ACL LOAD"),
+    ("acl|save", Answered, "ACL SAVE"),
+    ("auth", Success, "AUTH default $PASSWORD"),
+    ("bgrewriteaof", Answered, "BGREWRITEAOF"),
+    ("bgsave", Answered, "BGSAVE ; BGSAVE SCHEDULE ; BGSAVE CANCEL"),
+    ("client|caching", Exact, "CLIENT TRACKING ON OPTIN ; CLIENT CACHING YES ; GET $K0"),
+    ("client|forwarding", Answered, "CLIENT FORWARDING limited ; GET $K0"),
+    ("client|kill", Success, "CLIENT KILL ID 999999999"),
+    ("client|pause", Success, "CLIENT PAUSE 0 WRITE"),
+    ("client|reply", Success, "CLIENT REPLY ON"),
+    ("cluster|slot-stats", InCluster, "CLUSTER SLOT-STATS SLOTSRANGE 0 1 ; CLUSTER SLOT-STATS ORDERBY key-count"),
+    ("command|getkeys", Success, "COMMAND GETKEYS GET 1"),
+    ("command|getkeysandflags", Success, "COMMAND GETKEYSANDFLAGS GET 1"),
+    ("config|rewrite", Answered, "CONFIG REWRITE"),
+    ("config|set", Success, "CONFIG SET slowlog-max-len 100"),
+    ("debug", Answered, "DEBUG OBJECT $K0 ; DEBUG DIGEST"),
+    ("discard", Exact, "MULTI ; SET $K0 2 ; DISCARD"),
+    ("eval", Exact, "EVAL \"return redis.call('INCR', KEYS[1])\" 1 $K0"),
+    ("eval", Exact, "EVAL \"#!lua\\nreturn redis.call('RENAME', KEYS[1], KEYS[2])\" 2 $K0 $K1"),
+    ("eval", Exact, "EVAL \"return 1\" 0"),
+    ("eval_ro", Exact, "EVAL_RO $SCRIPT 1 $K0"),
+    ("evalsha", Exact, "SCRIPT LOAD $SCRIPT ; EVALSHA $SHA 1 $K0"),
+    ("evalsha", Exact, "SCRIPT LOAD $SCRIPT ; MULTI ; EVALSHA $SHA 1 $K0 ; EXEC"),
+    ("evalsha_ro", Exact, "SCRIPT LOAD $SCRIPT ; EVALSHA_RO $SHA 1 $K0"),
+    ("exec", Exact, "MULTI ; GET $K0 ; INCR $K0 ; EXEC"),
+    ("exec", Exact, "MULTI ; GET $K0 ; PING ; GET $K1 ; EXEC"),
+    ("exec", Exact, "MULTI ; EXEC"),
+    ("fcall", Exact, "FUNCTION LOAD REPLACE $LIBRARY ; FCALL read 1 $K0"),
+    ("fcall_ro", Exact, "FUNCTION LOAD REPLACE $LIBRARY ; FCALL_RO read 1 $K0"),
+    ("function|delete", Exact, "FUNCTION LOAD REPLACE $LIBRARY ; FUNCTION DELETE sweep"),
+    ("function|kill", Answered, "FUNCTION KILL"),
+    ("function|load", Exact, "FUNCTION LOAD REPLACE $LIBRARY"),
+    ("function|restore", Exact, "FUNCTION RESTORE $FUNCTIONS REPLACE"),
+    ("latency|graph", Answered, "LATENCY GRAPH command"),
+    ("mc.list", Answered, "MC.LIST metadump 0 1 ; MC.STATS items ; MC.NODES ; MC.PORTS ; MC.GET $K0 v"),
+    ("migrate", Exact, "MIGRATE 127.0.0.1 $SINK_PORT $K0 0 60000 REPLACE AUTH $PASSWORD"),
+    ("object|freq", Answered, "OBJECT FREQ $K0"),
+    ("replconf", Success, "REPLCONF capa eof"),
+    ("save", Answered, "SAVE"),
+    ("script|debug", Success, "SCRIPT DEBUG NO"),
+    ("script|kill", Answered, "SCRIPT KILL"),
+    ("script|load", Exact, "SCRIPT LOAD $SCRIPT"),
+    ("script|show", Exact, "SCRIPT LOAD $SCRIPT ; SCRIPT SHOW $SHA"),
+    ("wait", Success, "WAIT 0 1"),
+    ("waitaof", Success, "WAITAOF 0 0 1"),
+    ("watch", Exact, "WATCH $K0 ; MULTI ; INCR $K0 ; EXEC"),
+
+    ("cluster|meet", Disrupts, "CLUSTER MEET 127.0.0.1 $PEER_PORT"),
+    ("cluster|addslots", Disrupts, "CLUSTER ADDSLOTS $SLOT"),
+    ("cluster|addslotsrange", Disrupts, "CLUSTER ADDSLOTSRANGE $SLOT $SLOT"),
+    ("cluster|set-config-epoch", Disrupts, "CLUSTER SET-CONFIG-EPOCH 9"),
+    ("cluster|syncslots", Disrupts, "CLUSTER SYNCSLOTS ACK"),
+    ("cluster|bumpepoch", Disrupts, "CLUSTER BUMPEPOCH"),
+    ("cluster|flushslot", Disrupts, "CLUSTER FLUSHSLOT $SLOT"),
+    ("region|link", Disrupts, "REGION LINK 1"),
+    ("psync", Disrupts, "PSYNC ? -1"),
+    ("sync", Disrupts, "SYNC"),
+    ("debug", Disrupts, "DEBUG RELOAD"),
+    ("cluster|setslot", Disrupts, "CLUSTER SETSLOT $SLOT STABLE"),
+    ("cluster|migrateslots", Disrupts, "CLUSTER MIGRATESLOTS SLOTSRANGE 1 1 NODE $PEER_ID"),
+    ("cluster|cancelslotmigrations", Disrupts, "CLUSTER CANCELSLOTMIGRATIONS"),
+    ("region|configure", Disrupts, "REGION CONFIGURE $SETTINGS"),
+    ("cluster|delslots", Disrupts, "CLUSTER DELSLOTS 2"),
+    ("cluster|delslotsrange", Disrupts, "CLUSTER DELSLOTSRANGE 3 4"),
+    ("failover", Disrupts, "FAILOVER"),
+    ("failover", Disrupts, "FAILOVER ABORT"),
+    ("cluster|failover", Disrupts, "CLUSTER FAILOVER"),
+    ("cluster|keepers", Disrupts, "CLUSTER KEEPERS ON"),
+    ("cluster|no-loss", Disrupts, "CLUSTER NO-LOSS ON"),
+    ("cluster|flushslots", Disrupts, "CLUSTER FLUSHSLOTS"),
+    ("cluster|replicate", Disrupts, "CLUSTER REPLICATE $PEER_ID"),
+    ("cluster|forget", Disrupts, "CLUSTER FORGET $PEER_ID"),
+    ("cluster|reset", Disrupts, "CLUSTER RESET"),
+    ("slaveof", Disrupts, "SLAVEOF NO ONE"),
+    ("replicaof", Disrupts, "REPLICAOF 127.0.0.1 $SINK_PORT"),
+];
+
+/// The cases of all lines.
+pub fn cases(rows: &[Row]) -> Result<Vec<Case>> {
+    let may_write = |words: &Words| {
+        let names = [1, 2].map(|count| words[..count.min(words.len())].join(&b'|'));
+        let is_named =
+            |row: &&Row| names.iter().any(|it| it.eq_ignore_ascii_case(row.name.as_bytes()));
+        rows.iter().filter(is_named).any(|row| row.has("write") || row.has("no_mandatory_keys"))
+    };
+    let case = |(command, check, line): &(&str, Check, &str)| {
+        let commands: Option<Vec<Words>> = line.split(" ; ").map(split).collect();
+        let commands = commands.with_context(|| format!("the quotes of `{line}`"))?;
+        let keys = count_keys(line);
+        Ok(Case {
+            command: (*command).to_owned(),
+            keys,
+            fixture: if keys == 0 { MISSING } else { STRING },
+            check: *check,
+            writes: commands.iter().any(may_write),
+            batch: match keys {
+                0 if *check == Disrupts || line.contains('$') => Batch::Alone,
+                0 => Batch::Keyless,
+                _ => Batch::Stateful,
+            },
+            request: Request::Resp(commands),
+        })
+    };
+    LINES.iter().map(case).collect()
+}
