@@ -111,6 +111,17 @@ pub fn peer(peer: Peer) -> Result<String> {
     Ok(program.display().to_string())
 }
 
+/// The library that gives one process another time of day, from `LIBFAKETIME` or from the system's folders.
+pub fn libfaketime() -> Result<PathBuf> {
+    let multiarch = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+    let folders = [multiarch.as_str(), "/usr/lib64", "/usr/lib", "/usr/local/lib"];
+    let usual = folders.map(|folder| Path::new(folder).join("faketime/libfaketimeMT.so.1"));
+    let named = std::env::var_os("LIBFAKETIME").map(PathBuf::from);
+    named
+        .or_else(|| usual.into_iter().find(|path| path.exists()))
+        .context("install libfaketime (Debian: libfaketime), or set LIBFAKETIME to its path")
+}
+
 /// The folder with the Node clients and their scripts.
 pub fn node_clients() -> Result<PathBuf> {
     node("clients/node", &root().join("tests/clients/node"))

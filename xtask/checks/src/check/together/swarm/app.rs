@@ -1,0 +1,167 @@
+//! The connections of one client. They follow redirects, and never repeat a request whose outcome is unknown.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result};
+use larder_base::{Rng, Slot};
+use larder_protocol::response::Value;
+
+use super::ledger::Outcome;
+use super::stage::{ABROAD, Finding, HOME, Port, Stage, TAGS};
+use super::wire::{Wire, elements, string};
+
+/// The error codes with which a request may be refused, without any effect, while nodes fail or are full.
+const REFUSALS: &[&str] = &[
+    "CLUSTERDOWN",
+    "LOADING",
+    "MASTERDOWN",
+    "NOREPLICAS",
+    "OOM",
+    "READONLY",
+    "TRYAGAIN",
+    "UNBLOCKED",
+];
+const REDIRECTS: usize = 3;
+
+/// An application's view of the servers, as the user `app`.
+pub struct App<'s> {
+    pub stage: &'s Stage,
+    pub rng: Rng,
+    /// How many requests were served. A refusal for lack of memory counts, because a full cache may go on refusing.
+    pub served: u64,
+    port: Port,
+    wires: BTreeMap<u16, Wire>,
+    /// The node that gets the requests for a site and a slot.
+    routes: BTreeMap<(usize, u16), u16>,
+    last_error: String,
+}
+
+impl<'s> App<'s> {
+    /// Sends its commands to the usual or the forwarding port.
+    pub fn new(stage: &'s Stage, port: Port, seed: u64) -> App<'s> {
+        let (wires, routes, last_error) = Default::default();
+        App { stage, rng: Rng::new(seed), served: 0, port, wires, routes, last_error }
+    }
+
+    /// One of the items, at random.
+    pub fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+        items[self.rng.below_usize(items.len())]
+    }
+
+    /// A random hash tag.
+    pub fn tag(&mut self) -> &'static str {
+        self.pick(&TAGS)
+    }
+
+    /// The home site or, in a round with regions, either of the first two.
+    pub fn site(&mut self) -> usize {
+        let has_regions = self.stage.state().sites.len() > 1;
+        if has_regions { self.pick(&[HOME, ABROAD]) } else { HOME }
+    }
+
+    /// A random node of a site that accepts writes or redirects them.
+    pub fn entry(&mut self, site: usize) -> u16 {
+        let entries = self.stage.state().sites[site].entries.clone();
+        self.pick(&entries)
+    }
+
+    /// Records a finding, if there is one.
+    pub fn note(&self, finding: Option<Finding>) {
+        if let Some(Finding { name, text }) = finding {
+            self.stage.report(name, text);
+        }
+    }
+
+    /// Connects to this client's port of a node, and logs in.
+    pub fn connect(&self, node: u16) -> Result<Wire> {
+        let mut wire = self.stage.open(node, self.port)?;
+        if self.stage.has_users {
+            let password = self.stage.state().app_password.clone();
+            wire.expect(&format!("AUTH app {password}"))?;
+        }
+        Ok(wire)
+    }
+
+    /// Runs one command on the owner of `key`.
+    pub fn run(&mut self, site: usize, key: &str, command: &str) -> Outcome {
+        self.route(site, key, &[command])
+    }
+
+    /// Runs a transaction on the owner of `key`.
+    pub fn transact(&mut self, site: usize, key: &str, commands: &[String]) -> Outcome {
+        let commands = ["MULTI"].into_iter().chain(commands.iter().map(String::as_str));
+        self.route(site, key, &commands.chain(["EXEC"]).collect::<Vec<_>>())
+    }
+
+    /// Repeats a command that is safe to repeat until it succeeds.
+    pub fn insist(&mut self, site: usize, key: &str, command: &str) -> Result<Value> {
+        let stage = self.stage;
+        stage.eventually("not-served", || {
+            let reply = self.run(site, key, command).reply();
+            reply.with_context(|| format!("{command:.60}: {}", self.last_error))
+        })
+    }
+
+    /// Why the latest request failed.
+    pub fn last_error(&self) -> &str {
+        &self.last_error
+    }
+
+    fn route(&mut self, site: usize, key: &str, commands: &[&str]) -> Outcome {
+        let route = (site, Slot::of_key(key.as_bytes()).get());
+        let mut node = self.routes.remove(&route).unwrap_or_else(|| self.entry(site));
+        let mut asking: &[&str] = &[];
+        for _ in 0..REDIRECTS {
+            let mut replies = match self.exchange(node, &[asking, commands].concat()) {
+                Ok(replies) => replies,
+                Err(outcome) => return outcome,
+            };
+            let inner = replies.last().map(elements).unwrap_or_default();
+            let is_inner = !replies.iter().any(Value::is_error);
+            let Some(error) = replies.iter().chain(inner).find(|it| it.is_error()).and_then(string)
+            else {
+                self.routes.insert(route, node);
+                self.served += 1;
+                return replies.pop().map_or(Outcome::Unknown, Outcome::Done);
+            };
+            self.last_error = format!("node {node}: {error}");
+            let code = error.split(' ').next().unwrap_or_default();
+            let target = error.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+            match (code, target) {
+                ("MOVED" | "ASK", Some(target)) if self.port == Port::Usual && !is_inner => {
+                    node = target;
+                    asking = if code == "ASK" { &["ASKING"] } else { &[] };
+                }
+                _ if !is_inner && is_refusal(&error) => {
+                    self.served += u64::from(error.contains("OOM"));
+                    return Outcome::Refused;
+                }
+                _ => {
+                    let text = format!("{:.80}: {}", commands.join("; "), self.last_error);
+                    self.stage.report("unexpected-error", text);
+                    return Outcome::Unknown;
+                }
+            }
+        }
+        Outcome::Refused
+    }
+
+    fn exchange(&mut self, node: u16, commands: &[&str]) -> Result<Vec<Value>, Outcome> {
+        let wire = self.wires.remove(&node).map_or_else(|| self.connect(node), Ok);
+        let mut fail = |error: anyhow::Error, outcome| {
+            self.last_error = format!("node {node}: {error:#}");
+            outcome
+        };
+        let mut wire = wire.map_err(|error| fail(error, Outcome::Refused))?;
+        let replies = wire.pipeline(commands).map_err(|error| fail(error, Outcome::Unknown))?;
+        self.wires.insert(node, wire);
+        Ok(replies)
+    }
+}
+
+/// A refusal at EXEC follows the words "Transaction discarded because of:".
+fn is_refusal(error: &str) -> bool {
+    let cause = error.strip_prefix("EXECABORT").and_then(|rest| rest.split_once(": "));
+    let cause = cause.map_or(error, |(_, cause)| cause);
+    REFUSALS.contains(&cause.split(' ').next().unwrap_or_default())
+}

@@ -1,0 +1,75 @@
+//! The table of clients. Each client keeps a record of its own writes, and audits it after every event.
+
+mod careless;
+mod counters;
+mod expiring;
+pub mod memcached;
+mod probes;
+mod values;
+
+use anyhow::Result;
+
+use super::app::App;
+use super::features::{REGIONS, Row};
+use super::ledger::Promise;
+
+pub use careless::Filler;
+
+/// The client whose presence makes all others use the forwarding port in every second phase.
+pub const FORWARDING: &str = "forwarding-port";
+
+/// One thread of load.
+pub trait Client: Send {
+    /// Sends a few requests. Failures are part of the test, so they are recorded and not returned.
+    fn step(&mut self, app: &mut App<'_>);
+
+    /// Whether it sends without naps just before a crash.
+    fn rushes(&self) -> bool {
+        false
+    }
+
+    /// Gives back what would keep the servers from settling, at the end of a phase.
+    fn rest(&mut self, _app: &mut App<'_>) {}
+
+    /// Compares the data with its record, once all copies are equal.
+    fn audit(&mut self, _app: &mut App<'_>, _promise: &Promise) -> Result<()> {
+        Ok(())
+    }
+}
+
+/// A kind of client.
+pub struct ClientRow {
+    pub row: Row,
+    /// Makes its threads.
+    pub make: fn() -> Vec<Box<dyn Client>>,
+}
+
+/// All clients.
+pub const CLIENTS: &[ClientRow] = &[
+    client("counters", || (0..3).map(|it| counters::Counters::boxed(format!("n{it}"))).collect()),
+    client(FORWARDING, || vec![counters::Counters::boxed("forwarded".to_owned())]),
+    client("memcached-port", one::<memcached::Items>),
+    client("transactions", one::<values::Transactions>),
+    client("documents", one::<values::Documents>),
+    client("blocking-reads", || {
+        vec![Box::<values::Producer>::default(), Box::new(values::Consumer)]
+    }),
+    client("shared-counters", one::<counters::SharedCounters>),
+    client("leaderboard", one::<counters::Leaderboard>),
+    client("keys-with-ttls", one::<expiring::Sessions>),
+    client("leases", one::<expiring::Leases>),
+    client("stops-reading", one::<careless::Deaf>),
+    client("readiness-probes", one::<probes::Readiness>),
+    ClientRow {
+        row: Row { name: "invalidations", needs: &[&[REGIONS]] },
+        make: one::<expiring::Invalidations>,
+    },
+];
+
+const fn client(name: &'static str, make: fn() -> Vec<Box<dyn Client>>) -> ClientRow {
+    ClientRow { row: Row { name, needs: &[] }, make }
+}
+
+fn one<C: Client + Default + 'static>() -> Vec<Box<dyn Client>> {
+    vec![Box::<C>::default()]
+}

@@ -1,0 +1,111 @@
+//! A client of the memcached port. Its items keep their flags, and any node survives its listings.
+
+use anyhow::{Result, bail, ensure};
+use larder_protocol::response::Value;
+
+use super::super::app::App;
+use super::super::ledger::{Entries, Outcome, Promise};
+use super::super::stage::{HOME, Port, Stage, TAGS};
+use super::super::wire::Wire;
+use super::Client;
+
+/// Stores numbered items, each with its number plus one as its flags.
+#[derive(Default)]
+pub struct Items {
+    entries: Entries,
+    wire: Option<Wire>,
+}
+
+const LISTINGS: [&str; 3] = ["stats", "stats cachedump 1 10", "lru_crawler metadump all"];
+
+fn key(number: usize) -> String {
+    format!("l:{}kept-item-{number}", TAGS[number % TAGS.len()])
+}
+
+/// Connects to the memcached port of a node, and logs in.
+pub fn connect(stage: &Stage, node: u16) -> Result<Wire> {
+    let mut wire = stage.open(node, Port::Memcached)?;
+    if stage.has_users {
+        let login = format!("app {}", stage.state().app_password);
+        ensure!(store(&mut wire, "login", 0, &login)? == "STORED", "the login is refused");
+    }
+    Ok(wire)
+}
+
+/// Sends `set`, and returns the reply.
+pub fn store(wire: &mut Wire, key: &str, flags: usize, value: &str) -> Result<String> {
+    wire.write(format!("set {key} {flags} 0 {}\r\n{value}\r\n", value.len()).as_bytes())?;
+    wire.line()
+}
+
+/// Sends `get`, and returns the item's flags and value.
+pub fn fetch(wire: &mut Wire, key: &str) -> Result<Option<(usize, String)>> {
+    wire.write(format!("get {key}\r\n").as_bytes())?;
+    let line = wire.line()?;
+    match line.split(' ').collect::<Vec<_>>()[..] {
+        ["END"] => Ok(None),
+        ["VALUE", _, flags, _] => {
+            let item = (flags.parse()?, wire.line()?);
+            ensure!(wire.line()? == "END", "get {key} does not end");
+            Ok(Some(item))
+        }
+        _ => bail!("get {key}: {line}"),
+    }
+}
+
+impl Items {
+    fn wire(&mut self, app: &mut App<'_>) -> Result<Wire> {
+        self.wire.take().map_or_else(|| connect(app.stage, app.entry(HOME)), Ok)
+    }
+
+    fn list(app: &mut App<'_>) -> Result<()> {
+        let nodes = app.stage.state().sites[HOME].nodes.clone();
+        let mut wire = connect(app.stage, app.pick(&nodes))?;
+        wire.write(format!("{}\r\n", app.pick(&LISTINGS)).as_bytes())?;
+        wire.line().map(drop)
+    }
+}
+
+impl Client for Items {
+    fn step(&mut self, app: &mut App<'_>) {
+        let Ok(mut wire) = self.wire(app) else { return };
+        let number = self.entries.count();
+        let reply = store(&mut wire, &key(number), number + 1, &number.to_string());
+        self.entries.record(&match reply.as_deref() {
+            Ok("STORED") => Outcome::Done(Value::Null),
+            Ok(error) if error.starts_with("SERVER_ERROR") => Outcome::Refused,
+            Ok(other) => {
+                app.stage.report("unexpected-error", format!("memcached's set: {other}"));
+                Outcome::Unknown
+            }
+            Err(_) => Outcome::Unknown,
+        });
+        if reply.is_ok_and(|reply| reply == "STORED" || reply.contains("out of memory")) {
+            app.served += 1;
+            self.wire = Some(wire);
+        }
+        if app.rng.below(40) == 0 {
+            // A node may be down. One that a listing ends is found by its exit.
+            let _ = Items::list(app);
+        }
+    }
+
+    fn rest(&mut self, _app: &mut App<'_>) {
+        self.wire = None;
+    }
+
+    fn audit(&mut self, app: &mut App<'_>, promise: &Promise) -> Result<()> {
+        let stage = app.stage;
+        let items: Vec<_> = stage.eventually("not-served", || {
+            let mut wire = self.wire(app)?;
+            (0..self.entries.count()).map(|number| fetch(&mut wire, &key(number))).collect()
+        })?;
+        for (number, item) in items.iter().enumerate() {
+            if item.as_ref().is_some_and(|item| *item != (number + 1, number.to_string())) {
+                stage.report("wrong-value", format!("{} has {item:?}", key(number)));
+            }
+        }
+        app.note(self.entries.audit("items", promise.local, |number| items[number].is_some()));
+        Ok(())
+    }
+}

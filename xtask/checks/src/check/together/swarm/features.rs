@@ -1,0 +1,88 @@
+//! The table of features. A round has at most one feature of each group, and always a topology.
+
+/// What features, clients and events have in common.
+#[derive(Clone, Copy)]
+pub struct Row {
+    /// Its name in reports and for `--with`.
+    pub name: &'static str,
+    /// A round with this row has one feature of each of these lists.
+    pub needs: &'static [&'static [&'static str]],
+}
+
+/// A way to deploy or configure the servers.
+pub struct Feature {
+    pub row: Row,
+    /// The features of a group exclude each other.
+    pub group: &'static str,
+    /// Lines for the configuration file of every node.
+    pub options: &'static str,
+}
+
+/// The group of which every round has a feature.
+pub const TOPOLOGY: &str = "topology";
+
+/// A primary with a replica, outside cluster mode. The swarm promotes the replica as Sentinel would.
+pub const LONE: &str = "lone";
+/// A cluster of one shard with two replicas.
+pub const ONE_SHARD: &str = "one-shard";
+/// A cluster of three shards with one replica each.
+pub const THREE_SHARDS: &str = "three-shards";
+pub const KEEPERS: &str = "keepers";
+pub const NO_LOSS: &str = "no-loss";
+/// A second region, with the prefixes `s:` (shared) and `p:` (invalidate). Keys with `l:` stay local.
+pub const REGIONS: &str = "regions";
+pub const AOF_EVERYSEC: &str = "aof-everysec";
+pub const AOF_ALWAYS: &str = "aof-always";
+pub const TLS: &str = "tls";
+pub const USERS: &str = "users";
+pub const ALLKEYS_LRU: &str = "allkeys-lru";
+pub const VOLATILE_LRU: &str = "volatile-lru";
+pub const NOEVICTION: &str = "noeviction";
+
+pub const CLUSTER: &[&str] = &[ONE_SHARD, THREE_SHARDS];
+pub const AOF: &[&str] = &[AOF_EVERYSEC, AOF_ALWAYS];
+/// The features with which a client keeps the memory full.
+pub const FULL: &[&str] = &[ALLKEYS_LRU, VOLATILE_LRU, NOEVICTION];
+/// `maxmemory` with those features.
+pub const MAXMEMORY: &str = "14mb";
+
+/// All features.
+pub const FEATURES: &[Feature] = &[
+    feature(LONE, TOPOLOGY, ""),
+    feature(ONE_SHARD, TOPOLOGY, ""),
+    feature(THREE_SHARDS, TOPOLOGY, ""),
+    feature(KEEPERS, "failover", ""),
+    feature(NO_LOSS, "failover", ""),
+    feature(REGIONS, "regions", "region-tombstone-margin 2"),
+    feature("zstd", "compression", "value-compression zstd"),
+    feature("lz4", "compression", "value-compression lz4"),
+    feature("snapshots", "persistence", "save 2 1"),
+    feature(AOF_EVERYSEC, "persistence", "appendonly yes\nauto-aof-rewrite-min-size 1mb"),
+    feature(AOF_ALWAYS, "persistence", "appendonly yes\nappendfsync always"),
+    feature(TLS, "tls", "tls-replication yes\ntls-cluster yes\ntls-regions yes"),
+    feature(USERS, "users", "masteruser nodes\nregion-user link\nuser default off"),
+    feature(ALLKEYS_LRU, "memory", "maxmemory-policy allkeys-lru"),
+    feature(VOLATILE_LRU, "memory", "maxmemory-policy volatile-lru"),
+    feature(NOEVICTION, "memory", "maxmemory-policy noeviction"),
+    feature("two-workers", "workers", "workers 2\nspread-connections yes"),
+];
+
+const fn feature(name: &'static str, group: &'static str, options: &'static str) -> Feature {
+    Feature { row: Row { name, needs: &[] }, group, options }
+}
+
+/// The features of one round.
+#[derive(Clone)]
+pub struct Features(pub Vec<&'static Feature>);
+
+impl Features {
+    /// Whether the round has this feature.
+    pub fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|feature| feature.row.name == name)
+    }
+
+    /// Whether the round has one of these features.
+    pub fn has_any(&self, names: &[&str]) -> bool {
+        names.iter().any(|name| self.has(name))
+    }
+}

@@ -1,0 +1,247 @@
+//! Draws the rounds so that pairs of rows which have not met come first, and counts the pairs that have met. A plan
+//! depends only on the seed and the round's number, never on what happened in earlier rounds.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use anyhow::{Context, Result, ensure};
+use larder_base::Rng;
+
+use super::clients::{CLIENTS, ClientRow};
+use super::events::{EVENTS, Event};
+use super::features::{FEATURES, Features, Row, TOPOLOGY};
+use super::refusals::REFUSALS;
+
+const FEATURE_ROWS: Range<usize> = 0..FEATURES.len();
+const CLIENT_ROWS: Range<usize> = FEATURE_ROWS.end..FEATURE_ROWS.end + CLIENTS.len();
+const EVENT_ROWS: Range<usize> = CLIENT_ROWS.end..CLIENT_ROWS.end + EVENTS.len();
+const ROWS: usize = EVENT_ROWS.end;
+const _: () = assert!(ROWS <= Set::BITS as usize);
+
+const CLIENTS_PER_ROUND: usize = 9;
+const EVENTS_PER_ROUND: usize = 7;
+/// So many rounds are drawn, and the one with the most new pairs is played.
+const CANDIDATES: usize = 30;
+
+/// A set of rows, with one bit for each.
+type Set = u128;
+
+/// What one round plays.
+pub struct Plan {
+    pub features: Features,
+    pub clients: Vec<&'static ClientRow>,
+    /// In the order in which they happen.
+    pub events: Vec<&'static Event>,
+    /// The seed of the choices within the round.
+    pub seed: u64,
+}
+
+/// The source of plans.
+pub struct Planner {
+    rng: Rng,
+    /// Each valid set of features, together with the clients and events that it allows.
+    settings: Vec<Set>,
+    /// The rows that every round has.
+    wanted: Set,
+    /// How often each pair has been planned.
+    planned: Vec<[u32; ROWS]>,
+}
+
+/// The pairs that have met.
+pub struct Coverage {
+    /// For each row, the rows that it can meet.
+    possible: Vec<Set>,
+    met: Vec<Set>,
+}
+
+fn row(index: usize) -> Row {
+    let rows = FEATURES.iter().map(|it| it.row).chain(CLIENTS.iter().map(|it| it.row));
+    rows.chain(EVENTS.iter().map(|it| it.row)).collect::<Vec<_>>()[index]
+}
+
+fn set_of<'n>(names: impl IntoIterator<Item = &'n str>) -> Result<Set> {
+    names.into_iter().try_fold(0, |set, name| {
+        let index = (0..ROWS).find(|index| row(*index).name == name);
+        Ok(set
+            | 1 << index.with_context(|| format!("no feature, client or event is named {name}"))?)
+    })
+}
+
+fn members(set: Set, among: Range<usize>) -> impl Iterator<Item = usize> {
+    among.filter(move |index| set >> index & 1 == 1)
+}
+
+/// Every valid set of features, together with the clients and events that it allows.
+fn settings() -> Result<Vec<Set>> {
+    let mut choices: Vec<Set> = vec![0];
+    for group in FEATURES.iter().map(|feature| feature.group).collect::<BTreeSet<_>>() {
+        let options = FEATURE_ROWS.filter(|index| FEATURES[*index].group == group);
+        let options: Vec<Set> =
+            options.map(|index| 1 << index).chain((group != TOPOLOGY).then_some(0)).collect();
+        choices = choices.iter().flat_map(|set| options.iter().map(move |it| set | it)).collect();
+    }
+    let mut rules = Vec::new();
+    for Row { name, needs } in (0..ROWS).map(row) {
+        let needs: Result<Vec<Set>> = needs.iter().map(|it| set_of(it.iter().copied())).collect();
+        let refusing = REFUSALS.iter().filter(|it| it.rows.iter().any(|(row, _)| *row == name));
+        rules.push((needs?, set_of(refusing.map(|refusal| refusal.feature))?));
+    }
+    let setting = |features: Set| {
+        let is_allowed = |index: &usize| {
+            let (needs, refusing) = &rules[*index];
+            features & refusing == 0 && needs.iter().all(|need| features & need != 0)
+        };
+        let allowed = (FEATURE_ROWS.end..ROWS).filter(is_allowed);
+        let is_valid = members(features, FEATURE_ROWS).all(|index| is_allowed(&index));
+        is_valid.then(|| allowed.fold(features, |set, index| set | 1 << index))
+    };
+    Ok(choices.into_iter().filter_map(setting).collect())
+}
+
+impl Planner {
+    /// Plans rounds that all have the rows named in `with`. If it names events, they are the only ones.
+    pub fn new(seed: u64, with: &[String]) -> Result<Planner> {
+        let wanted = set_of(with.iter().map(String::as_str))?;
+        let mut settings = settings()?;
+        settings.retain(|setting| setting & wanted == wanted);
+        ensure!(!settings.is_empty(), "no round can have all of {}", with.join(", "));
+        Ok(Planner { rng: Rng::new(seed), settings, wanted, planned: vec![[0; ROWS]; ROWS] })
+    }
+
+    /// The next round.
+    pub fn draw(&mut self) -> Plan {
+        let candidates: Vec<Set> = (0..CANDIDATES).map(|_| self.candidate()).collect();
+        let worth = |set: &Set| members(*set, 0..ROWS).map(|it| self.gain(it, *set)).sum::<u64>();
+        let set = candidates.into_iter().max_by_key(worth).unwrap_or_default();
+        for one in members(set, 0..ROWS) {
+            members(set, 0..ROWS).for_each(|other| self.planned[one][other] += 1);
+        }
+        let mut events: Vec<&Event> =
+            members(set, EVENT_ROWS).map(|it| &EVENTS[it - EVENT_ROWS.start]).collect();
+        events.sort_by_cached_key(|_| self.rng.next_u64());
+        Plan {
+            features: Features(members(set, FEATURE_ROWS).map(|it| &FEATURES[it]).collect()),
+            clients: members(set, CLIENT_ROWS).map(|it| &CLIENTS[it - CLIENT_ROWS.start]).collect(),
+            events,
+            seed: self.rng.next_u64(),
+        }
+    }
+
+    /// What it is worth that a row meets these others. Each earlier meeting divides a pair's worth by 16.
+    fn gain(&self, index: usize, others: Set) -> u64 {
+        let counts = members(others & !(1 << index), 0..ROWS).map(|it| self.planned[index][it]);
+        counts.map(|count| (1 << 48) >> (4 * count).min(48)).sum()
+    }
+
+    fn candidate(&mut self) -> Set {
+        let setting = self.settings[self.rng.below_usize(self.settings.len())];
+        let mut set = members(setting, FEATURE_ROWS).fold(self.wanted, |set, it| set | 1 << it);
+        let has_events = members(self.wanted, EVENT_ROWS).next().is_some();
+        let events = if has_events { 0 } else { EVENTS_PER_ROUND };
+        for (rows, count) in [(EVENT_ROWS, events), (CLIENT_ROWS, CLIENTS_PER_ROUND)] {
+            for drawn in members(set, rows.clone()).count()..count {
+                let mut open: Vec<usize> = members(setting & !set, rows.clone()).collect();
+                open.sort_by_cached_key(|_| self.rng.next_u64());
+                // The first is random, or else two rows that lack only each other would never be chosen.
+                let best =
+                    open.into_iter().max_by_key(|it| self.gain(*it, set) * drawn.min(1) as u64);
+                set |= best.map_or(0, |index| 1 << index);
+            }
+        }
+        set
+    }
+}
+
+impl Plan {
+    /// The names of its features and clients, which are there from the start.
+    pub fn cast(&self) -> Vec<&'static str> {
+        let features = self.features.0.iter().map(|feature| feature.row.name);
+        features.chain(self.clients.iter().map(|client| client.row.name)).collect()
+    }
+}
+
+impl Coverage {
+    /// No pair has met.
+    pub fn new() -> Result<Coverage> {
+        let mut possible = vec![0; ROWS];
+        for setting in settings()? {
+            members(setting, 0..ROWS).for_each(|index| possible[index] |= setting);
+        }
+        Ok(Coverage { possible, met: vec![0; ROWS] })
+    }
+
+    /// Records that these rows were played in one round.
+    pub fn record(&mut self, names: &[&str]) -> Result<()> {
+        let set = set_of(names.iter().copied())?;
+        members(set, 0..ROWS).for_each(|index| self.met[index] |= set);
+        Ok(())
+    }
+
+    fn unmet(&self, index: usize) -> impl Iterator<Item = usize> {
+        members(self.possible[index] & !self.met[index], index + 1..ROWS)
+    }
+
+    /// The number of possible pairs that have not met.
+    pub fn missing(&self) -> usize {
+        (0..ROWS).map(|index| self.unmet(index).count()).sum()
+    }
+
+    /// Prints the pairs that cannot meet, and those that have not met.
+    pub fn print(&self) {
+        println!("Pairs that cannot meet, besides the features of one group:");
+        for refusal in REFUSALS {
+            let rows: Vec<&str> = refusal.rows.iter().map(|(row, _)| *row).collect();
+            println!("  {} refuses: {}", refusal.feature, rows.join(" "));
+        }
+        let rows: Vec<Row> = (0..ROWS).map(row).filter(|row| !row.needs.is_empty()).collect();
+        for needs in rows.iter().map(|row| row.needs).collect::<BTreeSet<_>>() {
+            let names = rows.iter().filter(|row| row.needs == needs).map(|row| row.name);
+            let needs: Vec<String> = needs.iter().map(|any| any.join(" or ")).collect();
+            println!(
+                "  only with {}: {}",
+                needs.join(", and "),
+                names.collect::<Vec<_>>().join(" ")
+            );
+        }
+        let all: usize = (0..ROWS).map(|it| members(self.possible[it], it + 1..ROWS).count()).sum();
+        println!("{} of {all} pairs have met.", all - self.missing());
+        for index in 0..ROWS {
+            let names: Vec<&str> = self.unmet(index).map(|other| row(other).name).collect();
+            if self.met[index] == 0 {
+                println!("  {} was not played", row(index).name);
+            } else if !names.is_empty() {
+                println!("  {} has not met: {}", row(index).name, names.join(" "));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(plan: &Plan) -> Vec<&'static str> {
+        plan.cast().into_iter().chain(plan.events.iter().map(|event| event.row.name)).collect()
+    }
+
+    #[test]
+    fn rows_have_distinct_names_and_each_can_be_played() {
+        assert_eq!((0..ROWS).map(|it| row(it).name).collect::<BTreeSet<_>>().len(), ROWS);
+        assert!(Coverage::new().unwrap().possible.iter().all(|others| *others != 0));
+        set_of(REFUSALS.iter().flat_map(|it| it.rows).map(|(row, _)| *row)).unwrap();
+    }
+
+    #[test]
+    fn all_pairs_meet_within_the_rounds_of_a_long_run() {
+        let (mut planner, mut coverage) = (Planner::new(2, &[]).unwrap(), Coverage::new().unwrap());
+        for _ in 0..80 {
+            coverage.record(&names(&planner.draw())).unwrap();
+        }
+        assert_eq!(coverage.missing(), 0);
+    }
+
+    #[test]
+    fn a_refused_pair_is_never_planned() {
+        assert!(Planner::new(1, &["lone".to_owned(), "no-loss".to_owned()]).is_err());
+    }
+}

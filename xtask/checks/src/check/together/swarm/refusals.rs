@@ -1,0 +1,51 @@
+//! The pairs that Larder refuses by name. The swarm never draws them; it tries each and checks the refusal.
+
+use anyhow::Result;
+
+use super::features::{KEEPERS, LONE, NO_LOSS};
+use super::stage::HOME;
+use super::world::World;
+
+/// A feature, and the rows that cannot be had with it.
+pub struct Refusal {
+    pub feature: &'static str,
+    /// Each row, with the command line that asks for it. `SEED` stands for a node of the home site.
+    pub rows: &'static [(&'static str, &'static str)],
+    /// Words that the refusal must contain.
+    pub reason: &'static str,
+}
+
+/// All refusals.
+pub const REFUSALS: &[Refusal] = &[Refusal {
+    feature: LONE,
+    reason: "cluster mode",
+    rows: &[
+        (KEEPERS, "cluster keepers SEED on"),
+        (NO_LOSS, "cluster no-loss SEED on"),
+        ("cluster-keepers", "cluster keepers SEED off"),
+        ("cluster-no-loss", "cluster no-loss SEED off"),
+        ("cluster-add", "cluster add SEED SEED"),
+        ("cluster-remove", "cluster remove SEED SEED"),
+        ("cluster-rebalance", "cluster rebalance SEED"),
+        ("cluster-failover", "cluster failover SEED"),
+        ("cluster-restart", "cluster restart SEED"),
+        ("cluster-fix", "cluster fix SEED"),
+    ],
+}];
+
+/// Tries everything that the round's features refuse. The audit that follows shows that no data has changed.
+pub fn check(world: &mut World) -> Result<()> {
+    let seed = world.address(HOME);
+    for refusal in REFUSALS {
+        if !world.features.has(refusal.feature) {
+            continue;
+        }
+        for (_, line) in refusal.rows {
+            let run = world.try_tool(&format!("{} --yes", line.replace("SEED", &seed)))?;
+            if !run.is_refusal(refusal.reason) {
+                world.stage.report("not-refused-by-name", format!("{line}: {}", run.output));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,306 @@
+//! One round: it starts the servers, and plays one phase for each event. In a phase the clients work, the event happens,
+//! the servers heal, and every client is served again. Then the clients stop, all copies must become equal, and each
+//! client audits its writes against what the features promise after that event.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, ensure};
+use larder_net::{KeyFile, TlsConfig};
+
+use super::app::App;
+use super::clients::{Client, FORWARDING, Filler};
+use super::events::{Event, regions};
+use super::features::{
+    ALLKEYS_LRU, FULL, KEEPERS, NO_LOSS, NOEVICTION, ONE_SHARD, REGIONS, TLS, USERS,
+};
+use super::ledger::{Keeps, Promise};
+use super::node::Recipe;
+use super::plan::Plan;
+use super::refusals;
+use super::stage::{Finding, HOME, NODE_TIMEOUT, Pace, Port, Stage, State, nap};
+use super::wire::Wire;
+use super::world::{Damage, World, addresses};
+use crate::foreign;
+
+/// The nap of a client after each step.
+const STEP_MS: u64 = 25;
+/// Each client must be served in so many steps before an event, and again after it.
+const STEPS: u64 = 5;
+
+/// How a round went.
+#[derive(Default)]
+pub struct Report {
+    /// The events that were played and audited.
+    pub events: Vec<&'static str>,
+    /// Each finding, with the phase in which it appeared.
+    pub findings: Vec<(&'static str, Finding)>,
+    /// The phases in which a stall of the machine has weakened the promises.
+    pub stalled: usize,
+}
+
+struct Actor {
+    name: &'static str,
+    client: Box<dyn Client>,
+}
+
+struct Round {
+    world: World,
+    actors: Vec<Actor>,
+    forwards: bool,
+    phases: usize,
+}
+
+/// Plays a round in `recipe.folder`.
+pub fn play(plan: &Plan, recipe: Recipe, patience: Duration) -> Result<Report> {
+    let stage = Arc::new(stage(plan, &recipe, patience)?);
+    let mut actors = Vec::new();
+    for row in &plan.clients {
+        actors.extend((row.make)().into_iter().map(|client| Actor { name: row.row.name, client }));
+    }
+    if plan.features.has_any(FULL) {
+        let client = Box::new(Filler::new(plan.features.has(NOEVICTION)));
+        actors.push(Actor { name: "filler", client });
+    }
+    let world = World::new(Arc::clone(&stage), recipe, plan.features.clone(), plan.seed)?;
+    let mut round = Round { world, actors, forwards: plan.cast().contains(&FORWARDING), phases: 0 };
+    let mut report = Report::default();
+    let mut close = |round: &mut Round, phase: &'static str, result: Result<()>| {
+        // An exit explains whatever else has gone wrong.
+        let fatal = round.world.check_processes().and(result).err().map(|error| {
+            error.downcast().unwrap_or_else(|it| Finding { name: "error", text: format!("{it:#}") })
+        });
+        let goes_on = fatal.is_none();
+        let mut state = stage.state();
+        report.findings.extend(state.findings.drain(..).chain(fatal).map(|it| (phase, it)));
+        report.stalled += usize::from(std::mem::take(&mut state.has_stalled));
+        goes_on
+    };
+    let begun = round.set_up().and_then(|()| round.phase(None));
+    let mut goes_on = close(&mut round, "start", begun);
+    let mut events = Vec::new();
+    for event in &plan.events {
+        if goes_on {
+            let played = round.phase(Some(event));
+            goes_on = close(&mut round, event.row.name, played);
+            events.extend(goes_on.then_some(event.row.name));
+        }
+    }
+    if goes_on {
+        let healthy = round.check_status();
+        close(&mut round, "end", healthy);
+    }
+    Ok(Report { events, ..report })
+}
+
+fn stage(plan: &Plan, recipe: &Recipe, patience: Duration) -> Result<Stage> {
+    let mut tls = None;
+    if plan.features.has(TLS) {
+        let folder = recipe.folder.join("tls");
+        let mut command = std::process::Command::new(&recipe.subject);
+        command.arg("tls-init").arg(&folder).arg("127.0.0.1").stdout(std::process::Stdio::null());
+        foreign::run(&mut command)?;
+        let (certificate, key) = (folder.join("client.crt"), folder.join("client.key"));
+        let shown = KeyFile { certificate, key, pass: String::new() };
+        let config = TlsConfig::to_connect(&folder.join("ca.crt"), Some(&shown));
+        tls = Some(config.map_err(|error| anyhow!(error))?);
+    }
+    let state = Mutex::new(State { app_password: "app-secret".to_owned(), ..State::default() });
+    Ok(Stage { tls, has_users: plan.features.has(USERS), patience, state })
+}
+
+impl Round {
+    fn set_up(&mut self) -> Result<()> {
+        let world = &mut self.world;
+        let features = world.features.clone();
+        let first = world.add_node(HOME, None)?;
+        if world.is_cluster(HOME) {
+            let (nodes, replicas) = if features.has(ONE_SHARD) { (3, 2) } else { (6, 1) };
+            (1..nodes).try_for_each(|_| world.add_node(HOME, None).map(drop))?;
+            let nodes = addresses(&world.ports(HOME), " ");
+            let mode = if features.has(NO_LOSS) { " --no-loss" } else { "" };
+            world.tool(&format!(
+                "cluster create {nodes} --replicas {replicas} --allow-risk{mode}"
+            ))?;
+            world.stage.state().is_no_loss = features.has(NO_LOSS);
+            if features.has(KEEPERS) {
+                world.tool(&format!("cluster keepers {} on", world.address(HOME)))?;
+            }
+        } else {
+            world.add_node(HOME, Some(first))?;
+        }
+        world.publish();
+        world.heal()?;
+        if features.has(REGIONS) {
+            regions::set_up(world)?;
+        }
+        Ok(())
+    }
+
+    /// Without an event, the phase gives the servers their first data and tries the refused pairs.
+    fn phase(&mut self, event: Option<&Event>) -> Result<()> {
+        self.world.log(&format!("== {}", event.map_or("start", |event| event.row.name)));
+        self.world.damage = Damage::NONE;
+        self.phases += 1;
+        let play = event.map_or(refusals::check as fn(&mut World) -> Result<()>, |it| it.play);
+        let is_idle = event.is_some_and(|event| self.world.features.has_any(event.is_idle_with));
+        let Round { world, actors, .. } = self;
+        let stage = &*Arc::clone(&world.stage);
+        let working = if is_idle { &mut [] } else { &mut actors[..] };
+        let progress: Vec<Progress> =
+            working.iter().map(|actor| Progress::of(actor.name)).collect();
+        world.set_pace(Pace::Steady);
+        std::thread::scope(|scope| {
+            scope.spawn(|| watch_for_stalls(stage));
+            for (number, (actor, progress)) in working.iter_mut().zip(&progress).enumerate() {
+                let takes_turn = self.forwards && (number + self.phases).is_multiple_of(2);
+                let port = if takes_turn || actor.name == FORWARDING {
+                    Port::Forwarding
+                } else {
+                    Port::Usual
+                };
+                let app = App::new(stage, port, world.rng.next_u64());
+                scope.spawn(|| work(&mut *actor.client, app, progress));
+            }
+            let played = (|| {
+                await_service(world, &progress)?;
+                play(world)?;
+                world.log("the event is over");
+                world.heal()?;
+                await_service(world, &progress)
+            })();
+            world.set_pace(Pace::Ended);
+            if played.is_err() {
+                // Clients that wait for a reply return when their connections close.
+                let exit = world.check_processes();
+                world.sites.clear();
+                exit?;
+            }
+            played
+        })?;
+        world.log("the clients have stopped");
+        world.settle()?;
+        let promise = promise(world);
+        world.log(&format!("audit: local {:?}, shared {:?}", promise.local, promise.shared));
+        let mut app = App::new(stage, Port::Usual, 0);
+        actors.iter_mut().try_for_each(|actor| actor.client.audit(&mut app, &promise))
+    }
+
+    /// The tools must call a healthy world healthy.
+    fn check_status(&mut self) -> Result<()> {
+        self.world.eventually("status-is-wrong", |world| {
+            let seed = world.address(HOME);
+            // One or two shards without keepers, and full nodes, are at risk.
+            let run = world.try_tool(&format!("cluster status {seed}"))?;
+            ensure!(run.is_success || run.output.contains("at risk"), "{}", run.output);
+            if world.features.has(REGIONS) {
+                let run = world.try_tool(&format!("geo status {seed}"))?;
+                ensure!(run.is_success, "{}", run.output);
+            }
+            Ok(())
+        })
+    }
+}
+
+/// The one place that says which writes a combination of features must keep after what has happened in a phase.
+fn promise(world: &World) -> Promise {
+    let (features, damage) = (&world.features, world.damage);
+    let is_no_loss = features.has(NO_LOSS) && !damage.has_switched;
+    let mut local = damage.home;
+    // A stalled replica has not kept up, and a stalled primary may have been replaced.
+    if world.stage.state().has_stalled
+        && !is_no_loss
+        && (world.is_cluster(HOME) || damage.has_crashed)
+    {
+        local = local.min(Keeps::Settled);
+    }
+    // What had settled is in the other regions too.
+    let shared = match features.has(REGIONS) {
+        true => local.max(Keeps::Settled).min(damage.abroad),
+        false => local,
+    };
+    let evicts = features.has(ALLKEYS_LRU);
+    let [local, shared] = [local, shared].map(|keeps| if evicts { Keeps::Nothing } else { keeps });
+    let is_no_loss = is_no_loss && damage.home == Keeps::Acknowledged;
+    Promise { local, shared, is_no_loss, evicts }
+}
+
+/// How far one client has come in a phase.
+struct Progress {
+    name: &'static str,
+    /// The steps in which it was served.
+    steps: AtomicU64,
+    last_error: Mutex<String>,
+}
+
+impl Progress {
+    fn of(name: &'static str) -> Progress {
+        Progress { name, steps: AtomicU64::new(0), last_error: Mutex::default() }
+    }
+}
+
+fn work(client: &mut dyn Client, mut app: App<'_>, progress: &Progress) {
+    loop {
+        let (pace, served) = (app.stage.state().pace, app.served);
+        match pace {
+            Pace::Ended => return client.rest(&mut app),
+            Pace::Held => {}
+            Pace::Steady | Pace::Rushed => client.step(&mut app),
+        }
+        if app.served > served {
+            progress.steps.fetch_add(1, Ordering::Relaxed);
+        } else if let Ok(mut last_error) = progress.last_error.lock() {
+            app.last_error().clone_into(&mut last_error);
+        }
+        if !(pace == Pace::Rushed && client.rushes()) {
+            nap(STEP_MS);
+        }
+    }
+}
+
+/// Waits until every client has been served a few more times.
+fn await_service(world: &mut World, all: &[Progress]) -> Result<()> {
+    let steps = |progress: &Progress| progress.steps.load(Ordering::Relaxed);
+    let goals: Vec<u64> = all.iter().map(|progress| steps(progress) + STEPS).collect();
+    world.eventually("not-served", |_| {
+        for (progress, goal) in all.iter().zip(&goals) {
+            let error = progress.last_error.lock().map(|it| it.clone()).unwrap_or_default();
+            ensure!(steps(progress) >= *goal, "the client {}: {error}", progress.name);
+        }
+        Ok(())
+    })
+}
+
+/// Notices when the machine holds up a node, or this process, for a quarter of the node timeout. Peers may then act as
+/// if that node had failed, which no event has asked for.
+fn watch_for_stalls(stage: &Stage) {
+    let limit = NODE_TIMEOUT / 4;
+    let mut wires = BTreeMap::<u16, Wire>::new();
+    while stage.state().pace != Pace::Ended {
+        let mut last = Instant::now();
+        nap(100);
+        let nodes = stage.state().sites[HOME].nodes.clone();
+        for node in nodes {
+            let is_absent = || stage.state().absent.contains(&node);
+            if is_absent() {
+                continue;
+            }
+            // Any reply will do, so there is no login.
+            let answered = match wires.entry(node) {
+                Entry::Occupied(wire) => wire.into_mut().call("PING"),
+                Entry::Vacant(place) => Wire::open(node, stage.tls.as_ref(), limit)
+                    .and_then(|wire| place.insert(wire).call("PING")),
+            };
+            if answered.is_err() {
+                wires.remove(&node);
+            }
+            if last.elapsed() > limit && !is_absent() {
+                stage.state().has_stalled = true;
+            }
+            last = Instant::now();
+        }
+    }
+}

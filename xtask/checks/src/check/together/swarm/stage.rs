@@ -1,0 +1,162 @@
+//! What all threads of a round share: the addresses of the nodes, the logins, the clients' pace and the findings. It
+//! must never start or stop a process.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::Result;
+use larder_net::TlsConfig;
+
+use super::wire::Wire;
+use crate::process::Patience;
+
+/// `cluster-node-timeout` of all nodes.
+pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The password of the users `admin`, `nodes` and `link`.
+pub const PASSWORD: &str = "swarm-secret";
+/// The site that has the round's topology, and that most events strike.
+pub const HOME: usize = 0;
+/// The second region, which is one server.
+pub const ABROAD: usize = 1;
+/// Hash tags whose slots are spread over all shards. Each key of a client has one.
+pub const TAGS: [&str; 6] = ["{b}", "{c}", "{a}", "{f}", "{g}", "{d}"];
+
+/// The ports of a node, as offsets from its usual port. That port also identifies the node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Port {
+    Usual,
+    Forwarding,
+    Memcached,
+    Http,
+}
+
+/// How fast the clients send.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Pace {
+    /// With a nap after each step.
+    #[default]
+    Steady,
+    /// The counting clients take no naps, so that a crash meets writes in flight.
+    Rushed,
+    /// No client begins a step.
+    Held,
+    /// The clients return.
+    Ended,
+}
+
+/// A broken promise. As an error it ends the round.
+#[derive(Debug)]
+pub struct Finding {
+    /// The kind of failure, as the list of expected failures names it.
+    pub name: &'static str,
+    pub text: String,
+}
+
+/// The addresses of one site: a region, or the only deployment of a round without regions.
+#[derive(Clone, Default)]
+pub struct Listing {
+    pub nodes: Vec<u16>,
+    /// The nodes that a client may send writes to. Outside a cluster that is only the primary.
+    pub entries: Vec<u16>,
+}
+
+/// The part of the stage that changes.
+#[derive(Default)]
+pub struct State {
+    pub sites: Vec<Listing>,
+    /// The nodes that an event has paused, stopped or not yet started completely.
+    pub absent: BTreeSet<u16>,
+    /// The password of the user `app`.
+    pub app_password: String,
+    pub pace: Pace,
+    /// The home site is in no-loss mode, and is not being switched.
+    pub is_no_loss: bool,
+    /// The machine has held up a node for so long in this phase that its peers may have given up on it.
+    pub has_stalled: bool,
+    pub findings: Vec<Finding>,
+}
+
+/// The shared surroundings of a round.
+pub struct Stage {
+    pub tls: Option<TlsConfig>,
+    pub has_users: bool,
+    /// The deadline for anything that must happen.
+    pub patience: Duration,
+    pub state: Mutex<State>,
+}
+
+impl Port {
+    /// This port of a node.
+    pub fn of(self, node: u16) -> u16 {
+        node + self as u16
+    }
+}
+
+impl Stage {
+    /// Locks the changing part.
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records a broken promise after which the round can go on. One of each name is enough for a phase.
+    pub fn report(&self, name: &'static str, text: String) {
+        let mut state = self.state();
+        if state.findings.iter().all(|finding| finding.name != name) {
+            state.findings.push(Finding { name, text });
+        }
+    }
+
+    /// Connects without logging in.
+    pub fn open(&self, node: u16, port: Port) -> Result<Wire> {
+        Wire::open(port.of(node), self.tls.as_ref(), self.patience)
+    }
+
+    /// Connects to the usual port with all rights.
+    pub fn admin(&self, node: u16) -> Result<Wire> {
+        let mut wire = self.open(node, Port::Usual)?;
+        if self.has_users {
+            wire.expect(&format!("AUTH admin {PASSWORD}"))?;
+        }
+        Ok(wire)
+    }
+
+    /// The status code of `/readyz`.
+    pub fn readiness(&self, node: u16) -> Result<u16> {
+        let mut wire = self.open(node, Port::Http)?;
+        wire.write(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+        Ok(wire.line()?.split(' ').nth(1).unwrap_or_default().parse()?)
+    }
+
+    /// Repeats an attempt until it succeeds. If it never does, its last error becomes a finding with this name. An
+    /// error that is a finding already ends the wait at once.
+    pub fn eventually<T>(
+        &self,
+        name: &'static str,
+        mut attempt: impl FnMut() -> Result<T>,
+    ) -> Result<T> {
+        let (mut patience, mut nap) = (Patience::of(self.patience), Duration::from_millis(20));
+        loop {
+            match attempt() {
+                Err(error) if error.is::<Finding>() => return Err(error),
+                Err(_) if patience.nap(nap) => nap = (nap * 5 / 4).min(Duration::from_millis(500)),
+                Err(error) => return Err(Finding { name, text: format!("{error:#}") }.into()),
+                Ok(value) => return Ok(value),
+            }
+        }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}: {}", self.name, self.text)
+    }
+}
+
+impl std::error::Error for Finding {}
+
+/// Lets time pass while the clients work. No verdict may rest on what happens within it.
+pub fn nap(milliseconds: u64) {
+    std::thread::sleep(Duration::from_millis(milliseconds));
+}

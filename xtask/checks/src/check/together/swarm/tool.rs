@@ -1,0 +1,126 @@
+//! Runs the program's own tools as an operator would: with the round's login, and again if a run fails.
+
+use std::fs::{self, File};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::features::{FULL, MAXMEMORY, TLS, USERS};
+use super::stage::{Finding, HOME, PASSWORD, nap};
+use super::world::World;
+use crate::process::Patience;
+
+/// A stall of the machine can make a run fail, and every command is safe to run again.
+const ATTEMPTS: usize = 3;
+
+/// How a tool has ended.
+pub struct Run {
+    pub is_success: bool,
+    pub output: String,
+}
+
+impl Run {
+    /// Whether it has refused with this reason before it changed anything.
+    pub fn is_refusal(&self, reason: &str) -> bool {
+        !self.is_success
+            && self.output.contains("Nothing was changed")
+            && self.output.contains(reason)
+    }
+}
+
+impl World {
+    /// Runs `larder` once. Single spaces separate the arguments, and paths are relative to the round's folder.
+    pub fn try_tool(&mut self, line: &str) -> Result<Run> {
+        self.log(&format!("larder {line}"));
+        let path = self.recipe.folder.join("tool.log");
+        let output = File::create(&path)?;
+        let mut command = Command::new(&self.recipe.subject);
+        command.args(line.split(' ')).current_dir(&self.recipe.folder);
+        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        if line.starts_with("cluster ") || line.starts_with("geo ") {
+            if self.features.has(USERS) {
+                command.args(["--user", "admin"]).env("LARDER_PASSWORD", PASSWORD);
+            }
+            if self.features.has(TLS) {
+                command.args(
+                    "--tls --cacert tls/ca.crt --cert tls/client.crt --key tls/client.key"
+                        .split(' '),
+                );
+            }
+        }
+        let (mut child, mut patience) = (command.spawn()?, Patience::of(self.stage.patience * 5));
+        let ended = loop {
+            match (child.try_wait()?, self.supervise(line)) {
+                (Some(status), Ok(())) => break Ok(status),
+                (_, Err(error)) => break Err(error),
+                _ if patience.nap(Duration::from_millis(20)) => {}
+                _ => break Err(Finding { name: "tool-hangs", text: line.to_owned() }.into()),
+            }
+        };
+        let _ = child.kill().and_then(|()| child.wait());
+        let output = fs::read_to_string(path)?.trim_end().to_owned();
+        self.log(&output);
+        Ok(Run { is_success: ended?.success(), output })
+    }
+
+    /// Starts the nodes again that `larder cluster restart` has shut down. No other exit is in order.
+    fn supervise(&mut self, line: &str) -> Result<()> {
+        if line.starts_with("cluster restart") {
+            for port in self.ports(HOME) {
+                if self.node(port)?.exit().is_some_and(|status| status.success()) {
+                    self.node(port)?.kill();
+                    self.start(&[port])?;
+                }
+            }
+            return Ok(());
+        }
+        self.check_processes()
+    }
+
+    /// Runs a command that changes something. It must succeed.
+    pub fn tool(&mut self, line: &str) -> Result<Run> {
+        self.tool_unless(line, |_| false)
+    }
+
+    /// Runs a command that changes something. It must succeed, or fail in a way that `is_allowed` accepts.
+    pub fn tool_unless(&mut self, line: &str, is_allowed: impl Fn(&Run) -> bool) -> Result<Run> {
+        let line = format!("{line} --yes --timeout {}", self.stage.patience.as_secs());
+        let (mut outputs, mut is_unlimited) = (Vec::new(), false);
+        while outputs.len() < ATTEMPTS {
+            let run = self.try_tool(&line)?;
+            if run.is_success || is_allowed(&run) {
+                if is_unlimited {
+                    self.set_maxmemory(MAXMEMORY)?;
+                }
+                return Ok(run);
+            }
+            let lacks_memory = ["memory", "evict", "OOM"].iter().any(|it| run.output.contains(it));
+            if lacks_memory && self.features.has_any(FULL) && !is_unlimited {
+                let last =
+                    run.output.lines().rfind(|it| it.contains("memory") || it.contains("evict"));
+                self.stage.report(
+                    "job-fails-on-full-cache",
+                    format!("{line}: {}", last.unwrap_or("OOM")),
+                );
+                self.set_maxmemory("0")?;
+                is_unlimited = true;
+                continue;
+            }
+            outputs.push(run.output);
+            nap(1000);
+            // The cause may be a node that is not back yet. If the cluster stays broken, the next run says so.
+            let stage = std::sync::Arc::clone(&self.stage);
+            if stage.state().has_stalled && !line.contains("create") && !line.contains(" add ") {
+                let _ = stage.eventually("does-not-heal", || self.shards(HOME));
+            }
+        }
+        let text = format!("{line}:\n{}", outputs.swap_remove(0));
+        Err(Finding { name: "tool-fails", text }.into())
+    }
+
+    fn set_maxmemory(&self, limit: &str) -> Result<()> {
+        let command = format!("CONFIG SET maxmemory {limit}");
+        self.ports(HOME).into_iter().try_for_each(|port| self.ask(port, &command).map(drop))
+    }
+}

@@ -1,0 +1,312 @@
+//! The processes of one round, and the basic moves that events are made of. It must never know a client.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Write;
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use larder_base::Rng;
+use larder_protocol::response::Value;
+use larder_testing::Relay;
+
+use super::features::{CLUSTER, Features, KEEPERS, NO_LOSS};
+use super::ledger::Keeps;
+use super::node::{Node, Recipe, tail};
+use super::stage::{Finding, HOME, Listing, Pace, Stage, nap};
+use super::wire::Info;
+
+/// Everything that an event can act on.
+pub struct World {
+    pub stage: Arc<Stage>,
+    pub recipe: Recipe,
+    pub features: Features,
+    pub rng: Rng,
+    /// The nodes of each site.
+    pub sites: Vec<Vec<Node>>,
+    /// The way to the second region, which delays all bytes and can be cut.
+    pub relay: Option<Relay>,
+    pub damage: Damage,
+    /// The keys that no client deletes, as the home site had them at the last audit.
+    pub kept_keys: BTreeSet<String>,
+    begun: Instant,
+    diary: File,
+}
+
+/// What the event of this phase has done that weakens the promises.
+#[derive(Clone, Copy)]
+pub struct Damage {
+    /// What the home site still promises.
+    pub home: Keeps,
+    /// What the other regions still promise.
+    pub abroad: Keeps,
+    /// A process has ended while its peers were to take over. If they were stalled, they may not have been able to.
+    pub has_crashed: bool,
+    /// No member with all data may be left, so a shard may wait for `fix --accept-loss`.
+    pub may_need_operator: bool,
+    /// No-loss mode or the keepers were off for a while.
+    pub has_switched: bool,
+}
+
+/// A primary and its replicas.
+#[derive(Clone)]
+pub struct Shard {
+    pub primary: u16,
+    pub replicas: Vec<u16>,
+}
+
+impl Damage {
+    /// Every promise holds.
+    pub const NONE: Damage = Damage {
+        home: Keeps::Acknowledged,
+        abroad: Keeps::Acknowledged,
+        has_crashed: false,
+        may_need_operator: false,
+        has_switched: false,
+    };
+}
+
+impl Shard {
+    /// Its nodes, the primary first.
+    pub fn nodes(&self) -> Vec<u16> {
+        [&[self.primary], &self.replicas[..]].concat()
+    }
+}
+
+impl World {
+    /// A world without nodes.
+    pub fn new(stage: Arc<Stage>, recipe: Recipe, features: Features, seed: u64) -> Result<World> {
+        Ok(World {
+            diary: File::create(recipe.folder.join("swarm.log"))?,
+            stage,
+            recipe,
+            features,
+            rng: Rng::new(seed),
+            sites: Vec::new(),
+            relay: None,
+            damage: Damage::NONE,
+            kept_keys: BTreeSet::new(),
+            begun: Instant::now(),
+        })
+    }
+
+    /// Writes a line into the round's own log.
+    pub fn log(&self, text: &str) {
+        let _ = writeln!(&self.diary, "{:7.3} {text}", self.begun.elapsed().as_secs_f64());
+    }
+
+    /// One of the items, at random.
+    pub fn pick<T: Clone>(&mut self, items: &[T]) -> Result<T> {
+        ensure!(!items.is_empty(), "there is nothing to choose from");
+        Ok(items[self.rng.below_usize(items.len())].clone())
+    }
+
+    /// True or false, at random.
+    pub fn toss(&mut self) -> bool {
+        self.rng.below(2) == 0
+    }
+
+    /// Whether a site is in cluster mode.
+    pub fn is_cluster(&self, site: usize) -> bool {
+        site == HOME && self.features.has_any(CLUSTER)
+    }
+
+    /// Whether the keepers decide about failovers.
+    pub fn has_keepers(&self) -> bool {
+        self.features.has_any(&[KEEPERS, NO_LOSS])
+    }
+
+    /// The nodes of a site.
+    pub fn ports(&self, site: usize) -> Vec<u16> {
+        self.sites[site].iter().map(|node| node.port).collect()
+    }
+
+    /// The address of a running node of a site, for the tools.
+    pub fn address(&self, site: usize) -> String {
+        let running = self.sites[site].iter().filter(|node| node.is_running());
+        let seed = running.min_by_key(|node| node.primary);
+        address(seed.map_or(0, |node| node.port))
+    }
+
+    /// The node with this port.
+    pub fn node(&mut self, port: u16) -> Result<&mut Node> {
+        self.sites.iter_mut().flatten().find(|node| node.port == port).context("no such node")
+    }
+
+    /// Sends a command that must succeed to a node.
+    pub fn ask(&self, port: u16, command: &str) -> Result<Value> {
+        self.stage.admin(port)?.expect(command).with_context(|| format!("node {port}"))
+    }
+
+    /// Sections of a node's INFO.
+    pub fn info(&self, port: u16, sections: &str) -> Result<Info> {
+        let info = self.stage.admin(port).and_then(|mut it| it.info(&format!("INFO {sections}")));
+        info.with_context(|| format!("node {port}"))
+    }
+
+    /// Like [`Stage::eventually`], but a server that exits ends the wait.
+    pub fn eventually<T>(
+        &mut self,
+        name: &'static str,
+        mut attempt: impl FnMut(&mut World) -> Result<T>,
+    ) -> Result<T> {
+        Arc::clone(&self.stage).eventually(name, || {
+            self.check_processes()?;
+            attempt(self)
+        })
+    }
+
+    /// Fails if a server has exited by itself.
+    pub fn check_processes(&mut self) -> Result<()> {
+        for node in self.sites.iter_mut().flatten() {
+            if let Some(status) = node.exit() {
+                let text =
+                    format!("node {}, {status}:\n{}", node.port, tail(&node.folder.join("log")));
+                return Err(Finding { name: "server-exited", text }.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts an empty node that belongs to a site, which may be a new one. The clients do not know it yet.
+    pub fn add_node(&mut self, site: usize, primary: Option<u16>) -> Result<u16> {
+        let password = self.stage.state().app_password.clone();
+        let mut node = Node::new(&self.recipe, &self.features, self.is_cluster(site), &password)?;
+        node.primary = primary;
+        let port = node.port;
+        if site == self.sites.len() {
+            self.sites.push(Vec::new());
+        }
+        self.sites[site].push(node);
+        self.start(&[port])?;
+        Ok(port)
+    }
+
+    /// Ends a node for good.
+    pub fn discard(&mut self, port: u16) {
+        self.stage.state().absent.insert(port);
+        self.sites.iter_mut().for_each(|site| site.retain(|node| node.port != port));
+        self.sites.retain(|site| !site.is_empty());
+        self.publish();
+    }
+
+    /// Tells the clients which nodes there are.
+    pub fn publish(&self) {
+        let listing = |(site, nodes): (usize, &Vec<Node>)| Listing {
+            nodes: self.ports(site),
+            entries: nodes.iter().filter(|it| it.primary.is_none()).map(|it| it.port).collect(),
+        };
+        self.stage.state().sites = self.sites.iter().enumerate().map(listing).collect();
+    }
+
+    /// Starts nodes with the files that they have, and waits until they have loaded them.
+    pub fn start(&mut self, ports: &[u16]) -> Result<()> {
+        self.log(&format!("start {ports:?}"));
+        for node in self.sites.iter_mut().flatten().filter(|node| ports.contains(&node.port)) {
+            node.launch(&self.recipe)?;
+        }
+        for port in ports {
+            self.eventually("does-not-start", |world| world.ask(*port, "PING"))?;
+            self.stage.state().absent.remove(port);
+        }
+        Ok(())
+    }
+
+    /// Kills nodes at the same moment.
+    pub fn kill(&mut self, ports: &[u16]) -> Result<()> {
+        self.check_processes()?;
+        if ports.len() > 1 {
+            // Otherwise the last would see the first die.
+            self.pause(ports)?;
+        }
+        self.stage.state().absent.extend(ports);
+        for port in ports {
+            self.node(*port)?.kill();
+        }
+        self.log(&format!("killed {ports:?}"));
+        Ok(())
+    }
+
+    /// Kills a node while the counting clients send as fast as they can.
+    pub fn kill_in_a_rush(&mut self, port: u16) -> Result<()> {
+        self.set_pace(Pace::Rushed);
+        nap(60 + self.rng.below(40));
+        self.kill(&[port])?;
+        self.set_pace(Pace::Steady);
+        Ok(())
+    }
+
+    /// Shuts a node down by SIGTERM, and waits for its exit.
+    pub fn shut_down(&mut self, port: u16) -> Result<()> {
+        self.log(&format!("shut down {port}"));
+        let stage = Arc::clone(&self.stage);
+        stage.state().absent.insert(port);
+        let node = self.node(port)?;
+        node.signal("-TERM")?;
+        let status = stage.eventually("does-not-shut-down", || node.exit().context("it runs"))?;
+        if status.success() {
+            node.kill();
+        }
+        self.check_processes()
+    }
+
+    /// Stops the processes of nodes.
+    pub fn pause(&mut self, ports: &[u16]) -> Result<()> {
+        self.log(&format!("pause {ports:?}"));
+        self.stage.state().absent.extend(ports);
+        ports.iter().try_for_each(|port| self.node(*port)?.signal("-STOP"))
+    }
+
+    /// Lets paused nodes go on.
+    pub fn resume(&mut self, ports: &[u16]) -> Result<()> {
+        self.log(&format!("resume {ports:?}"));
+        ports.iter().try_for_each(|port| self.node(*port)?.signal("-CONT"))?;
+        for port in ports {
+            self.eventually("does-not-start", |world| world.info(*port, "server"))?;
+            self.stage.state().absent.remove(port);
+        }
+        Ok(())
+    }
+
+    /// Sets how fast the clients send.
+    pub fn set_pace(&self, pace: Pace) {
+        self.stage.state().pace = pace;
+    }
+
+    /// Outside a cluster: makes this node the home site's primary, and all others its replicas.
+    pub fn appoint(&mut self, primary: u16) -> Result<()> {
+        self.log(&format!("{primary} becomes primary"));
+        self.ask(primary, "REPLICAOF NO ONE")?;
+        for port in self.ports(HOME) {
+            self.node(port)?.primary = (port != primary).then_some(primary);
+            if port != primary && self.node(port)?.is_running() {
+                self.ask(port, &format!("REPLICAOF 127.0.0.1 {primary}"))?;
+            }
+        }
+        self.publish();
+        Ok(())
+    }
+
+    /// Lowers what the home site promises in this phase.
+    pub fn weaken(&mut self, keeps: Keeps) {
+        self.damage.home = self.damage.home.min(keeps);
+    }
+
+    /// The event can lose the latest writes, except in no-loss mode.
+    pub fn risk_latest_writes(&mut self) {
+        if !self.features.has(NO_LOSS) {
+            self.weaken(Keeps::Settled);
+        }
+    }
+}
+
+/// The address of a node.
+pub fn address(port: u16) -> String {
+    format!("127.0.0.1:{port}")
+}
+
+/// The addresses of nodes, with a separator.
+pub fn addresses(ports: &[u16], separator: &str) -> String {
+    ports.iter().map(|port| address(*port)).collect::<Vec<_>>().join(separator)
+}
