@@ -38,6 +38,8 @@ pub enum Need {
     Peer(Peer),
     /// memcached, the oracle for its protocols.
     Memcached,
+    /// The library with which the swarm steps the clock of one process.
+    Libfaketime,
     /// The clients of memcached that Debian packages.
     MemcachedClients,
     /// Network namespaces, and the Python packages that read the manifests.
@@ -92,6 +94,7 @@ impl Need {
         match self {
             Need::Peer(peer) => provide_peer(peer),
             Need::Memcached => require(&[(&["memcached", "-V"], "memcached (Debian: memcached)")]),
+            Need::Libfaketime => foreign::libfaketime().map(drop),
             Need::MemcachedClients => require(&[
                 (
                     &["sh", "-c", "command -v memccapable"],
@@ -141,6 +144,7 @@ impl fmt::Display for Need {
         match self {
             Need::Peer(peer) => peer.fmt(out),
             Need::Memcached => out.write_str("memcached"),
+            Need::Libfaketime => out.write_str("libfaketime"),
             Need::MemcachedClients => out.write_str("memcached's clients"),
             Need::Namespaces => out.write_str("network namespaces"),
             Need::Node => out.write_str("Node"),

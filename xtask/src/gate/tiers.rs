@@ -55,6 +55,11 @@ pub const CI: Tier = Tier {
         step("doc-tests", &[], &[Cargo("test --workspace --doc")]),
         UNIT_TESTS,
         PROGRAM_TESTS,
+        step(
+            "together",
+            &[Need::Libfaketime],
+            &[Check("together sweep"), Check("together swarm --seed 1 --rounds 6")],
+        ),
         step("conformance", &[REDIS_74, REDIS_88, VALKEY_91], &[Check("conformance")]),
         step("forwarding", &[REDIS_74], &[Check("forwarding")]),
         step("propagation", &[REDIS_74], &[Check("propagation")]),
@@ -151,6 +156,11 @@ pub const LONG: Tier = Tier {
                 Check("operate --kills --seed 2 --rounds 8"),
                 Check("operate --kills --mixed"),
             ],
+        ),
+        step(
+            "together",
+            &[Need::Libfaketime],
+            &[Check("together sweep"), Check("together swarm --seed 2 --minutes 20 --keep-going")],
         ),
         step("partitions", &[Need::Namespaces], &[Check("partitions")]),
         step("counting", &[], &[Check("counting")]),

@@ -18,6 +18,9 @@ pub use careless::Filler;
 /// The client whose presence makes all others use the forwarding port in every second phase.
 pub const FORWARDING: &str = "forwarding-port";
 
+/// Every client is served in so many steps before an event begins, and again after it.
+pub const WARM_UP_STEPS: usize = 4;
+
 /// One thread of load.
 pub trait Client: Send {
     /// Sends a few requests. Failures are part of the test, so they are recorded and not returned.

@@ -33,7 +33,7 @@ pub struct Node {
 
 /// Options that keep rounds short, and keep the cluster from rearranging itself between two events.
 const COMMON: &str = "bind 127.0.0.1\nsave \"\"\nworkers 1\nenable-debug-command yes\n\
-    cluster-replica-validity-factor 0\ncluster-allow-replica-migration no\ncluster-balance no\n";
+    cluster-replica-validity-factor 1000\ncluster-allow-replica-migration no\ncluster-balance no\n";
 
 impl Node {
     /// Writes the configuration of a new node. `app_password` is the current password of the user `app`.

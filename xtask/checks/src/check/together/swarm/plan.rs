@@ -20,7 +20,7 @@ const _: () = assert!(ROWS <= Set::BITS as usize);
 
 const CLIENTS_PER_ROUND: usize = 9;
 const EVENTS_PER_ROUND: usize = 7;
-/// So many rounds are drawn, and the one with the most new pairs is played.
+/// So many rounds are drawn, and the one with the largest share of new pairs is played.
 const CANDIDATES: usize = 30;
 
 /// A set of rows, with one bit for each.
@@ -111,7 +111,11 @@ impl Planner {
     /// The next round.
     pub fn draw(&mut self) -> Plan {
         let candidates: Vec<Set> = (0..CANDIDATES).map(|_| self.candidate()).collect();
-        let worth = |set: &Set| members(*set, 0..ROWS).map(|it| self.gain(it, *set)).sum::<u64>();
+        // The mean of its pairs, because a sum would leave out the rounds with few features.
+        let worth = |set: &Set| {
+            let rows = u64::from(set.count_ones());
+            members(*set, 0..ROWS).map(|it| self.gain(it, *set)).sum::<u64>() / (rows * (rows - 1))
+        };
         let set = candidates.into_iter().max_by_key(worth).unwrap_or_default();
         for one in members(set, 0..ROWS) {
             members(set, 0..ROWS).for_each(|other| self.planned[one][other] += 1);

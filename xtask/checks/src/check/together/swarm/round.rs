@@ -12,7 +12,7 @@ use anyhow::{Result, anyhow, ensure};
 use larder_net::{KeyFile, TlsConfig};
 
 use super::app::App;
-use super::clients::{Client, FORWARDING, Filler};
+use super::clients::{Client, FORWARDING, Filler, WARM_UP_STEPS};
 use super::events::{Event, regions};
 use super::features::{
     ALLKEYS_LRU, FULL, KEEPERS, NO_LOSS, NOEVICTION, ONE_SHARD, REGIONS, TLS, USERS,
@@ -27,9 +27,7 @@ use super::world::{Damage, World, addresses};
 use crate::foreign;
 
 /// The nap of a client after each step.
-const STEP_MS: u64 = 25;
-/// Each client must be served in so many steps before an event, and again after it.
-const STEPS: u64 = 5;
+const STEP_MS: u64 = 30;
 
 /// How a round went.
 #[derive(Default)]
@@ -116,11 +114,10 @@ impl Round {
     fn set_up(&mut self) -> Result<()> {
         let world = &mut self.world;
         let features = world.features.clone();
-        let first = world.add_node(HOME, None)?;
+
         if world.is_cluster(HOME) {
             let (nodes, replicas) = if features.has(ONE_SHARD) { (3, 2) } else { (6, 1) };
-            (1..nodes).try_for_each(|_| world.add_node(HOME, None).map(drop))?;
-            let nodes = addresses(&world.ports(HOME), " ");
+            let nodes = addresses(&world.add_nodes(HOME, nodes)?, " ");
             let mode = if features.has(NO_LOSS) { " --no-loss" } else { "" };
             world.tool(&format!(
                 "cluster create {nodes} --replicas {replicas} --allow-risk{mode}"
@@ -130,7 +127,8 @@ impl Round {
                 world.tool(&format!("cluster keepers {} on", world.address(HOME)))?;
             }
         } else {
-            world.add_node(HOME, Some(first))?;
+            let primary = world.add_nodes(HOME, 2)?[0];
+            world.appoint(primary)?;
         }
         world.publish();
         world.heal()?;
@@ -264,13 +262,15 @@ fn work(client: &mut dyn Client, mut app: App<'_>, progress: &Progress) {
 /// Waits until every client has been served a few more times.
 fn await_service(world: &mut World, all: &[Progress]) -> Result<()> {
     let steps = |progress: &Progress| progress.steps.load(Ordering::Relaxed);
-    let goals: Vec<u64> = all.iter().map(|progress| steps(progress) + STEPS).collect();
-    world.eventually("not-served", |_| {
-        for (progress, goal) in all.iter().zip(&goals) {
-            let error = progress.last_error.lock().map(|it| it.clone()).unwrap_or_default();
-            ensure!(steps(progress) >= *goal, "the client {}: {error}", progress.name);
-        }
-        Ok(())
+    let before: Vec<u64> = all.iter().map(steps).collect();
+    (1..=WARM_UP_STEPS as u64).try_for_each(|more| {
+        world.eventually("not-served", |_| {
+            for (progress, before) in all.iter().zip(&before) {
+                let error = progress.last_error.lock().map(|it| it.clone()).unwrap_or_default();
+                ensure!(steps(progress) >= before + more, "the client {}: {error}", progress.name);
+            }
+            Ok(())
+        })
     })
 }
 

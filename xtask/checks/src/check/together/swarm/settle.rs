@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::app::App;
-use super::features::ALLKEYS_LRU;
+
 use super::ledger::Keeps;
 use super::stage::{HOME, NODE_TIMEOUT, Port, TAGS};
 use super::wire::{Wire, elements, number, string};
@@ -150,21 +150,18 @@ impl World {
             }
             Ok(())
         })?;
-        // A link keeps the order of writes, and each shard has links of its own. Eviction may take a mark, so each
+        // A link keeps the order of writes, and each shard has links of its own. Eviction or a failover may take a mark, so each
         // attempt writes the missing ones again.
         let value = self.rng.next_u64().to_string();
         for from in sites.clone() {
             marks.extend(TAGS.map(|tag| (from, format!("s:{tag}mark-{from}-{value}"))));
         }
-        let evicts = self.features.has(ALLKEYS_LRU);
-        let mut is_first = true;
+
         self.eventually("link-stays-down", |_| {
-            for (from, key) in
-                marks.iter().filter(|_| is_first || evicts || stage.state().has_stalled)
-            {
+            for (from, key) in &marks {
                 app.insist(*from, key, &format!("SET {key} 1 NX"))?;
             }
-            is_first = false;
+
             marks.retain(|(_, key)| {
                 let mut has = |site| app.run(site, key, &format!("EXISTS {key}")).reply();
                 !sites.clone().all(|site| has(site).as_ref().and_then(number) == Some(1))

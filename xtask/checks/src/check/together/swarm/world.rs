@@ -169,18 +169,18 @@ impl World {
         Ok(())
     }
 
-    /// Starts an empty node that belongs to a site, which may be a new one. The clients do not know it yet.
-    pub fn add_node(&mut self, site: usize, primary: Option<u16>) -> Result<u16> {
+    /// Starts empty nodes that belong to a site, which may be a new one. The clients do not know them yet.
+    pub fn add_nodes(&mut self, site: usize, count: usize) -> Result<Vec<u16>> {
         let password = self.stage.state().app_password.clone();
-        let mut node = Node::new(&self.recipe, &self.features, self.is_cluster(site), &password)?;
-        node.primary = primary;
-        let port = node.port;
+        let new = |_| Node::new(&self.recipe, &self.features, self.is_cluster(site), &password);
+        let nodes: Vec<Node> = (0..count).map(new).collect::<Result<_>>()?;
+        let ports: Vec<u16> = nodes.iter().map(|node| node.port).collect();
         if site == self.sites.len() {
             self.sites.push(Vec::new());
         }
-        self.sites[site].push(node);
-        self.start(&[port])?;
-        Ok(port)
+        self.sites[site].extend(nodes);
+        self.start(&ports)?;
+        Ok(ports)
     }
 
     /// Ends a node for good.

@@ -2,9 +2,9 @@
 
 use super::super::app::App;
 use super::super::ledger::Outcome;
-use super::super::stage::{HOME, TAGS};
+use super::super::stage::{HOME, TAGS, nap};
 use super::super::wire::Wire;
-use super::Client;
+use super::{Client, WARM_UP_STEPS};
 
 /// Asks for more than its socket holds, or subscribes, and never reads.
 #[derive(Default)]
@@ -69,19 +69,22 @@ impl Filler {
 
 impl Client for Filler {
     fn step(&mut self, app: &mut App<'_>) {
-        let served = app.served;
-        for _ in 0..if self.written < FILLING { 60 } else { 1 } {
-            let key = Filler::key(self.written);
-            let fill = [format!("SETRANGE {key} {VALUE_BYTES} x"), format!("EXPIRE {key} 1800")];
-            if matches!(app.transact(HOME, &key, &fill), Outcome::Refused) && self.makes_room {
-                let oldest = self.written + TAGS.len() * app.rng.below_usize(FILLING);
-                Filler::delete(app, oldest..oldest + 8 * TAGS.len());
+        let is_filling = self.written < FILLING;
+        let batch = if is_filling { FILLING / TAGS.len() / WARM_UP_STEPS } else { 1 };
+        for first in self.written..self.written + TAGS.len() {
+            let keys = (first..).step_by(TAGS.len()).take(batch).map(Filler::key);
+            let fill =
+                |key| [format!("SETRANGE {key} {VALUE_BYTES} x"), format!("EXPIRE {key} 1800")];
+            let outcome =
+                app.transact(HOME, &Filler::key(first), &keys.flat_map(fill).collect::<Vec<_>>());
+            if matches!(outcome, Outcome::Refused) && self.makes_room {
+                let some = first + TAGS.len() * app.rng.below_usize(FILLING);
+                Filler::delete(app, some..some + 8 * TAGS.len());
             }
-            self.written += 1;
         }
-        // An event begins once every client has been served, and it should find the memory full.
-        if self.written < FILLING {
-            app.served = served;
+        self.written += batch * TAGS.len();
+        if !is_filling {
+            nap(50);
         }
     }
 

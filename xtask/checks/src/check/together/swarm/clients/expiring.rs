@@ -70,9 +70,7 @@ impl Client for Leases {
         let Some(reply) = app.run(HOME, &key, &format!("CACHE.GET {key} WAIT 50")).reply() else {
             return;
         };
-        let Some(token) =
-            elements(&reply).get(2).and_then(|it| string(it).or(Some(number(it)?.to_string())))
-        else {
+        let Some(token) = elements(&reply).get(2).and_then(string) else {
             return app.stage.report("wrong-value", format!("CACHE.GET of a new key: {reply:?}"));
         };
         let is_deleted =

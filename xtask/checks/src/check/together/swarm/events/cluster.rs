@@ -25,7 +25,7 @@ fn id(world: &World, port: u16) -> Result<String> {
 /// Adds a shard with one replica, and returns all shards.
 fn add_shard(world: &mut World) -> Result<Vec<Shard>> {
     let (before, seed) = (world.heal()?.len(), world.address(HOME));
-    let new = [world.add_node(HOME, None)?, world.add_node(HOME, None)?];
+    let new = world.add_nodes(HOME, 2)?;
     world.tool(&format!("cluster add {seed} {} --replicas 1", addresses(&new, " ")))?;
     world.publish();
     let shards = world.heal()?;
@@ -36,7 +36,7 @@ fn add_shard(world: &mut World) -> Result<Vec<Shard>> {
 /// Adds a replica to a random shard, and returns the nodes of that shard.
 fn add_replica(world: &mut World) -> Result<Vec<u16>> {
     let (shard, seed) = (any_shard(world)?, world.address(HOME));
-    let new = world.add_node(HOME, None)?;
+    let new = world.add_nodes(HOME, 1)?[0];
     world.tool(&format!(
         "cluster add {seed} {} --replica-of {}",
         address(new),

@@ -22,7 +22,7 @@ const DISTANCE: Duration = Duration::from_millis(15);
 
 /// Starts the second region, and forms the group.
 pub fn set_up(world: &mut World) -> Result<()> {
-    let port = world.add_node(ABROAD, None)?;
+    let port = world.add_nodes(ABROAD, 1)?[0];
     world.relay = Some(Relay::to(port, DISTANCE)?);
     world.publish();
     world.tool(&create_line(world)?).map(drop)
@@ -91,7 +91,7 @@ pub fn add(world: &mut World) -> Result<()> {
     if world.sites.len() > THIRD {
         return announce_home(world);
     }
-    let third = address(world.add_node(THIRD, None)?);
+    let third = address(world.add_nodes(THIRD, 1)?[0]);
     world.tool(&format!("geo add-region {} third={third}", world.address(HOME)))?;
     world.publish();
     Ok(())
