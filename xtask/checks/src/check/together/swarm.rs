@@ -39,6 +39,8 @@ struct Options {
     duration: Option<Duration>,
     /// Rows that every round must have.
     with: Vec<String>,
+    /// Features that no round may have.
+    without: Vec<String>,
     keeps_going: bool,
     patience: Duration,
 }
@@ -53,7 +55,7 @@ type Findings = BTreeMap<&'static str, Vec<String>>;
 pub fn run(args: &[String], expected: &Expected) -> Result<()> {
     let options = options(args)?;
     let (mut planner, mut coverage) =
-        (Planner::new(options.seed, &options.with)?, Coverage::new()?);
+        (Planner::new(options.seed, &options.with, &options.without)?, Coverage::new()?);
     let (begun, mut findings) = (Instant::now(), Findings::new());
     let failures =
         |all: &Findings| all.keys().filter(|it| expected.description(it).is_none()).count();
@@ -120,7 +122,10 @@ fn play(
     };
     println!("  {:.0} s{stalls}", begun.elapsed().as_secs_f64());
     if has_failed {
-        let with: String = options.with.iter().map(|name| format!(" --with {name}")).collect();
+        let lists = [("with", &options.with), ("without", &options.without)];
+        let lists = lists.iter().filter(|(_, names)| !names.is_empty());
+        let with: String =
+            lists.map(|(option, names)| format!(" --{option} {}", names.join(","))).collect();
         println!("  clients: {}", plan.cast()[features.len()..].join(" "));
         println!("  logs and files: {}", folder.display());
         println!(
@@ -141,6 +146,7 @@ fn options(args: &[String]) -> Result<Options> {
         rounds: 5,
         duration: None,
         with: Vec::new(),
+        without: Vec::new(),
         keeps_going: false,
         patience: PATIENCE,
     };
@@ -155,6 +161,7 @@ fn options(args: &[String]) -> Result<Options> {
             "--round" => (options.first, options.rounds) = (value()?.parse()?, 1),
             "--minutes" => options.duration = Some(Duration::from_secs(60) * value()?.parse()?),
             "--with" => options.with.extend(value()?.split(',').map(str::to_owned)),
+            "--without" => options.without.extend(value()?.split(',').map(str::to_owned)),
             "--keep-going" => options.keeps_going = true,
             "--patience" => options.patience = Duration::from_secs(value()?.parse()?),
             _ => bail!("unknown option {word}"),

@@ -99,11 +99,14 @@ fn settings() -> Result<Vec<Set>> {
 }
 
 impl Planner {
-    /// Plans rounds that all have the rows named in `with`. If it names events, they are the only ones.
-    pub fn new(seed: u64, with: &[String]) -> Result<Planner> {
+    /// Plans rounds that all have the rows named in `with`, and none of the features in `without`. If `with`
+    /// names events, they are the only ones.
+    pub fn new(seed: u64, with: &[String], without: &[String]) -> Result<Planner> {
         let wanted = set_of(with.iter().map(String::as_str))?;
         let mut settings = settings()?;
-        settings.retain(|setting| setting & wanted == wanted);
+        let unwanted = set_of(without.iter().map(String::as_str))?;
+        ensure!(unwanted >> FEATURE_ROWS.end == 0, "--without takes only features");
+        settings.retain(|setting| setting & (wanted | unwanted) == wanted);
         ensure!(!settings.is_empty(), "no round can have all of {}", with.join(", "));
         Ok(Planner { rng: Rng::new(seed), settings, wanted, planned: vec![[0; ROWS]; ROWS] })
     }
@@ -237,7 +240,8 @@ mod tests {
 
     #[test]
     fn all_pairs_meet_within_the_rounds_of_a_long_run() {
-        let (mut planner, mut coverage) = (Planner::new(2, &[]).unwrap(), Coverage::new().unwrap());
+        let (mut planner, mut coverage) =
+            (Planner::new(2, &[], &[]).unwrap(), Coverage::new().unwrap());
         for _ in 0..80 {
             coverage.record(&names(&planner.draw())).unwrap();
         }
@@ -246,6 +250,6 @@ mod tests {
 
     #[test]
     fn a_refused_pair_is_never_planned() {
-        assert!(Planner::new(1, &["lone".to_owned(), "no-loss".to_owned()]).is_err());
+        assert!(Planner::new(1, &["lone".to_owned(), "no-loss".to_owned()], &[]).is_err());
     }
 }

@@ -26,8 +26,9 @@ use super::wire::Wire;
 use super::world::{Damage, World, addresses};
 use crate::foreign;
 
-/// The nap of a client after each step.
-const STEP_MS: u64 = 30;
+/// After each step a client naps five times as long as the step took, within these bounds. So the load falls on a busy
+/// machine.
+const NAP: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(250));
 
 /// How a round went.
 #[derive(Default)]
@@ -242,7 +243,7 @@ impl Progress {
 
 fn work(client: &mut dyn Client, mut app: App<'_>, progress: &Progress) {
     loop {
-        let (pace, served) = (app.stage.state().pace, app.served);
+        let (pace, served, begun) = (app.stage.state().pace, app.served, Instant::now());
         match pace {
             Pace::Ended => return client.rest(&mut app),
             Pace::Held => {}
@@ -253,8 +254,10 @@ fn work(client: &mut dyn Client, mut app: App<'_>, progress: &Progress) {
         } else if let Ok(mut last_error) = progress.last_error.lock() {
             app.last_error().clone_into(&mut last_error);
         }
-        if !(pace == Pace::Rushed && client.rushes()) {
-            nap(STEP_MS);
+        let awake = Instant::now() + (begun.elapsed() * 5).clamp(NAP.0, NAP.1);
+        let rushes = pace == Pace::Rushed && client.rushes();
+        while !rushes && Instant::now() < awake && app.stage.state().pace == pace {
+            std::thread::sleep(NAP.0);
         }
     }
 }
