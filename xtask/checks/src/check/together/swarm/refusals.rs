@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use super::features::{KEEPERS, LONE, NO_LOSS};
-use super::stage::HOME;
+use super::stage::{HOME, Pace};
 use super::world::World;
 
 /// A feature, and the rows that cannot be had with it.
@@ -36,6 +36,7 @@ pub const REFUSALS: &[Refusal] = &[Refusal {
 /// Tries everything that the round's features refuse. The audit that follows shows that no data has changed.
 pub fn check(world: &mut World) -> Result<()> {
     let seed = world.address(HOME);
+    world.set_pace(Pace::Held);
     for refusal in REFUSALS {
         if !world.features.has(refusal.feature) {
             continue;
@@ -47,5 +48,6 @@ pub fn check(world: &mut World) -> Result<()> {
             }
         }
     }
+    world.set_pace(Pace::Steady);
     Ok(())
 }

@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::super::app::App;
 use super::super::ledger::{Keeps, Outcome, Promise, Tally};
 use super::super::stage::{HOME, TAGS};
-use super::super::wire::number;
+use super::super::wire::{elements, number};
 use super::Client;
 
 /// Local counters with one writer, which also reads them.
@@ -124,8 +124,15 @@ impl Client for Leaderboard {
     }
 
     fn audit(&mut self, app: &mut App<'_>, promise: &Promise) -> Result<()> {
-        for (player, best) in std::mem::take(&mut self.best) {
-            let score = number(&app.insist(HOME, BOARD, &format!("ZSCORE {BOARD} {player}"))?);
+        let players: String = self.best.keys().map(|player| format!(" {player}")).collect();
+        if players.is_empty() {
+            return Ok(());
+        }
+        let scores = app.insist(HOME, BOARD, &format!("ZMSCORE {BOARD}{players}"))?;
+        for ((player, best), score) in
+            std::mem::take(&mut self.best).into_iter().zip(elements(&scores))
+        {
+            let score = number(score);
             if score < Some(best) && promise.shared == Keeps::Acknowledged {
                 let text = format!("player {player} has {score:?} after ZADD GT {best}");
                 app.stage.report("high-score-lowered", text);

@@ -22,6 +22,8 @@ const TTL_MS: u128 = 400;
 /// Scripts separate their words by tabs, because spaces separate arguments.
 const IF_EXISTS: &str = "if\tredis.call('EXISTS',KEYS[1])==1\tthen\treturn\tredis.call(ARGV[1],KEYS[1],unpack(ARGV,2))\tend";
 
+const TTLS: &str = "local\tall={}\tfor\ti,key\tin\tipairs(KEYS)\tdo\tall[i]=redis.call('PTTL',key)\tend\treturn\tall";
+
 impl Client for Sessions {
     fn step(&mut self, app: &mut App<'_>) {
         // Each key is used for a short while, so that its last state is audited. Only its first moments create it.
@@ -39,17 +41,23 @@ impl Client for Sessions {
             ("limiter", ..) => vec![format!("EVAL {IF_EXISTS} 1 {key} INCR")],
             _ => vec![format!("EVAL {IF_EXISTS} 1 {key} HSET {field}")],
         };
-        app.transact(site, &key, &commands);
+        match &commands[..] {
+            [command] => app.run(site, &key, command),
+            _ => app.transact(site, &key, &commands),
+        };
         self.keys.insert(key);
     }
 
     fn audit(&mut self, app: &mut App<'_>, _promise: &Promise) -> Result<()> {
-        for key in std::mem::take(&mut self.keys) {
-            if number(&app.insist(HOME, &key, &format!("PTTL {key}"))?) == Some(-1) {
+        let keys = Vec::from_iter(std::mem::take(&mut self.keys));
+        let script = format!("EVAL {TTLS} {} {}", keys.len(), keys.join(" "));
+        let Some(first) = keys.first() else { return Ok(()) };
+        for (key, ttl) in keys.iter().zip(elements(&app.insist(HOME, first, &script)?)) {
+            if number(ttl) == Some(-1) {
                 let name =
                     if key.contains("revocable") { "ttl-lost-after-del" } else { "ttl-lost" };
                 app.stage.report(name, format!("{key} has no TTL"));
-                app.insist(HOME, &key, &format!("DEL {key}"))?;
+                app.insist(HOME, key, &format!("DEL {key}"))?;
             }
         }
         Ok(())

@@ -41,15 +41,19 @@ pub fn store(wire: &mut Wire, key: &str, flags: usize, value: &str) -> Result<St
 /// Sends `get`, and returns the item's flags and value.
 pub fn fetch(wire: &mut Wire, key: &str) -> Result<Option<(usize, String)>> {
     wire.write(format!("get {key}\r\n").as_bytes())?;
+    read_item(wire)
+}
+
+fn read_item(wire: &mut Wire) -> Result<Option<(usize, String)>> {
     let line = wire.line()?;
     match line.split(' ').collect::<Vec<_>>()[..] {
         ["END"] => Ok(None),
         ["VALUE", _, flags, _] => {
             let item = (flags.parse()?, wire.line()?);
-            ensure!(wire.line()? == "END", "get {key} does not end");
+            ensure!(wire.line()? == "END", "the reply to get does not end");
             Ok(Some(item))
         }
-        _ => bail!("get {key}: {line}"),
+        _ => bail!("get: {line}"),
     }
 }
 
@@ -98,7 +102,11 @@ impl Client for Items {
         let stage = app.stage;
         let items: Vec<_> = stage.eventually("not-served", || {
             let mut wire = self.wire(app)?;
-            (0..self.entries.count()).map(|number| fetch(&mut wire, &key(number))).collect()
+            let numbers = 0..self.entries.count();
+            let requests: String =
+                numbers.clone().map(|it| format!("get {}\r\n", key(it))).collect();
+            wire.write(requests.as_bytes())?;
+            numbers.map(|_| read_item(&mut wire)).collect()
         })?;
         for (number, item) in items.iter().enumerate() {
             if item.as_ref().is_some_and(|item| *item != (number + 1, number.to_string())) {
