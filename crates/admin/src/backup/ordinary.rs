@@ -74,7 +74,8 @@ mod tests {
         writer.function(b"code").unwrap();
         for db in [0, 255, 3] {
             writer.select(db).unwrap();
-            let value = Payload::Boxed(ValueRef::Text(b"value"));
+            let text = std::sync::Arc::new(b"value".to_vec());
+            let value = Payload::Boxed(ValueRef::Text(&text));
             writer.entry(b"key", Some(Millis(7)), None, &value).unwrap();
         }
         writer.finish().unwrap();

@@ -8,7 +8,8 @@ use larder_cluster::{NodeId, SlotSet};
 
 use super::failure::Failure;
 use super::session::Session;
-use super::{conditions, key_moves, steps};
+use super::{conditions, key_moves};
+use crate::info::Info;
 use crate::replies::{self, Migration};
 use crate::survey::Survey;
 
@@ -63,6 +64,15 @@ pub(super) fn move_slots(
             }
         }
     }
+}
+
+/// Why the nodes refuse to move slots key by key, if they do.
+pub(super) fn whole_slots_only(survey: &Survey) -> Option<&'static str> {
+    if survey.layout.has_keepers() {
+        return Some("With keepers, slots move whole.");
+    }
+    let mut infos = survey.layout.owners().filter_map(|node| survey.info(node.id));
+    infos.any(Info::is_region).then_some("In a region, slots move whole.")
 }
 
 /// The target must take an epoch above that of each source, or a source's last heartbeat could win a slot back.
@@ -129,7 +139,7 @@ fn move_atomically(
         }
     };
     let reason = if ended.message.is_empty() { &ended.state } else { &ended.message };
-    if reason.contains("AUTH") && steps::whole_slots_only(session.survey()).is_none() {
+    if reason.contains("AUTH") && whole_slots_only(session.survey()).is_none() {
         session.options.key_by_key = true;
         session.operator.note(&format!(
             "Node {source} cannot log in to {target} with its masterauth, so slots move key by key."

@@ -118,7 +118,8 @@ pub(super) fn execute_and_settle(
 
 /// Refuses a plan that would fill a node, or whose replicas could not log in to their primaries.
 pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<(), Failure> {
-    if let Some(reason) = whole_slots_only(session.survey()).filter(|_| session.options.key_by_key)
+    if let Some(reason) =
+        slot_moves::whole_slots_only(session.survey()).filter(|_| session.options.key_by_key)
     {
         return Err(Failure::new(reason).advise("Leave out --key-by-key."));
     }
@@ -132,15 +133,6 @@ pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<(), Failure>
         }
     }
     incoming.into_iter().try_for_each(|(to, slots)| check_memory(session, to, &slots))
-}
-
-/// Why the nodes refuse to move slots key by key, if they do.
-pub(super) fn whole_slots_only(survey: &Survey) -> Option<&'static str> {
-    if survey.layout.has_keepers() {
-        return Some("With keepers, slots move whole.");
-    }
-    let mut infos = survey.layout.owners().filter_map(|node| survey.info(node.id));
-    infos.any(Info::is_region).then_some("In a region, slots move whole.")
 }
 
 fn check_replication_login(
@@ -182,7 +174,7 @@ fn check_memory(session: &mut Session, to: NodeId, slots: &SlotSet) -> Result<()
         mib(needed),
         mib(free)
     );
-    let other = if evicts && whole_slots_only(session.survey()).is_none() {
+    let other = if evicts && slot_moves::whole_slots_only(session.survey()).is_none() {
         ", or add --key-by-key to let it evict keys"
     } else {
         ""

@@ -12,6 +12,7 @@ use larder_regions::{Settings, Slots};
 
 use super::host::RegionHost;
 use crate::durability::region_state::check_room;
+use crate::system::log::warning;
 
 const SEEN: &str = Settings::SEEN;
 
@@ -58,6 +59,16 @@ pub fn seen(server: &dyn RegionHost, region: &str) -> Vec<NodeAddress> {
 fn lines_of<'t>(text: &'t str, region: &str) -> impl Iterator<Item = &'t str> {
     let pairs = text.lines().filter_map(|line| line.strip_prefix(SEEN)?.split_once(' '));
     pairs.filter(move |(name, _)| *name == region).map(|(_, rest)| rest)
+}
+
+/// Brings regions.conf up to date, and logs a failure unless the last attempt had the same.
+pub fn save(server: &dyn RegionHost) {
+    let error = write(server, None).err();
+    let mut last = server.links().file_error.lock();
+    if let Some(reason) = error.as_ref().filter(|_| error != *last) {
+        warning(&format!("The settings of this region are not saved: {reason}"));
+    }
+    *last = error;
 }
 
 /// Writes the `coming` settings, or else the present ones, unless the file has them already.

@@ -27,4 +27,5 @@ mod timekeeper;
 mod wire;
 
 pub use self::claim::begin;
+pub use self::file::save;
 pub use self::setup::tick;

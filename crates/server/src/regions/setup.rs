@@ -16,16 +16,6 @@ use crate::replication::history::keep_history;
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
 
-/// Brings regions.conf up to date, and logs a failure unless the last attempt had the same.
-pub fn save(server: &dyn RegionHost) {
-    let error = file::write(server, None).err();
-    let mut last = server.links().file_error.lock();
-    if let Some(reason) = error.as_ref().filter(|_| error != *last) {
-        warning(&format!("The settings of this region are not saved: {reason}"));
-    }
-    *last = error;
-}
-
 /// Starts the runtime once the server has settings, which may also come from its primary or with a slot. The main thread
 /// calls this on its timer.
 pub fn tick(server: &Arc<dyn RegionHost>) {
@@ -85,7 +75,7 @@ pub fn configure(server: &dyn RegionHost, text: &[u8]) -> Result<(), String> {
 /// The operator's word ends any doubt about this server.
 fn confirm(server: &dyn RegionHost) {
     *server.links().claim.lock() = Claim::Confirmed;
-    save(server);
+    file::save(server);
 }
 
 fn check_fitness(server: &dyn RegionHost, settings: &Settings) -> Result<(), String> {

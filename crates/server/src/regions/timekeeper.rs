@@ -12,7 +12,7 @@ use larder_store::DbIndex;
 
 use super::host::{BEAT, Peer, RegionHost};
 use super::primary::{self, Primary};
-use super::{claim, dialer, file, rules, setup, time};
+use super::{claim, dialer, file, rules, time};
 use crate::durability::region_state;
 use crate::system::clock::now;
 use crate::system::log::warning;
@@ -50,7 +50,7 @@ pub fn run(server: &Arc<dyn RegionHost>) {
         if keeper.beaten.elapsed() >= BEAT {
             keeper.beaten = Instant::now();
             keeper.beat();
-            setup::save(&**server);
+            file::save(&**server);
         }
         if server.regions.is_on() {
             rules::watch_replicas(&**server);

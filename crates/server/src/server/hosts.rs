@@ -32,7 +32,7 @@ impl DurabilityHost for Server {
     }
 
     fn save_region_settings(&self) {
-        crate::regions::setup::save(self);
+        crate::regions::save(self);
     }
 
     fn set_journal(&self, mode: Mode, from: Option<Offset>) {
