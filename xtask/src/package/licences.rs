@@ -26,6 +26,8 @@ pub fn third_party() -> Result<String> {
             texts.entry(text).or_default().push(place);
         }
     }
+    let lua = fs::read_to_string(root().join("crates/script/LICENSE-LUA"))?;
+    texts.entry(lua).or_default().push("Lua 5.1".to_owned());
     for (text, places) in texts {
         write!(out, "\n{}\n{}\n\n{text}", "=".repeat(78), places.join("\n"))?;
     }
@@ -79,7 +81,7 @@ mod tests {
     fn bundled_c_libraries_are_covered() {
         let text = super::third_party().unwrap();
         for part in
-            ["/jemalloc/COPYING", "aws-lc-sys-", "rustls-0.", "Permission is hereby granted"]
+            ["/jemalloc/COPYING", "aws-lc-sys-", "rustls-0.", "PUC-Rio", "Permission is hereby granted"]
         {
             assert!(text.contains(part), "{part}");
         }
