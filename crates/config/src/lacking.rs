@@ -3,7 +3,7 @@
 
 /// Directives that are always refused.
 const DIRECTIVES: &[(&str, &str)] = &[
-    ("loadmodule", "modules are not part of this version"),
+    ("loadmodule", "Larder has no modules"),
     ("sentinel", "sentinel is not part of this version"),
     ("storage-provider", "all data is kept in memory: there is no flash storage"),
     ("scratch-file-path", "all data is kept in memory: there is no scratch file"),
@@ -23,7 +23,7 @@ const MODULE_PREFIXES: &[&str] = &["search-", "search.", "ts-", "bf-", "bf.", "c
 pub(crate) fn directive(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     if MODULE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
-        return Some("this is an option of a module, and modules are not part of this version");
+        return Some("this is an option of a module, and Larder has no modules");
     }
     DIRECTIVES.iter().find(|(known, _)| *known == name).map(|(_, reason)| *reason)
 }

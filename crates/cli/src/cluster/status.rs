@@ -13,7 +13,7 @@ use super::console::{say, summary};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The exit status when the state is not known, because the login or an option is wrong.
 const UNKNOWN: u8 = 3;
-const TITLES: [&str; 9] = ["NODE", "ID", "ZONE", "ROLE", "STATE", "KEYS", "MEMORY", "LAG", "SLOTS"];
+const TITLES: [&str; 10] = ["NODE", "ID", "ZONE", "ROLE", "STATE", "KEYS", "MEMORY", "LAG", "SLOTS", "VERSION"];
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -113,5 +113,6 @@ fn row(survey: &Survey, node: &Node) -> [String; TITLES.len()] {
         cell(info.map(memory)),
         cell(survey.lag(node.id).map(|bytes| format!("{bytes} B"))),
         cell(has_slots.then(|| format!("{} ({})", node.slots.len(), ranges_text(&node.slots)))),
+        cell(info.map(Info::product)),
     ]
 }

@@ -252,4 +252,4 @@ const INT: i64 = i32::MAX as i64;
 const LONG: u64 = i64::MAX as u64;
 const MEBI: u64 = 1 << 20;
 const NO_SCRIPTS: &str = "print, getfenv and setfenv are never there";
-const NO_MODULES: &str = "modules are not part of this version";
+const NO_MODULES: &str = "Larder has no modules";
