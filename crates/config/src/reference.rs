@@ -37,8 +37,8 @@ pub fn page() -> String {
          - **works**: as described.\n\
          - **no effect**: accepted, checked and shown, and a line in the log says that nothing obeys it.\n\
          - **refused**: only the default is accepted, because the feature behind it is not there.\n\n\
-         Defaults are those of Redis 7.0 but for these: `bind` is the own host only; `lazyfree-*`, \
-         `replica-lazy-flush` are `yes` as in Valkey 8; `repl-diskless-sync-delay` is 0, since a copy costs no fork; \
+         Defaults are those of Redis 7.4 but for these: `bind` is the own host only; `lazyfree-*`, \
+         `replica-lazy-flush` are `yes` as in Valkey 8; `activedefrag` is `yes`, with an `active-defrag-ignore-bytes` of 16mb; `hide-user-data-from-log` is `yes`; `repl-diskless-sync-delay` is 0, since a copy costs no fork; \
          `pidfile` is shown as empty with `daemonize yes`, too, though `/var/run/redis.pid` is written as by Redis; `syslog-ident` is `larder`; `dir` is shown as typed. `maxmemory-clients` and the output limit of normal \
          clients stay off as in Redis, so that no client is closed by a limit that nobody set. `databases` ends at \
          256.\n\n\

@@ -194,11 +194,9 @@ impl<'s> Primary<'s> {
     }
 }
 
+/// The error is logged and sent to the other region, so it names the slot and not the key.
 fn damaged(key: &[u8]) -> LinkError {
-    LinkError(format!(
-        "the region data of the key '{:.100}' is damaged",
-        String::from_utf8_lossy(key)
-    ))
+    LinkError(format!("the region data of a key in slot {} is damaged", Slot::of_key(key).get()))
 }
 
 impl Node for Primary<'_> {
