@@ -1,4 +1,7 @@
 //! Developer tasks of the workspace: `cargo xtask <task>`. What CI runs is what a developer runs.
+//!
+//! This program does not depend on the product, so it builds in seconds and can name missing tools before anything else
+//! compiles. The checks that need the product's crates are a second program, `larder-checks`.
 
 mod gate;
 mod lint_scripts;

@@ -1,5 +1,8 @@
 //! Decides whether a node may still answer a request. A primary may have been replaced without knowing it, or without having acted
 //! on it yet. The server and the simulator both decide here. This module knows no clock: the caller compares the deadline.
+//!
+//! After a process pause or a partition, a node refuses reads and writes until a majority of primaries has answered. It also
+//! withholds the replies to writes that it executed just before.
 
 use std::sync::Arc;
 

@@ -1,5 +1,8 @@
 //! Clients that wait for keys. Whoever makes a key ready serves those who wait for it, in the order in
 //! which they began to wait, by running their commands again; the replies go to their workers by message.
+//!
+//! A blocking handler returns `Outcome::Wait`. Its request is queued while its slots are still locked, and the command that
+//! makes a key ready runs it again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,5 +1,11 @@
 //! Write commands on a server that is a region. The handler runs unchanged, and what it did to keys that travel then becomes
 //! deltas in the shadow database and in the journal.
+//!
+//! The journal holds each delta as `REGION.APPLY`. Replicas and the AOF replay it with the same merge, and links read this
+//! region's own deltas there. A command without a rule replaces the whole key, so a new command converges without further work.
+//!
+//! An expiry is a write that removes only what its region holds. It waits until `have` has passed the deadline
+//! (`Keyspace::guard_expiry`), because an extension may be on its way.
 
 mod deltas;
 mod rules;

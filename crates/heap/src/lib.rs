@@ -7,6 +7,9 @@
 //! Memory comes in chunks of 2 MiB. A chunk holds either slabs of small objects of one size each (`slabs`), or blocks
 //! of any size (`blocks`). Callers pass the size when they free, so a small object has no header. Very large objects
 //! go to the global allocator. The heap knows nothing of what it holds.
+//!
+//! Sizes are rounded to 2 or 8 bytes. Streams, strings of more than 60 KiB and strings that were edited in place are not in
+//! this heap.
 #![allow(unsafe_code)]
 
 mod arena;

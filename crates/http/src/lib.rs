@@ -2,6 +2,8 @@
 //!
 //! The crate runs on a thread of its own and knows nothing of the server's internals. [`Host`] and [`Viewer`] state what it
 //! needs from the server.
+//!
+//! The crate lies below `server`, so a change to the server does not compile the asynchronous code again.
 
 mod access;
 pub mod headers;

@@ -1,4 +1,7 @@
 //! The files of the status page, built into the program. They are in the folder `page` of this crate.
+//!
+//! The page is plain HTML, CSS and JavaScript, so the build needs no Node. Strings become text nodes only. The
+//! Content-Security-Policy and a lint forbid everything that parses markup.
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 

@@ -1,5 +1,8 @@
 //! How far the data of each slot is known to be complete. Marks belong to the data: they are saved, replicated and moved
 //! with it, and they are reset when it is lost.
+//!
+//! `have` says up to which stamp a slot holds every region's writes, and `settled` up to which stamp every region does. Both
+//! are reset before data is dropped, because they would make other regions drop it too.
 
 use crate::bytes::{Input, Malformed, put_word, require};
 use crate::slot_map::{SlotMap, Slots};

@@ -1,6 +1,9 @@
 //! One worker: its event loop and the connections that live on it. A loop turn reads and parses everything
 //! that is ready, fetches the memory that it will touch, runs it in order, and writes each connection
 //! once. It knows no command.
+//!
+//! One batch over all connections lets the worker prefetch memory even for clients that do not pipeline. Reads are
+//! edge-triggered, because level-triggered polling reorders connections.
 
 mod batch;
 pub mod certificate;

@@ -1,4 +1,7 @@
 //! The note of a string: what memcached keeps beside a value. It knows no record and no protocol.
+//!
+//! Only a memcached client's write adds a note. A string without one shows a hash of its value as its CAS value, so a read
+//! never has to write.
 
 /// The flags, CAS value and marks of a string that a memcached client stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,6 +6,8 @@
 //! It knows nothing of expiry, policies or types; an 8-bit *mark* beside each record belongs to its user.
 //!
 //! A bucket holds words. A word is `tag (8) | mark (8) | address (48)`; the tag is the hash's high bits, and never 0.
+//!
+//! Linear hashing also keeps SCAN cursors valid while a table grows.
 #![allow(unsafe_code)]
 #![expect(clippy::indexing_slicing, reason = "positions are bounded by the invariants above")]
 

@@ -1,5 +1,8 @@
 //! Tells whether a shard has kept its primary and its slots between two moments. The lock of a session keeps out only this
 //! program, while other tools may move slots and any node may fail. It must never change anything.
+//!
+//! A backup checks afterwards instead of freezing the cluster: a shard's snapshot counts only if its primary, slots and epoch
+//! were the same before and after it. This also works with Redis and Valkey.
 
 use larder_cluster::layout::{Health, Node, ranges_text};
 use larder_cluster::{NodeId, SlotSet};

@@ -3,6 +3,9 @@
 //!
 //! A frame is a header of [`HEADER_BYTES`] and a body. Published messages among newer nodes have a light header instead. All
 //! numbers are big-endian.
+//!
+//! Larder nodes report their state in the last byte of the header (`status`), which other servers ignore. A node that leaves
+//! the byte empty is treated as Redis.
 
 mod decode;
 mod encode;

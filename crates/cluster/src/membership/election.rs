@@ -2,6 +2,9 @@
 //! epoch, and has it on disk before it is sent.
 //!
 //! Votes look at epochs only, so the replica with the most data must ask first. That is what the rank is for.
+//!
+//! Shards that fail together hold their elections in turn, because only one candidate can win an epoch. A shard moves up in the
+//! queue as soon as an earlier one has a new primary.
 
 use std::collections::BTreeSet;
 

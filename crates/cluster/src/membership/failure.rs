@@ -1,5 +1,11 @@
 //! Failure detection: a node that does not answer is suspected; when a majority of the primaries with slots suspects it, it has
 //! failed, and everybody is told.
+//!
+//! A refused connection means that the process has ended, so such a node is suspected after a third of the node timeout. A
+//! silent node gets the full timeout.
+//!
+//! A node that suspects another accepts any member's gossip that it has failed. A FAIL message can be missed, and heartbeats
+//! mention a failed node only by chance, so in a large cluster the reports would never add up to a majority again.
 
 use larder_base::Slot;
 use larder_base::time::Millis;

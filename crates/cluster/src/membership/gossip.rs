@@ -1,4 +1,7 @@
 //! What other nodes say about third ones, and how nodes come and go.
+//!
+//! An address from nodes.conf proves nothing. Another node's answer there fails a member only if that member has answered at
+//! this address before, and a gossiped address is adopted only if the sender has reached the member.
 
 use larder_base::time::Millis;
 

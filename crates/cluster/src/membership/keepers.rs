@@ -1,4 +1,8 @@
 //! Connects the roster's [`Agent`] to the core: it gets its facts from here, and its messages travel on the bus.
+//!
+//! Terms are roster numbers and serve as config epochs, so clients and tools see nothing new. Without no-loss mode, the usual
+//! failure detection and ranking choose which replica asks the keepers. Replica migration and balancing stay on in both modes:
+//! a replica that moves takes a new life.
 
 mod applying;
 mod commands;

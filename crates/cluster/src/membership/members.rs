@@ -1,5 +1,8 @@
 //! All nodes and the owner of each slot. Every change of an owner passes [`Members::assign`], so that the owners and the
 //! slots of the nodes always agree.
+//!
+//! The core visits a node only when it has changed or its timer is due (`Members::in_turn`), and updates its totals
+//! incrementally. Among a thousand nodes, each receives hundreds of messages a second, and half of the others may fail at once.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap};

@@ -1,4 +1,6 @@
 //! The way to nodes.conf and back.
+//!
+//! A node that starts alone claims the slots of its keys, but takes no epoch that would beat their owner.
 
 use larder_base::Slot;
 use larder_base::time::Millis;

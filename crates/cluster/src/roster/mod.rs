@@ -4,6 +4,18 @@
 //! [`Agent`] is one node's part in this, and [`Ledger`] counts a primary's acknowledgements. Both are state machines without
 //! I/O. This module must never know the bus, sockets or keys: `membership` carries its messages, and the server obeys its
 //! [`Orders`].
+//!
+//! `sim::no_loss` checks these invariants after every step, and must catch each broken variant in `flaws`:
+//!
+//! - The keepers of roster n choose roster n+1 by one run of Paxos. Promises and rosters are in nodes.conf before anything
+//!   follows from them. A node that has lost that file is another node.
+//! - A reply leaves when all members, and all replicas that are proposed as members, have acknowledged what its command saw.
+//!   The primary stops waiting for one only when it has learned the roster that drops it.
+//! - A member is a node together with a *life*: a random number that it replaces whenever it may have lost data. Only a member
+//!   becomes primary, and only in a term that the same process has asked for. Acknowledgements count for one term and one life.
+//! - A reply that shows data also needs the lease: 225 ms from the sending of the last beat that all members have answered. A
+//!   new primary holds its replies and moves no slot for 250 ms.
+//! - A slot moves by one change of both entries, after the target's members have its keys.
 
 mod agent;
 mod facts;

@@ -3,6 +3,9 @@
 //!
 //! A shadow's deadline is the time at which it has something to collect, so the store counts the tombstones and finds them
 //! without reading other records. A value or member without a shadow is older than the region.
+//!
+//! Snapshots and slot moves carry the shadow database like any other. Its slot is locked after the key's slot, and nothing is
+//! locked under it. Reads never look there.
 
 use std::collections::BTreeMap;
 

@@ -6,6 +6,8 @@
 //! The owner hands over bytes with *marks*, growing numbers of its own (offsets of the journal): a mark is
 //! lasting once everything up to it is on disk, and after a failure [`LogSet::mend`] says from which mark
 //! on it must hand over again.
+//!
+//! Each file is completely on disk before the manifest names the next one. `trial` tests this.
 
 use std::io::{self, Read, Write};
 

@@ -7,6 +7,9 @@
 //! | Journal, MIGRATE | Options of RESTORE, behind a payload without the note |
 //!
 //! The journal cannot use the payload's form, because older versions of Larder refuse bytes behind a value.
+//!
+//! One stream feeds replicas of every kind, so a new command or option would make Redis lose the write. RESTORE may repeat
+//! IDLETIME, and only the last one counts.
 
 use larder_base::number::{self, Decimal};
 use larder_store::Note;

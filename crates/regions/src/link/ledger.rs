@@ -1,5 +1,9 @@
 //! What the links of one server share: which link may send for a slot, what each region has reported, and which slots are to
 //! be compared again. The ledger is never saved. A server that restarts, changes its role or replaces its data starts a new one.
+//!
+//! Nothing settles during a comparison, or while two servers claim one region. In both cases a tombstone could be forgotten, or
+//! a write be taken for dead, before it was delivered. Only one region at a time repairs a stale slot, because a second stale
+//! region could bring back what the repair removed.
 
 use std::collections::BTreeMap;
 

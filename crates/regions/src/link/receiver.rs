@@ -1,5 +1,15 @@
 //! The receiving end of a link. It checks everything that arrives, answers comparisons, and repairs stale slots: those whose
 //! data is older than tombstones that the sender has already forgotten.
+//!
+//! A settled write that a region does not hold is dead. A receiver ignores such a write (`State::screen`), and a comparison
+//! removes it from the other side (`State::prune`). So a restored region is never shut out, and its new writes count at once.
+//! Refusing everything from a stale slot would not help against a write that arrives late after a failover.
+//!
+//! A comparison's changes are not forwarded, because a first sync would then send all data to third regions. A slot is compared
+//! again with the others only if it regained a write that its own region had lost, or if a peer's primary changed.
+//!
+//! Receivers store invalidations too, with one stamp per region. Resending all tombstones on each new link would repeat misses,
+//! and a deletion that its own region lost in a failover would never reach the rest.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,6 +1,8 @@
 //! The patterns of `string.find`, `match`, `gmatch` and `gsub`, by section 5.4.1 of the Lua 5.1 reference manual. A pattern is compiled
 //! to a list of items ([`compile`]), which a backtracking matcher then runs ([`search`]). Neither recurses, and both report their work.
 //! This module knows no interpreter.
+//!
+//! Compiled patterns are cached. A mistake in a pattern is reported only when a match reaches it, as in Redis.
 
 mod compile;
 mod search;

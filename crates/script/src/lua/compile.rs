@@ -1,5 +1,8 @@
 //! The compiler. [`syntax`] turns source text into a tree with resolved names, and the modules below turn that tree into
 //! instructions. It knows no heap, so threads share what it produces.
+//!
+//! Chains such as `a + b + c` are lists in the tree, so the limit of 200 nesting levels bounds every recursion. The tree of a
+//! `loadstring` counts against the script's budgets.
 
 mod assembler;
 mod condition;

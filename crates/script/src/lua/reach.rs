@@ -1,6 +1,10 @@
 //! Which commands a script or function can run, and on which keys. Code that names only its declared keys may run beside other code.
 //! The answer comes from the syntax tree ([`flow`]) and errs only towards more commands and less certain arguments. This module does
 //! not know what any command does.
+//!
+//! The analysis ignores the order of statements. It follows keys and command names through variables, parameters and results,
+//! and assumes the worst of a value that goes into a table or to an unknown function. In a function library, a captured
+//! variable never counts as a declared key, because an earlier call may have set it.
 
 mod flow;
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! What a connection has sent and the server has not run yet. It knows no protocol.
+//!
+//! An argument of 1 MiB or more gets its own buffer, which becomes the stored value. Copying very large values would stall
+//! other clients.
 
 use std::ops::Deref;
 

@@ -1,5 +1,7 @@
 //! SETSLOT at a primary with replicas: they hear of it over the replication stream before it is done, as Valkey 8 has it, so that
 //! the move of a slot goes on where one of them takes over. It judges no slot.
+//!
+//! Requests for a migrating slot run alone, because the set of local keys must not change between the check and the command.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

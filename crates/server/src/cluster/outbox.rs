@@ -1,5 +1,7 @@
 //! Published messages that wait for the bus thread. It takes a portion in each turn, so that heartbeats and votes never wait
 //! for a flood of them. It knows no node.
+//!
+//! Short messages are joined before they are sent.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

@@ -1,6 +1,9 @@
 //! The source's side of a move of whole slots (CLUSTER MIGRATESLOTS): a thread connects to the target as any client would, sends the
 //! keys as of one moment and then what happens to them, holds writes back for the last step, and hands the slots over. The target
 //! requests them on the bus, and this node releases them there. Until then it answers for them.
+//!
+//! The source reports success once the target has announced the slots. If the source fails before that, its replica may keep
+//! the slots and their keys.
 
 use std::io::{self, Write};
 use std::sync::Arc;

@@ -1,5 +1,8 @@
 //! The target's side of a move of whole slots: the connection that brings them leaves its worker for a thread. What comes is applied
 //! as from a primary, under slots that nobody is served from yet. The last step requests them on the bus.
+//!
+//! `Keyspace::hide` hides the imported keys from clients, expiry, eviction and keyspace events. The target waits for its
+//! replicas before the last step. A flush on either side fails the move.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

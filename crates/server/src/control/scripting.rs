@@ -1,4 +1,6 @@
 //! EVAL and its like, and SCRIPT; FCALL runs its code here, too. What scripts ask of the server goes through `ScriptHost`.
+//!
+//! A script's effects are one unit: they reach the journal, watchers and waiters before its slots are unlocked.
 
 pub mod attendant;
 mod host;

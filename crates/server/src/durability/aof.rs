@@ -4,6 +4,9 @@
 //!
 //! Where the disk fails it says so (`CommitGate::fail`) and tries again until it works: what was acknowledged is on
 //! disk by then, what was not is still in the journal.
+//!
+//! One thread writes the file. The price is that with `everysec`, a crash of the process can lose up to a second of writes. An
+//! increment records the replication position before its base counts, because a base has none.
 
 mod reload;
 

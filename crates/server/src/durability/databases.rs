@@ -1,6 +1,8 @@
 //! Changes of whole databases, for a client's command and for a stream that repeats one: emptying, exchanging and replacing,
 //! with all that watchers, waiters and caches must hear of it. Everything here runs in the exclusive section. It
 //! knows no client.
+//!
+//! A keyspace that was loaded beside the served one (`repl-diskless-load swapdb`) replaces it atomically.
 
 use std::collections::HashSet;
 

@@ -2,6 +2,10 @@
 //! command saw or changed. It leaves when every required watermark has passed that offset. With `appendfsync always` the
 //! disk's watermark is required, and with `everysec` only while more than a second of writes could be lost. In no-loss mode the
 //! replicas' watermark is required, and a lease. The gate knows offsets and times, but no files and no connections.
+//!
+//! A read of named keys depends on the last change of their slots (`engine::journal::Scope`), and every other data command on
+//! the whole journal. Effects that name no slots count as a change of every slot. The gate can fail its waits, which closes
+//! their connections.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 

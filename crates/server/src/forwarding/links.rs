@@ -1,4 +1,10 @@
 //! The sockets of a worker's links: opening, reading, writing and closing them. It knows no client's state.
+//!
+//! Clients with the same user, database and protocol version share a link. The link takes on that state once, in its handshake,
+//! so a request is sent as it came. Blocking commands, WATCH, tracking and subscriptions get private links.
+//!
+//! A node also has links to itself. The local parts of a split request, a migrating slot and a redirect back to this node then
+//! need no second way to run a command.
 
 use std::collections::BTreeMap;
 use std::io;

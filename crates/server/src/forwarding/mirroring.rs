@@ -1,5 +1,7 @@
 //! Keeps what other nodes know of a client in step with its session: its user and database, its watches, its tracking and its
 //! subscriptions. The commands themselves run on this node as they always do, and the difference is sent on afterwards.
+//!
+//! The errors of these commands, and their behaviour in MULTI, are therefore those of the usual port.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

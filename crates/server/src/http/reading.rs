@@ -1,5 +1,7 @@
 //! Runs the commands with which the status page reads this node. No worker takes part, so the page also works while a
 //! script, a pause or `maxclients` keeps clients out.
+//!
+//! A node has no credentials of its own for the page. It asks the other nodes over their client ports, as the viewer.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

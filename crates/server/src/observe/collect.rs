@@ -2,6 +2,10 @@
 //!
 //! A reader locks one state at a time, between two of its loop turns. A state that stays locked keeps the report that its
 //! own thread wrote last.
+//!
+//! Workers count in plain fields of their own state, so counting needs no atomic operation. They also report on their timer.
+//! Any thread can sum the reports with `Snapshot::take`, and read typed rows from `observe::sections`; INFO only prints these
+//! rows.
 
 use std::time::{Duration, Instant};
 

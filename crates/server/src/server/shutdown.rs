@@ -1,6 +1,8 @@
 //! How the server is asked to end, by SHUTDOWN or by a signal, and what must be done before it may. While replicas lack
 //! something, everybody is served on, but nothing is changed any more, and the end can be called off. It knows no
 //! connections; what comes after the workers have ended is the start's to do, in its order (`startup`).
+//!
+//! A server that must save and cannot does not shut down.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,6 +1,8 @@
 //! The time that commands take, at a few nanoseconds a reading: the processor's time stamp counter where
 //! the kernel itself keeps its time by it, else the system's monotonic clock. Beside it the time of day, and how far the local
 //! time is from UTC.
+//!
+//! Two readings of the system clock would be a noticeable share of a pipelined GET.
 #![allow(unsafe_code)]
 
 use std::mem::MaybeUninit;

@@ -1,5 +1,7 @@
 //! Turns on the processor: threads that work for nobody in particular (a save, a rewrite, a copy for a replica, freeing, making
 //! pages ready) give way to those who serve. It knows the system's scheduler, and nothing of what the threads do.
+//!
+//! Such threads also work in short steps, because a kernel without preemption would make a worker wait a whole time slice.
 #![allow(unsafe_code)]
 
 #[cfg(target_os = "linux")]

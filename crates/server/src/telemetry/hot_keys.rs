@@ -2,6 +2,9 @@
 //!
 //! The sampled share adapts to the load, so the cost has a fixed upper bound. Counts go into small sets that each keep their
 //! most frequent keys (the Space-Saving algorithm), and fade every second. Eviction has no part in it.
+//!
+//! A fixed share would be too costly under load, or blind on a quiet server. The test on the hot path is the one that the slot
+//! statistics need anyway.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -1,5 +1,8 @@
 //! Runs what a memcached connection has sent. Each request becomes an internal command that passes dispatch, so rights, memory
 //! limits, pauses, the commit gate and routing apply as they do to RESP.
+//!
+//! The worker decodes up to 16 requests at a time, and prefetches their keys. Each internal command stands for a Redis command
+//! (`Registry::add_internal`) and needs that command's rights, so existing ACL rules cover both protocols.
 
 mod commands;
 mod fast_get;

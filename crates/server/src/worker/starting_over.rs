@@ -1,4 +1,7 @@
 //! Requests whose wait ends by running them again from the start, through all gates: see `Wait::starts_over`.
+//!
+//! A waiting CACHE.GET may create its key, so it must pass routing, pauses and the memory limit again. Otherwise it could take
+//! a second lease on a key that has just been migrated.
 
 use std::sync::atomic::Ordering;
 

@@ -1,5 +1,8 @@
 //! What leaves: every connection that has something to send is written once a turn. The one place where
 //! output becomes sendable.
+//!
+//! Each connection's replies are sent with their own system call. One io_uring call for all connections saved no CPU time in a
+//! test server, because the kernel spends that time in TCP processing.
 
 use larder_net::{Interest, Token, WriteOutcome};
 use parking_lot::MutexGuard;

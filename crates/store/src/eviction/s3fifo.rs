@@ -4,6 +4,8 @@
 //!
 //! Both are bounded by the number of keys: about 2 bytes a key for the small queue, 2 to 4 for the ghost,
 //! and nothing at all before the policy is chosen. Locks here are leaves.
+//!
+//! The queues are arrays of hashes instead of linked lists, so a record needs no pointers for them.
 
 use std::collections::VecDeque;
 use std::sync::OnceLock;

@@ -3,6 +3,8 @@
 //!
 //! A snapshot copies such a collection whole, which is why its size is limited. Entries are placed as in a table of records,
 //! so a scan's cursor stays valid when the collection outgrows this form.
+//!
+//! A collection of more than 4,096 entries has a record per member, because a snapshot must save it piece by piece.
 
 use larder_base::hash::KeyHasher;
 use larder_base::rng::Rng;

@@ -1,4 +1,12 @@
 //! A primary in no-loss mode: which replicas its replies wait for, when it drops and adds them, and its lease on reads.
+//!
+//! Beats travel on the bus, not in the replication stream. An idle shard then writes nothing to its journal and AOF, and
+//! offsets mean what they mean in Redis.
+//!
+//! A dropped replica keeps its link, so it can be added again without a new handshake. A replica that is no member takes a new
+//! life at each handshake, and the primary refuses a member a full sync. No full sync can thus replace the data of a life.
+//!
+//! With fewer members than `no-loss-copies`, reads go on. Waiting connections are closed, and writes are refused.
 
 use larder_base::time::Millis;
 

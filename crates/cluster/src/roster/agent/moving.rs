@@ -1,5 +1,9 @@
 //! The last step of a slot move. The source stops serving the slots, the target reports that all its members hold the keys, and
 //! the source proposes one change of both entries. No timer frees either side while that change may still be chosen.
+//!
+//! A proposer recomputes its change from the current roster. Only the target's "ready" names a version, so a change of members
+//! delays a move but does not end it. `SETSLOT MIGRATING` moves the slot whole, because a move key by key would need a commit
+//! in two shards for each key.
 
 use super::Agent;
 use crate::node_id::NodeId;

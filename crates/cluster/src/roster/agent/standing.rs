@@ -1,5 +1,8 @@
 //! How a node gets a term: a member replaces a silent primary, a restarted primary asks again, an operator forces a failover, or a
 //! primary puts its shard into no-loss mode.
+//!
+//! Members compare offsets briefly before one takes over, so that the others need no full sync. Each primary switches its own
+//! shard to no-loss mode, as its sole member, because only it knows its life.
 
 use larder_base::time::Millis;
 

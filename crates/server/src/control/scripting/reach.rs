@@ -1,5 +1,10 @@
 //! What a script touches: if no more than keys, it runs under the locks of their slots, beside other scripts. It knows commands only by
 //! their rows.
+//!
+//! Undeclared keys are locked when the script reaches them. The script may already have written and cannot be rolled back, so
+//! it waits for these locks. Two such scripts could deadlock, so only one runs at a time. A script runs in the exclusive
+//! section if its commands cannot be determined from the code (a name taken from an argument, `_G`) or need more than keys
+//! (KEYS, SELECT).
 
 use larder_commands::{Args, Begin, Command, Find, Flags, KeySpec, Run};
 use larder_engine::registry::Registry;
