@@ -96,7 +96,8 @@ impl Wire {
         };
         let mut answer = Answer::default();
         if check == Check::Disrupts {
-            let line = self.read_line()?.context("the server closed the connection")?;
+            // A primary answers SYNC by closing the connection if it gives the snapshot up.
+            let line = self.read_line()?.unwrap_or_else(|| "-closed".to_owned());
             return Ok(Answer { error: line.strip_prefix('-').map(str::to_owned), text: line });
         }
         for _ in commands {

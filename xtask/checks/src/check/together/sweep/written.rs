@@ -61,6 +61,8 @@ const LINES: &[(&str, Check, &str)] = &[
     ("mc.list", Answered, "MC.LIST metadump 0 1 ; MC.STATS items ; MC.NODES ; MC.PORTS ; MC.GET $K0 v"),
     ("migrate", Exact, "MIGRATE 127.0.0.1 $SINK_PORT $K0 0 60000 REPLACE AUTH $PASSWORD"),
     ("object|freq", Answered, "OBJECT FREQ $K0"),
+    // It is only admitted, because running it in every role would take a quarter of the sweep's time.
+    ("pfselftest", Success, "MULTI ; PFSELFTEST ; DISCARD"),
     ("replconf", Success, "REPLCONF capa eof"),
     ("save", Answered, "SAVE"),
     ("script|debug", Success, "SCRIPT DEBUG NO"),
