@@ -49,7 +49,7 @@ pub struct ClientRow {
 
 /// All clients.
 pub const CLIENTS: &[ClientRow] = &[
-    client("counters", || (0..3).map(|it| counters::Counters::boxed(format!("n{it}"))).collect()),
+    client("counters", || (0..4).map(|it| counters::Counters::boxed(format!("n{it}"))).collect()),
     client(FORWARDING, || vec![counters::Counters::boxed("forwarded".to_owned())]),
     client("memcached-port", one::<memcached::Items>),
     client("transactions", one::<values::Transactions>),

@@ -77,14 +77,14 @@ impl Outcome {
 }
 
 impl Tally {
-    /// Records one increment.
-    pub fn record(&mut self, outcome: &Outcome) {
+    /// Records an increment.
+    pub fn record(&mut self, outcome: &Outcome, amount: i64) {
         match outcome {
-            Outcome::Done(_) => self.acknowledged += 1,
-            Outcome::Unknown => self.unknown += 1,
+            Outcome::Done(_) => self.acknowledged += amount,
+            Outcome::Unknown => self.unknown += amount,
             Outcome::Refused => return,
         }
-        self.ever += 1;
+        self.ever += amount;
     }
 
     /// The value below which an acknowledged increment is missing.
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn a_counter_lies_between_its_promised_and_its_possible_increments() {
         let mut tally = Tally { settled: 10, ever: 10, ..Tally::default() };
-        [DONE, DONE, Outcome::Unknown, Outcome::Refused].iter().for_each(|it| tally.record(it));
+        [DONE, DONE, Outcome::Unknown, Outcome::Refused].iter().for_each(|it| tally.record(it, 1));
         let verdict = |value, keeps| tally.clone().audit("k", value, keeps).map(|it| it.name);
         assert_eq!(verdict(12, Keeps::Acknowledged), None);
         assert_eq!(verdict(13, Keeps::Acknowledged), None);

@@ -121,6 +121,11 @@ impl Node {
         self.process.as_mut()?.child.try_wait().ok()?
     }
 
+    /// The ID of its process.
+    pub fn process_id(&self) -> Result<String> {
+        Ok(self.process.as_ref().context("the node is not running")?.child.id().to_string())
+    }
+
     /// Sends a signal, written as an option of `kill`.
     pub fn signal(&self, signal: &str) -> Result<()> {
         Ok(self.process.as_ref().context("the node is not running")?.signal(signal)?)

@@ -256,6 +256,7 @@ fn work(client: &mut dyn Client, mut app: App<'_>, progress: &Progress) {
         }
         let awake = Instant::now() + (begun.elapsed() * 5).clamp(NAP.0, NAP.1);
         let rushes = pace == Pace::Rushed && client.rushes();
+        app.stage.state().rushed_steps += u64::from(rushes);
         while !rushes && Instant::now() < awake && app.stage.state().pace == pace {
             std::thread::sleep(NAP.0);
         }

@@ -71,6 +71,8 @@ pub struct State {
     /// The password of the user `app`.
     pub app_password: String,
     pub pace: Pace,
+    /// The steps that clients have taken without a nap.
+    pub rushed_steps: u64,
     /// The home site is in no-loss mode, and is not being switched.
     pub is_no_loss: bool,
     /// The machine has held up a node for so long in this phase that its peers may have given up on it.

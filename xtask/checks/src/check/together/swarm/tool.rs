@@ -12,7 +12,7 @@ use super::world::World;
 use crate::process::Patience;
 
 /// A stall of the machine can make a run fail, and every command is safe to run again.
-const ATTEMPTS: usize = 3;
+const ATTEMPTS: usize = 5;
 
 /// How a tool has ended.
 pub struct Run {

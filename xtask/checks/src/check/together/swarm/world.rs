@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -16,6 +17,9 @@ use super::ledger::Keeps;
 use super::node::{Node, Recipe, tail};
 use super::stage::{Finding, HOME, Listing, Pace, Stage, nap};
 use super::wire::Info;
+use crate::foreign;
+
+const RUSHED_STEPS: u64 = 200;
 
 /// Everything that an event can act on.
 pub struct World {
@@ -228,10 +232,20 @@ impl World {
         Ok(())
     }
 
+    /// Lets the counting clients send as fast as they can, and returns once they do. A round may have none.
+    pub fn rush(&self) {
+        let goal = self.stage.state().rushed_steps + RUSHED_STEPS;
+        self.set_pace(Pace::Rushed);
+        for _ in 0..50 {
+            if self.stage.state().rushed_steps < goal {
+                nap(10);
+            }
+        }
+    }
+
     /// Kills a node while the counting clients send as fast as they can.
     pub fn kill_in_a_rush(&mut self, port: u16) -> Result<()> {
-        self.set_pace(Pace::Rushed);
-        nap(60 + self.rng.below(40));
+        self.rush();
         self.kill(&[port])?;
         self.set_pace(Pace::Steady);
         Ok(())
@@ -255,6 +269,12 @@ impl World {
     pub fn pause(&mut self, ports: &[u16]) -> Result<()> {
         self.log(&format!("pause {ports:?}"));
         self.stage.state().absent.extend(ports);
+        if ports.len() > 1 {
+            // One command stops them all, before any can notice that another is silent.
+            let ids: Result<Vec<String>> =
+                ports.iter().map(|port| self.node(*port)?.process_id()).collect();
+            foreign::run(Command::new("kill").arg("-STOP").args(ids?))?;
+        }
         ports.iter().try_for_each(|port| self.node(*port)?.signal("-STOP"))
     }
 

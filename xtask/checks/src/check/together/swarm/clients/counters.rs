@@ -1,6 +1,6 @@
 //! Clients that count: no promised increment is lost, and none is applied twice.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 
@@ -30,7 +30,7 @@ impl Client for Counters {
         let key = format!("l:{}{}", app.tag(), self.name);
         let tally = self.tallies.entry(key.clone()).or_default();
         if app.rng.below(5) > 0 {
-            tally.record(&app.run(HOME, &key, &format!("INCR {key}")));
+            tally.record(&app.run(HOME, &key, &format!("INCR {key}")), 1);
         } else if let Outcome::Done(reply) = app.run(HOME, &key, &format!("GET {key}")) {
             let (value, least) = (number(&reply).unwrap_or(0), tally.least());
             if value < least {
@@ -61,27 +61,47 @@ impl Client for Counters {
 pub struct SharedCounters {
     /// By key and by the command that reads the counter.
     tallies: BTreeMap<(String, String), Tally>,
+    /// The keys that each region has written.
+    begun: BTreeSet<(usize, String)>,
     visitors: u64,
     settled_estimate: i64,
 }
 
 /// The name of each counter, the command that increments it, and the command that reads it.
 const COUNTERS: [[&str; 3]; 3] = [
-    ["string", "INCR KEY", "GET KEY"],
-    ["field", "HINCRBY KEY f 1", "HGET KEY f"],
-    ["score", "ZINCRBY KEY 1 m", "ZSCORE KEY m"],
+    ["string", "INCRBY KEY AMOUNT", "GET KEY"],
+    ["field", "HINCRBY KEY f AMOUNT", "HGET KEY f"],
+    ["score", "ZINCRBY KEY AMOUNT m", "ZSCORE KEY m"],
 ];
 /// The checker compares keys whose names end with `hll` by their count.
 const VISITORS: &str = "s:{b}visitors-hll";
+
+impl SharedCounters {
+    /// A region's first write to a key is large, so that later writes cannot hide its loss.
+    fn amount(&mut self, site: usize, key: &str) -> i64 {
+        if self.begun.insert((site, key.to_owned())) { 500 } else { 1 }
+    }
+}
 
 impl Client for SharedCounters {
     fn step(&mut self, app: &mut App<'_>) {
         let (site, [name, write, read]) = (app.site(), app.pick(&COUNTERS));
         let key = format!("s:{}count-{name}", app.pick(&TAGS[..3]));
-        let outcome = app.run(site, &key, &write.replace("KEY", &key));
-        self.tallies.entry((key.clone(), read.replace("KEY", &key))).or_default().record(&outcome);
-        self.visitors += 1;
-        app.run(site, VISITORS, &format!("PFADD {VISITORS} {}", self.visitors));
+        let amount = self.amount(site, &key);
+        let outcome =
+            app.run(site, &key, &write.replace("KEY", &key).replace("AMOUNT", &amount.to_string()));
+        self.tallies
+            .entry((key.clone(), read.replace("KEY", &key)))
+            .or_default()
+            .record(&outcome, amount);
+        let first = self.visitors;
+        self.visitors += self.amount(site, VISITORS) as u64;
+        let visitors: String = (first..self.visitors).map(|it| format!(" {it}")).collect();
+        app.run(site, VISITORS, &format!("PFADD {VISITORS}{visitors}"));
+    }
+
+    fn rushes(&self) -> bool {
+        true
     }
 
     fn audit(&mut self, app: &mut App<'_>, promise: &Promise) -> Result<()> {

@@ -24,10 +24,10 @@ fn read_all(
     count: usize,
 ) -> Result<Vec<Option<String>>> {
     let mut values = vec![None; count];
-    for first in 0..TAGS.len().min(count) {
+    for (first, tag) in TAGS.iter().enumerate().take(count) {
         let numbers = (first..count).step_by(TAGS.len());
         let keys: Vec<String> = numbers.clone().map(|number| key(prefix, name, number)).collect();
-        let reply = app.insist(HOME, TAGS[first], &format!("MGET {}", keys.join(" ")))?;
+        let reply = app.insist(HOME, tag, &format!("MGET {}", keys.join(" ")))?;
         numbers.zip(elements(&reply)).for_each(|(number, value)| values[number] = string(value));
     }
     Ok(values)

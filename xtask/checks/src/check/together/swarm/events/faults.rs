@@ -108,7 +108,9 @@ pub fn restart_with_short_aof(world: &mut World) -> Result<()> {
     world.damage.has_crashed = true;
     world.kill(&shard.nodes())?;
     shorten_aof(world, shard.primary)?;
-    world.start(&shard.nodes())
+    let mut nodes = shard.nodes();
+    nodes.sort_by_cached_key(|_| world.rng.next_u64());
+    nodes.iter().try_for_each(|node| world.start(&[*node]))
 }
 
 /// A primary loses its replicas, gets some more requests, and dies.

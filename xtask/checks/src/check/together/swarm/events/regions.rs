@@ -10,7 +10,7 @@ use super::super::app::App;
 use super::super::clients::memcached;
 use super::super::features::ALLKEYS_LRU;
 use super::super::ledger::Keeps;
-use super::super::stage::{ABROAD, HOME, PASSWORD, Port, nap};
+use super::super::stage::{ABROAD, HOME, PASSWORD, Pace, Port, nap};
 use super::super::wire::number;
 use super::super::world::{World, address, addresses};
 use super::faults::any_shard;
@@ -132,7 +132,9 @@ pub fn restart_empty(world: &mut World) -> Result<()> {
     world.node(port)?.lose_data()?;
     relay(world)?.set_cut(true);
     world.start(&[port])?;
-    nap(600);
+    world.rush();
+    world.set_pace(Pace::Steady);
+    nap(300);
     relay(world)?.set_cut(false);
     Ok(())
 }
