@@ -80,9 +80,13 @@ mod tests {
     #[test]
     fn bundled_c_libraries_are_covered() {
         let text = super::third_party().unwrap();
-        for part in
-            ["/jemalloc/COPYING", "aws-lc-sys-", "rustls-0.", "PUC-Rio", "Permission is hereby granted"]
-        {
+        for part in [
+            "/jemalloc/COPYING",
+            "aws-lc-sys-",
+            "rustls-0.",
+            "PUC-Rio",
+            "Permission is hereby granted",
+        ] {
             assert!(text.contains(part), "{part}");
         }
     }

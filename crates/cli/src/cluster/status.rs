@@ -13,7 +13,8 @@ use super::console::{say, summary};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The exit status when the state is not known, because the login or an option is wrong.
 const UNKNOWN: u8 = 3;
-const TITLES: [&str; 10] = ["NODE", "ID", "ZONE", "ROLE", "STATE", "KEYS", "MEMORY", "LAG", "SLOTS", "VERSION"];
+const TITLES: [&str; 10] =
+    ["NODE", "ID", "ZONE", "ROLE", "STATE", "KEYS", "MEMORY", "LAG", "SLOTS", "VERSION"];
 
 #[derive(clap::Args)]
 pub struct Arguments {
