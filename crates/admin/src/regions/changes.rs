@@ -190,20 +190,22 @@ impl Operation<'_> {
             return Ok(outcome);
         }
         let (mut group, mut found) = self.find_members(seed, names)?;
-        let staying = found.len();
+        let staying =
+            found.first().and_then(|it| it.primaries.first()).map(|it| it.address.clone());
         // The seed may belong to a region that was removed while it was unreachable.
         for name in names.iter().filter(|it| group.member(it).is_some() || **it == group.own_name) {
             let servers = servers(&mut self.pool, &addresses_of(&group, name, seed));
-            found.push(Found::leaving(name, &group, servers)?);
+            // A repeated run finds a region only through the seed's settings, so the others must leave before those change.
+            let place = if *name == group.own_name { found.len() } else { 0 };
+            found.insert(place, Found::leaving(name, &group, servers)?);
         }
         if names.iter().any(|name| group.member(name).is_some()) {
             group.members.retain(|member| !names.contains(&member.name));
             group.epoch = next_epoch(newest_epoch(&found));
         }
-        let first = found.first().filter(|_| staying > 0).and_then(|it| it.primaries.first());
         let outcome = self.apply(&group, &found, Vec::new())?;
-        if let Some(primary) = first.filter(|_| outcome == Outcome::Done) {
-            self.wait_for_links(&primary.address)?;
+        if let Some(address) = staying.filter(|_| outcome == Outcome::Done) {
+            self.wait_for_links(&address)?;
         }
         if outcome == Outcome::NothingToDo {
             self.operator.note(&format!("The group has no region {}.", names.join(" or ")));

@@ -40,3 +40,18 @@ fn regions_join_and_leave() {
     assert_eq!((b.field("regions_enabled"), b.ask("FLUSHALL")), ("0".into(), "OK".into()));
     assert_eq!(geo(&format!("status {seed}")).0, 0);
 }
+
+#[test]
+fn an_interrupted_removal_is_finished_by_the_next_run() {
+    for failing in 0..2 {
+        let sites = <[Site; 2]>::from(pair("--shared s:"));
+        let line = format!("remove-region --yes {} r1", sites[0].address());
+        sites[failing].ask("ACL SETUSER default -region|configure");
+        assert_eq!(geo(&line).0, 1);
+        sites[failing].ask("ACL SETUSER default +@all");
+        let (status, text) = geo(&line);
+        assert_eq!(status, 0, "{text}");
+        assert_eq!(sites[1].field("regions_enabled"), "0");
+        assert_eq!(sites[0].field("region_peer0"), "");
+    }
+}
