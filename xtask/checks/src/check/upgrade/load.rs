@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use larder_protocol::response::Value;
@@ -85,6 +85,7 @@ impl Caller {
         let mut patience = Patience::of(PATIENCE);
         loop {
             let port = self.ports[self.current % self.ports.len()];
+            let began = Instant::now();
             let client = match self.connections.entry(port) {
                 Entry::Occupied(entry) => Ok(entry.into_mut()),
                 Entry::Vacant(entry) => Client::connect(port).map(|client| entry.insert(client)),
@@ -97,7 +98,8 @@ impl Caller {
                     error
                 }
                 Ok(Ok(reply)) => return Ok(Some(reply)),
-                Ok(Err(_)) => {
+                Ok(Err(error)) => {
+                    ensure!(began.elapsed() < PATIENCE, "{line} on port {port}: {error}");
                     self.connections.remove(&port);
                     return Ok(None);
                 }

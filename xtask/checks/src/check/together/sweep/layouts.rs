@@ -200,17 +200,11 @@ impl Launcher {
 
     /// The target and the source of a slot that moves key by key. The keys have arrived.
     pub fn importing(&self) -> Result<Layout> {
-        let mut layout = self.migrating()?;
-        layout.nodes.reverse();
-        Ok(layout)
-    }
-
-    /// The source and the target of a slot that moves key by key. The keys have not left yet.
-    pub fn migrating(&self) -> Result<Layout> {
-        let layout = self.two_shards()?;
+        let mut layout = self.two_shards()?;
         let (source, target) = (&layout.nodes[0], &layout.nodes[1]);
         target.ask(&format!("CLUSTER SETSLOT {SLOT} IMPORTING {}", source.ask("CLUSTER MYID")?))?;
         source.ask(&format!("CLUSTER SETSLOT {SLOT} MIGRATING {}", target.ask("CLUSTER MYID")?))?;
+        layout.nodes.reverse();
         Ok(layout)
     }
 

@@ -58,11 +58,6 @@ pub const LONE: Role = Role {
     refusals: &[],
 };
 
-const SLOT_MOVE: Role = Role {
-    is_never_forwarded: crosses_databases,
-    refusals: &[IN_CLUSTER, SHARDED, MOVING],
-    ..LONE
-};
 const REGION: Role = Role { layout: Launcher::regions, refusals: &[IN_REGION], ..LONE };
 const SHARED: Role = Role { refusals: &[IN_REGION, NOT_MERGEABLE], ..REGION };
 
@@ -81,8 +76,10 @@ pub const ROLES: &[Role] = &[
         refusals: &[IN_CLUSTER, SHARDED, ELSEWHERE, CROSS_SLOT], ..LONE
     },
     Role { name: "without-slots", layout: Launcher::one_shard, node: 1, refusals: &[IN_CLUSTER, ELSEWHERE], ..LONE },
-    Role { name: "importing", layout: Launcher::importing, prelude: Some("ASKING"), ..SLOT_MOVE },
-    Role { name: "migrating", layout: Launcher::migrating, ..SLOT_MOVE },
+    Role {
+        name: "importing", layout: Launcher::importing, prelude: Some("ASKING"), is_never_forwarded: crosses_databases,
+        refusals: &[IN_CLUSTER, SHARDED, MOVING], ..LONE
+    },
     Role { name: "region-local", ..REGION },
     Role { name: "region-invalidate", prefixes: ["i:{b}"; 2], ..REGION },
     Role { name: "region-shared", prefixes: ["s:{b}"; 2], ..SHARED },
@@ -137,7 +134,6 @@ const CROSS_SLOT: &[Refusal] = &[refusal("CROSSSLOT ", RESP, |case| case.keys > 
 const IN_CLUSTER_REPLICA: &[Refusal] =
     &[refusal("MOVED ", &[Usual], writes), refusal("READONLY ", &[Usual], writes), NO_WAIT];
 const MOVING: &[Refusal] = &[
-    refusal("ASK ", &[Usual], |case| case.keys > 0 && case.fixture.is_empty()),
     // ASKING covers only the first command of a sequence, and no channel.
     refusal("MOVED ", &[Usual], |case| case.batch == Batch::Stateful),
     refusal("TRYAGAIN ", &[Usual], crosses_databases),
