@@ -183,6 +183,8 @@ fn value_of(name: &str, token: Option<&str>) -> Word {
         ("unix-time-milliseconds", _) => "4000000000000",
         ("seconds" | "milliseconds" | "ttl", _) => "3600000",
         ("cursor" | "min-idle-time", _) => "0",
+        ("username", _) => "limited",
+        ("password", _) => "$PASSWORD",
         ("pattern", _) => "*",
         ("encoding", _) => "u8",
         ("type", _) => "string",

@@ -23,9 +23,11 @@ pub const LIBRARY: &str = "#!lua name=sweep\nredis.register_function{function_na
 #[rustfmt::skip]
 const LINES: &[(&str, Check, &str)] = &[
     ("acl|cat", Success, "ACL CAT ; ACL CAT string"),
+    ("acl|deluser", Success, "ACL SETUSER deleted ; ACL DELUSER deleted"),
     ("acl|dryrun", Success, "ACL DRYRUN limited GET 1"),
     ("acl|load", Answered, "ACL LOAD"),
     ("acl|save", Answered, "ACL SAVE"),
+    ("acl|setuser", Success, "ACL SETUSER other on ~other:* +get"),
     ("auth", Success, "AUTH default $PASSWORD"),
     ("bgrewriteaof", Answered, "BGREWRITEAOF"),
     ("bgsave", Answered, "BGSAVE ; BGSAVE SCHEDULE ; BGSAVE CANCEL"),
