@@ -157,6 +157,11 @@ impl Flags {
         Flags(self.0 | other.0)
     }
 
+    /// Whether the command is refused while writes could be lost. CACHE.GET is not, because a hit only reads.
+    pub const fn always_writes(self) -> bool {
+        self.has(Flags::WRITE) && !self.has(Flags::HIT_ONLY_READS)
+    }
+
     /// Those that COMMAND tells.
     const fn shown(self) -> Flags {
         if self.has(Flags::NESTED) { Flags(0) } else { self }

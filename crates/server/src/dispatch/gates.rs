@@ -107,7 +107,7 @@ impl CommandRunner<'_> {
         let ended = ended(session, entry);
         // XGROUP has the flags of all its subcommands, but its HELP writes nothing.
         let is_write = entry.command.flags.has(Flags::WRITE) && at_hard_times.has(Flags::WRITE);
-        let stores = is_write && always_writes(entry.command.flags)
+        let stores = is_write && entry.command.flags.always_writes()
             || ended.is_some_and(|multi| multi.stores);
         if stores || entry.command.name == "ping" {
             check_disk(self.server)?;
@@ -232,11 +232,6 @@ impl CommandRunner<'_> {
         self.server.count_error(&String::from_utf8_lossy(error.as_bytes()));
         Outcome::Refused(error)
     }
-}
-
-/// Whether a command with these flags is refused while writes could be lost. CACHE.GET is not, because a hit only reads.
-pub fn always_writes(flags: Flags) -> bool {
-    flags.has(Flags::WRITE) && !flags.has(Flags::HIT_ONLY_READS)
 }
 
 /// The error that writes get while a disk fails or too few replicas are connected.

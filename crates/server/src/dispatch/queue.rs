@@ -24,7 +24,7 @@ pub fn queue(server: &Server, session: &mut Session, args: Args<'_>, flags: Flag
     let Some(multi) = &mut session.multi else { unreachable!("only an open transaction queues") };
     multi.needs_memory |= flags.has(Flags::DENYOOM);
     multi.writes |= flags.has(Flags::WRITE);
-    multi.stores |= super::gates::always_writes(flags);
+    multi.stores |= flags.always_writes();
     multi.needs_loaded |= !flags.has(Flags::LOADING);
     multi.needs_settled |= flags.has(Flags::NO_ASYNC_LOADING);
     multi.needs_fresh |= !flags.has(Flags::STALE);

@@ -257,7 +257,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         })?;
         self.check_slots(&request)?;
         // A hit that is served while writes are refused must not open the gates for the script's later writes.
-        self.has_written |= gates::always_writes(flags)
+        self.has_written |= flags.always_writes()
             || flags.has(Flags::WRITE) && gates::write_refusal(server).is_none();
         if server.cluster.is_on() {
             self.call.session.note_write(&request);
