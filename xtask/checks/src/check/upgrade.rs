@@ -76,8 +76,9 @@ fn upgrade(sites: &mut [Site], new: &str) -> Result<String> {
     if sites.len() > 1 {
         wait_for_links(new, sites)?;
     }
-    site::eventually(|| load.verify())?;
+    // This comes first, because the PFCOUNT that follows caches its count in a shared key on the primary only.
     sites.iter().try_for_each(|site| site::eventually(|| site.compare_copies()))?;
+    site::eventually(|| load.verify())?;
     Ok(load.summary())
 }
 

@@ -1,13 +1,14 @@
 //! The servers of one cluster or one primary with its replica, and the steps by which an operator upgrades them.
 
+use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use larder_protocol::response::Value;
 use larder_testing::{Folder, PATIENCE, Server, free_port};
 
-use crate::process::{Client, Patience};
+use crate::process::{Client, text_of};
 
 /// A busy machine must not cause a failover that was not planned.
 const CLUSTER: &str = "--cluster-enabled yes --cluster-node-timeout 20000";
@@ -58,6 +59,17 @@ impl Node {
             Some([_, _, Value::Integer(port), ..]) => Some(*port),
             _ => None,
         })
+    }
+
+    /// Each key with the digest of its value.
+    fn digests(&self) -> Result<BTreeSet<(String, String)>> {
+        let mut client = Client::connect(self.port)?;
+        let texts = |reply: Value| {
+            reply.as_array().unwrap_or_default().iter().cloned().map(text_of).collect()
+        };
+        let keys: Vec<String> = texts(client.expect(&["KEYS", "*"])?);
+        let command = [vec!["DEBUG".to_owned(), "DIGEST-VALUE".to_owned()], keys.clone()].concat();
+        Ok(keys.into_iter().zip(texts(client.expect(&command)?)).collect())
     }
 
     fn end_of_log(&self) -> String {
@@ -194,8 +206,10 @@ impl Site {
     /// Fails unless each replica has the data of its primary.
     pub fn compare_copies(&self) -> Result<()> {
         for (primary, replica) in self.shards()? {
-            let digest = |number: usize| self.nodes[number].ask("DEBUG DIGEST");
-            ensure!(digest(primary)? == digest(replica)?, "a replica differs from its primary");
+            let (primary, replica) = (&self.nodes[primary], &self.nodes[replica]);
+            let (ours, theirs) = (primary.digests()?, replica.digests()?);
+            let differing: Vec<_> = ours.symmetric_difference(&theirs).take(6).collect();
+            ensure!(differing.is_empty(), "a replica differs from its primary in {differing:?}");
         }
         Ok(())
     }
@@ -209,13 +223,16 @@ pub fn tool(program: &str, line: &str) -> Result<()> {
     Ok(())
 }
 
-/// Repeats a check until it passes. Returns its last error if it does not.
+/// Repeats a check until it passes. Returns its last error if it does not. A slow check still gets several attempts.
 pub fn eventually(mut check: impl FnMut() -> Result<()>) -> Result<()> {
-    let mut patience = Patience::of(PATIENCE);
+    const ATTEMPTS_MIN: u32 = 3;
+    let (began, mut attempts) = (Instant::now(), 1);
     loop {
         let result = check();
-        if result.is_ok() || !patience.nap(Duration::from_millis(100)) {
+        if result.is_ok() || attempts >= ATTEMPTS_MIN && began.elapsed() > PATIENCE {
             return result;
         }
+        attempts += 1;
+        std::thread::sleep(Duration::from_millis(100));
     }
 }
