@@ -32,6 +32,8 @@ const SURVEY: Duration = Duration::from_secs(2);
 const REPLY_BYTES_MAX: usize = 1 << 20;
 /// The most servers of another region that are remembered.
 const NODES_MAX: usize = 4096;
+/// The most former replicas of a lone primary that are remembered.
+const ABSENT_MAX: usize = 8;
 
 struct Dialer<'s> {
     server: &'s Arc<dyn RegionHost>,
@@ -277,7 +279,18 @@ impl Dialer<'_> {
             nodes.push(NodeAddress { address: address.to_owned(), slots: welcome.owned.clone() });
         }
         nodes.sort_by(|a, b| a.address.cmp(&b.address));
-        self.peer.state.lock().nodes = nodes;
+        let mut state = self.peer.state.lock();
+        if welcome.nodes.iter().all(|node| node.slots.is_empty()) {
+            // A lone primary names only the replicas that are connected. One that is restarting can be the primary before
+            // the next discovery, and nobody would name it then.
+            let is_absent = |old: &&NodeAddress| nodes.iter().all(|new| new.address != old.address);
+            let absent: Vec<_> = (state.nodes.iter().filter(is_absent).take(ABSENT_MAX))
+                .map(|old| NodeAddress { address: old.address.clone(), slots: Slots::default() })
+                .collect();
+            nodes.extend(absent);
+            nodes.truncate(NODES_MAX);
+        }
+        state.nodes = nodes;
     }
 }
 

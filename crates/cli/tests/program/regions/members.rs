@@ -1,6 +1,7 @@
 //! `larder geo`: creating a group, its status, and regions that join and leave.
 
-use super::{Site, geo, pair, set_cut, settle};
+use super::{Site, create, geo, pair, set_cut, settle};
+use crate::harness::until;
 
 #[test]
 fn regions_join_and_leave() {
@@ -54,4 +55,32 @@ fn an_interrupted_removal_is_finished_by_the_next_run() {
         assert_eq!(sites[1].field("regions_enabled"), "0");
         assert_eq!(sites[0].field("region_peer0"), "");
     }
+}
+
+#[test]
+fn a_link_finds_a_replica_that_was_away_at_the_last_discovery() {
+    let (a, mut b) = (Site::start(&[]), Site::start(&[]));
+    let replica = Site::replica_of(&b, &[]);
+    create("--shared s:", &[&a, &b]);
+    let follow = |port: u16| assert_eq!(replica.ask(&format!("REPLICAOF 127.0.0.1 {port}")), "OK");
+    let arrives = |site: &Site, value: &str| {
+        assert_eq!(a.ask(&format!("SET s:key {value}")), "OK");
+        site.until("GET s:key", value);
+    };
+    arrives(&replica, "1");
+
+    // A new link lists the replicas again, and this one is away.
+    follow(larder_testing::free_port());
+    until("the replica has left", || b.field("connected_slaves") == "0");
+    b.relay.set_cut(true);
+    a.until_link("state=down");
+    b.relay.set_cut(false);
+    arrives(&b, "2");
+
+    b.relay.set_cut(true);
+    follow(b.server.port);
+    replica.until("GET s:key", "2");
+    b.server.kill().unwrap();
+    assert_eq!(replica.ask("REPLICAOF NO ONE"), "OK");
+    arrives(&replica, "3");
 }
