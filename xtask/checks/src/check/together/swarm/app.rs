@@ -136,6 +136,14 @@ impl<'s> App<'s> {
                     self.served += u64::from(error.contains("OOM"));
                     return Outcome::Refused;
                 }
+                ("EXECABORT", _)
+                    if self.port == Port::Forwarding
+                        && !is_inner
+                        && error.ends_with("previous errors.") =>
+                {
+                    self.stage.report("forwarded-abort-hides-cause", self.last_error.clone());
+                    return Outcome::Unknown;
+                }
                 _ => {
                     let text = format!("{:.80}: {}", commands.join("; "), self.last_error);
                     self.stage.report("unexpected-error", text);
