@@ -83,8 +83,10 @@ pub struct Layout {
 /// Starts servers of the program under test.
 pub struct Launcher {
     program: String,
-    /// A server outside all roles, for the commands that name another server.
+    /// Servers outside all roles: the target of MIGRATE, and the primary for REPLICAOF. They are two, because MIGRATE
+    /// waits for the replicas of its target.
     pub sink: Node,
+    pub source: Node,
     /// The replies to DUMP of a string, and to FUNCTION DUMP.
     pub dump: Vec<u8>,
     pub functions: Vec<u8>,
@@ -100,7 +102,8 @@ impl Launcher {
             client.expect(&words).map(|reply| reply.as_bytes().unwrap_or_default().to_vec())
         };
         let (dump, functions) = (bytes(["DUMP", "example"])?, bytes(["FUNCTION", "DUMP"])?);
-        Ok(Launcher { program, sink, dump, functions })
+        let source = start(&program, "")?;
+        Ok(Launcher { program, sink, source, dump, functions })
     }
 
     fn start(&self, count: usize, options: &str) -> Result<Layout> {

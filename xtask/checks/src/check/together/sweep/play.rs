@@ -77,6 +77,7 @@ impl<'r> Stage<'r> {
             ("$ENTRY", cache_entry()),
             ("$SLOT", SLOT.into()),
             ("$SINK_PORT", port(launcher.sink.port(Port::Usual))),
+            ("$SOURCE_PORT", port(launcher.source.port(Port::Usual))),
             ("$PEER_PORT", port(peer.port(Port::Usual))),
             // Outside a cluster or a region these two are errors, and so are the replies to the commands that take them.
             ("$PEER_ID", text_of(peer.connect()?.call(&["CLUSTER", "MYID"])?).into()),

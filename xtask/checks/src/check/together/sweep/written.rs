@@ -102,7 +102,7 @@ const LINES: &[(&str, Check, &str)] = &[
     ("cluster|forget", Disrupts, "CLUSTER FORGET $PEER_ID"),
     ("cluster|reset", Disrupts, "CLUSTER RESET"),
     ("slaveof", Disrupts, "SLAVEOF NO ONE"),
-    ("replicaof", Disrupts, "REPLICAOF 127.0.0.1 $SINK_PORT"),
+    ("replicaof", Disrupts, "REPLICAOF 127.0.0.1 $SOURCE_PORT"),
 ];
 
 /// The cases of all lines.
