@@ -35,6 +35,19 @@ impl Restriction {
     }
 }
 
+/// The restrictions of one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RestrictionSet(u32);
+
+impl RestrictionSet {
+    /// Whether it has any of these; one test of the word.
+    #[inline]
+    #[must_use]
+    pub fn has_any<const N: usize>(self, these: [Restriction; N]) -> bool {
+        self.0 & these.iter().fold(0, |mask, one| mask | one.bit()) != 0
+    }
+}
+
 /// The restrictions in force. Clones share the word: each part of the server sets its own bits.
 #[derive(Clone, Debug, Default)]
 pub struct Restrictions(Arc<AtomicU32>);
@@ -51,8 +64,14 @@ impl Restrictions {
     #[inline]
     #[must_use]
     pub fn has_any<const N: usize>(&self, these: [Restriction; N]) -> bool {
-        let mask = these.iter().fold(0, |mask, one| mask | one.bit());
-        self.0.load(Ordering::Acquire) & mask != 0
+        self.current().has_any(these)
+    }
+
+    /// Those of this moment.
+    #[inline]
+    #[must_use]
+    pub fn current(&self) -> RestrictionSet {
+        RestrictionSet(self.0.load(Ordering::Acquire))
     }
 
     /// Begins or ends one. Returns whether that is a change.

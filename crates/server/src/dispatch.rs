@@ -1,6 +1,8 @@
 //! From a session and a request to a typed [`outcome::Outcome`]: the gates, then the command, then its statistics.
 //! [`runner::CommandRunner::run`] is the entry. Dispatch reads no socket, and imports neither `worker` nor `control`.
 
+pub mod admission;
+pub mod audit;
 pub mod forwarding;
 pub mod gates;
 pub mod outcome;

@@ -1,4 +1,4 @@
-//! The gates before a command: whether it may run now, and what is answered if it may not. Nothing here runs a command.
+//! The checks behind the gates of `admission`, and what is answered if one fails. Nothing here runs a command.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -16,7 +16,6 @@ use crate::client::codec;
 use crate::client::rejection::{Redirect, Rejection};
 use crate::client::session::{Multi, Session, Via};
 use crate::node::worker_messages::WorkerMessage;
-use crate::request::Request;
 use crate::server::Server;
 
 const NO_AUTH: CommandError = CommandError::text("NOAUTH Authentication required.");
@@ -32,123 +31,132 @@ const NOT_SAVED: CommandError = CommandError::text(
 /// Memory is short, and the command would take more.
 pub const OUT_OF_MEMORY: CommandError = CommandError::OUT_OF_MEMORY;
 
-/// The restrictions under which some requests are refused.
-pub(super) const REFUSING: [Restriction; 7] = [
-    Restriction::Loading,
-    Restriction::LoadingBeside,
+/// The restrictions under which reads may be refused, as well as writes.
+pub(super) const REFUSING_READS: [Restriction; 3] =
+    [Restriction::Loading, Restriction::LoadingBeside, Restriction::Stale];
+/// The restrictions under which writes may be refused.
+pub(super) const REFUSING_WRITES: [Restriction; 4] = [
     Restriction::ReadOnly,
-    Restriction::Stale,
     Restriction::TooFewReplicas,
     Restriction::SaveFailed,
     Restriction::AofFailing,
 ];
 
+/// The flags of a request's subcommand, or else of its command.
+#[inline]
+pub(super) fn flags_of(entry: Entry, args: Args<'_>) -> Flags {
+    entry.command.subcommand(args).map_or(entry.command.flags, |(_, sub)| sub.flags)
+}
+
+/// A client that has not authenticated may send only the commands that need no login.
+#[inline]
+pub fn check_login(session: &Session, entry: Entry) -> Result<(), CommandError> {
+    match session.login.authenticated || entry.command.flags.has(Flags::NO_AUTH) {
+        true => Ok(()),
+        false => Err(NO_AUTH),
+    }
+}
+
+/// Whether a connection is subscribed in RESP2, where replies could not be told from messages.
+#[inline]
+pub(super) fn only_listens(session: &Session) -> bool {
+    session.version == Version::Resp2 && session.subscription_count() > 0
+}
+
+#[inline]
+pub(super) fn check_subscription(
+    session: &Session,
+    entry: Entry,
+    args: Args<'_>,
+) -> Result<(), CommandError> {
+    if !only_listens(session) || allowed_when_subscribed(entry.command.name) {
+        return Ok(());
+    }
+    Err(CommandError::new(format!(
+        "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+        rights::full_name(entry, args)
+    )))
+}
+
+/// Whether a request is refused while memory is full. EXEC is refused if one of its commands would be.
+pub(super) fn needs_memory(session: &Session, entry: Entry, args: Args<'_>) -> bool {
+    entry.command.flags.or(flags_of(entry, args)).has(Flags::DENYOOM)
+        || ended(session, entry).is_some_and(|multi| multi.needs_memory && !multi.broken)
+}
+
+#[inline]
+pub(super) fn check_monitor(
+    session: &Session,
+    entry: Entry,
+    args: Args<'_>,
+) -> Result<(), CommandError> {
+    let data = [Flags::READONLY, Flags::WRITE, Flags::MAY_REPLICATE];
+    match session.modes.monitor && data.iter().any(|flag| flags_of(entry, args).has(*flag)) {
+        true => Err(CommandError::text("ERR Replica can't interact with the keyspace")),
+        false => Ok(()),
+    }
+}
+
+#[inline]
+pub(super) fn check_transaction(session: &Session, entry: Entry) -> Result<(), CommandError> {
+    match session.multi.is_some() && entry.command.flags.has(Flags::NO_MULTI) {
+        true => Err(CommandError::text("ERR Command not allowed inside a transaction")),
+        false => Ok(()),
+    }
+}
+
+/// Checks the state of the server, which can change at any moment, so scripts ask for each of their calls. `flags` are those
+/// of the subcommand, if there is one.
+#[inline]
+pub fn check_state(
+    server: &Server,
+    session: &Session,
+    entry: Entry,
+    flags: Flags,
+) -> Result<(), Rejection> {
+    let restrictions = server.restrictions.current();
+    let is_restricted =
+        restrictions.has_any(REFUSING_READS) || restrictions.has_any(REFUSING_WRITES);
+    if !session.modes.redirects && !is_restricted {
+        return Ok(());
+    }
+    let ended = ended(session, entry);
+    check_loaded(server, ended, flags)?;
+    // XGROUP has the flags of all its subcommands, but its HELP writes nothing.
+    let is_write = entry.command.flags.has(Flags::WRITE) && flags.has(Flags::WRITE);
+    let stores =
+        is_write && entry.command.flags.always_writes() || ended.is_some_and(|multi| multi.stores);
+    if stores || entry.command.name == "ping" {
+        check_disk(server)?;
+    }
+    let writes = is_write || ended.is_some_and(|multi| multi.writes);
+    let fresh = !flags.has(Flags::STALE) || ended.is_some_and(|multi| multi.needs_fresh);
+    routing::redirect(server, session, entry, writes)?;
+    if stores {
+        server.replication.check_replicas()?;
+    }
+    Ok(server.replication.check_role(fresh, writes)?)
+}
+
+/// Checks that the data is loaded, if the command or the transaction that it ends needs that.
+fn check_loaded(server: &Server, ended: Option<&Multi>, flags: Flags) -> Result<(), CommandError> {
+    if server.restrictions.has(Restriction::Loading)
+        && (!flags.has(Flags::LOADING) || ended.is_some_and(|multi| multi.needs_loaded))
+    {
+        return Err(LOADING);
+    }
+    if server.restrictions.has(Restriction::LoadingBeside)
+        && (flags.has(Flags::NO_ASYNC_LOADING) || ended.is_some_and(|multi| multi.needs_settled))
+    {
+        return Err(LOADING);
+    }
+    Ok(())
+}
+
 impl CommandRunner<'_> {
-    /// Passes a request through the gates in their order; the fault of the first that is closed.
-    pub(super) fn admit(
-        &mut self,
-        session: &mut Session,
-        token: u64,
-        request: &Request<'_>,
-    ) -> Result<routing::Verdict, Rejection> {
-        rights::check_request(self.server, self.view(session), request, self.now)?;
-        let verdict = routing::of_request(self.server, session, request, self.now, false)?;
-        let (entry, args) = (request.entry, request.args);
-        let flags = entry.command.flags;
-        if matches!(verdict, routing::Verdict::Forwarded | routing::Verdict::Deferred)
-            && !(session.multi.is_some() && flags.has(Flags::NO_MULTI))
-        {
-            return Ok(verdict);
-        }
-        let sub = entry.command.subcommand(args).map(|(_, sub)| sub);
-        if session.version == Version::Resp2
-            && session.subscription_count() > 0
-            && !crate::dispatch::gates::allowed_when_subscribed(entry.command.name)
-        {
-            return Err(CommandError::new(format!(
-                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-                rights::full_name(entry, args)
-            )).into());
-        }
-        let queued = ended(session, entry).is_some_and(|multi| multi.needs_memory && !multi.broken);
-        let takes_memory = flags.or(sub.map_or(flags, |sub| sub.flags)).has(Flags::DENYOOM);
-        let needs_memory = takes_memory || queued;
-        session.running.lacks_memory =
-            self.server.is_out_of_memory() && !self.make_room(session, token);
-        if session.running.lacks_memory && needs_memory {
-            return Err(OUT_OF_MEMORY.into());
-        }
-        self.check_times(session, entry, sub.map_or(flags, |sub| sub.flags))?;
-        let data = [Flags::READONLY, Flags::WRITE, Flags::MAY_REPLICATE];
-        if session.modes.monitor
-            && data.iter().any(|flag| sub.map_or(flags, |sub| sub.flags).has(*flag))
-        {
-            return Err(CommandError::text("ERR Replica can't interact with the keyspace").into());
-        }
-        if session.multi.is_some() && flags.has(Flags::NO_MULTI) {
-            return Err(CommandError::text("ERR Command not allowed inside a transaction").into());
-        }
-        Ok(verdict)
-    }
-
-    /// The gates that may close at any moment. `at_hard_times` are the flags that say what is allowed then: the
-    /// subcommand's.
-    #[inline]
-    pub(crate) fn check_times(
-        &self,
-        session: &Session,
-        entry: Entry,
-        at_hard_times: Flags,
-    ) -> Result<(), Rejection> {
-        if !session.modes.redirects && !self.server.restrictions.has_any(REFUSING) {
-            return Ok(());
-        }
-        self.check_loaded(session, entry, at_hard_times)?;
-        let ended = ended(session, entry);
-        // XGROUP has the flags of all its subcommands, but its HELP writes nothing.
-        let is_write = entry.command.flags.has(Flags::WRITE) && at_hard_times.has(Flags::WRITE);
-        let stores = is_write && entry.command.flags.always_writes()
-            || ended.is_some_and(|multi| multi.stores);
-        if stores || entry.command.name == "ping" {
-            check_disk(self.server)?;
-        }
-        let writes = is_write || ended.is_some_and(|multi| multi.writes);
-        let fresh =
-            !at_hard_times.has(Flags::STALE) || ended.is_some_and(|multi| multi.needs_fresh);
-        super::routing::redirect(self.server, session, entry, writes)?;
-        if stores {
-            self.server.replication.check_replicas()?;
-        }
-        Ok(self.server.replication.check_role(fresh, writes)?)
-    }
-
-    /// Whether the data is there that a command wants.
-    #[inline]
-    fn check_loaded(
-        &self,
-        session: &Session,
-        entry: Entry,
-        flags: Flags,
-    ) -> Result<(), CommandError> {
-        let server = self.server;
-        let ended = || ended(session, entry);
-        if server.restrictions.has(Restriction::Loading)
-            && (!flags.has(Flags::LOADING) || ended().is_some_and(|multi| multi.needs_loaded))
-        {
-            return Err(LOADING);
-        }
-        if server.restrictions.has(Restriction::LoadingBeside)
-            && (flags.has(Flags::NO_ASYNC_LOADING)
-                || ended().is_some_and(|multi| multi.needs_settled))
-        {
-            return Err(LOADING);
-        }
-        Ok(())
-    }
-
     /// Evicts; false if that was in vain.
     #[cold]
-    fn make_room(&mut self, session: &mut Session, token: u64) -> bool {
+    pub(super) fn make_room(&mut self, session: &mut Session, token: u64) -> bool {
         let CommandRunner { server, now, rng, stats, ready, .. } = self;
         let gone = stats.evicted + stats.expired;
         let made = server.make_room(*now, rng, stats, ready);
@@ -255,7 +263,7 @@ fn check_disk(server: &Server) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Whether the request names a command, in its form, that this client may send at all.
+/// Checks that the request names a command, and has a valid number of arguments.
 pub fn recognize(
     session: &Session,
     entry: Option<Entry>,
@@ -273,9 +281,6 @@ pub fn recognize(
     }
     if !entry.command.fits(args.len()) || sub.is_some_and(|sub| !sub.fits(args.len())) {
         return Err(CommandError::arity(&rights::full_name(entry, args)));
-    }
-    if !session.login.authenticated && !entry.command.flags.has(Flags::NO_AUTH) {
-        return Err(NO_AUTH);
     }
     Ok(entry)
 }

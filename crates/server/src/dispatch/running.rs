@@ -7,16 +7,16 @@ use larder_base::time::Millis;
 use larder_commands::{Args, Command, Flags, Run, Wait};
 use larder_engine::registry::Entry;
 use larder_engine::request::owned;
-use larder_engine::restrictions::Restriction;
 use larder_persist::rdb::{DumpError, restore_unsummed};
 use larder_protocol::reply::{Reply, Version};
 use larder_store::keyspace::Located;
 use larder_store::{DbIndex, Interest, Settings, View};
 
+use super::admission::{Attempt, Stop};
 use super::outcome::{Outcome, Retry};
 use super::recorder::CompletedCommand;
 use super::runner::{Call, CommandRunner, ControlTable};
-use super::{gates, queue, rights, routing, subcommands};
+use super::{gates, queue, routing, subcommands};
 use crate::blocking::Waiter;
 use crate::client::rejection::Rejection;
 use crate::client::session::{ReplyMode, Session};
@@ -40,9 +40,6 @@ impl CommandRunner<'_> {
         args: Args<'_>,
         at: Option<Located>,
     ) -> Outcome {
-        if self.is_held(session, entry, args) {
-            return Outcome::Retry(Retry::Paused);
-        }
         let entry = match gates::recognize(session, entry, args) {
             Ok(entry) => entry,
             Err(fault) => return self.turn_away(session, args, fault.into()),
@@ -54,16 +51,16 @@ impl CommandRunner<'_> {
             let sub = entry.command.subcommand(args);
             session.last_command.1 = sub.map_or("", |(_, sub)| sub.name);
         }
-        let verdict = match self.admit(session, token, &request) {
+        let verdict = match self.admit(session, token, &request, Attempt::First) {
             Ok(routing::Verdict::Forwarded) => return Outcome::Retry(Retry::Forward),
             Ok(verdict) => verdict,
-            Err(rejection) => return self.turn_away(session, args, rejection),
+            Err(Stop::Paused) => return Outcome::Retry(Retry::Paused),
+            Err(Stop::Rejected(rejection)) => return self.turn_away(session, args, rejection),
         };
         let queues = session.multi.is_some() && !queue::runs_at_once(entry.command.name);
         if queues {
-            let sub = entry.command.subcommand(args).map(|(_, sub)| sub.flags);
             let (start, wanted) = (session.out.len(), session.takes_reply());
-            let mut flags = sub.unwrap_or(entry.command.flags);
+            let mut flags = gates::flags_of(entry, args);
             // EXEC is judged like a write, then.
             if declares_writes(&self.server.scripts.known, &self.server.functions, args)
                 == Some(true)
@@ -85,13 +82,6 @@ impl CommandRunner<'_> {
             return Outcome::Retry(if reads { Retry::Reports } else { Retry::Exclusive });
         }
         self.execute(session, token, &request, None)
-    }
-
-    /// Whether a pause holds a request back.
-    #[inline]
-    fn is_held(&self, session: &Session, entry: Option<Entry>, args: Args<'_>) -> bool {
-        self.server.restrictions.has(Restriction::Paused)
-            && self.server.holds(session, entry, args, self.now)
     }
 
     /// The outcome of a request that is not run.
@@ -131,20 +121,11 @@ impl CommandRunner<'_> {
         let Some(entry) = self.server.registry.find(args.at(0)) else {
             unreachable!("only an admitted request is resumed");
         };
-        if self.is_held(session, Some(entry), args) {
-            return Outcome::Retry(Retry::Paused);
-        }
-        let sub = entry.command.subcommand(args).map(|(_, sub)| sub.flags);
         let request = Request::resolve(&self.server.keyspace, entry, args, None);
-        let allowed = rights::check_request(self.server, self.view(session), &request, self.now);
-        let judge = |()| routing::of_request(self.server, session, &request, self.now, true);
-        match allowed
-            .map_err(Rejection::from)
-            .and_then(judge)
-            .and_then(|_| self.check_times(session, entry, sub.unwrap_or(entry.command.flags)))
-        {
-            Ok(()) => self.execute(session, token, &request, others),
-            Err(rejection) => self.refuse(session, args, rejection),
+        match self.admit(session, token, &request, Attempt::Resumed) {
+            Ok(_) => self.execute(session, token, &request, others),
+            Err(Stop::Paused) => Outcome::Retry(Retry::Paused),
+            Err(Stop::Rejected(rejection)) => self.refuse(session, args, rejection),
         }
     }
 

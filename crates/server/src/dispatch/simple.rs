@@ -1,46 +1,25 @@
-//! The short path for commands on one key. While a session is in no special state, nearly every gate has the same answer for
-//! all its requests, so it is asked once, and consecutive commands share one [`Execution`]. This path refuses nothing: a
-//! request that it declines has not begun, and takes the path of `running`.
+//! The short path for commands on one key: consecutive commands that a [`Pass`] admits share one [`Execution`]. This path refuses
+//! nothing. A request that it declines has not begun, and takes the path of `running`.
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
-use larder_commands::{Args, Flags, Outcome};
-use larder_engine::registry::Entry;
+use larder_commands::{Flags, Outcome};
 use larder_engine::reporting::Ready;
-use larder_engine::restrictions::Restriction::{Loading, LoadingBeside, Monitored, Paused, Stale};
-use larder_protocol::reply::{Reply, Version};
-use larder_store::keyspace::Located;
+use larder_protocol::reply::Reply;
 
-use super::gates::REFUSING;
+use super::admission::{OneKey, Pass};
+use super::audit::Audit;
 use super::running::caller;
-use crate::client::session::{ReplyMode, Session};
+use crate::client::session::Session;
 use crate::execution::{Execution, Origin};
 use crate::request::Request;
 use crate::server::Server;
 use crate::telemetry::stats::Stats;
 
-/// Whether the short paths are open to a session. That holds until its next command on the usual path. What other clients
-/// change meanwhile, such as MONITOR, counts as if it came after its reads.
-pub fn is_at_ease(server: &Server, session: &Session) -> bool {
-    let (modes, listens) =
-        (&session.modes, session.version == Version::Resp2 && session.subscription_count() > 0);
-    let own = session.login.authenticated
-        && !session.login.is_limited
-        && session.multi.is_none()
-        && session.tracker.is_none()
-        && modes.reply_mode == ReplyMode::On
-        && !modes.no_touch
-        && !modes.asking
-        && !(modes.redirects && server.keyspace.is_passive())
-        && !listens;
-    own && !server.restrictions.has_any([Paused, Loading, Stale, Monitored])
-        && server.reply_max(session) == usize::MAX
-        && !server.is_out_of_memory()
-}
-
-/// Consecutive commands of one session that [`is_at_ease`], at one moment.
+/// Consecutive commands of one session, at one moment.
 pub struct SimpleRun<'r> {
     server: &'r Server,
+    pass: Pass,
     execution: Execution<'r, 'r>,
     now: Millis,
 }
@@ -51,6 +30,7 @@ impl<'r> SimpleRun<'r> {
     pub fn begin(
         server: &'r Server,
         session: &mut Session,
+        pass: Pass,
         out: &'r mut Vec<u8>,
         rng: &'r mut Rng,
         now: Millis,
@@ -59,7 +39,7 @@ impl<'r> SimpleRun<'r> {
         let (caller, reply) = (caller(server, session), Reply::new(out, session.version));
         let view = || server.keyspace.view_none(&server.settings, session.db, now);
         let execution = Execution::begin(server, Origin::Client, caller, reply, rng, view);
-        SimpleRun { server, execution, now }
+        SimpleRun { server, pass, execution, now }
     }
 
     /// The session's output.
@@ -75,27 +55,22 @@ impl<'r> SimpleRun<'r> {
     pub fn run(
         &mut self,
         session: &mut Session,
-        (entry, at, args): (Entry, Located, Args<'_>),
+        request: OneKey<'_>,
         stats: &mut Stats,
         ready: &mut Vec<Ready>,
     ) -> Option<bool> {
-        let (server, writes) = (self.server, entry.command.flags.has(Flags::WRITE));
-        let is_restricted =
-            server.restrictions.has_any([Paused, Monitored, Loading, LoadingBeside, Stale])
-                || (writes && server.restrictions.has_any(REFUSING));
-        if is_restricted
-            || session.modes.redirects
-            || !server.cluster.is_open(at.slot)
-            || !server.cluster.is_before_deadline(self.now)
-            || server.is_out_of_memory()
-            || !self.execution.try_begin_again(args.at(1), at)
-        {
+        let (server, OneKey { entry, args, at }) = (self.server, request);
+        if !self.pass.admits(server, entry, at, self.now) {
             return None;
         }
-        if writes && server.cluster.is_on() {
-            server.cluster.note_write();
-            session.delivery.wrote = true;
+        if cfg!(debug_assertions) {
+            Audit { server, session, request, now: self.now }.check_gates();
         }
+        if !self.execution.try_begin_again(args.at(1), at) {
+            return None;
+        }
+        let writes = entry.command.flags.has(Flags::WRITE);
+        session.delivery.wrote |= writes && server.cluster.is_on();
         let request = Request::resolve(&server.keyspace, entry, args, Some(at));
         let outcome = self.execution.call(&request, ready);
         self.execution.commit(stats, ready);
@@ -109,7 +84,10 @@ impl<'r> SimpleRun<'r> {
 
 #[cfg(test)]
 mod tests {
-    use larder_engine::restrictions::Restriction::{AofFailing, ReadOnly, TooFewReplicas};
+    use larder_commands::Args;
+    use larder_engine::restrictions::Restriction::{
+        AofFailing, Loading, Monitored, Paused, ReadOnly, Stale, TooFewReplicas,
+    };
 
     use super::*;
     use crate::dispatch::tests::{new_session, run_as_sent};
@@ -128,11 +106,13 @@ mod tests {
     /// Runs the lines in one [`SimpleRun`], and returns the replies. `None` if it declines one.
     fn run_simply(server: &Server, lines: &[&str]) -> Option<Vec<u8>> {
         let (mut session, mut out, mut rng) = (new_session(now()), Vec::new(), Rng::new(1));
-        let mut run = SimpleRun::begin(server, &mut session, &mut out, &mut rng, now());
+        let pass = Pass::issue(server, &session);
+        let mut run = SimpleRun::begin(server, &mut session, pass, &mut out, &mut rng, now());
         for line in lines {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
             let entry = server.registry.find(words[0]).filter(|entry| entry.is_simple).unwrap();
-            let request = (entry, server.keyspace.locate(words[1]), Args::new(&words));
+            let request =
+                OneKey { entry, args: Args::new(&words), at: server.keyspace.locate(words[1]) };
             run.run(&mut session, request, &mut Stats::default(), &mut Vec::new())?;
         }
         drop(run);
@@ -190,8 +170,33 @@ mod tests {
     fn the_command_after_asking_takes_the_usual_path_which_ends_it() {
         let (server, mut session) = (server(), new_session(now()));
         session.modes.asking = true;
-        assert!(!is_at_ease(&server, &session));
+        assert!(!Pass::issue(&server, &session).is_open());
         assert!(run_as_sent(&mut session, &server, "GET key"));
-        assert!(is_at_ease(&server, &session));
+        assert!(Pass::issue(&server, &session).is_open());
+    }
+
+    #[test]
+    fn a_pass_ends_when_a_restriction_begins() {
+        let (server, session) = (server(), new_session(now()));
+        let (get, at) = (server.registry.find(b"get").unwrap(), server.keyspace.locate(b"key"));
+        let pass = Pass::issue(&server, &session);
+        assert!(pass.admits(&server, get, at, now()));
+        server.restrictions.set(Paused, true);
+        assert!(!pass.admits(&server, get, at, now()));
+    }
+
+    #[test]
+    fn the_audit_notices_a_short_read_that_differs_from_its_handler() {
+        let (server, session) = (journaled_server(), new_session(now()));
+        let words: [&[u8]; 2] = [b"GET", b"first"];
+        let (entry, at) = (server.registry.find(b"get").unwrap(), server.keyspace.locate(b"first"));
+        let request = OneKey { entry, args: Args::new(&words), at };
+        let audit = Audit { server: &server, session: &session, request, now: now() };
+        let passes = |answer: &[u8]| {
+            let check = || audit.check_read(answer, |reply| reply, || Some(answer.to_vec()));
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(check)).is_ok()
+        };
+        assert!(passes(b"$1\r\n1\r\n"));
+        assert!(!passes(b"$1\r\n2\r\n"));
     }
 }

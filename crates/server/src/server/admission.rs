@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
-use larder_commands::{Args, Command, Flags};
+use larder_commands::{Args, Command};
 use larder_engine::registry::{Entry, RegisteredCommand};
 use larder_engine::request::may_write;
 use larder_net::Stream;
@@ -18,18 +18,10 @@ use crate::server::Server;
 
 impl Server {
     /// Whether CLIENT PAUSE holds this request back. What would be refused anyway is refused at once.
-    pub fn holds(
-        &self,
-        session: &Session,
-        entry: Option<Entry>,
-        args: Args<'_>,
-        now: Millis,
-    ) -> bool {
-        let Some(RegisteredCommand { command, is_exec, .. }) = entry else { return false };
-        let refused = !command.fits(args.len())
-            || !(session.login.authenticated || command.flags.has(Flags::NO_AUTH));
+    pub fn holds(&self, session: &Session, entry: Entry, args: Args<'_>, now: Millis) -> bool {
+        let RegisteredCommand { command, is_exec, .. } = entry;
         // The client that would end the pause must not have to wait for its end.
-        if refused || (command.name == "client" && args.is(1, "UNPAUSE")) {
+        if command.name == "client" && args.is(1, "UNPAUSE") {
             return false;
         }
         let queued = || session.multi.iter().flat_map(|multi| &multi.queue);

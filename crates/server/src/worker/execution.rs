@@ -131,8 +131,8 @@ impl Worker {
         let piece = batch.pieces.get(number)?;
         let (token, requests) = (piece.token, piece.requests.clone());
         let mut held = false;
-        // Unknown while another command may have changed it.
-        let mut at_ease = None;
+        // A request on the usual path may change the session, so it ends the pass.
+        let mut pass = None;
         let mut done = requests.start + std::mem::take(&mut client.connection.answered);
         // However many replies may wait, no more of them are made in one go: others wait, too.
         let in_one_go = client.session.unsent().saturating_add(UNREAD_OWN_BYTES_MAX);
@@ -140,8 +140,7 @@ impl Worker {
         while done < requests.end && !client.session.is_closing() && self.heavy < HEAVY_MAX {
             self.keep_time();
             batch.look_ahead(&self.server, done);
-            let next =
-                self.run_short_paths(state, &mut client, batch, (number, done), &mut at_ease);
+            let next = self.run_short_paths(state, &mut client, batch, number, done, &mut pass);
             if next > done {
                 done = next;
                 self.note_weight(0);
@@ -151,7 +150,7 @@ impl Worker {
                 }
                 continue;
             }
-            at_ease = None;
+            pass = None;
             client.session.running.offered = batch.long(number).cloned();
             let rest: &Batch = batch;
             let ran = rest.with_args(number, done, |parsed, args| {

@@ -6,6 +6,7 @@ use larder_commands::{Args, Flags, Run};
 use larder_engine::journal::Scope;
 use larder_engine::request::Request;
 use larder_net::{Interest, Token};
+use larder_store::keyspace::Located;
 use parking_lot::MutexGuard;
 
 use super::Worker;
@@ -52,6 +53,15 @@ pub(super) fn note_served(server: &Server, session: &mut Session, is_served: boo
         let end = server.journal.end();
         server.durability.gate.depend(&mut session.delivery.depends, end);
         session.delivery.depends.wrote = end;
+    }
+}
+
+/// Notes what the reply of a read on a short path depends on.
+#[inline(always)]
+pub(super) fn note_read(server: &Server, session: &mut Session, at: Located) {
+    if server.durability.gate.is_closing() {
+        let seen = server.journal.end_of_slot(at.slot);
+        server.durability.gate.depend(&mut session.delivery.depends, seen);
     }
 }
 

@@ -15,7 +15,6 @@ use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
 use super::batch::{Batch, REQUESTS_MAX};
-use super::short_paths::fast_path_allowed;
 use super::{HEAVY_MAX, Worker};
 use crate::client::connection::Client;
 use crate::node::client_slots::WorkerState;
@@ -82,8 +81,8 @@ impl Worker {
         let mut first_at =
             batch.pieces.get(piece).and_then(|piece| batch.requests.get(piece.requests.start)?.at);
         let in_one_go = client.session.unsent().saturating_add(UNREAD_OWN_BYTES_MAX);
-        // Unknown while another command may have changed it.
-        let mut at_ease = None;
+        // A request on the usual path may change the session, so it ends the pass.
+        let mut pass = None;
         let mut window = SmallVec::new();
         run.has_more = true;
         'windows: while run.requests < REQUESTS_MAX || run.used < BYTES_MIN {
@@ -99,14 +98,10 @@ impl Worker {
                     break 'windows;
                 }
                 self.keep_time();
-                let is_at_ease =
-                    || *at_ease.get_or_insert_with(|| fast_path_allowed(&self.server, &client));
-                let progress = if fast_get::wants(request, is_at_ease)
-                    && self.try_fast_item(state, &mut client, request, *at)
-                {
+                let progress = if self.try_fast_item(state, &mut client, request, *at, &mut pass) {
                     Progress::Done
                 } else {
-                    at_ease = None;
+                    pass = None;
                     let progress;
                     (client, progress) =
                         self.run_action(Lent { state, batch, token }, client, request, *at)?;

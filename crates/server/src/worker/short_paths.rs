@@ -1,21 +1,23 @@
 //! The loops for what a cache is asked most. Hits of GET and CACHE.GET are answered without a view. Other commands on one key
-//! take the short path of `dispatch::simple`. A loop ends at the first request that needs more, which has not begun then.
+//! take the short path of `dispatch::simple`. Both ask only the client's pass (`dispatch::admission`), and no gate.
+//! A loop ends at the first request that needs more, which has not begun then.
 
 use larder_base::limits::UNREAD_OWN_BYTES_MAX;
-use larder_commands::{Args, Flags, cache, string};
-use larder_engine::registry::Entry;
+use larder_base::time::Millis;
+use larder_commands::{Flags, cache, string};
 use larder_engine::reporting::Ready;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
-use larder_store::keyspace::Located;
-use larder_store::{FastReads, Text};
+use larder_store::{DbIndex, FastReads, Text};
 
 use super::batch::{Batch, Ordinary};
 use super::{TIME_AGE_MAX_NANOS, Worker, gating};
 use crate::client::connection::Client;
 use crate::client::session::Session;
+use crate::dispatch::admission::{OneKey, Pass};
+use crate::dispatch::audit::Audit;
 use crate::dispatch::recorder::{CommandRecorder, CompletedCommand};
-use crate::dispatch::simple::{self, SimpleRun};
+use crate::dispatch::simple::SimpleRun;
 use crate::node::client_slots::WorkerState;
 use crate::node::worker_messages::WorkerHandle;
 use crate::server::Server;
@@ -24,13 +26,20 @@ use crate::system::clock::Ticks;
 /// Requests with more arguments take the usual path.
 const ARGS_MAX: usize = 12;
 
-/// Whether the short paths are open to a client. See [`simple::is_at_ease`].
-pub(super) fn fast_path_allowed(server: &Server, client: &Client) -> bool {
-    client.connection.replies.is_empty() && simple::is_at_ease(server, &client.session)
+/// The pass of a client, which `cached` remembers. `None` if its requests must take the usual path.
+#[inline]
+pub(super) fn pass_of(server: &Server, client: &Client, cached: &mut Option<Pass>) -> Option<Pass> {
+    // A short path writes its reply at once, so it would overtake the replies that other nodes still owe.
+    if !client.connection.replies.is_empty() {
+        return None;
+    }
+    let pass = *cached.get_or_insert_with(|| Pass::issue(server, &client.session));
+    pass.is_open().then_some(pass)
 }
 
 /// A client's consecutive requests on a short path.
 struct Streak<'s> {
+    pass: Pass,
     batch: &'s Batch,
     requests: Ordinary<'s>,
     /// The request that runs next, and the first one of another client.
@@ -51,9 +60,10 @@ impl Streak<'_> {
     fn finish(
         &mut self,
         session: &mut Session,
-        (entry, args): (Entry, Args<'_>),
+        OneKey { entry, args, .. }: OneKey<'_>,
         failed: bool,
-        (output, start): (&Reply<'_>, usize),
+        output: &Reply<'_>,
+        start: usize,
     ) -> bool {
         let ended = Ticks::now();
         let nanos = ended.nanos_since(std::mem::replace(&mut self.clock, ended));
@@ -73,14 +83,15 @@ impl Streak<'_> {
 
 impl Worker {
     /// Runs the requests of a piece from `first` on for as long as they stay on one short path, and returns the number of the
-    /// first that did not run. `at_ease` remembers [`fast_path_allowed`].
+    /// first that did not run. `pass` caches the verdict of the gates.
     pub(super) fn run_short_paths(
         &mut self,
         state: &mut WorkerState,
         client: &mut Client,
         batch: &Batch,
-        (piece, first): (usize, usize),
-        at_ease: &mut Option<bool>,
+        piece: usize,
+        first: usize,
+        pass: &mut Option<Pass>,
     ) -> usize {
         let (server, now) = (&*self.server, self.now);
         let entry = batch.requests.get(first).and_then(|parsed| parsed.entry);
@@ -90,11 +101,10 @@ impl Worker {
         let (Some(requests), Some(own)) = (batch.ordinary(piece), batch.pieces.get(piece)) else {
             return first;
         };
-        if !*at_ease.get_or_insert_with(|| fast_path_allowed(server, client)) {
-            return first;
-        }
+        let Some(pass) = pass_of(server, client, pass) else { return first };
         let WorkerState { stats, commands, .. } = state;
         let mut streak = Streak {
+            pass,
             batch,
             requests,
             next: first,
@@ -110,9 +120,15 @@ impl Worker {
             run_gets(&mut streak, &mut client.session, &mut out);
         }
         if streak.next == first && entry.is_simple {
-            let run =
-                &mut SimpleRun::begin(server, &mut client.session, &mut out, &mut self.rng, now);
-            run_simple(&mut streak, client, run, (&mut self.ready, self.number));
+            let run = &mut SimpleRun::begin(
+                server,
+                &mut client.session,
+                pass,
+                &mut out,
+                &mut self.rng,
+                now,
+            );
+            run_simple(&mut streak, client, run, &mut self.ready, self.number);
         }
         client.session.out = out;
         let next;
@@ -129,18 +145,35 @@ impl Worker {
 /// Answers hits of GET and CACHE.GET.
 #[inline(never)]
 fn run_gets(streak: &mut Streak<'_>, session: &mut Session, out: &mut Vec<u8>) {
-    let (server, batch) = (streak.recorder.server, streak.batch);
-    let reads = server.keyspace.fast_reads(&server.settings, session.db, streak.recorder.now);
+    let (server, batch, now) = (streak.recorder.server, streak.batch, streak.recorder.now);
+    let reads = server.keyspace.fast_reads(&server.settings, session.db, now);
     let mut room = [&b""[..]; ARGS_MAX];
     let mut reply = Reply::new(out, session.version);
     while let Some(parsed) = batch.requests.get(streak.next)
         && let Some((entry, at)) = parsed.of_one_key().filter(|(entry, _)| entry.has_fast_path)
         && let Some(args) = streak.requests.args(parsed, &mut room)
     {
-        let start = reply.len();
-        if !try_get(streak, &reads, session, (entry, at, args), &mut reply)
-            || !streak.finish(session, (entry, args), false, (&reply, start))
+        let (request, start) = (OneKey { entry, args, at }, reply.len());
+        if !streak.pass.admits(server, entry, at, now)
+            || !read_hit(server, &reads, session.db, request, now, &mut reply)
         {
+            break;
+        }
+        if cfg!(debug_assertions) {
+            let read_again = || {
+                let mut out = Vec::new();
+                let reply = &mut Reply::new(&mut out, session.version);
+                read_hit(server, &reads, session.db, request, now, reply).then_some(out)
+            };
+            let audit = Audit { server, session, request, now };
+            audit.check_read(reply.written_since(start), |reply| reply, read_again);
+        }
+        gating::note_read(server, session, at);
+        streak.recorder.stats.hits += 1;
+        if entry.command.flags.has(Flags::WRITE) {
+            streak.recorder.stats.cache_loads_saved += 1;
+        }
+        if !streak.finish(session, request, false, &reply, start) {
             break;
         }
     }
@@ -148,41 +181,25 @@ fn run_gets(streak: &mut Streak<'_>, session: &mut Session, out: &mut Vec<u8>) {
 
 /// Answers one hit. Returns false if there is more to the request: then nothing has happened.
 #[inline(always)]
-fn try_get(
-    streak: &mut Streak<'_>,
+fn read_hit(
+    server: &Server,
     reads: &FastReads<'_>,
-    session: &mut Session,
-    (entry, at, args): (Entry, Located, Args<'_>),
+    db: DbIndex,
+    OneKey { entry, args, at }: OneKey<'_>,
+    now: Millis,
     reply: &mut Reply<'_>,
 ) -> bool {
-    let (server, now) = (streak.recorder.server, streak.recorder.now);
-    if !server.cluster.is_open(at.slot) || !server.cluster.is_before_deadline(now) {
-        return false;
-    }
-    let is_cache_get = entry.command.flags.has(Flags::WRITE);
     let see = |text: Text<'_>| {
-        if is_cache_get {
-            // The usual path refuses it on a replica, and for a key that regions share.
-            let may_be_refused = server.keyspace.is_passive()
-                || server.restrictions.has(Restriction::Region)
-                    && server.engine.regions.is_shared(session.db, args.at(1));
-            return !may_be_refused && cache::answer_hit(reply, args, text, now);
+        if !entry.command.flags.has(Flags::WRITE) {
+            string::answer(reply, text);
+            return true;
         }
-        string::answer(reply, text);
-        true
+        // A write command on a shared key is the engine's business, even where it would change nothing.
+        let is_shared = server.restrictions.has(Restriction::Region)
+            && server.engine.regions.is_shared(db, args.at(1));
+        !is_shared && cache::answer_hit(reply, args, text, now)
     };
-    if reads.get(at, args.at(1), see) != Some(true) {
-        return false;
-    }
-    if server.durability.gate.is_closing() {
-        let seen = server.journal.end_of_slot(at.slot);
-        server.durability.gate.depend(&mut session.delivery.depends, seen);
-    }
-    streak.recorder.stats.hits += 1;
-    if is_cache_get {
-        streak.recorder.stats.cache_loads_saved += 1;
-    }
-    true
+    reads.get(at, args.at(1), see) == Some(true)
 }
 
 /// Runs simple commands, up to the next GET. `worker` is the number of this worker.
@@ -191,7 +208,8 @@ fn run_simple(
     streak: &mut Streak<'_>,
     client: &mut Client,
     run: &mut SimpleRun<'_>,
-    (ready, worker): (&mut Vec<Ready>, usize),
+    ready: &mut Vec<Ready>,
+    worker: usize,
 ) {
     let (server, batch, first) = (streak.recorder.server, streak.batch, streak.next);
     let (own, mut room) = (server.workers.get(worker), [&b""[..]; ARGS_MAX]);
@@ -201,11 +219,9 @@ fn run_simple(
         && let Some(args) = streak.requests.args(parsed, &mut room)
     {
         let (before, start) = (gating::Before::now(server), run.output().len());
-        let session = &mut client.session;
-        let Some(failed) = run.run(session, (entry, at, args), streak.recorder.stats, ready) else {
-            break;
-        };
-        let may_go_on = streak.finish(session, (entry, args), failed, (run.output(), start));
+        let (session, request) = (&mut client.session, OneKey { entry, args, at });
+        let Some(failed) = run.run(session, request, streak.recorder.stats, ready) else { break };
+        let may_go_on = streak.finish(session, request, failed, run.output(), start);
         gating::note(server, client, parsed, args, before);
         if !may_go_on || !ready.is_empty() || own.is_some_and(WorkerHandle::has_much_to_tell) {
             break;

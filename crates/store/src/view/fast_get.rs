@@ -23,6 +23,11 @@ impl Keyspace {
     ) -> FastReads<'k> {
         FastReads { keyspace: self, slots: self.ahead(db), settings, db, now }
     }
+
+    /// Whether the estimator of the hit ratio counts the reads of this key.
+    pub fn is_sampled(&self, at: Located) -> bool {
+        self.sampler().has(at.hash)
+    }
 }
 
 /// See [`Keyspace::fast_reads`].

@@ -247,7 +247,9 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let at_hard_times = sub.map_or(command.flags, |sub| sub.flags);
         let admitted = match goes_on {
             true => Ok(()),
-            false => self.call.runner.check_times(self.call.session, entry, at_hard_times),
+            false => {
+                gates::check_state(self.call.runner.server, self.call.session, entry, at_hard_times)
+            }
         };
         let admitted =
             admitted.map_err(|rejection| codec::error_of(rejection, &self.call.session.remote));

@@ -1,45 +1,39 @@
 //! Plain reads of memcached clients, answered without dispatch where a GET of RESP would be.
 
+use larder_base::time::Millis;
 use larder_commands::{Args, items};
-use larder_memcached::{Action, Options, Outcome, Request, Status, Verb};
+use larder_memcached::{Action, Form, Operation, Options, Outcome, Request, Status, Verb};
 use larder_store::keyspace::Located;
-use larder_store::{FastRead, Note, Text};
+use larder_store::{DbIndex, FastRead, Note, Text};
 use parking_lot::MutexGuard;
 
 use crate::client::connection::Client;
+use crate::client::memcached::{Expected, translate};
+use crate::dispatch::admission::{OneKey, Pass};
+use crate::dispatch::audit::Audit;
 use crate::dispatch::recorder::{CommandRecorder, CompletedCommand};
 use crate::node::client_slots::WorkerState;
+use crate::server::Server;
 use crate::system::clock::Ticks;
-use crate::worker::Worker;
+use crate::worker::short_paths::pass_of;
+use crate::worker::{Worker, gating};
 
-/// Whether a request is a plain read of a client for which nothing else is going on.
-#[inline]
-pub(super) fn wants(request: &Request<'_>, is_at_ease: impl FnOnce() -> bool) -> bool {
-    matches!(&request.action, Action::Item { operation, .. } if operation.is_plain_get())
-        && is_at_ease()
+const NAME: &[u8] = Verb::Get.command().as_bytes();
+
+/// A request that only reads one item.
+struct PlainRead<'r> {
+    operation: &'r Operation,
+    form: &'r Form<'r>,
+    key: &'r [u8],
+    db: DbIndex,
+    at: Located,
 }
 
-impl Worker {
-    /// Answers a plain read; false if there is more to it: then nothing has happened.
-    #[inline]
-    pub(super) fn try_fast_item(
-        &mut self,
-        state: &mut MutexGuard<'_, WorkerState>,
-        client: &mut Client,
-        Request { action, form }: &Request<'_>,
-        at: Option<Located>,
-    ) -> bool {
-        const NAME: &[u8] = Verb::Get.command().as_bytes();
-        let (server, session) = (&self.server, &mut client.session);
-        let (Action::Item { operation, key, .. }, Some(at), Some(entry)) =
-            (action, at, server.registry.find(NAME))
-        else {
-            return false;
-        };
-        if !server.cluster.is_open(at.slot) || !server.cluster.is_before_deadline(self.now) {
-            return false;
-        }
-        let (start, out) = (session.out.len(), &mut session.out);
+impl PlainRead<'_> {
+    /// Writes the reply, unless the store declines.
+    #[inline(always)]
+    fn answer(&self, server: &Server, now: Millis, out: &mut Vec<u8>) -> FastRead {
+        let PlainRead { operation, form, key, db, at } = *self;
         let see = |text: Text<'_>, note: Note| {
             let wants_cas = operation.options.has(Options::CAS);
             let cas =
@@ -47,32 +41,82 @@ impl Worker {
             let hit = Outcome { flags: note.flags, cas, ..Outcome::of(Status::Done) };
             text.with_bytes(|value| form.write_outcome(operation, &Outcome { value, ..hit }, out));
         };
+        let found = server.keyspace.try_fast_item(&server.settings, (db, at), key, now, see);
+        if found == FastRead::Miss {
+            form.write_outcome(operation, &Outcome::of(Status::Missing), out);
+        }
+        found
+    }
+
+    /// Compares an answer with what the internal command and its translation give.
+    fn check(&self, audit: Audit<'_>, answer: &[u8]) {
+        let mut parameters = Vec::new();
+        self.operation.write(&mut parameters);
+        let words = [NAME, self.key, &parameters];
+        let translated = |reply: Vec<u8>| {
+            let (expected, mut out) = (Expected::Item(*self.operation), Vec::new());
+            translate(self.form, expected, &reply, &mut Default::default(), &mut out);
+            out
+        };
+        let read_again = || {
+            let mut out = Vec::new();
+            (self.answer(audit.server, audit.now, &mut out) != FastRead::Declined).then_some(out)
+        };
+        let request = OneKey { args: Args::new(&words), ..audit.request };
+        Audit { request, ..audit }.check_read(answer, translated, read_again);
+    }
+}
+
+impl Worker {
+    /// Answers a plain read. Returns false if there is more to the request: then nothing has happened. `pass` caches the verdict
+    /// of the gates.
+    #[inline]
+    pub(super) fn try_fast_item(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        client: &mut Client,
+        Request { action, form }: &Request<'_>,
+        at: Option<Located>,
+        pass: &mut Option<Pass>,
+    ) -> bool {
+        let (server, now) = (&*self.server, self.now);
+        let (Action::Item { operation, key, .. }, Some(at)) = (action, at) else { return false };
+        if !operation.is_plain_get() {
+            return false;
+        }
+        let (Some(pass), Some(entry)) = (pass_of(server, client, pass), server.registry.find(NAME))
+        else {
+            return false;
+        };
+        if !pass.admits(server, entry, at, now) {
+            return false;
+        }
+        let session = &mut client.session;
+        let (read, start) =
+            (PlainRead { operation, form, key, db: session.db, at }, session.out.len());
         let WorkerState { stats, commands, .. } = &mut **state;
-        match server.keyspace.try_fast_item(&server.settings, (session.db, at), key, self.now, see)
-        {
+        match read.answer(server, now, &mut session.out) {
             FastRead::Declined => return false,
             FastRead::Hit => {
                 stats.hits += 1;
                 stats.memcached.get_hits += 1;
             }
             FastRead::Miss => {
-                form.write_outcome(operation, &Outcome::of(Status::Missing), &mut session.out);
                 stats.misses += 1;
                 stats.memcached.get_misses += 1;
             }
         }
-        if server.durability.gate.is_closing() {
-            server
-                .durability
-                .gate
-                .depend(&mut session.delivery.depends, server.journal.end_of_slot(at.slot));
-        }
+        gating::note_read(server, session, at);
         session.last_command = (entry.command.name, "");
+        let (words, reply) = ([NAME, key, b"v"], session.out.get(start..).unwrap_or(&[]));
+        let args = Args::new(&words);
+        if cfg!(debug_assertions) {
+            read.check(Audit { server, session, request: OneKey { entry, args, at }, now }, reply);
+        }
         let ended = Ticks::now();
         let nanos = ended.nanos_since(std::mem::replace(&mut self.clock, ended));
-        let (words, reply) = ([NAME, key, b"v"], session.out.get(start..).unwrap_or(&[]));
-        let ran = CompletedCommand { entry, args: Args::new(&words), nanos, failed: false, reply };
-        CommandRecorder { server, stats, commands, now: self.now }.enter(session, &ran);
+        let ran = CompletedCommand { entry, args, nanos, failed: false, reply };
+        CommandRecorder { server, stats, commands, now }.enter(session, &ran);
         true
     }
 }

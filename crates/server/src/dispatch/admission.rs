@@ -1,0 +1,282 @@
+//! The one function that admits a request, and the verdict that the short paths cache.
+//!
+//! Each [`Gate`] answers two questions: whether one request may run ([`Gate::check`]), and which requests of a session pass
+//! without a closer look ([`Gate::opening`]). [`CommandRunner::admit`] asks the first question of every gate. A [`Pass`] holds
+//! their answers to the second. The short paths ask only the pass, so a new gate closes them without being known there.
+
+use larder_base::time::Millis;
+use larder_commands::{Args, CommandError, Flags};
+use larder_engine::registry::Entry;
+use larder_engine::restrictions::{Restriction, RestrictionSet};
+use larder_store::keyspace::Located;
+
+use super::gates::{self, OUT_OF_MEMORY};
+use super::rights;
+use super::routing::{self, Verdict};
+use super::runner::CommandRunner;
+use crate::client::rejection::Rejection;
+use crate::client::session::{ReplyMode, Session};
+use crate::client::view::ClientView;
+use crate::request::Request;
+use crate::server::Server;
+
+/// Why a request does not run now.
+pub(super) enum Stop {
+    /// It waits for the end of a pause.
+    Paused,
+    /// It is refused or redirected.
+    Rejected(Rejection),
+}
+
+impl From<Rejection> for Stop {
+    fn from(rejection: Rejection) -> Stop {
+        Stop::Rejected(rejection)
+    }
+}
+
+impl From<CommandError> for Stop {
+    fn from(error: CommandError) -> Stop {
+        Stop::Rejected(error.into())
+    }
+}
+
+/// Whether a request comes to the gates for the first time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attempt {
+    First,
+    /// It was admitted, and its worker has waited since, for the exclusive section or for metrics.
+    Resumed,
+}
+
+impl CommandRunner<'_> {
+    /// Passes a request through the gates in their order, and returns where it runs.
+    ///
+    /// # Errors
+    /// The answer of the first gate that is closed.
+    #[inline]
+    pub(super) fn admit(
+        &mut self,
+        session: &mut Session,
+        token: u64,
+        request: &Request<'_>,
+        attempt: Attempt,
+    ) -> Result<Verdict, Stop> {
+        let mut verdict = Verdict::Served;
+        for gate in Gate::ALL {
+            if attempt == Attempt::Resumed && !gate.can_close_meanwhile() {
+                continue;
+            }
+            if gate == Gate::Memory {
+                session.running.lacks_memory =
+                    self.server.is_out_of_memory() && !self.make_room(session, token);
+            }
+            let client = self.view(session);
+            if let Some(place) = gate.check(self.server, client, request, self.now, attempt)? {
+                verdict = place;
+                // The node that runs the request checks its own state, but it cannot know of this session's transaction.
+                if matches!(verdict, Verdict::Forwarded | Verdict::Deferred)
+                    && gates::check_transaction(session, request.entry).is_ok()
+                {
+                    break;
+                }
+            }
+        }
+        Ok(verdict)
+    }
+}
+
+/// One reason for which a request may not run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Gate {
+    /// The client has not authenticated.
+    Login,
+    /// CLIENT PAUSE, a failover or a slot move holds requests back.
+    Pause,
+    /// The user's ACL rules.
+    Rights,
+    /// Slot ownership and the state of the cluster.
+    Cluster,
+    /// A subscribed RESP2 connection may send only a few commands.
+    Subscription,
+    /// `maxmemory` is reached, and nothing can be evicted.
+    Memory,
+    /// Loading, a failing disk, too few replicas, and the rules of a replica.
+    State,
+    /// A client in MONITOR may not use keys.
+    Monitor,
+    /// Some commands may not be queued.
+    Transaction,
+}
+
+/// Which requests on one key pass without a closer look. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Opening {
+    Closed,
+    Reads,
+    ReadsAndWrites,
+}
+
+impl Opening {
+    #[inline(always)]
+    fn unless(is_closed: bool) -> Opening {
+        if is_closed { Opening::Closed } else { Opening::ReadsAndWrites }
+    }
+}
+
+impl Gate {
+    /// The order decides which error a request gets if several gates are closed.
+    pub(super) const ALL: [Gate; 9] = [
+        Gate::Login,
+        Gate::Pause,
+        Gate::Rights,
+        Gate::Cluster,
+        Gate::Subscription,
+        Gate::Memory,
+        Gate::State,
+        Gate::Monitor,
+        Gate::Transaction,
+    ];
+
+    /// Checks one request. A gate that decides where the request runs returns that.
+    #[inline(always)]
+    pub(super) fn check(
+        self,
+        server: &Server,
+        client: ClientView<'_>,
+        request: &Request<'_>,
+        now: Millis,
+        attempt: Attempt,
+    ) -> Result<Option<Verdict>, Stop> {
+        let (session, entry, args) = (client.session, request.entry, request.args);
+        match self {
+            Gate::Login => gates::check_login(session, entry)?,
+            Gate::Pause => {
+                if server.restrictions.has(Restriction::Paused)
+                    && server.holds(session, entry, args, now)
+                {
+                    return Err(Stop::Paused);
+                }
+            }
+            Gate::Rights => rights::check_request(server, client, request, now)?,
+            Gate::Cluster => {
+                let is_alone = attempt == Attempt::Resumed;
+                return Ok(Some(routing::of_request(server, session, request, now, is_alone)?));
+            }
+            Gate::Subscription => gates::check_subscription(session, entry, args)?,
+            Gate::Memory => {
+                if session.running.lacks_memory && gates::needs_memory(session, entry, args) {
+                    return Err(OUT_OF_MEMORY.into());
+                }
+            }
+            Gate::State => {
+                gates::check_state(server, session, entry, gates::flags_of(entry, args))?
+            }
+            Gate::Monitor => gates::check_monitor(session, entry, args)?,
+            Gate::Transaction => gates::check_transaction(session, entry)?,
+        }
+        Ok(None)
+    }
+
+    /// Which of a session's requests pass this gate at present. An answer that depends on the request's slot or on the moment
+    /// belongs into [`Pass::admits`].
+    #[inline(always)]
+    fn opening(self, server: &Server, session: &Session, restrictions: RestrictionSet) -> Opening {
+        match self {
+            Gate::Login => Opening::unless(!session.login.authenticated),
+            Gate::Pause => Opening::unless(restrictions.has_any([Restriction::Paused])),
+            Gate::Rights => Opening::unless(session.login.is_limited),
+            // ASKING holds for one request, and only the usual path ends it.
+            Gate::Cluster => Opening::unless(session.modes.asking),
+            Gate::Subscription => Opening::unless(gates::only_listens(session)),
+            Gate::Memory => Opening::unless(server.is_out_of_memory()),
+            Gate::State => {
+                let is_redirected = session.modes.redirects && server.keyspace.is_passive();
+                if is_redirected || restrictions.has_any(gates::REFUSING_READS) {
+                    Opening::Closed
+                } else if restrictions.has_any(gates::REFUSING_WRITES) {
+                    Opening::Reads
+                } else {
+                    Opening::ReadsAndWrites
+                }
+            }
+            Gate::Monitor => Opening::unless(session.modes.monitor),
+            Gate::Transaction => Opening::unless(session.multi.is_some()),
+        }
+    }
+
+    /// Whether another thread can close it for a request that it has admitted. An admitted request keeps its right to memory.
+    fn can_close_meanwhile(self) -> bool {
+        match self {
+            Gate::Pause | Gate::Rights | Gate::Cluster | Gate::State => true,
+            Gate::Login | Gate::Subscription | Gate::Memory | Gate::Monitor | Gate::Transaction => {
+                false
+            }
+        }
+    }
+}
+
+/// A request whose only key is its first argument.
+#[derive(Clone, Copy)]
+pub struct OneKey<'b> {
+    /// The command.
+    pub entry: Entry,
+    /// All its words.
+    pub args: Args<'b>,
+    /// Where its key is.
+    pub at: Located,
+}
+
+/// The verdict of all gates on a session's requests for one key. It holds until the session's next request on the usual path,
+/// and at most for one loop turn. Users and the role of the server change only between two turns.
+#[derive(Clone, Copy, Debug)]
+pub struct Pass {
+    opening: Opening,
+    /// Any change of these ends the pass.
+    restrictions: RestrictionSet,
+}
+
+impl Pass {
+    /// Asks every gate.
+    #[inline]
+    pub fn issue(server: &Server, session: &Session) -> Pass {
+        let restrictions = server.restrictions.current();
+        let mut opening = Opening::unless(needs_usual_path(server, session, restrictions));
+        for gate in Gate::ALL {
+            opening = opening.min(gate.opening(server, session, restrictions));
+        }
+        Pass { opening, restrictions }
+    }
+
+    /// Whether it admits any request.
+    #[inline]
+    pub fn is_open(self) -> bool {
+        self.opening != Opening::Closed
+    }
+
+    /// Whether it admits a command whose only key is at this place. If not, the request takes the usual path.
+    #[inline(always)]
+    pub fn admits(self, server: &Server, entry: Entry, at: Located, now: Millis) -> bool {
+        let writes = entry.command.flags.has(Flags::WRITE);
+        let is_admitted = self.opening
+            >= if writes { Opening::ReadsAndWrites } else { Opening::Reads }
+            && server.restrictions.current() == self.restrictions
+            && server.cluster.is_open(at.slot)
+            && server.cluster.is_before_deadline(now)
+            && !(writes && server.is_out_of_memory());
+        if is_admitted && writes && server.cluster.is_on() {
+            server.cluster.note_write();
+        }
+        is_admitted
+    }
+}
+
+/// Whether a session's commands need work around them that only the usual path does: tracking, MONITOR, dropping the reply, or
+/// ending a reply that outgrows the output limit.
+#[inline(always)]
+fn needs_usual_path(server: &Server, session: &Session, restrictions: RestrictionSet) -> bool {
+    session.tracker.is_some()
+        || session.modes.reply_mode != ReplyMode::On
+        || session.modes.no_touch
+        || restrictions.has_any([Restriction::Monitored])
+        || server.reply_max(session) != usize::MAX
+}
