@@ -21,8 +21,10 @@ pub struct Tier {
     steps: &'static [Step],
     /// The build of the program that checks run, below target/.
     subject: Option<&'static str>,
-    /// Whether bounds on time are checked, and a failed test lets the others run.
-    is_long: bool,
+    /// How many steps run at a time after the build. Tests of servers spend most of their time waiting.
+    lanes: usize,
+    /// Whether a failed step lets the others run.
+    keeps_going: bool,
 }
 
 struct Step {
@@ -30,8 +32,11 @@ struct Step {
     name: &'static str,
     needs: &'static [Need],
     actions: &'static [Action],
+    /// It checks bounds on time, so it runs alone, after the others.
+    is_timed: bool,
 }
 
+/// In a command line, `10|40` stands for 10, or for 40 with `--large`.
 enum Action {
     /// A cargo command line. Leading words with `=` are environment variables, in which `SUBJECT` stands for the
     /// program's path.
@@ -50,15 +55,16 @@ enum Outcome {
 /// A step's name, its outcome and how long it took.
 type StepResult = (&'static str, Outcome, Duration);
 
-/// How many steps of the gate run at a time after the build. Tests of servers spend most of their time waiting.
-const LANES: usize = 2;
-
 /// The step that all later steps depend on. It also runs when only some steps are named.
 const BUILD: &str = "build";
 
+const KEEP_GOING: &str = "--keep-going";
+const LARGE: &str = "--large";
+
 /// Runs the steps that `args` name, or all.
 pub fn run(tier: &Tier, args: &[String]) -> Result<()> {
-    let keeps_going = tier.is_long || args.iter().any(|arg| arg == "--keep-going");
+    let keeps_going = tier.keeps_going || args.iter().any(|arg| arg == KEEP_GOING);
+    let is_large = args.iter().any(|arg| arg == LARGE);
     let steps = tier.choose(args)?;
     let begun = Instant::now();
     let to_test = if tier.subject.is_some() { setup::TO_TEST } else { &[] };
@@ -70,13 +76,15 @@ pub fn run(tier: &Tier, args: &[String]) -> Result<()> {
     fs::create_dir_all(built("steps"))?;
     fs::write(skipped_tests_file(), "")?;
     let mut results = vec![("setup", Outcome::Passed, begun.elapsed())];
-    let run = Run { tier, unmet: &unmet, begun, keeps_going, has_stopped: AtomicBool::new(false) };
+    let has_stopped = AtomicBool::new(false);
+    let run = Run { tier, unmet: &unmet, begun, keeps_going, is_large, has_stopped };
     let first_test =
         steps.iter().position(|step| step.name == BUILD).map_or(steps.len(), |at| at + 1);
     let (compiling, testing) = steps.split_at(first_test);
     results.extend(run.in_lanes(compiling, 1));
-    results
-        .extend(run.in_lanes(testing, if tier.is_long || testing.len() < 2 { 1 } else { LANES }));
+    let (timed, untimed): (Vec<&Step>, Vec<&Step>) = testing.iter().partition(|step| step.is_timed);
+    results.extend(run.in_lanes(&untimed, tier.lanes.min(untimed.len())));
+    results.extend(run.in_lanes(&timed, 1));
     summarize(&results, &unmet, begun.elapsed())
 }
 
@@ -86,6 +94,7 @@ struct Run<'r> {
     unmet: &'r Unmet,
     begun: Instant,
     keeps_going: bool,
+    is_large: bool,
     /// A step has failed, and no further one begins.
     has_stopped: AtomicBool,
 }
@@ -112,7 +121,7 @@ impl Run<'_> {
         let log = is_beside_others.then(|| built(&format!("steps/{name}.log")));
         let hint = log.as_ref().map_or(String::new(), |log| format!(" (output in {log})"));
         println!("== {} {name}{hint}", clock(self.begun.elapsed()));
-        let outcome = self.tier.run_step(step, self.unmet, log.as_deref());
+        let outcome = self.run_step(step, log.as_deref());
         if let Some(Ok(output)) = log.map(fs::read) {
             let (now, output) = (clock(self.begun.elapsed()), String::from_utf8_lossy(&output));
             println!("== {now} {name} has ended\n{}", output.trim_end());
@@ -123,11 +132,58 @@ impl Run<'_> {
         }
         (name, outcome, begun.elapsed())
     }
+
+    fn run_step(&self, step: &Step, log: Option<&str>) -> Outcome {
+        let missing: Vec<Need> =
+            step.needs.iter().filter(|need| self.unmet.contains_key(need)).copied().collect();
+        if !missing.is_empty() {
+            return Outcome::Skipped(missing);
+        }
+        let perform_all = || {
+            let log = log.map(File::create).transpose()?;
+            step.actions.iter().try_for_each(|action| self.perform(step, action, log.as_ref()))
+        };
+        perform_all().map_or_else(Outcome::Failed, |()| Outcome::Passed)
+    }
+
+    fn perform(&self, step: &Step, action: &Action, log: Option<&File>) -> Result<()> {
+        let subject = self.tier.subject.map(built).unwrap_or_default();
+        let mut command = match action {
+            Action::Call(function) => return function(),
+            Action::Cargo(line) => {
+                let mut cargo = Command::new("cargo");
+                let mut words = line.split(' ').peekable();
+                while let Some((name, value)) = words.peek().and_then(|word| word.split_once('=')) {
+                    cargo.env(name, sized(value, self.is_large).replace("SUBJECT", &subject));
+                    words.next();
+                }
+                cargo.args(words);
+                cargo
+            }
+            Action::Check(line) => {
+                let mut check = Command::new(built("debug/larder-checks"));
+                check.args(line.split(' ').map(|word| sized(word, self.is_large)));
+                check.args(["--subject", &subject]);
+                check
+            }
+        };
+        // The same random inputs each time, so that only a change can make a step fail.
+        command.env("PROPTEST_RNG_SEED", "1").env("SEED", "1");
+        command.current_dir(root()).env(SKIPPED_VARIABLE, skipped_tests_file());
+        if step.is_timed {
+            command.env(TIMING_VARIABLE, "1");
+        }
+        if let Some(log) = log {
+            command.stdout(log.try_clone()?).stderr(log.try_clone()?);
+        }
+        foreign::run(&mut command)
+    }
 }
 
 impl Tier {
     fn choose(&self, args: &[String]) -> Result<Vec<&Step>> {
-        let named: Vec<&String> = args.iter().filter(|arg| *arg != "--keep-going").collect();
+        let named: Vec<&String> =
+            args.iter().filter(|arg| *arg != KEEP_GOING && *arg != LARGE).collect();
         let all: Vec<&str> = self.steps.iter().map(|step| step.name).collect();
         if let Some(unknown) = named.iter().find(|name| !all.contains(&name.as_str())) {
             bail!("there is no step {unknown}; the steps are: {}", all.join(" "));
@@ -138,51 +194,11 @@ impl Tier {
         let steps = self.steps.iter().take(last + 1);
         Ok(steps.filter(|step| is_named(step) || step.name == BUILD).collect())
     }
+}
 
-    fn run_step(&self, step: &Step, unmet: &Unmet, log: Option<&str>) -> Outcome {
-        let missing: Vec<Need> =
-            step.needs.iter().filter(|need| unmet.contains_key(need)).copied().collect();
-        if !missing.is_empty() {
-            return Outcome::Skipped(missing);
-        }
-        let perform_all = || {
-            let log = log.map(File::create).transpose()?;
-            step.actions.iter().try_for_each(|action| self.perform(action, log.as_ref()))
-        };
-        perform_all().map_or_else(Outcome::Failed, |()| Outcome::Passed)
-    }
-
-    fn perform(&self, action: &Action, log: Option<&File>) -> Result<()> {
-        let subject = self.subject.map(built).unwrap_or_default();
-        let mut command = match action {
-            Action::Call(function) => return function(),
-            Action::Cargo(line) => {
-                let mut cargo = Command::new("cargo");
-                let mut words = line.split(' ').peekable();
-                while let Some((name, value)) = words.peek().and_then(|word| word.split_once('=')) {
-                    cargo.env(name, value.replace("SUBJECT", &subject));
-                    words.next();
-                }
-                cargo.args(words);
-                cargo
-            }
-            Action::Check(line) => {
-                let mut check = Command::new(built("debug/larder-checks"));
-                check.args(line.split(' ')).args(["--subject", &subject]);
-                check
-            }
-        };
-        // The same random inputs each time, so that only a change can make a step fail.
-        command.env("PROPTEST_RNG_SEED", "1").env("SEED", "1");
-        command.current_dir(root()).env(SKIPPED_VARIABLE, skipped_tests_file());
-        if self.is_long {
-            command.env(TIMING_VARIABLE, "1");
-        }
-        if let Some(log) = log {
-            command.stdout(log.try_clone()?).stderr(log.try_clone()?);
-        }
-        foreign::run(&mut command)
-    }
+/// A word of a command line, with the small or the large one of two sizes.
+fn sized(word: &str, is_large: bool) -> &str {
+    word.split_once('|').map_or(word, |(small, large)| if is_large { large } else { small })
 }
 
 fn skipped_tests_file() -> String {
@@ -235,5 +251,11 @@ mod tests {
         assert_eq!(chosen(&["format"]).unwrap(), ["format"]);
         assert_eq!(chosen(&["--keep-going"]).unwrap().len(), CI.steps.len());
         assert!(chosen(&["nonsense"]).unwrap_err().to_string().contains("sentinel"));
+    }
+
+    #[test]
+    fn the_flag_chooses_between_two_sizes() {
+        assert_eq!([false, true].map(|is_large| sized("10|40", is_large)), ["10", "40"]);
+        assert_eq!(sized("--rounds", true), "--rounds");
     }
 }

@@ -18,7 +18,7 @@ use xtask::foreign;
 const USAGE: &str = "\
 cargo xtask check                                     format, lints, tidy and the unit tests: before each commit
 cargo xtask ci [--keep-going] [STEP ...]              the gate, or some of its steps
-cargo xtask long [STEP ...]                           every heavy suite, on a quiet machine
+cargo xtask long [--large] [STEP ...]                 every heavy suite, on a quiet machine
 cargo xtask setup                                     fetches the peers, clients and tools that the tests use
 cargo xtask tidy                                      heads, lengths, unsafe, crate edges, circles
 cargo xtask lint-scripts                              ruff, mypy and eslint

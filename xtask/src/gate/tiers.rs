@@ -37,13 +37,18 @@ const BUILD_PROGRAMS: Action = Cargo("build --workspace --bins --examples");
 const BUILD_TESTS: Action = Cargo("test --workspace --no-run");
 
 /// Before each commit.
-pub const CHECK: Tier =
-    Tier { steps: &[FORMAT, TIDY, CLIPPY, UNIT_TESTS], subject: None, is_long: false };
+pub const CHECK: Tier = Tier {
+    steps: &[FORMAT, TIDY, CLIPPY, UNIT_TESTS],
+    subject: None,
+    lanes: 1,
+    keeps_going: false,
+};
 
 /// The gate. No step depends on the machine's speed, and each random test plays a fixed number of cases.
 pub const CI: Tier = Tier {
     subject: Some("debug/larder"),
-    is_long: false,
+    lanes: 2,
+    keeps_going: false,
     steps: &[
         FORMAT,
         TIDY,
@@ -105,41 +110,58 @@ pub const CI: Tier = Tier {
     ],
 };
 
-/// The heavy suites against the release build, and the bounds on time that the gate leaves out.
+/// The heavy suites against the release build, and the bounds on time that the gate leaves out. The longest steps begin first.
 pub const LONG: Tier = Tier {
     subject: Some("release/larder"),
-    is_long: true,
+    lanes: 3,
+    keeps_going: true,
     steps: &[
         step(
             BUILD,
             &[],
             &[BUILD_PROGRAMS, BUILD_TESTS, Cargo("build --release"), Call(build_redis_rs)],
         ),
-        UNIT_TESTS,
-        PROGRAM_TESTS,
-        step("bad-input", &[REDIS_74], &[Check("bad-input")]),
+        step(
+            "together",
+            &[Need::Libfaketime],
+            &[Check("together sweep"), Check("together swarm --seed 2 --minutes 20 --keep-going")],
+        ),
+        step("upgrade", &[], &[Check("upgrade")]),
+        step(
+            "operate",
+            &[VALKEY_91],
+            &[
+                Check("operate"),
+                Check("operate --kills --seed 2 --rounds 2|8"),
+                Check("operate --kills --mixed"),
+            ],
+        ),
         step("conformance", &[REDIS_74, REDIS_88, VALKEY_91], &[Check("conformance")]),
         step(
             "differential",
             &[REDIS_74, REDIS_88],
             &[
-                Check("differential --seed 2 --commands 2000000"),
+                Check("differential --seed 2 --commands 1000000|2000000"),
                 Check("differential --seed 3 --commands 500000 --workers 2 --tiny"),
-                Check("differential --seed 4 --commands 500000 --scripts"),
-                Check("differential --seed 5 --commands 500000 --fields"),
-                Check("differential --seed 6 --commands 500000 --redis-8 --tiny"),
+                Check("differential --seed 4 --commands 200000|500000 --scripts"),
+                Check("differential --seed 5 --commands 200000|500000 --fields"),
+                Check("differential --seed 6 --commands 200000|500000 --redis-8 --tiny"),
             ],
         ),
-        step("rdb-matrix", &[REDIS_70], &[Check("rdb-matrix")]),
-        step("aof-matrix", &[REDIS_70], &[Check("aof-matrix")]),
+        step("rdb-matrix", &[REDIS_70], &[Check("rdb-matrix --sets 50|200")]),
+        step("aof-matrix", &[REDIS_70], &[Check("aof-matrix --sets 8|20")]),
         step(
             "replication",
             &[REDIS_70],
-            &[Check("replication --chains 20"), Check("replication --restarts 50")],
+            &[Check("replication --chains 6|20"), Check("replication --restarts 15|50")],
         ),
-        step("sentinel", &[REDIS_70, PythonPackages], &[Check("sentinel")]),
-        step("crashes", &[], &[Check("crash-points 200000 2"), Check("crash"), Check("faults")]),
-        step("restarts", &[], &[Check("restarts --rounds 40")]),
+        step("sentinel", &[REDIS_70, PythonPackages], &[Check("sentinel --rounds 2|4")]),
+        step(
+            "crashes",
+            &[],
+            &[Check("crash-points 50000|200000 2"), Check("crash --rounds 10|20")],
+        ),
+        step("restarts", &[], &[Check("restarts --rounds 10|40")]),
         step(
             "primary-crash",
             &[],
@@ -148,34 +170,17 @@ pub const LONG: Tier = Tier {
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --seed 2")]),
         step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
         step("manifests", &[Need::Namespaces], &[Check("manifests")]),
-        step(
-            "operate",
-            &[VALKEY_91],
-            &[
-                Check("operate"),
-                Check("operate --kills --seed 2 --rounds 8"),
-                Check("operate --kills --mixed"),
-            ],
-        ),
-        step(
-            "together",
-            &[Need::Libfaketime],
-            &[Check("together sweep"), Check("together swarm --seed 2 --minutes 20 --keep-going")],
-        ),
-        step("partitions", &[Need::Namespaces], &[Check("partitions")]),
-        step("counting", &[], &[Check("counting")]),
-        step("upgrade", &[], &[Check("upgrade")]),
-        step("flips", &[], &[Check("flips")]),
+        step("counting", &[], &[Check("counting --kills 10|20")]),
+        step("flips", &[], &[Check("flips --kilobytes 16|64")]),
         step("prometheus", &[Node, Need::Prometheus], &[Check("monitoring prometheus")]),
         step("status-page", &[Node, Need::Chromium], &[Check("monitoring page")]),
-        step("endure", &[], &[Check("endure")]),
         step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
         step(
             "caching",
             &[PythonPackages, Node],
             &[
                 Check("caching"),
-                Cargo("LARDER_RACES=200000 test --workspace --test program -- cache_races"),
+                Cargo("LARDER_RACES=50000|200000 test --workspace --test program -- cache_races"),
             ],
         ),
         step(
@@ -185,17 +190,10 @@ pub const LONG: Tier = Tier {
         ),
         step("bus-interop", &[REDIS_70], &[Cargo("test --workspace --test interop -- --ignored")]),
         step(
-            "client-crate",
-            &[REDIS_70],
-            &[Cargo(
-                "SERVER=SUBJECT ENDURE=0.1 test --workspace --test servers -- --include-ignored --skip worker --test-threads 1",
-            )],
-        ),
-        step(
             "simulator",
             &[],
             &[Cargo(
-                "LARDER_SIM_SEEDS=5000 test --release --package larder-cluster --lib -- random_faults \
+                "LARDER_SIM_SEEDS=500|5000 test --release --package larder-cluster --lib -- random_faults \
                  a_restarted_primary_loses a_replaced_primary no_write_is_lost_when_the_last_step",
             )],
         ),
@@ -203,7 +201,7 @@ pub const LONG: Tier = Tier {
             "simulator-upkeep",
             &[],
             &[Cargo(
-                "LARDER_SIM_SEEDS=300 test --release --package larder-cluster --lib sim::upkeep",
+                "LARDER_SIM_SEEDS=50|300 test --release --package larder-cluster --lib sim::upkeep",
             )],
         ),
         step(
@@ -211,7 +209,7 @@ pub const LONG: Tier = Tier {
             &[],
             &[
                 Cargo(
-                    "LARDER_SIM_SEEDS=10000 test --release --package larder-regions --lib -- random_faults",
+                    "LARDER_SIM_SEEDS=2000|10000 test --release --package larder-regions --lib -- random_faults",
                 ),
                 Cargo(
                     "LARDER_REGION_SECONDS=60 test --workspace --test program -- regions::faults",
@@ -226,11 +224,28 @@ pub const LONG: Tier = Tier {
             )],
         ),
         step("installed", &[], &[Check("installed")]),
+        timed(UNIT_TESTS),
+        timed(PROGRAM_TESTS),
+        timed(step("bad-input", &[REDIS_74], &[Check("bad-input")])),
+        timed(step("disk-faults", &[], &[Check("faults --count 25|50")])),
+        timed(step("partitions", &[Need::Namespaces], &[Check("partitions --faults 20|100")])),
+        timed(step("endure", &[], &[Check("endure")])),
+        timed(step(
+            "client-crate",
+            &[REDIS_70],
+            &[Cargo(
+                "SERVER=SUBJECT ENDURE=0.1 test --workspace --test servers -- --include-ignored --skip worker --test-threads 1",
+            )],
+        )),
     ],
 };
 
 const fn step(name: &'static str, needs: &'static [Need], actions: &'static [Action]) -> Step {
-    Step { name, needs, actions }
+    Step { name, needs, actions, is_timed: false }
+}
+
+const fn timed(step: Step) -> Step {
+    Step { is_timed: true, ..step }
 }
 
 fn build_redis_rs() -> Result<()> {

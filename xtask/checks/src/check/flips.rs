@@ -20,8 +20,8 @@ use crate::check::rdb_matrix::picture;
 use crate::foreign;
 use crate::process::{Client, Patience, Server, wait_until_loaded};
 
-/// Bytes of each file at least.
-const BYTES: u64 = 64 << 10;
+/// The least size of each file, unless `--kilobytes` says another. The time grows with its square.
+const KILOBYTES: u64 = 64;
 /// The files, as they are named on the command line.
 const KINDS: [&str; 5] = ["rdb", "aof", "killed", "plain", "manifest"];
 /// What a byte is changed by: all of its bits, and (`--all-bits`) each of them.
@@ -68,9 +68,11 @@ pub fn run(args: &[String]) -> Result<()> {
     let folder = std::env::temp_dir().join(format!("larder-flips-{}", std::process::id()));
     let all = args.iter().any(|arg| arg == "--all-bits");
     let flips = if all { FLIPS.as_slice() } else { &[255] };
+    let kilobytes = args.iter().skip_while(|arg| *arg != "--kilobytes").nth(1);
+    let kilobytes = kilobytes.map_or(Ok(KILOBYTES), |text| text.parse()).context("--kilobytes")?;
     let mut failed = false;
     for kind in kinds(args)? {
-        let case = case(&program, &folder, kind)?;
+        let case = case(&program, &folder, kind, kilobytes << 10)?;
         let begun = Instant::now();
         let counts = flip_all(&case, flips)?;
         let [wrong, cut] = case.strict;
@@ -104,7 +106,7 @@ fn kinds(args: &[String]) -> Result<Vec<&'static str>> {
     while let Some(word) = words.next() {
         match word.as_str() {
             "--all-bits" => {}
-            "--subject" => drop(words.next()),
+            "--subject" | "--kilobytes" => drop(words.next()),
             other => match KINDS.iter().find(|kind| **kind == other) {
                 Some(kind) => named.push(*kind),
                 None => bail!("no kind {other}, but {}", KINDS.join(", ")),
@@ -115,7 +117,7 @@ fn kinds(args: &[String]) -> Result<Vec<&'static str>> {
 }
 
 /// A file of that kind, written by a real server.
-fn case(program: &str, folder: &Path, kind: &str) -> Result<Case> {
+fn case(program: &str, folder: &Path, kind: &str, bytes_min: u64) -> Result<Case> {
     let (increment, manifest) = ("appendonlydir/a.1.incr.aof", "appendonlydir/a.manifest");
     let notes = ["--appendonly", "yes", "--appendfilename", "a"];
     let plain = [&notes[..], &["--aof-checksum-enabled", "no"]].concat();
@@ -132,7 +134,7 @@ fn case(program: &str, folder: &Path, kind: &str) -> Result<Case> {
         "killed" => [true, false],
         _ => [true, true],
     };
-    let mut bytes = make(program, folder, options, name, in_order)?;
+    let mut bytes = make(program, folder, options, name, in_order, bytes_min)?;
     if kind == "manifest" {
         bytes = read(folder, manifest)?;
     }
@@ -146,6 +148,7 @@ fn make(
     options: &[&str],
     name: &str,
     in_order: bool,
+    bytes_min: u64,
 ) -> Result<Vec<u8>> {
     if folder.exists() {
         std::fs::remove_dir_all(folder)?;
@@ -157,7 +160,7 @@ fn make(
     wait_until_loaded(&mut client)?;
     let mut round = 0;
     let len = || std::fs::metadata(folder.join(name)).map_or(0, |found| found.len());
-    while len() < BYTES {
+    while len() < bytes_min {
         ensure!(round < 10_000, "{name} does not grow");
         fill(&mut client, &mut rng, round)?;
         round += 1;
