@@ -7,6 +7,9 @@ use larder_persist::rdb::{ProducerUpdate, Version, dump, restore};
 use larder_store::{Payload, Thresholds};
 use libfuzzer_sys::fuzz_target;
 
+/// The id of the module type that builds with debug assertions contain, without its encoding version.
+const TEST_TYPE: u64 = 0xb5eb_2dfa_dca9_7800;
+
 fuzz_target!(|bytes: &[u8]| {
     // The producers of a stream are read from behind its value, and from the journal.
     if let Some(update) = ProducerUpdate::decode(&[b"larder-idmp\x01", bytes].concat()) {
@@ -19,7 +22,14 @@ fuzz_target!(|bytes: &[u8]| {
         2 => 12,
         _ => 80,
     };
-    let mut payload = [value, &version.to_le_bytes()].concat();
+    // Guessing the 64-bit id of a module type would take the fuzzer too long, so the second byte chooses one.
+    let value = match value {
+        [7, version @ 0..=3, fields @ ..] => {
+            [&[7, 0x81], &(TEST_TYPE | u64::from(*version)).to_be_bytes()[..], fields].concat()
+        }
+        other => other.to_vec(),
+    };
+    let mut payload = [&value[..], &version.to_le_bytes()].concat();
     payload.extend_from_slice(&Crc64::of(&payload).to_le_bytes());
     let limits = Thresholds::default();
     let Ok(value) = restore(&payload, &limits) else { return };

@@ -6,9 +6,8 @@ use std::fmt::Write;
 
 use larder_base::number;
 use larder_base::time::Millis;
-use larder_store::value::stream::{Stream, StreamId};
-use larder_store::value::{Hash, List, Set, SortedSet};
-use larder_store::{Kind, RecordRef, Text};
+use larder_store::value::stream::StreamId;
+use larder_store::{Kind, Payload, RecordRef, Text, ValueRef};
 use sha1::{Digest as _, Sha1};
 
 /// Twenty bytes of SHA-1, joined from parts: `add` does not depend on the order of the parts, `then` does.
@@ -48,51 +47,63 @@ impl Digest {
             Kind::Set => 2,
             Kind::SortedSet => 3,
             Kind::Hash => 4,
+            Kind::Module => 5,
             Kind::Stream => 6,
         };
         self.then(&kind.to_be_bytes());
-        if let Some(text) = record.text_value() {
-            self.then_text(text);
-        }
-        if let Some(list) = record.get::<List>() {
-            list.iter().for_each(|element| self.then_text(element));
-        }
-        if let Some(set) = record.get::<Set>() {
-            set.iter().for_each(|member| member.with_bytes(|bytes| self.add(bytes)));
-        }
-        if let Some(sorted) = record.get::<SortedSet>() {
-            for (member, score) in sorted.iter() {
-                let mut text = Vec::new();
-                number::write_f64_short(&mut text, score);
-                let mut digest = Digest::default();
-                digest.then_text(member);
-                digest.then(&text);
-                self.add(&digest.0);
-            }
-        }
-        if let Some(hash) = record.get::<Hash>() {
-            let live = |when: &Option<Millis>| when.is_none_or(|when| when > now);
-            for (field, value, when) in hash.entries().filter(|(_, _, when)| live(when)) {
-                let mut digest = Digest::default();
-                digest.then_text(field);
-                digest.then_text(value);
-                if when.is_some() {
-                    digest.add(b"!!hexpire!!");
-                }
-                self.add(&digest.0);
-            }
-        }
-        if let Some(stream) = record.get::<Stream>() {
-            for entry in stream.range(StreamId::MIN, StreamId::MAX) {
-                self.then(format!("{}.{}", entry.id.ms, entry.id.seq).as_bytes());
-                for (name, value) in entry.fields() {
-                    self.then_text(name);
-                    self.then_text(value);
-                }
-            }
+        match record.payload() {
+            Payload::Text(text) => self.then(text),
+            Payload::Int(value) => self.then_text(Text::Int(value)),
+            Payload::Boxed(value) => self.then_contents(value, now),
         }
         if record.deadline().is_some() {
             self.add(b"!!expire!!");
+        }
+    }
+
+    fn then_contents(&mut self, value: ValueRef<'_>, now: Millis) {
+        match value {
+            ValueRef::Text(text) => self.then(text),
+            ValueRef::List(list) => list.iter().for_each(|element| self.then_text(element)),
+            ValueRef::Set(set) => {
+                set.iter().for_each(|member| member.with_bytes(|bytes| self.add(bytes)))
+            }
+            ValueRef::SortedSet(sorted) => {
+                for (member, score) in sorted.iter() {
+                    let mut text = Vec::new();
+                    number::write_f64_short(&mut text, score);
+                    let mut digest = Digest::default();
+                    digest.then_text(member);
+                    digest.then(&text);
+                    self.add(&digest.0);
+                }
+            }
+            ValueRef::Hash(hash) => {
+                let live = |when: &Option<Millis>| when.is_none_or(|when| when > now);
+                for (field, value, when) in hash.entries().filter(|(_, _, when)| live(when)) {
+                    let mut digest = Digest::default();
+                    digest.then_text(field);
+                    digest.then_text(value);
+                    if when.is_some() {
+                        digest.add(b"!!hexpire!!");
+                    }
+                    self.add(&digest.0);
+                }
+            }
+            ValueRef::Stream(stream) => {
+                for entry in stream.range(StreamId::MIN, StreamId::MAX) {
+                    self.then(format!("{}.{}", entry.id.ms, entry.id.seq).as_bytes());
+                    for (name, value) in entry.fields() {
+                        self.then_text(name);
+                        self.then_text(value);
+                    }
+                }
+            }
+            // Each of Redis's modules has its own digest, or none, so this one is only comparable among Larder servers.
+            ValueRef::Module(module) => {
+                self.then(value.type_name().as_bytes());
+                module.get().digest(&mut |part| self.then(part));
+            }
         }
     }
 

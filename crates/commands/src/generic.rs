@@ -247,7 +247,7 @@ fn count(ctx: &mut Context<'_>, args: Args<'_>, no_touch: bool) -> Result<Outcom
 }
 
 fn kind(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
-    let name = ctx.keys.consult(args.at(1)).map_or("none", |record| record.kind().name());
+    let name = ctx.keys.consult(args.at(1)).map_or("none", |record| record.type_name());
     ctx.reply.simple(name);
     Ok(Outcome::Done)
 }
@@ -405,7 +405,7 @@ fn scan(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     let mut found = 0usize;
     let mut list = Reply::new(&mut inner, ctx.reply.version());
     let wants = |record: RecordRef<'_>| {
-        let kind = || record.kind().name().as_bytes();
+        let kind = || record.type_name().as_bytes();
         pattern.is_none_or(|pattern| glob::matches(pattern, record.key()))
             && wanted.is_none_or(|wanted| wanted.eq_ignore_ascii_case(kind()))
     };

@@ -63,6 +63,7 @@ mod tests {
     use larder_heap::Compaction;
 
     use super::*;
+    use crate::value::module::test_type::Pages;
     use crate::{DbIndex, Deadline, End, Hash, List, Set, Settings, SortedSet, Text, View};
 
     const NOW: Millis = Millis(1000);
@@ -77,6 +78,7 @@ mod tests {
         let (limits, name) = (&view.settings().thresholds, name(number));
         view.set_string(&name, &name.repeat(1 + number % 40), Deadline::None);
         view.write_or_create::<List>(b"list").unwrap().push(&name, End::Back, limits);
+        view.write_or_create::<Pages>(b"pages").unwrap().push(&name);
         let sorted = view.write_or_create::<SortedSet>(b"sorted").unwrap();
         sorted.insert(&name, (number % 7) as f64, limits);
         let dated = view.write_or_create::<Hash>(b"dated").unwrap();
@@ -107,6 +109,7 @@ mod tests {
             }
         }
         assert!(view.read::<List>(b"list").unwrap().unwrap().iter().map(Text::to_vec).eq(names()));
+        assert!(view.read::<Pages>(b"pages").unwrap().unwrap().iter().eq(names()));
         let sorted = view.write::<SortedSet>(b"sorted").unwrap().unwrap();
         for number in (0..7).flat_map(|score| (score..ROUNDS).step_by(7)) {
             assert_eq!(sorted.rank(&name(number)), Some((0, (number % 7) as f64)));

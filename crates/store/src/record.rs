@@ -682,8 +682,9 @@ mod tests {
 
     use super::*;
     use crate::Thresholds;
+    use crate::value::module::test_type::Pages;
     use crate::value::stream::StreamId;
-    use crate::value::{End, Hash, List, Set, SortedSet, Stream};
+    use crate::value::{End, Hash, List, Set, SortedSet, Stream, Typed};
 
     /// Small enough for Miri: a value of each type goes into a record, is seen, changed, moved and freed.
     #[test]
@@ -697,6 +698,8 @@ mod tests {
         sorted.insert(b"member", 1.0, &limits);
         let mut stream = Stream::new();
         stream.add(StreamId { ms: 1, seq: 1 }, &[b"field", b"value"], &limits);
+        let mut pages = Pages::default();
+        pages.push(b"page");
         let values = [
             Value::Text(Arc::new(vec![b'x'; 300])),
             Value::List(list),
@@ -704,6 +707,7 @@ mod tests {
             Value::Hash(hash),
             Value::SortedSet(sorted),
             Value::Stream(stream),
+            pages.wrap(),
         ];
         for value in values {
             let kind = value.as_ref().kind();
@@ -725,6 +729,7 @@ mod tests {
                     let id = StreamId { ms: 1, seq: 2 };
                     assert!(stream.add(id, &[b"field", b"more"], &limits));
                 }
+                module @ ValueMut::Module(_) => Pages::of_mut(module).unwrap().push(b"more"),
             }
             let size = |value: ValueRef<'_>| match value {
                 ValueRef::Text(text) => text.len(),
@@ -733,6 +738,7 @@ mod tests {
                 ValueRef::Hash(hash) => hash.len(),
                 ValueRef::SortedSet(sorted) => sorted.len(),
                 ValueRef::Stream(stream) => usize::try_from(stream.len()).unwrap(),
+                ValueRef::Module(_) => Pages::of(value).unwrap().iter().count(),
             };
             let Payload::Boxed(seen) = copy.payload() else { panic!("{copy:?}") };
             let changed = record.into_value().unwrap();

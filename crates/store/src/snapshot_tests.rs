@@ -9,8 +9,9 @@ use proptest::prelude::*;
 use super::*;
 use crate::record::Payload;
 use crate::settings::Settings;
+use crate::value::module::test_type::Pages;
 use crate::value::stream::{Bound, Group, Pending, StreamId};
-use crate::value::{End, Hash, List, Set, SortedSet, Stream, Thresholds, ValueRef};
+use crate::value::{End, Hash, List, Set, SortedSet, Stream, Thresholds, Typed, ValueRef};
 use crate::view::{Deadline, View};
 
 /// What a key holds, as text: its type, deadline and sorted members.
@@ -33,6 +34,9 @@ fn describe(record: RecordRef<'_>) -> String {
                 sorted(set.iter().map(|(m, s)| format!("{:?} {s}", m.to_vec())))
             }
             ValueRef::Stream(stream) => entries(stream),
+            ValueRef::Module(_) => {
+                format!("{:?}", Pages::of(value).unwrap().iter().collect::<Vec<_>>())
+            }
         },
     };
     format!("{:?} {:?} {text}", record.kind(), record.deadline())
@@ -152,7 +156,7 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
     let one = prop_oneof![
         4 => (key.clone(), 0u8..3, any::<u16>()).prop_map(|(k, d, n)| Act::Set(k, d, n)),
         1 => (key.clone(), any::<u16>()).prop_map(|(k, n)| Act::Append(k, n)),
-        5 => (key.clone(), 0u8..5, 0u16..900).prop_map(|(k, t, n)| Act::Fill(k, t, n)),
+        5 => (key.clone(), 0u8..6, 0u16..900).prop_map(|(k, t, n)| Act::Fill(k, t, n)),
         6 => (key.clone(), 0u16..900).prop_map(|(k, n)| Act::Change(k, n)),
         2 => (key.clone(), 0u16..900).prop_map(|(k, n)| Act::Shrink(k, n)),
         2 => (key.clone(), 0u8..5).prop_map(|(k, d)| Act::Expire(k, d)),
@@ -211,6 +215,10 @@ fn fill(view: &mut View<'_>, key: &[u8], t: u8, n: u16) {
             let Ok(stream) = view.write_or_create::<Stream>(key) else { return };
             add_entries(stream, n, &limits);
         }
+        5 => {
+            let Ok(pages) = view.write_or_create::<Pages>(key) else { return };
+            members.for_each(|m| pages.push(&number(m)));
+        }
         _ => {
             let Ok(set) = view.write_or_create::<SortedSet>(key) else { return };
             members.for_each(|m| {
@@ -236,6 +244,8 @@ fn change(view: &mut View<'_>, key: &[u8], n: u16) {
         hash.set_deadline(&number(n + 1), None, Millis(1), &limits);
     } else if let Ok(Some(set)) = view.write::<SortedSet>(key) {
         set.insert(&number(n), f64::from(n % 77), &limits);
+    } else if let Ok(Some(pages)) = view.write::<Pages>(key) {
+        pages.push(&number(n));
     } else if let Ok(Some(stream)) = view.write::<Stream>(key) {
         add_entries(stream, 1, &limits);
         let id = stream.range(StreamId { ms: n.into(), seq: 0 }, StreamId::MAX).next();

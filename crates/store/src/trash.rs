@@ -127,8 +127,9 @@ mod tests {
     use larder_base::Millis;
 
     use super::*;
+    use crate::value::module::test_type::Pages;
     use crate::value::stream::{Group, Pending, StreamId};
-    use crate::{End, Hash, List, Set, SortedSet, Stream, Thresholds, Value};
+    use crate::{End, Hash, List, Set, SortedSet, Stream, Thresholds, Typed, Value};
 
     /// A big value of each type whose members are `count`.
     fn big(count: u32) -> Vec<Record> {
@@ -178,6 +179,21 @@ mod tests {
         assert!(steps > 3 * 10_000 / PIECE, "{steps} steps");
         // What was announced is what was done, but for the pieces of trees and lists.
         assert!(freed > cost * 9 / 10 && freed < cost * 11 / 10, "{freed} of {cost}");
+    }
+
+    #[test]
+    fn a_module_value_goes_in_steps_unless_a_copy_still_reads_it() {
+        let mut pages = Pages::default();
+        (0..1000).for_each(|_| pages.push(b"page"));
+        let record = Record::boxed(b"key", pages.wrap(), None);
+        let copy = record.as_ref().copy_as(b"copy");
+        let steps = |record: Record| {
+            let mut trash = Trash::from(vec![record]);
+            std::iter::repeat_with(|| trash.free_some()).take_while(|freed| *freed > 0).count()
+        };
+        assert_eq!(steps(record), 1);
+        assert_eq!(copy.as_ref().get::<Pages>().unwrap().iter().count(), 1000);
+        assert!(steps(copy) > 1000 / PIECE);
     }
 
     #[test]

@@ -80,12 +80,9 @@ fn count_shared(source: &Source, settings: &Settings) -> Result<u64, Failure> {
             return Ok(());
         }
         count += 1;
-        if matches!(entry.value.as_ref(), ValueRef::List(_) | ValueRef::Stream(_))
-            || values::has_field_ttl(&entry.value)
-            || entry.note.is_some()
-        {
+        if let Some(what) = obstacle(&entry) {
             let problem = format!(
-                "The key '{}' is a list, a stream, a hash with field TTLs or a memcached item, which region {} cannot share.",
+                "The key '{}' is {what}, which region {} cannot share.",
                 values::shown(&entry.key),
                 settings.own_name
             );
@@ -95,6 +92,17 @@ fn count_shared(source: &Source, settings: &Settings) -> Result<u64, Failure> {
         Ok(())
     })?;
     Ok(count)
+}
+
+/// Names a value that regions cannot share.
+fn obstacle(entry: &Entry) -> Option<&'static str> {
+    let is_refused = match entry.value.as_ref() {
+        ValueRef::Module(_) => return Some("a value of a module type"),
+        ValueRef::List(_) | ValueRef::Stream(_) => true,
+        ValueRef::Hash(_) => values::has_field_ttl(&entry.value),
+        ValueRef::Text(_) | ValueRef::Set(_) | ValueRef::SortedSet(_) => entry.note.is_some(),
+    };
+    is_refused.then_some("a list, a stream, a hash with field TTLs or a memcached item")
 }
 
 fn link_not_up(survey: &Survey) -> Option<String> {

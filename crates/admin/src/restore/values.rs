@@ -45,8 +45,8 @@ impl Size {
             ValueRef::Hash(hash) => {
                 hash.entries().flat_map(|(field, value, _)| [field, value]).for_each(add)
             }
-            ValueRef::Stream(_) => {
-                // No command but RESTORE recreates all details of its groups.
+            ValueRef::Stream(_) | ValueRef::Module(_) => {
+                // No command but RESTORE recreates a module value, or all details of a stream's groups.
                 let bytes = payload(entry)?.len();
                 return Ok(Size { bytes: bytes / 2, longest: bytes, is_split: false });
             }
@@ -80,9 +80,9 @@ pub fn commands(entry: &Entry) -> Result<Vec<Words>, String> {
         [name.as_bytes(), &entry.key].iter().chain(rest).map(|word| word.to_vec()).collect()
     };
     let deadline = entry.deadline.map(|deadline| deadline.0.to_string().into_bytes());
-    let is_stream = matches!(entry.value.as_ref(), ValueRef::Stream(_));
+    let is_whole = matches!(entry.value, Value::Stream(_) | Value::Module(_));
     let mut all = Vec::new();
-    if is_stream || !Size::of(entry)?.is_split {
+    if is_whole || !Size::of(entry)?.is_split {
         let mut restore = command("RESTORE", &[deadline.as_deref().unwrap_or(b"0")]);
         restore.extend([payload(entry)?, b"REPLACE".to_vec(), b"ABSTTL".to_vec()]);
         if let Some(note) = entry.note {
@@ -140,7 +140,7 @@ fn elements(value: &Value) -> (&'static str, Box<dyn Iterator<Item = Words> + '_
             "HSET",
             Box::new(hash.entries().map(|(field, value, _)| vec![field.to_vec(), value.to_vec()])),
         ),
-        ValueRef::Stream(_) => unreachable!("a stream is never split"),
+        ValueRef::Stream(_) | ValueRef::Module(_) => unreachable!("it is never split"),
     }
 }
 
@@ -189,11 +189,12 @@ pub fn is_restored_from(found: &Value, entry: &Entry) -> Result<bool, String> {
                 && (is_split
                     || whole.entries().all(|(field, _, ttl)| ttl.is_some() || !lacks(field)))
         }
-        (ValueRef::Stream(_), ValueRef::Stream(_)) => {
+        (ValueRef::Stream(_), ValueRef::Stream(_)) | (ValueRef::Module(_), ValueRef::Module(_)) => {
             rdb::dump_without_field_ttl(&Payload::Boxed(found.as_ref())).ok()
                 == Some(payload(entry)?)
         }
-        _ => false,
+        (ValueRef::Text(_) | ValueRef::List(_) | ValueRef::Set(_) | ValueRef::SortedSet(_), _)
+        | (ValueRef::Hash(_) | ValueRef::Stream(_) | ValueRef::Module(_), _) => false,
     })
 }
 

@@ -31,6 +31,8 @@ mod memcached_copies;
 mod metrics;
 mod migrate;
 mod mixed;
+#[cfg(debug_assertions)]
+mod module_types;
 mod no_loss;
 mod no_loss_restarts;
 mod operating;

@@ -10,6 +10,7 @@ use crate::request::Request;
 
 const LISTS_AND_STREAMS: &str = "lists and streams";
 const FIELD_TTLS: &str = "TTLs of hash fields";
+const MODULE_VALUES: &str = "values of module types";
 
 /// When a command invalidates its keys in the other regions.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -187,16 +188,17 @@ fn unmergeable(keys: &mut View<'_>, request: &Request<'_>) -> Option<&'static st
         "sort" => Some(LISTS_AND_STREAMS),
         "rename" | "renamenx" | "copy" => {
             let source = keys.record(args.at(1)).filter(|it| values::kind_of(*it).is_none())?;
-            Some(if source.kind() == larder_store::Kind::Hash {
-                FIELD_TTLS
-            } else {
-                LISTS_AND_STREAMS
+            Some(match source.kind() {
+                larder_store::Kind::Hash => FIELD_TTLS,
+                larder_store::Kind::Module => MODULE_VALUES,
+                _ => LISTS_AND_STREAMS,
             })
         }
         // A payload begins with its RDB type.
         "restore" | "restore-asking" => match args.at(3).first()? {
             1 | 10 | 14 | 15 | 18 | 19 | 21 | 26 | 27 => Some(LISTS_AND_STREAMS),
             22..=25 => Some(FIELD_TTLS),
+            7 => Some(MODULE_VALUES),
             _ => None,
         },
         name if name.starts_with("lease.") || name.starts_with("cache.") => Some("leases"),

@@ -15,7 +15,7 @@ pub fn kind_of(record: RecordRef<'_>) -> Option<Kind> {
         larder_store::Kind::Hash => {
             record.get::<Hash>()?.earliest_expiry().is_none().then_some(Kind::Hash)
         }
-        larder_store::Kind::List | larder_store::Kind::Stream => None,
+        larder_store::Kind::List | larder_store::Kind::Stream | larder_store::Kind::Module => None,
     }
 }
 
@@ -23,6 +23,9 @@ pub fn kind_of(record: RecordRef<'_>) -> Option<Kind> {
 pub fn obstacle(record: RecordRef<'_>) -> Option<&'static str> {
     if record.note().is_some_and(Note::is_durable) {
         return Some("a memcached item with flags, marks or a CAS value of its own");
+    }
+    if record.kind() == larder_store::Kind::Module {
+        return Some("a value of a module type");
     }
     kind_of(record).is_none().then_some("a list, a stream or a hash with field TTLs")
 }

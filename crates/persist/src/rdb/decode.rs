@@ -10,7 +10,7 @@ use larder_store::{
 };
 
 use super::input::{Input, Raw};
-use super::{Error, Reason, Version, code, packed, stream};
+use super::{Error, Reason, Version, code, module, packed, stream};
 
 /// Before every deadline: whatever was written is there, expired or not.
 const ALWAYS: Millis = Millis(i64::MIN);
@@ -62,6 +62,7 @@ pub(super) fn value<R: BufRead>(
         code::REDIS_STREAM_4 | code::REDIS_STREAM_5 if matches!(version, Version::Redis(_)) => {
             stream::stream(input, kind)
         }
+        code::MODULE_2 => module::value(input),
         other => Err(input.error(refusal(other, version))),
     }
 }
@@ -69,7 +70,7 @@ pub(super) fn value<R: BufRead>(
 /// Why a type of value is refused that we do not have: by its name, where it has one.
 pub(super) fn refusal(kind: u8, version: Version) -> Reason {
     let name = match kind {
-        code::MODULE_PRE_GA | code::MODULE_2 => "a value of a module",
+        code::MODULE_PRE_GA => module::UNKNOWN,
         // What follows are numbers of Redis's line alone.
         _ if matches!(version, Version::Valkey(_)) => return Reason::Unknown(kind),
         code::REDIS_ARRAY => "the type array",

@@ -4,8 +4,10 @@
 use std::io::Write;
 
 use larder_base::{Millis, number};
+use larder_store::value::module::{Field, ModuleValue};
 use larder_store::{Hash, Payload, Text, ValueRef};
 
+use super::module::{self, tag};
 use super::write::WriteError;
 use super::{Version, code, stream};
 use crate::crc64::Crc64;
@@ -177,6 +179,31 @@ impl<W: Write> Output<W> {
             }
             ValueRef::Hash(hash) => self.hash(hash, version),
             ValueRef::Stream(stream) => self.stream(stream, version),
+            ValueRef::Module(module) => self.module(module.get()),
+        }
+    }
+
+    fn module(&mut self, value: &dyn ModuleValue) -> Result<(), WriteError> {
+        let id = value.id();
+        self.length(module::number_of(id).ok_or(WriteError::ModuleId(id.name))?)?;
+        let mut written = Ok(());
+        value.save(&mut |field| {
+            if written.is_ok() {
+                written = self.module_field(field);
+            }
+        });
+        written.and_then(|()| self.length(tag::END))
+    }
+
+    fn module_field(&mut self, field: Field<'_>) -> Result<(), WriteError> {
+        match field {
+            Field::Unsigned(number) => {
+                self.length(tag::UNSIGNED).and_then(|()| self.length(number))
+            }
+            Field::Double(number) => {
+                self.length(tag::DOUBLE).and_then(|()| self.put(&number.to_le_bytes()))
+            }
+            Field::String(bytes) => self.length(tag::STRING).and_then(|()| self.bytes(bytes)),
         }
     }
 
@@ -264,5 +291,6 @@ pub(super) fn kind_of(payload: &Payload<'_>, version: Version) -> Result<u8, Wri
         ValueRef::SortedSet(_) => code::ZSET_2,
         ValueRef::Hash(hash) => FieldForm::of(hash.earliest_expiry(), version)?.kind(),
         ValueRef::Stream(_) => stream::kind(version),
+        ValueRef::Module(_) => code::MODULE_2,
     })
 }

@@ -5,6 +5,7 @@ mod decode;
 mod dump;
 mod encode;
 mod input;
+mod module;
 mod note;
 mod packed;
 mod producers;

@@ -6,11 +6,11 @@ use std::io::BufRead;
 use larder_base::Millis;
 use larder_store::{Note, Thresholds, Value};
 
-use super::decode;
 use super::input::Input;
 use super::note::AUX_NAME;
 use super::producers::{self, ProducerUpdate};
 use super::{Error, Reason, Version, code, opcode};
+use super::{decode, module};
 
 /// What a file says next.
 #[derive(Debug)]
@@ -158,7 +158,7 @@ impl<R: BufRead> Reader<R> {
                 volatile: self.input.length()?,
             },
             opcode::FUNCTION => Item::Function(self.text()?),
-            opcode::MODULE_AUX => Item::ModuleAux(self.module_aux()?),
+            opcode::MODULE_AUX => Item::ModuleAux(module::skip_aux(&mut self.input)?),
             opcode::SLOT_IMPORT if matches!(self.version, Version::Valkey(_)) => {
                 self.slot_import()?
             }
@@ -217,8 +217,9 @@ impl<R: BufRead> Reader<R> {
             }
             kind = self.input.byte()?;
         }
+        let kind_offset = self.input.offset() - 1;
         if let Some(reason) = self.refused(kind) {
-            let error = Error { offset: self.input.offset() - 1, reason };
+            let error = Error { offset: kind_offset, reason };
             let has_key =
                 kind < opcode::VALKEY_UPDATE && matches!(error.reason, Reason::Unsupported(_));
             return Err(match has_key.then(|| self.text()) {
@@ -228,7 +229,13 @@ impl<R: BufRead> Reader<R> {
         }
         let key = self.text()?;
         let value = decode::value(&mut self.input, kind, self.version, &self.limits);
-        let value = value.map_err(|error| self.named(&key, error))?;
+        let value = value.map_err(|mut error| {
+            // An unknown module shows only behind the key, but is reported at the type like any other missing type.
+            if kind == code::MODULE_2 && matches!(error.reason, Reason::Unsupported(_)) {
+                error.offset = kind_offset;
+            }
+            self.named(&key, error)
+        })?;
         if value.as_ref().is_empty() {
             return Ok(Item::EmptyKey(key));
         }
@@ -248,9 +255,7 @@ impl<R: BufRead> Reader<R> {
         let valkey = matches!(self.version, Version::Valkey(_));
         match kind {
             code::REDIS_STREAM_4 | code::REDIS_STREAM_5 if !valkey => None,
-            code::MODULE_PRE_GA
-            | code::MODULE_2
-            | code::REDIS_STREAM_4..=code::REDIS_RATE_LIMIT => {
+            code::MODULE_PRE_GA | code::REDIS_STREAM_4..=code::REDIS_RATE_LIMIT => {
                 Some(decode::refusal(kind, self.version))
             }
             opcode::REDIS_KEY_NOEVICT if !valkey => {
@@ -281,32 +286,6 @@ impl<R: BufRead> Reader<R> {
             ranges.push((self.input.length()?, self.input.length()?));
         }
         Ok(Item::SlotImport { name, ranges })
-    }
-
-    /// Skips the data of a module, which tell how long they are; returns its name.
-    fn module_aux(&mut self) -> Result<String, Error> {
-        const ALPHABET: &[u8; 64] =
-            b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        let id = self.input.length()?;
-        let letters = (0..9u32).filter_map(|n| {
-            let [letter, ..] = (id >> (58 - 6 * n)).to_le_bytes();
-            ALPHABET.get(usize::from(letter & 0x3f)).copied().map(char::from)
-        });
-        let name = letters.collect();
-        loop {
-            let offset = self.input.offset();
-            match self.input.length()? {
-                0 => return Ok(name),
-                1 | 2 => drop(self.input.length()?),
-                3 => self.input.skip(4)?,
-                4 => self.input.skip(8)?,
-                5 => drop(self.input.text()?),
-                _ => {
-                    let reason = Reason::Invalid("unknown data of a module");
-                    return Err(Error { offset, reason });
-                }
-            }
-        }
     }
 
     fn end(&mut self) -> Result<Item, Error> {

@@ -35,6 +35,7 @@ fn picture(value: &Value) -> String {
             format!("zset {all:?}")
         }
         Value::Stream(stream) => stream_picture(stream),
+        Value::Module(module) => format!("{module:?}"),
     }
 }
 
@@ -165,7 +166,7 @@ fn text(rng: &mut Rng) -> Vec<u8> {
 fn random_value(rng: &mut Rng, field_deadlines: bool, streams: bool) -> Value {
     let limits = Thresholds::default();
     let n = 1 + [3, 30, 300][rng.below_usize(3)].min(1 + rng.below_usize(300));
-    match rng.below(6) {
+    match rng.below(7) {
         0 => Value::Text(Arc::new(text(rng))),
         1 => {
             let mut list = List::new();
@@ -197,6 +198,12 @@ fn random_value(rng: &mut Rng, field_deadlines: bool, streams: bool) -> Value {
         }
         // Version 9 has less of a stream.
         4 if streams => random_stream(rng, n).wrap(),
+        #[cfg(debug_assertions)]
+        6 => {
+            let mut pages = larder_store::value::module::test_type::Pages::default();
+            (0..n).for_each(|_| pages.push(&text(rng)));
+            pages.wrap()
+        }
         _ => {
             let mut sorted = SortedSet::new();
             for _ in 0..n {
@@ -468,11 +475,40 @@ fn packed_elements_are_looked_at_as_they_are_read() {
 
 #[test]
 fn what_we_lack_is_refused_by_name_and_place() {
-    assert_eq!(read_one(7, b"").unwrap_err(), "a value of a module is not supported at byte 9");
+    let json = b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00";
+    assert_eq!(read_one(7, json).unwrap_err(), "a value of a module is not supported at byte 9");
+    assert_eq!(read_one(6, b"").unwrap_err(), "a value of a module is not supported at byte 9");
     assert_eq!(read_one(99, b"").unwrap_err(), "unknown type or opcode 99 at byte 9");
     let newer = read_all(b"REDIS0018".as_slice()).unwrap_err();
     assert_eq!(newer, "Redis RDB version 18 is not supported at byte 0");
     assert_eq!(read_all(b"*1\r\n$4\r\nPING".as_slice()).unwrap_err(), "not an RDB file at byte 0");
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_module_value_is_checked_field_by_field() {
+    use larder_store::value::module::{ModuleId, test_type};
+    let read = |version, fields: &[u8]| {
+        let id = module::number_of(ModuleId { name: test_type::NAME, version }).unwrap();
+        read_one(7, &[&[0x81], &id.to_be_bytes()[..], fields].concat())
+    };
+    let weighing =
+        |weight: f64| [b"\x02\x01\x05\x01a\x04", &weight.to_le_bytes()[..], &[0]].concat();
+    assert_eq!(read(1, b"\x02\x01\x05\x01a\x00").unwrap(), read(2, &weighing(0.0)).unwrap());
+    for (version, fields, error) in [
+        (3, weighing(0.0), "this encoding version of a module's value is not supported at byte 9"),
+        (2, weighing(f64::NAN), "a weight that is no number at byte 12"),
+        // One field too many, one too few, and one that is cut off.
+        (1, weighing(0.0), "an unexpected field in a module's value at byte 26"),
+        (
+            1,
+            b"\x02\x02\x05\x01a\x00".to_vec(),
+            "an unexpected field in a module's value at byte 26",
+        ),
+        (1, b"\x02\x01\x05\x3f".to_vec(), "unexpected end at byte 25"),
+    ] {
+        assert_eq!(read(version, &fields).unwrap_err(), error);
+    }
 }
 
 /// A file of this version with one item, up to its checksum (none).

@@ -27,6 +27,9 @@ pub enum WriteError {
     /// The version has no libraries of functions.
     #[error("RDB version {0} has no functions: they need version 10")]
     Functions(u16),
+    /// A module type has a name or an encoding version that the format cannot hold.
+    #[error("the module type '{0}' has an invalid name or encoding version")]
+    ModuleId(&'static str),
     /// The caller gave other members than it had announced.
     #[error("a collection with other members than announced")]
     Members,
@@ -186,7 +189,7 @@ impl<W: Write> Writer<W> {
     pub fn begin(&mut self, head: &Head<'_>, eviction: Option<Eviction>) -> Result<(), WriteError> {
         let form = FieldForm::of(head.earliest_expiry, self.version)?;
         let kind = match head.kind {
-            Kind::String | Kind::Stream => return Err(WriteError::Members),
+            Kind::String | Kind::Stream | Kind::Module => return Err(WriteError::Members),
             Kind::List => code::LIST,
             Kind::Set => code::SET,
             Kind::SortedSet => code::ZSET_2,
@@ -197,7 +200,7 @@ impl<W: Write> Writer<W> {
         match head.kind {
             Kind::Hash => self.out.fields_head(form, left)?,
             Kind::List | Kind::Set | Kind::SortedSet => self.out.length(left)?,
-            Kind::String | Kind::Stream => {}
+            Kind::String | Kind::Stream | Kind::Module => {}
         }
         self.open = Some(Open { kind: head.kind, form, left });
         Ok(())
@@ -222,7 +225,7 @@ impl<W: Write> Writer<W> {
                 self.out.put(&score.to_le_bytes())
             }
             (Kind::String | Kind::List | Kind::Set | Kind::Hash, _)
-            | (Kind::SortedSet | Kind::Stream, _) => Err(WriteError::Members),
+            | (Kind::SortedSet | Kind::Stream | Kind::Module, _) => Err(WriteError::Members),
         }
     }
 

@@ -53,7 +53,7 @@ fn key_stats(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandErro
     for key in big {
         begin_key(&mut reply, 4, key.db, &key.name);
         reply.bulk(b"type");
-        reply.bulk(key.kind.name().as_bytes());
+        reply.bulk(key.kind.as_bytes());
         reply.bulk(b"bytes");
         reply.count(key.bytes);
     }

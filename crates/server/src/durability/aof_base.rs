@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicUsize;
 use larder_base::{Millis, Slot, number};
 use larder_cluster::slot_set::SlotSet;
 use larder_commands::with_item_restore;
+use larder_persist::rdb::{self, Version};
 use larder_protocol::encode::encode_command;
 use larder_store::snapshot::{Head, Item, Snapshot};
 use larder_store::value::Kind;
@@ -51,9 +52,7 @@ pub fn write(
     }
     loop {
         let more = snapshot.step(&server.keyspace, step, &mut |item| base.put(&item));
-        if base.is_short {
-            return Err(io::Error::other("members of a collection were not found").into());
-        }
+        base.failure.take().map_or(Ok(()), Err)?;
         base.out.pour(sink, if more { STAGED } else { 0 })?;
         let (seen, all) = snapshot.progress();
         progress(seen, all)?;
@@ -90,9 +89,7 @@ pub fn write_slots(
                 base.put(&item);
             }
         });
-        if base.is_short {
-            return Err(io::Error::other("members of a collection were not found").into());
-        }
+        base.failure.take().map_or(Ok(()), Err)?;
         base.out.pour(sink, if more { staged } else { 0 })?;
         sink.flush()?;
         if !more {
@@ -111,8 +108,8 @@ struct Base<'a> {
     deadline: Option<Millis>,
     /// Members that are yet to come.
     left: usize,
-    /// One ended before all had come.
-    is_short: bool,
+    /// Why a key is missing or incomplete in what was written.
+    failure: Option<SaveError>,
     /// Words of its next command.
     words: Vec<Vec<u8>>,
     /// Fields with deadlines.
@@ -128,7 +125,7 @@ impl<'a> Base<'a> {
             kind: None,
             deadline: None,
             left: 0,
-            is_short: false,
+            failure: None,
             words: Vec::new(),
             fields: Vec::new(),
         }
@@ -150,7 +147,10 @@ impl<'a> Base<'a> {
                 }
             }
             Item::End => {
-                self.is_short |= self.left > 0;
+                if self.left > 0 {
+                    self.failure =
+                        Some(io::Error::other("members of a collection were not found").into());
+                }
                 self.end();
             }
         }
@@ -182,6 +182,11 @@ impl<'a> Base<'a> {
         match value {
             ValueRef::Text(_) => {}
             ValueRef::Stream(stream) => streams::write(&mut self.out, key, stream),
+            // RESTORE recreates a value of any module type, so a type needs no commands for this.
+            ValueRef::Module(_) => match rdb::dump(&payload, Version::DEFAULT) {
+                Ok(dump) => command(&mut self.out, &[b"RESTORE", key, b"0", &dump, b"REPLACE"]),
+                Err(error) => self.failure = Some(error.into()),
+            },
             ValueRef::List(list) => list.iter().for_each(|element| self.member(&[element])),
             ValueRef::Set(set) => set.iter().for_each(|member| self.member(&[member])),
             ValueRef::Hash(hash) => {
@@ -231,7 +236,7 @@ impl<'a> Base<'a> {
             Some(Kind::Set) => b"SADD",
             Some(Kind::Hash) => b"HMSET",
             Some(Kind::SortedSet) => b"ZADD",
-            Some(Kind::String | Kind::Stream) | None => return,
+            Some(Kind::String | Kind::Stream | Kind::Module) | None => return,
         };
         if !self.words.is_empty() {
             let mut words: Vec<&[u8]> = vec![name, &self.key];

@@ -100,7 +100,7 @@ fn step(
     let measure = |record: RecordRef<'_>| {
         if record.deadline().is_none_or(|deadline| deadline > now) {
             let bytes = record.memory_usage() + TABLE_BYTES_PER_KEY;
-            sizes.borrow_mut().add(place, record.key(), record.kind(), bytes);
+            sizes.borrow_mut().add(place, record.key(), record.type_name(), bytes);
         }
         false
     };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use larder_base::Slot;
-use larder_store::{DbIndex, Kind};
+use larder_store::DbIndex;
 use parking_lot::Mutex;
 
 use super::commandlog::shortened_argument;
@@ -46,14 +46,20 @@ pub struct BigKey {
     /// Its name, shortened as in the slow log.
     pub name: Vec<u8>,
     /// The type of its value.
-    pub kind: Kind,
+    pub kind: &'static str,
     /// Its size, as MEMORY USAGE reports it.
     pub bytes: usize,
 }
 
 impl Sizes {
     /// Counts one key.
-    pub fn add(&mut self, (db, slot): (DbIndex, u16), name: &[u8], kind: Kind, bytes: usize) {
+    pub fn add(
+        &mut self,
+        (db, slot): (DbIndex, u16),
+        name: &[u8],
+        kind: &'static str,
+        bytes: usize,
+    ) {
         self.ranges.resize(Slot::COUNT / RANGE_SLOTS, [0; 2]);
         if let Some([keys, total]) = self.ranges.get_mut(usize::from(slot) / RANGE_SLOTS) {
             (*keys, *total) = (*keys + 1, *total + bytes);

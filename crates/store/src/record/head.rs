@@ -16,7 +16,7 @@
 //! |---|---|---|
 //! | 0, 1 | form: 0 text, 1 integer, 3 encoded | form: 2 |
 //! | 2 | has a deadline | has a deadline |
-//! | 3 | wide lengths | kind, bits 3 to 5: 0 to 5 as in [`Kind`], 6 a string with a note |
+//! | 3 | wide lengths | kind, bits 3 to 5: as in [`Kind`], or 6 for a string with a note |
 //! | 4 | raw: the string grew in place | |
 //! | 5 | has a note | |
 //! | 6, 7 | snapshot lanes | snapshot lanes |
@@ -118,7 +118,6 @@ pub fn has_note(meta: u32) -> bool {
 
 /// The type of a boxed record's value.
 #[inline]
-#[expect(clippy::panic, reason = "reading the value as some other type would corrupt memory")]
 pub fn kind(meta: u32) -> Kind {
     match (meta & KIND) >> KIND_SHIFT {
         0 | KIND_NOTED_STRING => Kind::String,
@@ -127,7 +126,8 @@ pub fn kind(meta: u32) -> Kind {
         3 => Kind::Hash,
         4 => Kind::SortedSet,
         5 => Kind::Stream,
-        _ => panic!("a record has an unknown kind"),
+        // Three bits leave only 7.
+        _ => Kind::Module,
     }
 }
 
@@ -158,17 +158,12 @@ mod tests {
         assert_eq!(size(FORM_TEXT, 300, false), 12 + 16 + 300);
         assert_eq!(size(FORM_TEXT | HAS_NOTE, 32, true), 6 + 8 + 13 + 16 + 32);
         assert_eq!(size(FORM_BOXED | KIND_NOTED_STRING << KIND_SHIFT, 0, false), 16 + 13 + 16);
-        for wanted in Kind::ALL {
+        use Kind::{Hash, List, Module, Set, SortedSet, Stream, String};
+        for wanted in [String, List, Set, Hash, SortedSet, Stream, Module] {
             assert_eq!(
                 (kind(boxed_form(wanted)), size(boxed_form(wanted), 0, false)),
                 (wanted, 16 + 16)
             );
         }
-    }
-
-    #[test]
-    #[should_panic(expected = "unknown kind")]
-    fn an_unknown_kind_is_not_taken_for_a_stream() {
-        kind(FORM_BOXED | KIND);
     }
 }

@@ -4,7 +4,7 @@
 use std::ptr;
 use std::sync::Arc;
 
-use crate::value::{Hash, Kind, List, Set, SortedSet, Stream, Value, ValueMut, ValueRef};
+use crate::value::{Hash, Kind, List, Module, Set, SortedSet, Stream, Value, ValueMut, ValueRef};
 
 type Shared = Arc<Vec<u8>>;
 
@@ -18,6 +18,7 @@ const _: () = assert!(
         && is_a_word::<Hash>()
         && is_a_word::<SortedSet>()
         && is_a_word::<Stream>()
+        && is_a_word::<Module>()
 );
 
 /// # Safety
@@ -33,6 +34,7 @@ pub unsafe fn write(at: *mut u8, value: Value) {
             Value::Hash(hash) => ptr::write(at.cast::<Hash>(), hash),
             Value::SortedSet(sorted) => ptr::write(at.cast::<SortedSet>(), sorted),
             Value::Stream(stream) => ptr::write(at.cast::<Stream>(), stream),
+            Value::Module(module) => ptr::write(at.cast::<Module>(), module),
         }
     }
 }
@@ -50,6 +52,7 @@ pub unsafe fn read(at: *mut u8, kind: Kind) -> Value {
             Kind::Hash => Value::Hash(ptr::read(at.cast::<Hash>())),
             Kind::SortedSet => Value::SortedSet(ptr::read(at.cast::<SortedSet>())),
             Kind::Stream => Value::Stream(ptr::read(at.cast::<Stream>())),
+            Kind::Module => Value::Module(ptr::read(at.cast::<Module>())),
         }
     }
 }
@@ -67,6 +70,7 @@ pub unsafe fn borrow<'a>(at: *mut u8, kind: Kind) -> ValueRef<'a> {
             Kind::Hash => ValueRef::Hash(&*at.cast::<Hash>()),
             Kind::SortedSet => ValueRef::SortedSet(&*at.cast::<SortedSet>()),
             Kind::Stream => ValueRef::Stream(&*at.cast::<Stream>()),
+            Kind::Module => ValueRef::Module(&*at.cast::<Module>()),
         }
     }
 }
@@ -84,6 +88,7 @@ pub unsafe fn borrow_mut<'a>(at: *mut u8, kind: Kind) -> ValueMut<'a> {
             Kind::Hash => ValueMut::Hash(&mut *at.cast::<Hash>()),
             Kind::SortedSet => ValueMut::SortedSet(&mut *at.cast::<SortedSet>()),
             Kind::Stream => ValueMut::Stream(&mut *at.cast::<Stream>()),
+            Kind::Module => ValueMut::Module(&mut *at.cast::<Module>()),
         }
     }
 }

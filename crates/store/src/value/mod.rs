@@ -1,10 +1,11 @@
 //! The value of a key: one enum over the data types, and what each type must offer to the keyspace.
-//! A new type is a new variant here, and the compiler lists the rest.
+//! A further type needs no variant here: it implements the trait in `module`.
 
 mod hash;
 mod ints;
 mod list;
 mod members;
+pub mod module;
 mod ordered;
 mod packed;
 mod remains;
@@ -26,6 +27,7 @@ use crate::table::Table;
 
 pub use hash::{Hash, HashBuilder};
 pub use list::{End, List};
+pub use module::Module;
 pub(crate) use remains::Remains;
 pub use set::{Set, SetBuilder};
 pub(crate) use sorted_set::score_of;
@@ -113,24 +115,14 @@ pub enum Kind {
     SortedSet,
     /// Stream.
     Stream,
+    /// Any of the module types. Its number is the type code in a record, where 6 marks a string with a note.
+    Module = 7,
 }
 
-impl Kind {
-    /// All of them.
-    pub const ALL: [Kind; 6] =
-        [Kind::String, Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet, Kind::Stream];
-
-    /// The name that TYPE answers and SCAN TYPE takes.
-    pub fn name(self) -> &'static str {
-        match self {
-            Kind::String => "string",
-            Kind::List => "list",
-            Kind::Set => "set",
-            Kind::Hash => "hash",
-            Kind::SortedSet => "zset",
-            Kind::Stream => "stream",
-        }
-    }
+/// Every name that [`ValueRef::type_name`] can return.
+pub fn type_names() -> impl Iterator<Item = &'static str> {
+    let modules = module::TYPES.iter().map(|row| row.name);
+    ["string", "list", "set", "hash", "zset", "stream"].into_iter().chain(modules)
 }
 
 /// A value with a life of its own: each type is one pointer, and a record keeps no more of it.
@@ -148,6 +140,8 @@ pub enum Value {
     SortedSet(SortedSet),
     /// A stream.
     Stream(Stream),
+    /// A value of a module type.
+    Module(Module),
 }
 
 /// A value that somebody else owns, to read.
@@ -165,6 +159,8 @@ pub enum ValueRef<'a> {
     SortedSet(&'a SortedSet),
     /// A stream.
     Stream(&'a Stream),
+    /// A value of a module type.
+    Module(&'a Module),
 }
 
 /// A value that somebody else owns, to change in place.
@@ -182,6 +178,8 @@ pub enum ValueMut<'a> {
     SortedSet(&'a mut SortedSet),
     /// A stream.
     Stream(&'a mut Stream),
+    /// A value of a module type.
+    Module(&'a mut Module),
 }
 
 /// What the keyspace needs of a data type, to hand it out typed.
@@ -211,6 +209,7 @@ impl Value {
             Value::Hash(hash) => ValueRef::Hash(hash),
             Value::SortedSet(sorted) => ValueRef::SortedSet(sorted),
             Value::Stream(stream) => ValueRef::Stream(stream),
+            Value::Module(module) => ValueRef::Module(module),
         }
     }
 
@@ -224,6 +223,7 @@ impl Value {
             Value::Hash(hash) => ValueMut::Hash(hash),
             Value::SortedSet(sorted) => ValueMut::SortedSet(sorted),
             Value::Stream(stream) => ValueMut::Stream(stream),
+            Value::Module(module) => ValueMut::Module(module),
         }
     }
 }
@@ -239,6 +239,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.address(),
             ValueRef::SortedSet(sorted) => sorted.address(),
             ValueRef::Stream(stream) => stream.address(),
+            ValueRef::Module(module) => module.address(),
         }
     }
 
@@ -251,6 +252,20 @@ impl ValueRef<'_> {
             ValueRef::Hash(_) => Kind::Hash,
             ValueRef::SortedSet(_) => Kind::SortedSet,
             ValueRef::Stream(_) => Kind::Stream,
+            ValueRef::Module(_) => Kind::Module,
+        }
+    }
+
+    /// The name that TYPE answers and SCAN TYPE takes.
+    pub fn type_name(self) -> &'static str {
+        match self {
+            ValueRef::Text(_) => "string",
+            ValueRef::List(_) => "list",
+            ValueRef::Set(_) => "set",
+            ValueRef::Hash(_) => "hash",
+            ValueRef::SortedSet(_) => "zset",
+            ValueRef::Stream(_) => "stream",
+            ValueRef::Module(module) => module.get().id().name,
         }
     }
 
@@ -263,6 +278,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.encoding_name(),
             ValueRef::SortedSet(sorted) => sorted.encoding_name(),
             ValueRef::Stream(_) => "stream",
+            ValueRef::Module(module) => module.get().encoding_name(),
         }
     }
 
@@ -274,7 +290,7 @@ impl ValueRef<'_> {
             ValueRef::Set(set) => set.is_empty(),
             ValueRef::Hash(hash) => hash.is_empty(),
             ValueRef::SortedSet(sorted) => sorted.is_empty(),
-            ValueRef::Stream(_) => false,
+            ValueRef::Stream(_) | ValueRef::Module(_) => false,
         }
     }
 
@@ -288,6 +304,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.memory_usage(),
             ValueRef::SortedSet(sorted) => sorted.memory_usage(),
             ValueRef::Stream(stream) => stream.memory_owned(owners),
+            ValueRef::Module(module) => module.memory_owned(owners),
         }
     }
 
@@ -300,6 +317,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.deep_len(),
             ValueRef::SortedSet(sorted) => sorted.deep_len(),
             ValueRef::Stream(stream) => stream.deep_len(),
+            ValueRef::Module(module) => module.get().free_cost(),
         }
     }
 
@@ -312,6 +330,7 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => Value::Hash(hash.clone()),
             ValueRef::SortedSet(sorted) => Value::SortedSet(sorted.clone()),
             ValueRef::Stream(stream) => Value::Stream(stream.clone()),
+            ValueRef::Module(module) => Value::Module(module.clone()),
         }
     }
 }
@@ -322,7 +341,7 @@ impl ValueRef<'_> {
     /// Whether a copy shares what it holds, until one of them changes it.
     pub(crate) fn is_shared_by_copies(self) -> bool {
         match self {
-            ValueRef::Text(_) | ValueRef::Stream(_) => true,
+            ValueRef::Text(_) | ValueRef::Stream(_) | ValueRef::Module(_) => true,
             ValueRef::List(list) => list.is_shared_by_copies(),
             ValueRef::Set(_) | ValueRef::Hash(_) | ValueRef::SortedSet(_) => false,
         }
@@ -330,8 +349,8 @@ impl ValueRef<'_> {
 }
 
 impl ValueMut<'_> {
-    /// Bytes of its members, none in a small form; `None` if a snapshot saves them piece by piece. Texts, lists and streams are
-    /// shared by reference, whatever their size, and written down from a copy.
+    /// Bytes of its members, none in a small form; `None` if a snapshot saves them piece by piece. Texts, lists, streams and
+    /// module values are shared by reference, whatever their size, and written down from a copy.
     pub(crate) fn bytes_of_few(&mut self) -> Option<usize> {
         self.members_mut().map_or(Some(0), |members| members.bytes_of_few())
     }
@@ -370,13 +389,17 @@ impl ValueMut<'_> {
             ValueMut::Hash(hash) => hash.take_tree().map(Remains::Tree),
             ValueMut::SortedSet(sorted) => sorted.take_tree().map(Remains::Tree),
             ValueMut::Stream(stream) => Some(Remains::Stream(std::mem::take(stream))),
+            // This clone is the only owner once the caller has dropped the value.
+            ValueMut::Module(module) => Some(Remains::Module(module.clone())),
         };
         (table, remains)
     }
 
     fn members_mut(&mut self) -> Option<&mut members::Members> {
         match self {
-            ValueMut::Text(_) | ValueMut::List(_) | ValueMut::Stream(_) => None,
+            ValueMut::Text(_) | ValueMut::List(_) | ValueMut::Stream(_) | ValueMut::Module(_) => {
+                None
+            }
             ValueMut::Set(set) => set.members_mut(),
             ValueMut::Hash(hash) => hash.members_mut(),
             ValueMut::SortedSet(sorted) => sorted.members_mut(),
@@ -412,6 +435,7 @@ impl ValueMut<'_> {
             ValueMut::Set(set) => set.relocate(),
             ValueMut::Hash(hash) => hash.relocate(),
             ValueMut::SortedSet(sorted) => sorted.relocate(),
+            ValueMut::Module(module) => module.relocate(0),
         }
     }
 
@@ -423,6 +447,7 @@ impl ValueMut<'_> {
             ValueMut::Set(set) => set.relocate_part(progress),
             ValueMut::Hash(hash) => hash.relocate_part(progress),
             ValueMut::SortedSet(sorted) => sorted.relocate_part(progress),
+            ValueMut::Module(module) => module.relocate(1 + progress.next_part()),
         }
     }
 }

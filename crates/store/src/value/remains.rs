@@ -1,6 +1,7 @@
 //! What big values have besides tables of records, once they are taken apart to be freed in steps. It knows no member.
 
 use super::list::Chunks;
+use super::module::Module;
 use super::ordered::Ordered;
 use super::stream::Stream;
 
@@ -14,6 +15,8 @@ pub(crate) enum Remains {
     Chunks(Chunks),
     /// Blocks and groups.
     Stream(Stream),
+    /// A value that its module type frees.
+    Module(Module),
 }
 
 impl Remains {
@@ -23,6 +26,7 @@ impl Remains {
             Remains::Tree(tree) => tree.fell().into(),
             Remains::Chunks(chunks) => chunks.free_last().into(),
             Remains::Stream(stream) => stream.free_some(),
+            Remains::Module(module) => module.free_some(),
         }
     }
 }

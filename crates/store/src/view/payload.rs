@@ -8,6 +8,11 @@ impl RecordRef<'_> {
     pub fn kind(self) -> Kind {
         self.value().map_or(Kind::String, ValueRef::kind)
     }
+
+    /// The name that TYPE answers and SCAN TYPE takes.
+    pub fn type_name(self) -> &'static str {
+        self.value().map_or("string", ValueRef::type_name)
+    }
 }
 
 impl<'a> RecordRef<'a> {

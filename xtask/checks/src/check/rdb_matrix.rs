@@ -406,7 +406,7 @@ fn write_file(path: &Path, entries: &[Entry], rng: &mut Rng, version_11: bool) -
 fn write_pieces(writer: &mut Writer<File>, entry: &Entry) -> Result<bool> {
     let record = |key: &[u8], text: &[u8]| Record::text(key, text, None, false);
     let members: Vec<(Record, Option<f64>)> = match &entry.value {
-        Value::Text(_) | Value::List(_) | Value::Stream(_) => return Ok(false),
+        Value::Text(_) | Value::List(_) | Value::Stream(_) | Value::Module(_) => return Ok(false),
         Value::Set(set) => set.iter().map(|m| (record(&m.to_vec(), b""), None)).collect(),
         Value::Hash(hash) => {
             hash.entries().map(|(f, v, _)| (record(&f.to_vec(), &v.to_vec()), None)).collect()
@@ -447,6 +447,7 @@ pub fn picture(value: &Value) -> String {
             many("zset", all.iter().map(|(m, s)| format!("{}={:x}", one(&m.to_vec()), s.to_bits())))
         }
         Value::Stream(stream) => streams::picture(stream),
+        Value::Module(module) => format!("{module:?}"),
     }
 }
 

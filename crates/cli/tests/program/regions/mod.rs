@@ -8,6 +8,8 @@ mod invalidate;
 mod links;
 mod members;
 mod merges;
+#[cfg(debug_assertions)]
+mod module_types;
 mod shared;
 
 use std::time::Duration;

@@ -7,7 +7,8 @@ use larder_base::slot::hash_tag;
 use larder_base::{Slot, glob};
 use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 use larder_protocol::reply::Reply;
-use larder_store::{ExpiryMode, Kind, RecordRef, SLOT_BITS};
+use larder_store::value::type_names;
+use larder_store::{ExpiryMode, RecordRef, SLOT_BITS};
 
 use super::DISABLED;
 use crate::cluster::slot_words;
@@ -39,7 +40,7 @@ pub(super) const ROW: ControlCommand = ControlCommand::new(
 /// What a request asks for besides its cursor.
 struct Wanted<'b> {
     pattern: Option<&'b [u8]>,
-    kind: Option<Kind>,
+    kind: Option<&'static str>,
     count: usize,
     slot: Option<Slot>,
 }
@@ -56,8 +57,7 @@ impl<'b> Wanted<'b> {
                 wanted.pattern = (value != b"*").then_some(value);
             } else if args.is(at, "TYPE") {
                 let name = String::from_utf8_lossy(value);
-                let kind =
-                    Kind::ALL.into_iter().find(|kind| name.eq_ignore_ascii_case(kind.name()));
+                let kind = type_names().find(|kind| name.eq_ignore_ascii_case(kind));
                 let unknown = || CommandError::new(format!("ERR unknown type name '{name}'"));
                 wanted.kind = Some(kind.ok_or_else(unknown)?);
             } else if args.is(at, "SLOT") {
@@ -74,7 +74,7 @@ impl<'b> Wanted<'b> {
 
     fn takes(&self, record: RecordRef<'_>) -> bool {
         self.pattern.is_none_or(|pattern| glob::matches(pattern, record.key()))
-            && self.kind.is_none_or(|kind| kind == record.kind())
+            && self.kind.is_none_or(|kind| kind == record.type_name())
     }
 }
 
