@@ -12,7 +12,7 @@ use larder_commands::{Args, Command, Context, Effects, Flags, Outcome, Run};
 use larder_protocol::reply::{Reply, Version};
 use larder_protocol::{RequestLimits, RequestParser, Step};
 use larder_store::value::{Hash, List, Set, SortedSet};
-use larder_store::{DbIndex, ExpiryMode, Keyspace, Settings, Thresholds};
+use larder_store::{DbIndex, ExpiryMode, Keyspace, Readable, Settings, Thresholds};
 use libfuzzer_sys::fuzz_target;
 use std::sync::{LazyLock, Mutex};
 
@@ -269,22 +269,7 @@ impl Data {
                 keys += 1;
                 volatile += usize::from(record.deadline().is_some());
                 assert!(record.memory_usage() >= key.len());
-                let lens = [
-                    record.get::<List>().map(|v| (v.len(), v.iter().count())),
-                    record.get::<Set>().map(|v| (v.len(), v.iter().count())),
-                    record.get::<SortedSet>().map(|v| (v.len(), v.iter().count())),
-                    record.get::<Hash>().map(|v| (v.len(), v.entries().count())),
-                ];
-                for (said, found) in lens.into_iter().flatten() {
-                    assert_eq!(said, found, "{key:?}");
-                    assert!(found > 0, "{key:?} is empty");
-                }
-                if let Some(sorted) = record.get::<SortedSet>() {
-                    let order = |a: f64, b: f64| a <= b && !a.is_nan();
-                    assert!(
-                        sorted.iter().map(|(_, score)| score).is_sorted_by(|a, b| order(*a, *b))
-                    );
-                }
+                record.with_plain(check_collection);
             });
             drop(view);
             assert_eq!(keys, self.keyspace.len(db), "keys of {db:?}");
@@ -296,7 +281,7 @@ impl Data {
         let databases = (0..DATABASES).map(|db| {
             let mut digest = Digest::default();
             let mut view = self.keyspace.view_all(&self.settings, DbIndex(db), self.now);
-            view.for_each_key(|_, record| digest.add_record(record, self.now));
+            view.for_each_key(|_, record| record.with_plain(|it| digest.add_record(it, self.now)));
             digest.to_hex()
         });
         databases.collect()
@@ -319,6 +304,25 @@ impl Data {
             self.run(&args, &mut Vec::new(), true);
             rest = &rest[consumed..];
         }
+    }
+}
+
+/// A collection is not empty, has as many members as it says, and keeps its order.
+fn check_collection(record: Readable<'_>) {
+    let key = record.key();
+    let lens = [
+        record.get::<List>().map(|v| (v.len(), v.iter().count())),
+        record.get::<Set>().map(|v| (v.len(), v.iter().count())),
+        record.get::<SortedSet>().map(|v| (v.len(), v.iter().count())),
+        record.get::<Hash>().map(|v| (v.len(), v.entries().count())),
+    ];
+    for (said, found) in lens.into_iter().flatten() {
+        assert_eq!(said, found, "{key:?}");
+        assert!(found > 0, "{key:?} is empty");
+    }
+    if let Some(sorted) = record.get::<SortedSet>() {
+        let order = |a: f64, b: f64| a <= b && !a.is_nan();
+        assert!(sorted.iter().map(|(_, score)| score).is_sorted_by(|a, b| order(*a, *b)));
     }
 }
 

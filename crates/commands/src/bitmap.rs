@@ -91,7 +91,7 @@ pub(crate) fn offset(
 
 /// Refuses keys that hold no string, without counting a read.
 pub(crate) fn expect_string(ctx: &mut Context<'_>, key: &[u8]) -> Result<(), CommandError> {
-    match ctx.keys.record(key).map(|record| record.kind()) {
+    match ctx.keys.stored_record(key).map(|record| record.kind()) {
         None | Some(Kind::String) => Ok(()),
         Some(_) => Err(CommandError::WRONG_TYPE),
     }

@@ -7,7 +7,7 @@ use std::fmt::Write;
 use larder_base::number;
 use larder_base::time::Millis;
 use larder_store::value::stream::StreamId;
-use larder_store::{Kind, Payload, RecordRef, Text, ValueRef};
+use larder_store::{Kind, Payload, Readable, Text, ValueRef};
 use sha1::{Digest as _, Sha1};
 
 /// Twenty bytes of SHA-1, joined from parts: `add` does not depend on the order of the parts, `then` does.
@@ -32,7 +32,7 @@ impl Digest {
     }
 
     /// A whole key of the database: its name, its value and whether it expires.
-    pub fn add_record(&mut self, record: RecordRef<'_>, now: Millis) {
+    pub fn add_record(&mut self, record: Readable<'_>, now: Millis) {
         let mut digest = Digest::default();
         digest.then(record.key());
         digest.then_value(record, now);
@@ -40,7 +40,7 @@ impl Digest {
     }
 
     /// A value, and whether it expires.
-    pub fn then_value(&mut self, record: RecordRef<'_>, now: Millis) {
+    pub fn then_value(&mut self, record: Readable<'_>, now: Millis) {
         let kind: u32 = match record.kind() {
             Kind::String => 0,
             Kind::List => 1,

@@ -9,7 +9,7 @@ use larder_persist::rdb::{self, DumpError, NoteOptions, ProducerUpdate, Version}
 use larder_store::eviction::bits;
 use larder_store::settings::EvictionBits;
 use larder_store::value::stream::Stream;
-use larder_store::{Deadline, EventClass, Hash, Note, Payload, RecordRef, Settings, ValueRef};
+use larder_store::{Deadline, EventClass, Hash, Note, Payload, Readable, Settings, ValueRef};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
@@ -105,7 +105,7 @@ pub fn with_item_restore<R>(
 ///
 /// # Errors
 /// If no version can say it.
-pub fn dump_record(record: RecordRef<'_>, settings: &Settings) -> Result<Vec<u8>, rdb::WriteError> {
+pub fn dump_record(record: Readable<'_>, settings: &Settings) -> Result<Vec<u8>, rdb::WriteError> {
     let newer = match settings.field_ttl_as_valkey {
         true => Version::VALKEY_FIELD_TTL,
         false => Version::REDIS_FIELD_TTL,

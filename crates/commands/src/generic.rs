@@ -459,7 +459,7 @@ fn object_refcount(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Com
 
 fn object_freq(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let now = ctx.keys.now();
-    let Some(bits) = ctx.keys.record(args.at(2)).map(|record| record.eviction_bits()) else {
+    let Some(bits) = ctx.keys.stored_record(args.at(2)).map(RecordRef::eviction_bits) else {
         ctx.reply.null();
         return Ok(Outcome::Done);
     };
@@ -476,7 +476,7 @@ fn object_freq(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Command
 
 fn object_idletime(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let now = ctx.keys.now();
-    let Some(bits) = ctx.keys.record(args.at(2)).map(|record| record.eviction_bits()) else {
+    let Some(bits) = ctx.keys.stored_record(args.at(2)).map(RecordRef::eviction_bits) else {
         ctx.reply.null();
         return Ok(Outcome::Done);
     };

@@ -138,7 +138,7 @@ fn text(ctx: &mut Context<'_>, key: &[u8]) -> Option<Vec<u8>> {
 
 fn lcs(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     for key in args.span(1, 2) {
-        if ctx.keys.record(key).is_some_and(|record| record.kind() != Kind::String) {
+        if ctx.keys.stored_record(key).is_some_and(|record| record.kind() != Kind::String) {
             return Err(CommandError::text("ERR The specified keys must contain string values"));
         }
     }

@@ -338,7 +338,8 @@ proptest! {
                 let mut found = 0;
                 let mut view = harness.keyspace.view_all(&harness.settings, db, Millis(i64::MIN));
                 view.for_each_key(|_, record| {
-                    found += usize::from(record.get::<Hash>().is_some_and(|hash| hash.volatile_len() > 0));
+                    let expiring = record.with_plain(|it| it.get::<Hash>().map(Hash::volatile_len));
+                    found += usize::from(expiring.is_some_and(|fields| fields > 0));
                 });
                 prop_assert_eq!(harness.keyspace.expiring_hashes(db), found);
             }

@@ -39,7 +39,7 @@ pub(crate) fn check_length(ctx: &Context<'_>, bytes: Option<usize>) -> Result<us
 
 /// The kind of a key, for a write: neither counted nor touched.
 fn is_string(ctx: &mut Context<'_>, key: &[u8]) -> Result<bool, CommandError> {
-    match ctx.keys.record(key).map(|record| record.kind()) {
+    match ctx.keys.stored_record(key).map(|record| record.kind()) {
         None => Ok(false),
         Some(Kind::String) => Ok(true),
         Some(_) => Err(CommandError::WRONG_TYPE),

@@ -229,6 +229,7 @@ mod tests {
         let record = view.record(b"b").unwrap();
         assert_eq!((record.inline_text(), record.note()), (&value(1)[..], Some(note)));
         assert_eq!((record.deadline(), record.encoding_name()), (Some(Millis(9000)), "raw"));
+        assert!(view.read_all(&[b"b"]).is_err());
         view.set_string(b"walked", &value(1), Deadline::None);
         drop(view);
         let at = keyspace.locate(b"b");

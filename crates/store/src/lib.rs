@@ -21,7 +21,7 @@ pub mod view;
 
 pub use keyspace::{DbIndex, Interest, Keyspace};
 pub use note::Note;
-pub use record::{Payload, Record, RecordMut, RecordRef};
+pub use record::{Payload, Readable, Record, RecordMut, RecordRef};
 pub use settings::Settings;
 pub use trash::Trash;
 pub use value::{

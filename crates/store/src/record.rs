@@ -7,6 +7,7 @@
 
 pub(crate) mod encoded;
 mod head;
+mod readable;
 mod word;
 
 use std::marker::PhantomData;
@@ -16,11 +17,12 @@ use larder_base::time::Millis;
 
 use crate::note::Note;
 use crate::value::{Kind, Text, Value, ValueMut, ValueRef};
-use encoded::{Encoded, PLAIN};
+use encoded::Encoded;
 use head::{
     EVICTION_SHIFT, FORM_BOXED, FORM_ENCODED, FORM_INT, FORM_MASK, FORM_TEXT, HAS_DEADLINE,
     HAS_NOTE, LANES, LANES_SHIFT, LENGTHS_OFFSET, Parts, RAW, VALUE_OFFSET, WIDE, kind,
 };
+pub use readable::Readable;
 
 /// What a record carries besides its key.
 #[derive(Debug)]
@@ -38,7 +40,7 @@ pub struct Record {
     raw: Raw,
 }
 
-/// A record that somebody else owns, to read; one word.
+/// The head of a stored record; one word. Reading its value takes a [`Readable`].
 #[derive(Clone, Copy)]
 pub struct RecordRef<'a> {
     raw: Raw,
@@ -106,23 +108,6 @@ impl Raw {
         let parts = self.parts();
         // SAFETY: the constructor wrote `key_len` bytes there.
         unsafe { std::slice::from_raw_parts(self.at.as_ptr().add(parts.key), parts.key_len) }
-    }
-
-    #[inline]
-    fn payload<'a>(self) -> Payload<'a> {
-        if let Some(value) = self.value() {
-            return Payload::Boxed(value);
-        }
-        let bytes = self.payload_bytes();
-        match (self.meta() & FORM_MASK, bytes.first_chunk()) {
-            (FORM_TEXT, _) => Payload::Text(bytes),
-            (FORM_INT, Some(number)) => Payload::Int(i64::from_ne_bytes(*number)),
-            _ => {
-                let encoded = Encoded::of(bytes);
-                assert!(encoded.code == PLAIN, "a compressed record is read through `with_plain`");
-                Payload::Text(encoded.bytes)
-            }
-        }
     }
 
     #[inline]
@@ -269,25 +254,10 @@ impl<'a> RecordRef<'a> {
         self.raw.key()
     }
 
-    /// The payload.
+    /// The boxed value, if it lies in memory: for accounting, expiry and snapshots. Other readers need a [`Readable`].
     #[inline]
-    pub fn payload(self) -> Payload<'a> {
-        self.raw.payload()
-    }
-
-    /// The boxed value, if it has one.
-    #[inline]
-    pub fn value(self) -> Option<ValueRef<'a>> {
+    pub(crate) fn value(self) -> Option<ValueRef<'a>> {
         self.raw.value()
-    }
-
-    /// The inline text; empty for other payloads. For members and fields, whose payload is always text.
-    #[inline]
-    pub fn inline_text(self) -> &'a [u8] {
-        match self.raw.payload() {
-            Payload::Text(text) => text,
-            Payload::Int(_) | Payload::Boxed(_) => b"",
-        }
     }
 
     /// When the record expires; `None` = never.
@@ -531,12 +501,6 @@ impl Record {
         self.raw.key()
     }
 
-    /// The payload.
-    #[inline]
-    pub fn payload(&self) -> Payload<'_> {
-        self.raw.payload()
-    }
-
     /// When the record expires; `None` = never.
     #[inline]
     pub fn deadline(&self) -> Option<Millis> {
@@ -740,7 +704,7 @@ mod tests {
                 ValueRef::Stream(stream) => usize::try_from(stream.len()).unwrap(),
                 ValueRef::Module(_) => Pages::of(value).unwrap().iter().count(),
             };
-            let Payload::Boxed(seen) = copy.payload() else { panic!("{copy:?}") };
+            let seen = copy.as_ref().value().unwrap();
             let changed = record.into_value().unwrap();
             assert_eq!((seen.kind(), changed.as_ref().kind()), (kind, kind));
             let text = kind == Kind::String;

@@ -27,7 +27,7 @@ use self::weight::{bytes_at_once, is_long, shared_content};
 use crate::flushed::Flushed;
 use crate::keyspace::{DbIndex, Keyspace, Located, SlotData};
 use crate::lock::{BriefGuard, mark_as_step};
-use crate::record::{Record, RecordMut, RecordRef};
+use crate::record::{Readable, Record, RecordMut, RecordRef};
 use crate::table::Table;
 use crate::trash::Trash;
 use crate::value::{Hash, Kind, score_of};
@@ -323,11 +323,11 @@ fn copy_of(record: RecordRef<'_>) -> Record {
 /// What a step shows. The databases are those that clients saw at the cut.
 pub enum Item<'a> {
     /// A whole record.
-    Record(DbIndex, RecordRef<'a>),
+    Record(DbIndex, Readable<'a>),
     /// A big collection begins; its members follow, in no order, then `End`.
     Begin(Head<'a>),
     /// A member of it; for a sorted set with its score.
-    Member(RecordRef<'a>, Option<f64>),
+    Member(Readable<'a>, Option<f64>),
     /// The collection is complete.
     End,
 }
@@ -696,7 +696,8 @@ impl Snapshot {
         let lane = self.lane;
         let scored = big.kind == Kind::SortedSet;
         let mut show = |record: RecordRef<'_>| {
-            visit(Item::Member(record, scored.then(|| score_of(record))));
+            let score = scored.then(|| score_of(record));
+            record.with_plain(|member| visit(Item::Member(member, score)));
         };
         let name = (lane, big.id);
         let mut place = Arc::new((big.db, big.at, big.key.clone()));

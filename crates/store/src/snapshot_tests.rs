@@ -17,7 +17,7 @@ use crate::view::{Deadline, View};
 /// What a key holds, as text: its type, deadline and sorted members.
 type Picture = BTreeMap<(u8, Vec<u8>), String>;
 
-fn describe(record: RecordRef<'_>) -> String {
+fn describe(record: Readable<'_>) -> String {
     let text = match record.payload() {
         Payload::Text(text) => format!("{}", text.escape_ascii()),
         Payload::Int(value) => value.to_string(),
@@ -86,7 +86,7 @@ fn picture(keyspace: &Keyspace, settings: &Settings) -> Picture {
         // A moment before every deadline: what has expired and was not looked at is still there.
         let mut view = keyspace.view_all(settings, DbIndex(db), Millis(0));
         view.for_each_key(|key, record| {
-            all.insert((db, key.to_vec()), describe(record));
+            all.insert((db, key.to_vec()), record.with_plain(describe));
         });
     }
     all

@@ -34,7 +34,7 @@ pub use self::walk::SLOT_BITS;
 use crate::eviction::sampling::Access;
 use crate::expiry;
 use crate::keyspace::{DbIndex, Interest, Keyspace, Located, SlotData, SlotGuard};
-use crate::record::{Record, RecordMut, RecordRef};
+use crate::record::{Readable, Record, RecordMut, RecordRef};
 use crate::settings::{EvictionBits, Settings};
 use crate::table::Place;
 pub use crate::value::Text;
@@ -356,7 +356,7 @@ impl<'k> View<'k> {
         self.at(spot).map(RecordRef::kind)
     }
 
-    /// The record of a key, as a read that asks about it and does not use it: counted, and the key not touched.
+    /// The head of a key's record, as a read that asks about it and does not use it: counted, and the key not touched.
     pub fn consult(&mut self, key: &[u8]) -> Option<RecordRef<'_>> {
         let quiet = std::mem::replace(&mut self.no_touch, true);
         let spot = self.live_read(key);
@@ -364,9 +364,12 @@ impl<'k> View<'k> {
         self.at(spot?)
     }
 
-    /// The records of several keys at once, each as a read: commands that combine keys look from one
+    /// The collections at several keys at once, each as a read: commands that combine keys look from one
     /// into the others without copying. A key that is named twice is lent twice.
-    pub fn read_all(&mut self, keys: &[&[u8]]) -> Vec<Option<RecordRef<'_>>> {
+    ///
+    /// # Errors
+    /// `WrongType` if a key holds a string.
+    pub fn read_all(&mut self, keys: &[&[u8]]) -> Result<Vec<Option<ValueRef<'_>>>, WrongType> {
         if self.exclusive {
             // All at once: none may go while their records are lent.
             let places: Vec<Located> = keys.iter().map(|key| self.locate(key)).collect();
@@ -383,18 +386,18 @@ impl<'k> View<'k> {
             let at = self.locate(key);
             let (_, _, data) = self.guards.get(self.held(self.db, at.slot)?)?;
             let record = data.table.at(data.table.find(at.hash, key)?);
-            (!is_due(record, gone_by)).then_some(record)
+            (!is_due(record, gone_by)).then(|| record.readable_collection().ok_or(WrongType))
         };
-        keys.iter().map(find).collect()
+        keys.iter().map(find).map(Option::transpose).collect()
     }
 
     /// The record of a live key with its value readable, without counting or touching.
-    pub fn record(&mut self, key: &[u8]) -> Option<RecordRef<'_>> {
+    pub fn record(&mut self, key: &[u8]) -> Option<Readable<'_>> {
         let spot = self.live(key)?;
         self.plain_at(spot)
     }
 
-    /// The same as it lies in memory, where its value may be compressed. So are those of `consult`, `read_all` and the walks.
+    /// The head of a live key's record, without counting or touching. It costs less than `record` if the value is compressed.
     pub fn stored_record(&mut self, key: &[u8]) -> Option<RecordRef<'_>> {
         let spot = self.live(key)?;
         self.at(spot)
@@ -489,7 +492,8 @@ impl<'k> View<'k> {
 
     #[inline]
     fn typed<T: Typed>(&self, spot: Spot) -> Result<Option<&T>, WrongType> {
-        self.at(spot).and_then(RecordRef::get).map(Some).ok_or(WrongType)
+        let collection = self.at(spot).and_then(RecordRef::readable_collection);
+        collection.and_then(T::of).map(Some).ok_or(WrongType)
     }
 
     #[inline]
@@ -501,17 +505,14 @@ impl<'k> View<'k> {
     }
 
     #[inline]
-    fn plain_at(&mut self, spot: Spot) -> Option<RecordRef<'_>> {
+    fn plain_at(&mut self, spot: Spot) -> Option<Readable<'_>> {
         let record = self.guards.get(spot.guard)?.2.table.at(spot.place);
-        if record.is_compressed() {
-            return Some(self.decompressed.insert(record.decompressed()).as_ref());
-        }
-        Some(record)
+        Some(record.readable(&mut self.decompressed))
     }
 
     #[inline]
     fn text_at(&mut self, spot: Spot) -> Result<Text<'_>, WrongType> {
-        self.plain_at(spot).and_then(RecordRef::text_value).ok_or(WrongType)
+        self.plain_at(spot).and_then(Readable::text_value).ok_or(WrongType)
     }
 
     fn replace(&mut self, spot: Spot, mut record: Record) {
@@ -726,6 +727,7 @@ mod tests {
     use larder_base::hash::KeyHasher;
 
     use super::*;
+    use crate::value::Set;
 
     /// Beyond 64 locked slots, an exclusive view lets some go: not while it lends many records.
     #[test]
@@ -736,18 +738,18 @@ mod tests {
         let keys: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
         let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(1000));
         for key in keys.iter().skip(1) {
-            view.set_string(key, key, Deadline::None);
+            view.write_or_create::<Set>(key).unwrap().insert(key, &settings.thresholds);
         }
-        view.set_string(b"key:5", b"gone", Deadline::At(Millis(2000)));
+        view.set_deadline(b"key:5", Some(Millis(2000)));
         drop(view);
         // What is due is hidden where it must not go, as on a replica.
         for (expiry_mode, expired) in [(ExpiryMode::Hide, 0), (ExpiryMode::Delete, 1)] {
             let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(3000));
             view.set_expiry_mode(expiry_mode);
-            let records = view.read_all(&keys);
+            let records = view.read_all(&keys).unwrap();
             for (at, (key, record)) in keys.iter().zip(records).enumerate() {
                 assert_eq!(record.is_some(), at != 0 && at != 5, "{at}");
-                assert!(record.is_none_or(|record| record.text_value().unwrap().is(key)));
+                assert!(record.is_none_or(|value| Set::of(value).unwrap().contains(key)));
             }
             assert_eq!((view.tally.hits, view.tally.misses, view.tally.expired), (298, 2, expired));
         }

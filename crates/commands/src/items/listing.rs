@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 
 use larder_memcached::{DumpFormat, DumpedItem, KEY_BYTES_MAX};
-use larder_store::{Note, RecordRef};
+use larder_store::{Note, Readable};
 
 use super::cas_of;
 use crate::args::Args;
@@ -22,7 +22,7 @@ pub(super) fn list(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Com
     let (keyspace, now) = (ctx.keys.keyspace(), ctx.keys.now());
     let eviction_bits = ctx.settings.eviction_bits;
     let (lines, count) = (RefCell::new(Vec::new()), Cell::new(0u64));
-    let visit = |record: RecordRef<'_>| {
+    let visit = |record: Readable<'_>| {
         let key = record.key();
         let is_live = record.deadline().is_none_or(|when| when > now);
         let is_wanted = is_live && count.get() < wanted && (1..=KEY_BYTES_MAX).contains(&key.len());

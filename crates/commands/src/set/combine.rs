@@ -2,7 +2,7 @@
 //! what is stored.
 
 use larder_store::value::Set;
-use larder_store::{Deadline, EventClass, RecordRef, Text, Thresholds, Value};
+use larder_store::{Deadline, EventClass, Text, Thresholds, Typed, Value, View};
 
 use super::show;
 use crate::args::Args;
@@ -19,12 +19,12 @@ enum How {
 }
 
 /// The sets at the keys; all keys are checked for their type.
-fn operands<'r>(records: &[Option<RecordRef<'r>>]) -> Result<Vec<Option<&'r Set>>, CommandError> {
-    let set = |record: &Option<RecordRef<'r>>| match record {
-        Some(record) => record.get::<Set>().map(Some).ok_or(CommandError::WRONG_TYPE),
-        None => Ok(None),
-    };
-    records.iter().map(set).collect()
+fn operands<'r>(
+    view: &'r mut View<'_>,
+    keys: &[&[u8]],
+) -> Result<Vec<Option<&'r Set>>, CommandError> {
+    let set = |value| Set::of(value).ok_or(CommandError::WRONG_TYPE);
+    view.read_all(keys)?.into_iter().map(|value| value.map(set).transpose()).collect()
 }
 
 /// Visits the members common to all sets until the visitor has enough.
@@ -65,8 +65,7 @@ fn differ(sets: &[Option<&Set>], limits: &Thresholds, mut visit: impl FnMut(Text
 
 fn answer(ctx: &mut Context<'_>, args: Args<'_>, how: How) -> Result<Outcome, CommandError> {
     let limits = &ctx.settings.thresholds;
-    let records = ctx.keys.read_all(args.from(1));
-    let sets = operands(&records)?;
+    let sets = operands(&mut ctx.keys, args.from(1))?;
     if how == How::Union {
         let mut result = Set::new();
         for set in sets.iter().flatten() {
@@ -105,8 +104,7 @@ fn store(
 ) -> Result<Outcome, CommandError> {
     let limits = &ctx.settings.thresholds;
     let mut result = Set::new();
-    let records = ctx.keys.read_all(args.from(2));
-    let sets = operands(&records)?;
+    let sets = operands(&mut ctx.keys, args.from(2))?;
     match how {
         How::Union => {
             for set in sets.iter().flatten() {
@@ -172,9 +170,9 @@ pub(super) fn sintercard(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcom
         limit = usize::try_from(value).map_err(|_| NEGATIVE)?;
         at += 2;
     }
-    let records = ctx.keys.read_all(args.span(2, keys));
+    let sets = operands(&mut ctx.keys, args.span(2, keys))?;
     let mut common = 0;
-    meet(&operands(&records)?, |_| {
+    meet(&sets, |_| {
         common += 1;
         common != limit
     });

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use larder_base::number;
 use larder_store::value::{Set, SortedSet};
-use larder_store::{RecordRef, Text, Thresholds};
+use larder_store::{Text, Thresholds, Typed, ValueRef, View};
 
 use super::pair;
 use super::ranges::store;
@@ -71,9 +71,8 @@ enum Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    fn of(record: RecordRef<'a>) -> Option<Source<'a>> {
-        let sorted = record.get::<SortedSet>().map(Source::Sorted);
-        sorted.or_else(|| record.get::<Set>().map(Source::Plain))
+    fn of(value: ValueRef<'a>) -> Option<Source<'a>> {
+        SortedSet::of(value).map(Source::Sorted).or_else(|| Set::of(value).map(Source::Plain))
     }
 
     fn len(&self) -> usize {
@@ -127,13 +126,11 @@ fn keys_of<'a>(args: Args<'a>, at: usize, name: &str) -> Result<&'a [&'a [u8]], 
 
 /// The operands at the keys; `None` where there is no key.
 fn operands<'r>(
-    records: &[Option<RecordRef<'r>>],
+    view: &'r mut View<'_>,
+    keys: &[&[u8]],
 ) -> Result<Vec<Option<Source<'r>>>, CommandError> {
-    let source = |record: &Option<RecordRef<'r>>| match record {
-        Some(record) => Source::of(*record).map(Some).ok_or(CommandError::WRONG_TYPE),
-        None => Ok(None),
-    };
-    records.iter().map(source).collect()
+    let source = |value| Source::of(value).ok_or(CommandError::WRONG_TYPE);
+    view.read_all(keys)?.into_iter().map(|value| value.map(source).transpose()).collect()
 }
 
 /// What follows the keys.
@@ -310,8 +307,7 @@ fn answer(
 ) -> Result<Outcome, CommandError> {
     let allowed = Allowed { weights: how != How::Diff, scores: true, limit: false };
     let keys = keys_of(args, 1, name)?;
-    let records = ctx.keys.read_all(keys);
-    let sources = operands(&records)?;
+    let sources = operands(&mut ctx.keys, keys)?;
     let options = Options::parse(args, 2 + keys.len(), keys.len(), allowed)?;
     // In the big form, which keeps negative zeros: so does Redis in what it does not store.
     let limits = Thresholds { zset_entries: 0, ..ctx.settings.thresholds };
@@ -337,8 +333,7 @@ fn keep(
 ) -> Result<Outcome, CommandError> {
     let allowed = Allowed { weights: how != How::Diff, scores: false, limit: false };
     let keys = keys_of(args, 2, name)?;
-    let records = ctx.keys.read_all(keys);
-    let sources = operands(&records)?;
+    let sources = operands(&mut ctx.keys, keys)?;
     let options = Options::parse(args, 3 + keys.len(), keys.len(), allowed)?;
     let limits = &ctx.settings.thresholds;
     let result = combine(sources, &options, how, &Thresholds { zset_entries: 0, ..*limits });
@@ -410,8 +405,7 @@ pub(super) fn zdiffstore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcom
 pub(super) fn zintercard(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let allowed = Allowed { weights: false, scores: false, limit: true };
     let keys = keys_of(args, 1, "zintercard")?;
-    let records = ctx.keys.read_all(keys);
-    let sources = operands(&records)?;
+    let sources = operands(&mut ctx.keys, keys)?;
     let options = Options::parse(args, 2 + keys.len(), keys.len(), allowed)?;
     let mut common = 0;
     meet(by_size(sources, &options.weights), options.aggregate, |_, _| {

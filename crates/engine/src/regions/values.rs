@@ -4,10 +4,12 @@
 use larder_base::time::Millis;
 use larder_commands::hyperloglog;
 use larder_regions::{Cell, Kind, State};
-use larder_store::{Deadline, EventClass, Hash, Note, RecordRef, Set, SortedSet, Text, View};
+use larder_store::{
+    Deadline, EventClass, Hash, Note, Readable, RecordRef, Set, SortedSet, Text, View,
+};
 
 /// The type of a record's state; `None` if regions cannot merge it.
-pub fn kind_of(record: RecordRef<'_>) -> Option<Kind> {
+pub fn kind_of(record: Readable<'_>) -> Option<Kind> {
     match record.kind() {
         larder_store::Kind::String => Some(Kind::String),
         larder_store::Kind::Set => Some(Kind::Set),
@@ -27,7 +29,10 @@ pub fn obstacle(record: RecordRef<'_>) -> Option<&'static str> {
     if record.kind() == larder_store::Kind::Module {
         return Some("a value of a module type");
     }
-    kind_of(record).is_none().then_some("a list, a stream or a hash with field TTLs")
+    // A string needs no closer look, which would decompress it.
+    let is_mergeable =
+        record.kind() == larder_store::Kind::String || record.with_plain(kind_of).is_some();
+    (!is_mergeable).then_some("a list, a stream or a hash with field TTLs")
 }
 
 /// The value of one cell, if the key has this type.
@@ -37,7 +42,7 @@ pub(crate) fn one(keys: &mut View<'_>, key: &[u8], kind: Kind, name: &[u8]) -> O
 }
 
 /// The same of a record that was looked up already.
-pub(crate) fn of(record: RecordRef<'_>, kind: Kind, name: &[u8], now: Millis) -> Option<Vec<u8>> {
+pub(crate) fn of(record: Readable<'_>, kind: Kind, name: &[u8], now: Millis) -> Option<Vec<u8>> {
     match kind {
         Kind::String => record.text_value().map(Text::to_vec),
         Kind::Hash => record.get::<Hash>()?.get(name, now).map(Text::to_vec),
@@ -48,7 +53,7 @@ pub(crate) fn of(record: RecordRef<'_>, kind: Kind, name: &[u8], now: Millis) ->
 }
 
 /// The names and the values of all cells of a record.
-pub(crate) fn all(record: RecordRef<'_>) -> impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)> {
+pub(crate) fn all(record: Readable<'_>) -> impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)> {
     let text = record.text_value().map(|text| (Vec::new(), text.to_vec()));
     let fields = record.get::<Hash>().into_iter().flat_map(Hash::entries);
     let members = record.get::<Set>().into_iter().flat_map(Set::iter);

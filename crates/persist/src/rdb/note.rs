@@ -84,8 +84,8 @@ mod tests {
             prop_assert_eq!(again, rdb::dump(&Payload::Text(&value), Version::DEFAULT).unwrap());
 
             let mut writer = Writer::new(Vec::new(), Options::default()).unwrap();
-            writer.record(Record::noted_text(b"a", Text::Bytes(&value), None, note).as_ref(), None).unwrap();
-            writer.record(Record::text(b"b", &value, None, false).as_ref(), None).unwrap();
+            Record::noted_text(b"a", Text::Bytes(&value), None, note).as_ref().with_plain(|it| writer.record(it, None)).unwrap();
+            Record::text(b"b", &value, None, false).as_ref().with_plain(|it| writer.record(it, None)).unwrap();
             let file = writer.finish().unwrap();
             let mut reader = Reader::new(&file[..], &limits).unwrap();
             for wanted in [Some(note), None] {

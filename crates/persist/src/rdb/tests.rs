@@ -417,8 +417,11 @@ fn members_that_were_not_announced_are_refused() {
     let mut writer = Writer::new(Vec::new(), Options::default()).unwrap();
     writer.begin(&head, None).unwrap();
     let member = larder_store::Record::text(b"m", b"", None, false);
-    writer.member(member.as_ref(), None).unwrap();
-    assert!(matches!(writer.member(member.as_ref(), None), Err(WriteError::Members)));
+    member.as_ref().with_plain(|it| writer.member(it, None)).unwrap();
+    assert!(matches!(
+        member.as_ref().with_plain(|it| writer.member(it, None)),
+        Err(WriteError::Members)
+    ));
 }
 
 /// A value of an old form under a key `k`, and what it must be.

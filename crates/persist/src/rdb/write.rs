@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use larder_base::Millis;
 use larder_store::snapshot::Head;
-use larder_store::{Kind, Note, Payload, RecordRef, Text, ValueRef};
+use larder_store::{Kind, Note, Payload, Readable, Text, ValueRef};
 
 use super::encode::{FieldForm, Output, kind_of};
 use super::note::AUX_NAME;
@@ -173,7 +173,7 @@ impl<W: Write> Writer<W> {
     /// As [`Writer::entry`].
     pub fn record(
         &mut self,
-        record: RecordRef<'_>,
+        record: Readable<'_>,
         eviction: Option<Eviction>,
     ) -> Result<(), WriteError> {
         if let Some(note) = record.note().filter(|note| note.is_durable()) {
@@ -210,7 +210,7 @@ impl<W: Write> Writer<W> {
     ///
     /// # Errors
     /// If it is one too many or does not fit, or the sink fails.
-    pub fn member(&mut self, member: RecordRef<'_>, score: Option<f64>) -> Result<(), WriteError> {
+    pub fn member(&mut self, member: Readable<'_>, score: Option<f64>) -> Result<(), WriteError> {
         let open = self.open.as_mut().ok_or(WriteError::Members)?;
         open.left = open.left.checked_sub(1).ok_or(WriteError::Members)?;
         let key = Text::Bytes(member.key());

@@ -9,7 +9,7 @@ use larder_commands::digest::Digest;
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_engine::reporting;
 use larder_store::value::{Hash, List, Set, SortedSet};
-use larder_store::{DbIndex, Deadline, EventClass, ExpiryMode, RecordRef, Settings, View};
+use larder_store::{DbIndex, Deadline, EventClass, ExpiryMode, Readable, Settings, View};
 
 use crate::config::Permission;
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -272,7 +272,7 @@ fn object(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
     let mut view = view(call);
     // What is due shows as well, as long as it is there.
     view.set_expiry_mode(ExpiryMode::Keep);
-    let describe = |record: RecordRef<'_>| {
+    let describe = |record: Readable<'_>| {
         let bits = record.eviction_bits();
         format!(
             "Value at:{:p} refcount:1 encoding:{} memory:{} lru:{} lru_seconds_idle:{}",

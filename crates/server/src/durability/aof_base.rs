@@ -13,7 +13,7 @@ use larder_persist::rdb::{self, Version};
 use larder_protocol::encode::encode_command;
 use larder_store::snapshot::{Head, Item, Snapshot};
 use larder_store::value::Kind;
-use larder_store::{DbIndex, Payload, RecordRef, Text, ValueRef};
+use larder_store::{DbIndex, Payload, Readable, Text, ValueRef};
 
 use super::pace::Pace;
 use super::save_state::SaveError;
@@ -164,7 +164,7 @@ impl<'a> Base<'a> {
         }
     }
 
-    fn record(&mut self, db: DbIndex, record: RecordRef<'_>) {
+    fn record(&mut self, db: DbIndex, record: Readable<'_>) {
         self.select(db);
         let (key, payload) = (record.key(), record.payload());
         if let Some(text) = record.text_value() {

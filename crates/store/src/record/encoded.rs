@@ -56,17 +56,10 @@ impl<'a> RecordRef<'a> {
         (self.raw.meta() & FORM_MASK == FORM_ENCODED).then(|| Encoded::of(self.raw.payload_bytes()))
     }
 
-    /// Whether its value is compressed. [`RecordRef::payload`] then needs [`RecordRef::with_plain`]; all else works as it is.
+    /// Whether its value is compressed.
     #[inline]
     pub fn is_compressed(self) -> bool {
         self.encoded().is_some_and(|encoded| encoded.code != PLAIN)
-    }
-
-    /// Shows the record, or a copy with its value decompressed.
-    #[inline]
-    pub fn with_plain<R>(self, see: impl FnOnce(RecordRef<'_>) -> R) -> R {
-        let copy = self.is_compressed().then(|| self.decompressed());
-        see(copy.as_ref().map_or(self, Record::as_ref))
     }
 
     /// The string of an ordinary record that has it inline, unless it was edited in place.
@@ -77,7 +70,7 @@ impl<'a> RecordRef<'a> {
 
     /// An ordinary record with the string of this compressed one.
     #[cold]
-    pub(crate) fn decompressed(self) -> Record {
+    pub(super) fn decompressed(self) -> Record {
         let encoded = Encoded::of(self.raw.payload_bytes());
         let mut copy = self.like(FORM_TEXT, encoded.len);
         let is_whole =

@@ -42,14 +42,14 @@ proptest! {
                 put(&mut table, &key, &[value]);
                 model.insert(key, vec![value]);
             } else {
-                let gone = take(&mut table, &key).map(|record| record.as_ref().inline_text().to_vec());
+                let gone = take(&mut table, &key).map(|record| record.as_ref().unedited_text().unwrap().to_vec());
                 prop_assert_eq!(gone, model.remove(&key));
             }
             prop_assert_eq!(table.len(), model.len());
         }
         for (key, value) in &model {
             let place = table.find(hasher().hash(key), key);
-            prop_assert!(place.is_some_and(|place| table.at(place).inline_text() == value.as_slice()));
+            prop_assert!(place.is_some_and(|place| table.at(place).unedited_text() == Some(value.as_slice())));
         }
         prop_assert_eq!(table.iter().count(), model.len());
     }

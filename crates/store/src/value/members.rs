@@ -35,6 +35,15 @@ struct Saving {
     weight: Weight,
 }
 
+impl<'a> RecordRef<'a> {
+    /// The value or score of a member. Members are never compressed, and this module's parent sees no other records.
+    #[inline]
+    pub(super) fn inline_text(self) -> &'a [u8] {
+        debug_assert!(self.unedited_text().is_some(), "a member's payload is inline text");
+        self.unedited_text().unwrap_or_default()
+    }
+}
+
 impl Clone for Members {
     fn clone(&self) -> Members {
         // A copy is born after the cut: no snapshot has to save it.

@@ -51,14 +51,10 @@ impl FastReads<'_> {
         if is_due(record, now) {
             return None;
         }
-        let decompressed;
+        let mut decompressed = None;
         let text = match record.unedited_text() {
             Some(bytes) => Text::Bytes(bytes),
-            None if record.is_compressed() => {
-                decompressed = record.decompressed();
-                decompressed.as_ref().text_value()?
-            }
-            None => record.text_value()?,
+            None => record.readable(&mut decompressed).text_value()?,
         };
         let seen = see(text);
         if keyspace.sampler().has(at.hash) {

@@ -8,7 +8,7 @@ use super::{INLINE_TEXT_MAX, View, is_due};
 use crate::eviction::sampling::Access;
 use crate::keyspace::{DbIndex, Keyspace, Located, SlotData};
 use crate::note::Note;
-use crate::record::{Record, RecordMut, RecordRef};
+use crate::record::{Readable, Record, RecordMut, RecordRef};
 use crate::settings::Settings;
 use crate::value::{Kind, Text};
 
@@ -45,7 +45,7 @@ impl Keyspace {
         };
         let record = data.table.at(place);
         let note = record.note().unwrap_or_default();
-        let show = |plain: RecordRef<'_>| plain.text_value().map(|text| see(text, note));
+        let show = |plain: Readable<'_>| plain.text_value().map(|text| see(text, note));
         if is_due(record, now) || record.with_plain(show).is_none() {
             return FastRead::Declined;
         }

@@ -1,7 +1,7 @@
-//! What a record holds, in the words that clients know: type, text, encoding, size.
+//! What a record holds, in the words that clients know: type, encoding, size.
 
 use crate::record::{Payload, RecordRef};
-use crate::value::{Kind, Text, Typed, ValueRef};
+use crate::value::{Kind, Typed, ValueRef};
 
 impl RecordRef<'_> {
     /// The type that clients see.
@@ -16,19 +16,8 @@ impl RecordRef<'_> {
 }
 
 impl<'a> RecordRef<'a> {
-    /// The string value; `None` for collections.
-    #[inline]
-    pub fn text_value(self) -> Option<Text<'a>> {
-        match self.payload() {
-            Payload::Text(text) => Some(Text::Bytes(text)),
-            Payload::Int(value) => Some(Text::Int(value)),
-            Payload::Boxed(ValueRef::Text(text)) => Some(Text::Bytes(text)),
-            Payload::Boxed(_) => None,
-        }
-    }
-
-    /// The collection, if the record holds this type.
-    pub fn get<T: Typed>(self) -> Option<&'a T> {
+    /// The collection, if it has this type and lies in memory.
+    pub(crate) fn get<T: Typed>(self) -> Option<&'a T> {
         T::of(self.value()?)
     }
 
@@ -38,12 +27,12 @@ impl<'a> RecordRef<'a> {
         if self.is_compressed() {
             return "raw";
         }
-        match self.payload() {
+        self.with_plain(|record| match record.payload() {
             Payload::Int(_) => "int",
             Payload::Text(text) if text.len() <= EMBSTR_MAX && !self.is_raw() => "embstr",
             Payload::Text(_) => "raw",
             Payload::Boxed(value) => value.encoding_name(),
-        }
+        })
     }
 
     /// Bytes that the key and its value hold, without the table's share.

@@ -426,7 +426,7 @@ fn write_pieces(writer: &mut Writer<File>, entry: &Entry) -> Result<bool> {
     };
     writer.begin(&head, entry.eviction)?;
     for (member, score) in &members {
-        writer.member(member.as_ref(), *score)?;
+        member.as_ref().with_plain(|member| writer.member(member, *score))?;
     }
     writer.end()?;
     Ok(true)
