@@ -11,6 +11,8 @@ use larder_commands::digest::Digest;
 use larder_commands::{Args, Command, Context, Effects, Flags, Outcome, Run};
 use larder_protocol::reply::{Reply, Version};
 use larder_protocol::{RequestLimits, RequestParser, Step};
+use larder_store::compression::Method;
+use larder_store::settings::Compression;
 use larder_store::value::{Hash, List, Set, SortedSet};
 use larder_store::{DbIndex, ExpiryMode, Keyspace, Readable, Settings, Thresholds};
 use libfuzzer_sys::fuzz_target;
@@ -346,6 +348,9 @@ fuzz_target!(|bytes: &[u8]| {
     let [data, copy] = &mut *pair;
     data.begin(mode & 2 != 0, version);
     copy.begin(mode & 2 != 0, version);
+    // Only the original compresses, so the comparison with the copy covers every reader of a compressed string.
+    let compression = Compression { method: Method::Lz4, min_bytes: 64 };
+    data.settings.compression = (mode & 8 != 0).then_some(compression);
     for _ in 0..COMMANDS_MAX {
         let Some(args) = input.command() else { break };
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
@@ -371,4 +376,6 @@ fuzz_target!(|bytes: &[u8]| {
     // The table's words are no plain pointers: what they hold at the end would look leaked.
     data.begin(false, version);
     copy.begin(false, version);
+    // The leak checker does not see into the heap.
+    assert_eq!(larder_heap::used(), 0, "bytes have leaked in the heap");
 });

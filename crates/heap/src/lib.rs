@@ -29,8 +29,9 @@ pub use chunk::{CHUNK, Source, set_source};
 pub use compaction::{Compaction, Usage, should_move, usage};
 pub use typed::{Box, Heap, Vec, relocate};
 
-/// Larger objects are the global allocator's. Under Miri and the fuzzer all are, so that those see every overrun.
-const SIZE_MAX: usize = if cfg!(any(miri, fuzzing)) { 0 } else { blocks::SIZE_MAX };
+/// Larger objects are the global allocator's. Under Miri and with `--cfg larder_no_heap` all are, so that Miri and
+/// AddressSanitizer see the bounds of every object.
+const SIZE_MAX: usize = if cfg!(any(miri, larder_no_heap)) { 0 } else { blocks::SIZE_MAX };
 
 /// The alignment of an allocation of this size: the largest power of two that divides the size, up to 64 for a small
 /// object and up to 8 for any other.
