@@ -72,7 +72,8 @@ pub fn mark(deadline: Option<Millis>, now: Millis) -> u8 {
 }
 
 fn code(value: i64) -> u8 {
-    u8::try_from(value).unwrap_or(u8::MAX)
+    debug_assert!((1..=255).contains(&value), "a deadline's mark is a byte other than 0");
+    value.to_le_bytes()[0]
 }
 
 /// What one sweep makes of marks: which are due, and when the others will be.

@@ -471,7 +471,7 @@ impl Keyspace {
     /// Counts keys that came or went, under the slot's lock. `empty`: the slot has none left.
     #[inline]
     pub(crate) fn count(&self, db: DbIndex, slot: u16, keys: i64, volatile: i64, empty: bool) {
-        let Some(database) = self.database(db) else { return };
+        let database = self.locked_database(db);
         if let Some(counter) = database.counters.get(usize::from(slot) % COUNTERS) {
             if keys != 0 {
                 counter.keys.fetch_add(keys, Ordering::Relaxed);
@@ -481,7 +481,9 @@ impl Keyspace {
             }
         }
         let words = database.occupied.get_or_init(|| (0..256).map(|_| AtomicU64::new(0)).collect());
-        let Some(word) = words.get(usize::from(slot) / 64) else { return };
+        let Some(word) = words.get(usize::from(slot) / 64) else {
+            unreachable!("slot out of range")
+        };
         let bit = 1u64 << (slot % 64);
         if empty {
             word.fetch_and(!bit, Ordering::Relaxed);
@@ -501,7 +503,7 @@ impl Keyspace {
         when: Millis,
         now: Millis,
     ) {
-        let Some(database) = self.database(db) else { return };
+        let database = self.locked_database(db);
         let (tick, now) = (Tick::after(when.max(now)), Tick::begun(now));
         let [group, ..] = hash.to_le_bytes();
         let calendar = data.calendar.get_or_insert_with(|| Box::new(Calendar::EMPTY));
@@ -515,7 +517,7 @@ impl Keyspace {
 
     /// Nothing in a slot is due before this tick. Under the slot's lock.
     pub(crate) fn set_due(&self, db: DbIndex, slot: u16, tick: Tick) {
-        let Some(database) = self.database(db) else { return };
+        let database = self.locked_database(db);
         if let Some(due) = database.due.get().and_then(|due| due.get(usize::from(slot))) {
             due.store(tick.0, Ordering::Relaxed);
         }
@@ -657,6 +659,12 @@ impl Keyspace {
     fn database(&self, db: DbIndex) -> Option<&Database> {
         let physical = self.order.get(usize::from(db.0))?.load(Ordering::Relaxed);
         self.databases.get(usize::from(physical))
+    }
+
+    /// The database of a slot that the caller has locked.
+    #[inline]
+    fn locked_database(&self, db: DbIndex) -> &Database {
+        self.database(db).unwrap_or_else(|| unreachable!("a locked slot is in a database"))
     }
 }
 

@@ -153,6 +153,7 @@ impl Raw {
     #[inline]
     fn write_payload(self, bytes: &[u8]) {
         let parts = self.parts();
+        debug_assert!(bytes.len() <= parts.payload_len, "the payload fits its record");
         let room = parts.payload_len.min(bytes.len());
         // SAFETY: at most the payload area is written; callers own the record or borrow it exclusively.
         unsafe {
@@ -180,6 +181,7 @@ impl Raw {
     /// The address as a number: fits 48 bits on every supported system.
     #[inline]
     pub(crate) fn address(self) -> u64 {
+        debug_assert!(self.at.addr().get() >> 48 == 0, "a table keeps 48 bits of an address");
         self.at.as_ptr().expose_provenance() as u64
     }
 

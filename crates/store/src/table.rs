@@ -192,6 +192,7 @@ impl Table {
     pub fn replace(&mut self, place: Place, record: Record, mark: u8) -> Record {
         let word = self.word_mut(place);
         let old = raw_of(*word);
+        debug_assert!(old.key() == record.key(), "a record is replaced by one with its key");
         *word = *word & (0xff << 56) | u64::from(mark) << MARK_SHIFT | record.into_raw().address();
         // SAFETY: its word was just overwritten, so the table owns it no longer.
         unsafe { old.own() }
@@ -218,6 +219,8 @@ impl Table {
 
     /// Adds a record whose key is not in the table yet.
     pub fn insert(&mut self, hash: u64, record: Record, mark: u8, hasher: &KeyHasher) -> Place {
+        debug_assert!(hash == hasher.hash(record.key()), "growing finds the same bucket");
+        debug_assert!(self.find(hash, record.key()).is_none(), "a table holds a key once");
         if self.len >= self.buckets() * FILL_MAX {
             self.grow(hasher);
         }
@@ -284,6 +287,7 @@ impl Table {
     #[inline]
     fn leave_nothing(&mut self) {
         if self.len == 0 && self.held == 0 && self.more.is_none() {
+            debug_assert!(self.iter().next().is_none(), "the length counts every record");
             self.first = Segment::new_in(Heap);
         }
     }
@@ -518,7 +522,9 @@ impl Table {
 
     /// Takes the last bucket away and moves its records to its twin.
     fn shrink(&mut self) {
-        let Some(last) = self.pop_bucket() else { return };
+        let Some(last) = self.pop_bucket() else {
+            unreachable!("a table that is too wide has buckets")
+        };
         if self.first.capacity() > self.first.len() * 5 / 4 + 2 {
             self.first.shrink_to_fit();
         }
@@ -556,6 +562,7 @@ impl Table {
 impl Drop for Table {
     fn drop(&mut self) {
         while self.tear(drop) {}
+        debug_assert!(self.len == 0, "the length counts no other records");
     }
 }
 
