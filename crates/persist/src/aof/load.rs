@@ -196,6 +196,10 @@ fn commands<R: BufRead + Seek>(
             }
         }
     }
+    if reader.offset() < end {
+        // The file has become shorter since it was scanned.
+        return Err(LoadError::Io(name.to_owned(), io::ErrorKind::UnexpectedEof.into()));
+    }
     Ok(count)
 }
 

@@ -251,6 +251,7 @@ impl<D: Disk> LogSet<D> {
         }
         let current = self.current()?;
         current.check_health()?;
+        assert!(mark >= current.gathered.mark, "no command is appended twice");
         let rest = if bytes.len() >= most { current.write_ahead(bytes)? } else { bytes };
         current.gather(rest);
         current.gathered.mark = mark;
@@ -370,7 +371,9 @@ impl<D: Disk> LogSet<D> {
         if let Some(current) = &self.current
             && current.listed
         {
-            self.sync()?;
+            let end = self.sync()?;
+            // Commands from before the cut would be in the new base and in the new increment.
+            assert!(!listed || mark <= end, "an increment begins after all earlier commands");
             self.confirm()?;
             self.sync()?;
         }
@@ -429,6 +432,9 @@ impl<D: Disk> LogSet<D> {
     /// # Errors
     /// As the disk has them; the AOF is what it was, then.
     pub fn install_base(&mut self, temporary: &str, rdb: bool, from: u64) -> io::Result<()> {
+        if self.current.as_ref().is_some_and(|it| it.listed && it.file.seq < from) {
+            return Err(io::Error::other("the base would replace the file that is being written"));
+        }
         let unlisted = self.current.as_ref().filter(|current| !current.listed);
         let unlisted = unlisted.map(|current| current.file.clone());
         if unlisted.is_some() {
@@ -464,7 +470,12 @@ impl<D: Disk> LogSet<D> {
         if self.manifest.history.is_empty() {
             return Ok(());
         }
+        let live = self.files()?;
         for file in &self.manifest.history {
+            if live.contains(&name_of(file)?) {
+                let reason = "the manifest names a file both as history and as a part of the log";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+            }
             match self.disk.remove(&name_of(file)?) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
@@ -515,7 +526,10 @@ impl<D: Disk> LogSet<D> {
         let strays: Vec<_> = self.strays.iter().filter(|file| !is_named(file)).cloned().collect();
         manifest.history.extend(strays);
         let name = manifest_name(&self.prefix);
-        replace(&self.disk, &name, &manifest.render(self.seed.is_some()))?;
+        let text = manifest.render(self.seed.is_some());
+        // A manifest that the next start refuses must not replace one that it accepts.
+        Manifest::parse(&text).map_err(io::Error::other)?;
+        replace(&self.disk, &name, &text)?;
         self.manifest = manifest;
         self.strays.clear();
         Ok(())
@@ -590,6 +604,7 @@ impl<W: DiskWriter> Current<W> {
     /// be gathered. Nothing may be pending. What is written so ends where a sector does: the file may end elsewhere only
     /// behind a note, or the scan could not tell whether a power cut left a hole.
     fn write_ahead<'b>(&mut self, bytes: &'b [u8]) -> io::Result<&'b [u8]> {
+        assert!(self.pending.is_empty(), "commands are written in order");
         let beyond = (self.gathered.len + bytes.len() as u64) % SECTOR;
         let beyond = usize::try_from(beyond).unwrap_or(usize::MAX);
         let (most, rest) = bytes.split_at(bytes.len().saturating_sub(beyond));
@@ -602,6 +617,8 @@ impl<W: DiskWriter> Current<W> {
     }
 
     fn sync(&mut self) -> io::Result<()> {
+        // After a failure, a sync that succeeds says nothing about the bytes before it.
+        assert!(self.health == Health::Sound && self.pending.is_empty(), "a flush precedes a sync");
         if let Err(error) = self.writer.sync() {
             self.health = Health::Unsynced;
             return Err(error);
@@ -627,6 +644,29 @@ fn name_of(file: &LogFile) -> io::Result<String> {
 mod tests {
     use super::*;
     use crate::disk::simulated::SimulatedDisk;
+
+    #[test]
+    fn a_file_of_the_log_is_never_deleted_as_history() {
+        let disk = SimulatedDisk::new();
+        replace(&disk, "one", b"").unwrap();
+        replace(&disk, "log.manifest", b"file one seq 1 type h\nfile one seq 1 type i\n").unwrap();
+        let mut set = LogSet::open(disk.clone(), "log", None).unwrap().unwrap();
+        assert_eq!(set.collect().unwrap_err().kind(), io::ErrorKind::InvalidData);
+
+        set.roll(0, b"").unwrap();
+        replace(&disk, "base", b"").unwrap();
+        assert!(set.install_base("base", true, set.increment() + 1).is_err());
+        assert_eq!(set.files().unwrap(), ["one", "log.2.incr.aof"]);
+        assert!(disk.read("one").is_ok());
+    }
+
+    #[test]
+    fn no_manifest_is_written_that_cannot_be_read() {
+        let disk = SimulatedDisk::new();
+        let mut set = LogSet::fresh(disk.clone(), "a\\b", None).unwrap();
+        assert!(set.roll(0, b"").is_err());
+        assert!(read_manifest(&disk, "a\\b").unwrap().is_none());
+    }
 
     #[test]
     fn a_huge_command_leaves_no_room_behind() {

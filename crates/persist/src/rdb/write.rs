@@ -102,7 +102,7 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// If the sink fails.
     pub fn aux(&mut self, name: &[u8], text: &[u8]) -> Result<(), WriteError> {
-        self.out.put(&[opcode::AUX])?;
+        self.between_keys(opcode::AUX)?;
         self.out.bytes(name)?;
         self.out.bytes(text)
     }
@@ -115,7 +115,7 @@ impl<W: Write> Writer<W> {
         if matches!(self.version, Version::Redis(..10)) {
             return Err(WriteError::Functions(self.version.number()));
         }
-        self.out.put(&[opcode::FUNCTION])?;
+        self.between_keys(opcode::FUNCTION)?;
         self.out.bytes(source)
     }
 
@@ -124,7 +124,7 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// If the sink fails.
     pub fn select(&mut self, db: u64) -> Result<(), WriteError> {
-        self.out.put(&[opcode::SELECT])?;
+        self.between_keys(opcode::SELECT)?;
         self.out.length(db)
     }
 
@@ -133,7 +133,7 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// If the sink fails.
     pub fn sizes(&mut self, keys: u64, volatile: u64) -> Result<(), WriteError> {
-        self.out.put(&[opcode::RESIZE])?;
+        self.between_keys(opcode::RESIZE)?;
         self.out.length(keys)?;
         self.out.length(volatile)
     }
@@ -245,13 +245,18 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// If a collection is open, or the sink fails.
     pub fn finish(mut self) -> Result<W, WriteError> {
-        if self.open.is_some() {
-            return Err(WriteError::Members);
-        }
-        self.out.put(&[opcode::END])?;
+        self.between_keys(opcode::END)?;
         let checksum = self.out.checksum()?;
         self.out.put(&checksum.to_le_bytes())?;
         self.out.into_sink()
+    }
+
+    /// Writes an opcode, which a reader would take for a member if a collection were open.
+    fn between_keys(&mut self, opcode: u8) -> Result<(), WriteError> {
+        if self.open.is_some() {
+            return Err(WriteError::Members);
+        }
+        self.out.put(&[opcode])
     }
 
     fn head(
