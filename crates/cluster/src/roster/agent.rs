@@ -456,6 +456,17 @@ impl Agent {
         let leading = self.leading.as_ref();
         let term = leading.map_or(0, |leading| leading.term);
         let awaited = leading.map(|leading| leading.awaited(self)).unwrap_or_default();
+        if leading.is_some() {
+            let Some(entry) = entry.filter(|entry| is_gated && entry.term == term) else {
+                unreachable!("a primary serves only in the term that the roster gives it")
+            };
+            let mut others = entry.members.iter().filter(|member| member.node != self.me);
+            assert!(
+                others.all(|member| awaited.contains(member))
+                    || flaws::has(Flaw::DropEndsWaitAtOnce),
+                "replies wait for every member"
+            );
+        }
         let needs_disk = is_gated
             && (self.saved.life.is_lasting || self.is_securing())
             && !flaws::has(Flaw::UnsyncedPrimaryCounts);

@@ -217,6 +217,11 @@ impl Ledger {
 
     fn forget_idle(&mut self) {
         self.replicas.retain(|one| one.links > 0 || self.orders.awaited.contains(&one.member));
+        let is_tracked = |member: &Member| self.replicas.iter().any(|one| one.member == *member);
+        assert!(
+            self.orders.awaited.iter().all(is_tracked),
+            "the watermark omits no awaited replica"
+        );
     }
 }
 

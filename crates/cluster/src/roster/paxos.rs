@@ -118,6 +118,7 @@ impl Attempt {
 
     /// Begins the second phase.
     pub fn propose(&mut self, value: Arc<Roster>) {
+        assert!(self.value.is_none(), "a ballot has one value");
         self.value = Some(value);
         self.votes.clear();
     }

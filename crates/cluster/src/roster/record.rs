@@ -131,6 +131,11 @@ impl Roster {
         self.entries.iter().find(|entry| entry.shard == shard)
     }
 
+    /// Whether the keepers of `present` can choose this roster.
+    pub(super) fn follows(&self, present: &Roster) -> bool {
+        self.founding == present.founding && self.number.checked_sub(1) == Some(present.number)
+    }
+
     /// The next roster, as yet without a change.
     pub(super) fn next(&self) -> Roster {
         Roster { number: self.number.saturating_add(1), ..self.clone() }
@@ -138,10 +143,10 @@ impl Roster {
 
     /// Changes an entry of a roster that [`Roster::next`] has made, and raises its version.
     pub(super) fn edit(mut self, shard: NodeId, change: impl FnOnce(&mut Entry)) -> Roster {
-        if let Some(entry) = self.entries.iter_mut().find(|entry| entry.shard == shard) {
-            entry.version = self.number;
-            change(entry);
-        }
+        let entry = self.entries.iter_mut().find(|entry| entry.shard == shard);
+        let Some(entry) = entry else { unreachable!("the shard was taken from this roster") };
+        entry.version = self.number;
+        change(entry);
         self
     }
 
@@ -181,7 +186,7 @@ impl Roster {
     }
 
     /// No keeper, shard, primary or slot appears twice.
-    fn is_consistent(&self) -> bool {
+    pub(super) fn is_consistent(&self) -> bool {
         fn are_distinct(mut ids: impl Iterator<Item = NodeId>) -> bool {
             let mut seen = BTreeSet::new();
             ids.all(|id| seen.insert(id))

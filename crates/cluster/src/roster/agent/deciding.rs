@@ -100,14 +100,14 @@ impl Agent {
             Message::Prepare { number, ballot } if number == own => {
                 self.answer_as_keeper(from, ballot, None);
             }
-            Message::Accept { number, proposal } if number == own => {
-                let next = &proposal.roster;
-                if next.founding == roster.founding && next.number.checked_sub(1) == Some(own) {
-                    self.answer_as_keeper(from, proposal.ballot, Some(proposal));
-                }
+            Message::Accept { number, proposal }
+                if number == own && proposal.roster.follows(&roster) =>
+            {
+                self.answer_as_keeper(from, proposal.ballot, Some(proposal));
             }
             Message::Promise { number, ballot, accepted }
-                if (number, Some(ballot)) == (own, ours) =>
+                if (number, Some(ballot)) == (own, ours)
+                    && accepted.as_ref().is_none_or(|it| it.roster.follows(&roster)) =>
             {
                 self.promised(from, &roster, accepted);
             }
@@ -165,6 +165,14 @@ impl Agent {
     fn own_value(&mut self, present: &Roster) -> Option<Arc<Roster>> {
         let must_end = self.deciding.must_finish || self.saved.acceptor.accepted.is_some();
         let next = self.wish().or_else(|| must_end.then(|| present.next()))?;
+        if !next.follows(present) || !next.is_consistent() {
+            // No node could read it, not even this one from its own nodes.conf.
+            self.log(format!(
+                "BUG: the change to roster {} is invalid, and is not proposed",
+                present.number
+            ));
+            return None;
+        }
         self.deciding.must_finish = true;
         if let Some((old, new)) = present.led_by(self.me).zip(next.led_by(self.me)) {
             let handed = self.saved.handed.union(&old.slots.difference(&new.slots));
@@ -181,6 +189,7 @@ impl Agent {
         let Some(attempt) = &mut self.deciding.attempt else { return };
         let Some(value) = attempt.value.clone() else { return };
         if attempt.count(keeper, present) {
+            assert!(value.follows(present), "a chosen roster is the next one");
             self.deciding.attempt = None;
             self.outputs.push_back(Output::Broadcast(Message::Chosen(Arc::clone(&value))));
             self.learn(value);
