@@ -41,7 +41,7 @@ impl Part {
     /// The bytes.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
-        self.block.get(self.from..).unwrap_or(&[])
+        self.block.get(self.from..).unwrap_or_else(|| unreachable!("a part begins in its block"))
     }
 
     /// Where the next part begins.
@@ -432,8 +432,13 @@ impl Journal {
         tail.select(db);
         let start = tail.end();
         for mark in marks {
+            // The AOF leaves marked bytes out, so a wrong mark would cost it a write.
+            assert!(
+                mark.start.plus(mark.len).0 <= effects.len() as u64,
+                "a mark is in its effects"
+            );
             let mark = StreamOnly { start: start.plus(mark.start.0), ..mark.clone() };
-            tail.stream_only.push_back(mark);
+            tail.hide(mark);
         }
         tail.push(effects);
         self.slot_ends.note(tail.end(), scope);
@@ -468,7 +473,7 @@ impl Journal {
     pub fn append_stream_only(&self, bytes: &[u8]) -> Offset {
         let mut tail = self.tail.lock();
         let mark = StreamOnly { start: tail.end(), len: bytes.len() as u64, for_aof: None };
-        tail.stream_only.push_back(mark);
+        tail.hide(mark);
         tail.push(bytes);
         self.finish(tail)
     }
@@ -538,6 +543,7 @@ impl Journal {
     #[inline]
     fn finish(&self, mut tail: MutexGuard<'_, Tail>) -> Offset {
         let end = tail.end();
+        debug_assert!(end >= self.end(), "the journal only grows");
         if tail.open.len() >= FULL {
             tail.seal();
             self.trim_held(&mut tail);
@@ -582,6 +588,7 @@ impl Tail {
                 block: Arc::clone(&block.bytes),
                 from: skip,
             };
+            assert!(part.start == from.plus(total as u64), "the journal has no gap");
             total += part.bytes().len();
             parts.push(part);
         }
@@ -589,14 +596,20 @@ impl Tail {
         if total < max && reached >= self.open_start && reached < self.end() {
             // A copy: what is open still grows, and is at most a block.
             let skip = usize::try_from(reached.since(self.open_start)).unwrap_or(usize::MAX);
-            let bytes = self.open.get(skip..).unwrap_or(&[]).to_vec();
-            parts.push(Part { start: reached, block: Arc::new(bytes), from: 0 });
+            let Some(bytes) = self.open.get(skip..) else { unreachable!("it is before the end") };
+            parts.push(Part { start: reached, block: Arc::new(bytes.to_vec()), from: 0 });
         }
         Ok(parts)
     }
 
     fn push(&mut self, bytes: &[u8]) {
         self.open.extend_from_slice(bytes);
+    }
+
+    fn hide(&mut self, mark: StreamOnly) {
+        let free_from = self.stream_only.back().map(|last| last.start.plus(last.len));
+        assert!(free_from <= Some(mark.start), "marks are in order and do not overlap");
+        self.stream_only.push_back(mark);
     }
 
     /// What follows is in this database.

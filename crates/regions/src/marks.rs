@@ -54,6 +54,8 @@ impl MarksUpdate {
         put_word(&mut out, self.identity);
         self.slots.put(&mut out);
         self.marks.encode(&mut out, |out, mark| {
+            // `decode` refuses such a mark, and with it the file or the stream that holds it.
+            assert!(mark.settled <= mark.have, "a slot has all writes that have settled");
             put_word(out, mark.have.0);
             put_word(out, mark.settled.0);
         });

@@ -31,7 +31,7 @@ impl<T: Copy + PartialEq + Default> SlotMap<T> {
     /// The value of a slot.
     pub fn get(&self, slot: u16) -> T {
         let at = self.runs.partition_point(|(last, _)| *last < slot);
-        self.runs.get(at).map(|(_, value)| *value).unwrap_or_default()
+        self.runs.get(at).map_or_else(|| unreachable!("the runs cover every slot"), |run| run.1)
     }
 
     /// The runs in ascending order.

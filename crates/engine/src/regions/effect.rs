@@ -39,7 +39,10 @@ impl Effect<'_> {
             record(&[NAME.as_bytes(), key, action.as_bytes(), payload]);
         };
         match self {
-            Effect::Own(delta) => delta.encode_pieces(|piece| request(OWN, piece)),
+            Effect::Own(delta) => delta.encode_pieces(|piece| {
+                debug_assert!(State::decode(piece).is_ok(), "replicas can replay {delta:?}");
+                request(OWN, piece);
+            }),
             Effect::Received(state) => state.encode_pieces(|piece| request("received", piece)),
             Effect::Forget(settled) => request("forget", &settled.0.to_le_bytes()),
             Effect::Prune(settled, parts) => {
@@ -82,7 +85,8 @@ fn apply(keys: &mut View<'_>, key: &[u8], action: &[u8], payload: &[u8]) -> Resu
             state.replay_received(other)
         };
     }
-    let words: Vec<u64> = payload.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
+    let (words, []) = payload.as_chunks() else { return Err(Malformed) };
+    let words: Vec<u64> = words.iter().copied().map(u64::from_le_bytes).collect();
     let mut state = KeyState::lock(keys, key, Mode::Shared);
     match (action, words.split_first()) {
         (b"forget", Some((settled, []))) => state.forget(Stamp(*settled)).map(drop),

@@ -85,7 +85,8 @@ impl<'v, 'k> KeyState<'v, 'k> {
         let stored = match record.map(|record| (record.text_value(), record.get::<Hash>())) {
             Some((Some(text), _)) => text.with_bytes(State::decode)?.cells.remove(name),
             Some((_, Some(hash))) => hash.get(&field(name), Millis(0)).map(decode).transpose()?,
-            _ => None,
+            Some((None, None)) => return Err(Malformed),
+            None => None,
         };
         if let Some(cell) = stored.as_ref().filter(|it| it.value.is_none() || !it.shares.is_empty())
         {
@@ -329,7 +330,9 @@ impl<'v, 'k> KeyState<'v, 'k> {
             return self.shadow.put(key, Value::Hash(hash), deadline(due));
         }
         let old_due = self.shadow.deadline(key).flatten();
-        let Ok(mut hash) = self.shadow.write_or_create_hash(key) else { return };
+        let Ok(mut hash) = self.shadow.write_or_create_hash(key) else {
+            unreachable!("the shadow was just seen to be a hash")
+        };
         each_field(&state, |name, text| _ = hash.set(name, text, Millis(0), limits));
         for name in old.keys().filter(|name| !state.cells.contains_key(*name)) {
             hash.remove(&field(name), Millis(0));

@@ -94,6 +94,7 @@ pub struct PeerProgress {
 impl Ledger {
     /// Starts again without links. `incarnation` is a random number other than 0.
     pub fn restart(&mut self, incarnation: u64, peers: impl Iterator<Item = RegionId>) {
+        assert!(incarnation != 0, "0 stands for no sender, whose slots would resume uncompared");
         *self = Ledger {
             incarnation,
             generation: self.generation + 1,

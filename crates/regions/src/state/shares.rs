@@ -76,11 +76,10 @@ impl Cell {
 
     pub(super) fn merge_share(&mut self, share: Share, kind: Kind) {
         match self.shares.binary_search_by_key(&share.identity(), Share::identity) {
-            Ok(at) => {
-                if let Some(own) = self.shares.get_mut(at) {
-                    own.merge(share, kind);
-                }
-            }
+            Ok(at) => match self.shares.get_mut(at) {
+                Some(own) => own.merge(share, kind),
+                None => unreachable!("the search found it"),
+            },
             Err(at) => self.shares.insert(at, share),
         }
     }

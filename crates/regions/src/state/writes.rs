@@ -94,6 +94,7 @@ impl State {
     ) -> State {
         let mut cells = Cells::new();
         for (name, value) in values {
+            debug_assert!(kind.has_members() || name.is_empty(), "only members have names");
             cells.insert(name, Cell { stamp, value, shares: Vec::new() });
         }
         State { head: Head { top: stamp, kind, made: stamp, ..Head::default() }, cells }
