@@ -1,8 +1,9 @@
 //! `cargo xtask tidy`: what the compiler does not check of our habits, read from the text: the head of each file, the
 //! lengths of files and functions, where `unsafe` stands, which crate uses which, and the layers of `server`.
-//! ARCHITECTURE.md is the source of the last three. It runs no program but git.
+//! ARCHITECTURE.md is the source of the last three. It also refuses comparisons with the names of commands. It runs no program but git.
 
 mod circles;
+mod command_names;
 mod layers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +47,8 @@ pub fn run() -> Result<()> {
     wrong.extend(edges(&architecture)?);
     wrong.extend(circles::check(&files)?);
     wrong.extend(layers::check(&architecture, &files));
+    let commands = std::fs::read_to_string(root().join(command_names::TABLE))?;
+    wrong.extend(command_names::check(&commands, &files));
     if wrong.is_empty() {
         println!("{} files tidy", files.len());
         return Ok(());

@@ -1,42 +1,25 @@
-//! What a request does with its keys, where the command's row alone cannot tell.
+//! What a command does with a key, as the rights of a user see it.
 
-use crate::args::Args;
-use crate::bitfield;
-use crate::table::{Access, Command};
+/// What a command does with a key, a set: the rights that a user needs for it. A command that asks only whether a key is there
+/// needs neither.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub struct Access(u8);
 
-/// What a request does with a key that the row declares to be used so. Two commands tell it by their options.
-#[must_use]
-pub fn access(command: &Command, declared: Access, args: Args<'_>) -> Access {
-    match command.name {
-        "set" if (3..args.len()).any(|at| args.is(at, "GET")) => Access::READ.or(Access::WRITE),
-        "set" => Access::WRITE,
-        "bitfield" if bitfield::only_reads(args) => Access::READ,
-        _ => declared,
+impl Access {
+    /// It may answer with, or copy, what the key holds.
+    pub const READ: Access = Access(1);
+    /// It may change, add to or delete what the key holds.
+    pub const WRITE: Access = Access(2);
+
+    /// Both.
+    #[must_use]
+    pub const fn or(self, other: Access) -> Access {
+        Access(self.0 | other.0)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn options_decide_what_set_and_bitfield_do() {
-        let (read, write) = (Access::READ, Access::WRITE);
-        for (line, wanted) in [
-            ("set k v", write),
-            ("set k get", write),
-            ("set k v ex 1 get", read.or(write)),
-            ("bitfield k", read),
-            ("bitfield k get u8 0 overflow fail get u8 1", read),
-            ("bitfield k get u8 0 set u8 0 1", read.or(write)),
-            ("bitfield k get u8", read.or(write)),
-            ("incr k", read.or(write)),
-        ] {
-            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            let name = line.split(' ').next();
-            let command = crate::families().find(|command| Some(command.name) == name).unwrap();
-            let declared = command.keys[0].access();
-            assert_eq!(access(command, declared, Args::new(&words)), wanted, "{line}");
-        }
+    /// Whether all of `other` is in the set.
+    #[must_use]
+    pub const fn has(self, other: Access) -> bool {
+        self.0 & other.0 == other.0
     }
 }

@@ -56,6 +56,11 @@ impl<'b> Args<'b> {
         self.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }
 
+    /// Whether any argument from position `from` on is this word, in any case.
+    pub(crate) fn has(self, from: usize, word: &str) -> bool {
+        (from..self.len()).any(|at| self.is(at, word))
+    }
+
     /// The argument as a 64-bit integer.
     ///
     /// # Errors

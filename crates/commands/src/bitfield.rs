@@ -2,12 +2,23 @@
 
 use larder_store::{EventClass, Text};
 
+use crate::access::Access;
 use crate::args::Args;
 use crate::bitmap::{byte_of, expect_string, offset};
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
+use crate::rules::{Rules, Touches};
 use crate::string::check_length;
 use crate::table::{Command, Flags, Group, KeySpec};
+
+/// BITFIELD writes only with SET or INCRBY.
+const KEY: Touches = Touches::KeysByOptions {
+    access: |args| if only_reads(args) { Access::READ } else { Access::READ.or(Access::WRITE) },
+    flags: |args| match args.has(2, "SET") || args.has(2, "INCRBY") {
+        true => "RW access update",
+        false => "RO access",
+    },
+};
 
 /// BITFIELD and its read-only form.
 pub const COMMANDS: &[Command] = &[
@@ -22,7 +33,7 @@ pub const COMMANDS: &[Command] = &[
         usage: "key [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset \
                 value | INCRBY encoding offset increment>> [<GET encoding offset | [OVERFLOW <WRAP | \
                 SAT | FAIL>] <SET encoding offset value | INCRBY encoding offset increment>> ...]]",
-        ..Command::data(Group::Bitmap, bitfield)
+        ..Command::data(Group::Bitmap, bitfield, Rules::REPLACE.touches(KEY))
     },
     Command {
         name: "bitfield_ro",
@@ -33,12 +44,12 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(1) an operation",
         summary: "Reads integers of any width within a string.",
         usage: "key [GET encoding offset [GET encoding offset ...]]",
-        ..Command::data(Group::Bitmap, bitfield_ro)
+        ..Command::data(Group::Bitmap, bitfield_ro, Rules::READ)
     },
 ];
 
 /// Whether a request has no operation but GET, and so needs no right to write.
-pub(crate) fn only_reads(args: Args<'_>) -> bool {
+fn only_reads(args: Args<'_>) -> bool {
     let mut at = 2;
     while at < args.len() {
         at += match () {

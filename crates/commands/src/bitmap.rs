@@ -6,6 +6,7 @@ use larder_store::{Deadline, EventClass, Kind, Text};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
+use crate::rules::Rules;
 use crate::string::{check_length, span};
 use crate::table::{Command, Flags, Group, KeySpec};
 
@@ -25,7 +26,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of bytes looked at",
         summary: "Counts the bits that are set in a string or a part of it.",
         usage: "key [start [end [BYTE | BIT]]]",
-        ..Command::data(Group::Bitmap, bitcount)
+        ..Command::data(Group::Bitmap, bitcount, Rules::READ)
     },
     Command {
         name: "bitop",
@@ -36,7 +37,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the length of the longest string",
         summary: "Combines strings bit by bit and stores the result.",
         usage: "<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]",
-        ..Command::data(Group::Bitmap, bitop)
+        ..Command::data(Group::Bitmap, bitop, Rules::REPLACE)
     },
     Command {
         name: "bitpos",
@@ -47,7 +48,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of bytes looked at",
         summary: "Finds the first bit that is set or not set.",
         usage: "key bit [start [end [BYTE | BIT]]]",
-        ..Command::data(Group::Bitmap, bitpos)
+        ..Command::data(Group::Bitmap, bitpos, Rules::READ)
     },
     Command {
         name: "getbit",
@@ -57,7 +58,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.2.0",
         summary: "Answers one bit of a string.",
         usage: "key offset",
-        ..Command::data(Group::Bitmap, getbit)
+        ..Command::data(Group::Bitmap, getbit, Rules::READ)
     },
     Command {
         name: "setbit",
@@ -67,7 +68,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.2.0",
         summary: "Sets or clears one bit of a string and answers what it was.",
         usage: "key offset value",
-        ..Command::data(Group::Bitmap, setbit)
+        ..Command::data(Group::Bitmap, setbit, Rules::REPLACE)
     },
 ];
 

@@ -17,6 +17,8 @@ use crate::cache_entry::{ABSENT, CHUNKED, HEAD, Head, LOADING, NEVER, TOMBSTONE,
 use crate::context::{Context, Outcome, Wait};
 use crate::error::CommandError;
 use crate::lease::{ENTRY, remove_entry, write_lease};
+use crate::rules::{Rules, Special};
+use crate::sharing::Invalidates;
 use crate::string::store;
 use crate::table::{Command, Flags, Group};
 
@@ -31,7 +33,7 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Returns a cached value with its state, and gives one caller the token to load it.",
         usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds]",
-        ..Command::data(Group::String, get)
+        ..Command::data(Group::String, get, Rules::LEASE.and(Special::FastPath))
     },
     Command {
         name: "cache.release",
@@ -41,7 +43,7 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Gives up a lease after a failed load.",
         usage: "key token",
-        ..Command::data(Group::String, release)
+        ..Command::data(Group::String, release, Rules::LEASE.invalidates(Invalidates::Never))
     },
     Command {
         name: "cache.set",
@@ -51,7 +53,7 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Caches a value, unless the lease under which it was loaded has ended.",
         usage: "key value TTL milliseconds [TOKEN token] [STALE milliseconds] [JITTER percent] [ABSENT]",
-        ..Command::data(Group::String, set)
+        ..Command::data(Group::String, set, Rules::LEASE)
     },
 ];
 

@@ -15,6 +15,8 @@ use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::effects::deletion;
 use crate::error::CommandError;
+use crate::rules::{Rules, Special};
+use crate::sharing::Shared;
 use crate::table::{Command, Flags, Group, KeySpec};
 
 /// The rows.
@@ -29,7 +31,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Answers the value of a key as bytes that RESTORE takes.",
         usage: "key",
         tips: &["nondeterministic_output"],
-        ..Command::data(Group::Generic, dump)
+        ..Command::data(Group::Generic, dump, Rules::READ)
     },
     RESTORE,
     RESTORE_ASKING,
@@ -45,7 +47,11 @@ const RESTORE: Command = Command {
     complexity: "O(1) to create the new key and additional O(N*M) to reconstruct the value",
     summary: "Creates a key from bytes that DUMP gave.",
     usage: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-    ..Command::data(Group::Generic, restore)
+    ..Command::data(
+        Group::Generic,
+        restore,
+        Rules::write(Shared::Payload).and(Special::LogsBadPayload),
+    )
 };
 
 /// What a cluster's node sends to the next owner of a slot.
@@ -56,6 +62,7 @@ const RESTORE_ASKING: Command = Command {
     categories: &["@keyspace", "@dangerous"],
     since: "3.0.0",
     summary: "The same for a slot that is being taken over.",
+    rules: Rules::write(Shared::Payload),
     ..RESTORE
 };
 

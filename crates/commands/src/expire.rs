@@ -8,6 +8,7 @@ use crate::context::{Context, Outcome};
 use crate::deadline::Clock;
 use crate::effects::deletion;
 use crate::error::CommandError;
+use crate::rules::Rules;
 use crate::table::{Command, Flags, Group, KeySpec};
 
 const READ_FAST: Flags = Flags::READONLY.or(Flags::FAST);
@@ -24,7 +25,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         summary: "Lets a key expire after some seconds.",
         usage: "key seconds [NX | XX | GT | LT]",
-        ..Command::data(Group::Generic, expire)
+        ..Command::data(Group::Generic, expire, Rules::DATE)
     },
     Command {
         name: "expireat",
@@ -34,7 +35,7 @@ pub const COMMANDS: &[Command] = &[
         since: "1.2.0",
         summary: "Lets a key expire at a moment given in Unix seconds.",
         usage: "key unix-time-seconds [NX | XX | GT | LT]",
-        ..Command::data(Group::Generic, expireat)
+        ..Command::data(Group::Generic, expireat, Rules::DATE)
     },
     Command {
         name: "expiretime",
@@ -44,7 +45,7 @@ pub const COMMANDS: &[Command] = &[
         since: "7.0.0",
         summary: "Answers when a key expires, in Unix seconds.",
         usage: "key",
-        ..Command::data(Group::Generic, expiretime)
+        ..Command::data(Group::Generic, expiretime, Rules::READ)
     },
     Command {
         name: "persist",
@@ -54,7 +55,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.2.0",
         summary: "Takes a key's time to expire away.",
         usage: "key",
-        ..Command::data(Group::Generic, persist)
+        ..Command::data(Group::Generic, persist, Rules::DATE)
     },
     Command {
         name: "pexpire",
@@ -64,7 +65,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Lets a key expire after some milliseconds.",
         usage: "key milliseconds [NX | XX | GT | LT]",
-        ..Command::data(Group::Generic, pexpire)
+        ..Command::data(Group::Generic, pexpire, Rules::DATE)
     },
     Command {
         name: "pexpireat",
@@ -74,7 +75,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Lets a key expire at a moment given in Unix milliseconds.",
         usage: "key unix-time-milliseconds [NX | XX | GT | LT]",
-        ..Command::data(Group::Generic, pexpireat)
+        ..Command::data(Group::Generic, pexpireat, Rules::DATE)
     },
     Command {
         name: "pexpiretime",
@@ -84,7 +85,7 @@ pub const COMMANDS: &[Command] = &[
         since: "7.0.0",
         summary: "Answers when a key expires, in Unix milliseconds.",
         usage: "key",
-        ..Command::data(Group::Generic, pexpiretime)
+        ..Command::data(Group::Generic, pexpiretime, Rules::READ)
     },
     Command {
         name: "pttl",
@@ -95,7 +96,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Answers how many milliseconds a key has to live.",
         usage: "key",
         tips: &["nondeterministic_output"],
-        ..Command::data(Group::Generic, pttl)
+        ..Command::data(Group::Generic, pttl, Rules::READ)
     },
     Command {
         name: "ttl",
@@ -105,7 +106,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Answers how many seconds a key has to live.",
         usage: "key",
         tips: &["nondeterministic_output"],
-        ..Command::data(Group::Generic, ttl)
+        ..Command::data(Group::Generic, ttl, Rules::READ)
     },
 ];
 

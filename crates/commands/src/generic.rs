@@ -10,6 +10,8 @@ use larder_store::{DbIndex, EventClass, RecordRef};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
+use crate::rules::{Forwarding, Merge, Route, Rules, Touches};
+use crate::sharing::Shared;
 use crate::table::{Command, Flags, Group, KeySpec, Run};
 
 const READ: Flags = Flags::READONLY;
@@ -33,7 +35,11 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of elements of the value",
         summary: "Copies a key with its value and its time to expire.",
         usage: "source destination [DB destination-db] [REPLACE]",
-        ..Command::data(Group::Generic, copy)
+        ..Command::data(
+            Group::Generic,
+            copy,
+            Rules::write(Shared::Copy).touches(Touches::OptionalDatabase),
+        )
     },
     Command {
         name: "del",
@@ -44,7 +50,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Deletes keys and answers how many there were.",
         usage: "key [key ...]",
         tips: SUM,
-        ..Command::data(Group::Generic, del)
+        ..Command::data(Group::Generic, del, Rules::DELETE.route(Route::Split(Merge::Sum)))
     },
     Command {
         name: "exists",
@@ -55,7 +61,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Counts which of the named keys exist, repeated names repeatedly.",
         usage: "key [key ...]",
         tips: SUM,
-        ..Command::data(Group::Generic, exists)
+        ..Command::data(Group::Generic, exists, Rules::READ.route(Route::Split(Merge::Sum)))
     },
     Command {
         name: "keys",
@@ -66,7 +72,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Lists all keys whose names match a pattern.",
         usage: "pattern",
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
-        ..Command::data(Group::Generic, keys)
+        ..Command::data(Group::Generic, keys, Rules::on_shards(Merge::Elements))
     },
     Command {
         name: "move",
@@ -75,7 +81,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW access update")],
         summary: "Moves a key to another database, unless that has a key of its name.",
         usage: "key db",
-        ..Command::data(Group::Generic, move_key)
+        ..Command::data(Group::Generic, move_key, Rules::REPLACE.touches(Touches::TargetDatabase))
     },
     Command {
         name: "object",
@@ -85,7 +91,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Container of commands that look into how keys are held.",
         usage: "",
         subcommands: OBJECT,
-        ..Command::data(Group::Generic, object)
+        ..Command::data(Group::Generic, object, Rules::PRIMARY)
     },
     Command {
         name: "randomkey",
@@ -93,7 +99,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ.or(Flags::WHOLE_KEYSPACE).or(Flags::LOCKS_INCREMENTALLY),
         summary: "Answers the name of a key picked at random.",
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
-        ..Command::data(Group::Generic, randomkey)
+        ..Command::data(Group::Generic, randomkey, Rules::on_shards(Merge::AnyValue))
     },
     Command {
         name: "rename",
@@ -102,7 +108,11 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW access delete"), KeySpec::one(2, "OW update")],
         summary: "Gives a key another name; a key that has that name goes.",
         usage: "key newkey",
-        ..Command::data(Group::Generic, rename)
+        ..Command::data(
+            Group::Generic,
+            rename,
+            Rules::write(Shared::Copy).forwarding(Forwarding::Rename { replaces: true }),
+        )
     },
     Command {
         name: "renamenx",
@@ -111,7 +121,11 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW access delete"), KeySpec::one(2, "OW insert")],
         summary: "Gives a key another name if no key has that name.",
         usage: "key newkey",
-        ..Command::data(Group::Generic, renamenx)
+        ..Command::data(
+            Group::Generic,
+            renamenx,
+            Rules::write(Shared::Copy).forwarding(Forwarding::Rename { replaces: false }),
+        )
     },
     Command {
         name: "scan",
@@ -122,7 +136,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Lists the keys of the database in steps, led by a cursor.",
         usage: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
         tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
-        ..Command::data(Group::Generic, scan)
+        ..Command::data(Group::Generic, scan, Rules::at(Route::Scan))
     },
     Command {
         name: "touch",
@@ -134,7 +148,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Marks keys as used just now and answers how many of them exist.",
         usage: "key [key ...]",
         tips: SUM,
-        ..Command::data(Group::Generic, touch)
+        ..Command::data(Group::Generic, touch, Rules::READ.route(Route::Split(Merge::Sum)))
     },
     Command {
         name: "type",
@@ -143,7 +157,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RO")],
         summary: "Answers the type of the value at a key.",
         usage: "key",
-        ..Command::data(Group::Generic, kind)
+        ..Command::data(Group::Generic, kind, Rules::READ)
     },
     Command {
         name: "unlink",
@@ -155,7 +169,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Deletes keys without waiting until their memory is free.",
         usage: "key [key ...]",
         tips: SUM,
-        ..Command::data(Group::Generic, del)
+        ..Command::data(Group::Generic, del, Rules::DELETE.route(Route::Split(Merge::Sum)))
     },
 ];
 
@@ -169,7 +183,7 @@ const OBJECT: &[Command] = &[
         summary: "Answers the form in which the value at a key is held.",
         usage: "key",
         tips: UNSTEADY,
-        ..Command::data(Group::Generic, object_encoding)
+        ..Command::data(Group::Generic, object_encoding, Rules::READ)
     },
     Command {
         name: "freq",
@@ -180,7 +194,7 @@ const OBJECT: &[Command] = &[
         summary: "Answers the logarithmic counter of a key's uses.",
         usage: "key",
         tips: UNSTEADY,
-        ..Command::data(Group::Generic, object_freq)
+        ..Command::data(Group::Generic, object_freq, Rules::READ)
     },
     Command {
         name: "help",
@@ -188,7 +202,7 @@ const OBJECT: &[Command] = &[
         flags: Flags::LOADING.or(Flags::STALE),
         since: "6.2.0",
         summary: "Explains the subcommands.",
-        ..Command::data(Group::Generic, object_help)
+        ..Command::data(Group::Generic, object_help, Rules::PRIMARY)
     },
     Command {
         name: "idletime",
@@ -199,7 +213,7 @@ const OBJECT: &[Command] = &[
         summary: "Answers the seconds since a key was used last.",
         usage: "key",
         tips: UNSTEADY,
-        ..Command::data(Group::Generic, object_idletime)
+        ..Command::data(Group::Generic, object_idletime, Rules::READ)
     },
     Command {
         name: "refcount",
@@ -210,7 +224,7 @@ const OBJECT: &[Command] = &[
         summary: "Answers how often the value at a key is referred to.",
         usage: "key",
         tips: UNSTEADY,
-        ..Command::data(Group::Generic, object_refcount)
+        ..Command::data(Group::Generic, object_refcount, Rules::READ)
     },
 ];
 

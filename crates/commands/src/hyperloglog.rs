@@ -8,6 +8,8 @@ use larder_store::{EventClass, Text};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
+use crate::rules::Rules;
+use crate::sharing::Rule;
 use crate::table::{Command, Flags, Group, KeySpec};
 
 /// Registers.
@@ -40,7 +42,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(1) an element",
         summary: "Adds elements to a HyperLogLog and tells whether its registers changed.",
         usage: "key [element [element ...]]",
-        ..Command::data(Group::HyperLogLog, pfadd)
+        ..Command::data(Group::HyperLogLog, pfadd, Rules::merge(Rule::Raise))
     },
     Command {
         name: "pfcount",
@@ -51,7 +53,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(1) for one key, O(N) for the union of N keys",
         summary: "Estimates how many different elements one or several HyperLogLogs have seen.",
         usage: "key [key ...]",
-        ..Command::data(Group::HyperLogLog, pfcount)
+        ..Command::data(Group::HyperLogLog, pfcount, Rules::READ)
     },
     Command {
         name: "pfdebug",
@@ -62,7 +64,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(1), the number of registers being fixed",
         summary: "Looks into the bytes of a HyperLogLog, for developers.",
         usage: "<GETREG | DECODE | ENCODING | TODENSE> key",
-        ..Command::data(Group::HyperLogLog, pfdebug)
+        ..Command::data(Group::HyperLogLog, pfdebug, Rules::REPLACE)
     },
     Command {
         name: "pfmerge",
@@ -73,7 +75,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of keys",
         summary: "Merges HyperLogLogs into one that has seen what each of them has.",
         usage: "destkey [sourcekey [sourcekey ...]]",
-        ..Command::data(Group::HyperLogLog, pfmerge)
+        ..Command::data(Group::HyperLogLog, pfmerge, Rules::merge(Rule::Raise))
     },
     Command {
         name: "pfselftest",
@@ -82,7 +84,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.9",
         complexity: "O(1), though a large one",
         summary: "Checks registers, encodings and estimates against each other.",
-        ..Command::data(Group::HyperLogLog, pfselftest)
+        ..Command::data(Group::HyperLogLog, pfselftest, Rules::LOCAL)
     },
 ];
 

@@ -22,6 +22,8 @@ use larder_store::{EventClass, Note, Text};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
+use crate::rules::Rules;
+use crate::sharing::{ITEMS, Invalidates, Rule, Shared};
 use crate::table::{Command, Flags, Group, KeySpec};
 
 /// The name of the command that lists items.
@@ -31,38 +33,41 @@ const READS: Flags = Flags::READONLY.or(Flags::FAST).or(Flags::NOSCRIPT);
 const CHANGES: Flags = Flags::WRITE.or(Flags::FAST).or(Flags::NOSCRIPT);
 const GROWS: Flags = CHANGES.or(Flags::DENYOOM);
 
+/// A deletion without conditions needs neither flags nor a CAS value, so regions can merge it.
+const DELETE: Rules = Rules::write(Shared::ByOptions(|args| {
+    if is_plain_deletion(args) { Ok(Rule::Delete) } else { Err(ITEMS) }
+}))
+.invalidates(Invalidates::Always);
+
 macro_rules! row {
-    ($verb:ident, $arity:literal, $flags:expr, $access:literal, $run:path) => {
+    ($verb:ident, $arity:literal, $flags:expr, $access:literal, $run:path, $rules:expr) => {
         Command {
             name: Verb::$verb.command(),
             arity: $arity,
             flags: $flags,
             keys: &[KeySpec::one(1, $access)],
-            ..Command::data(Group::String, |ctx, args| run(ctx, args, Verb::$verb, $run))
+            ..Command::data(Group::String, |ctx, args| run(ctx, args, Verb::$verb, $run), $rules)
         }
     };
 }
 
 /// The rows, each with the Redis command that it stands for. They take a key, the operation's parameters and perhaps a value.
 pub const COMMANDS: &[(Command, &str)] = &[
-    (row!(Get, 3, READS, "RO access", reading::get), "get"),
-    (row!(GetAndTouch, 3, CHANGES, "RW access update", reading::get), "getex"),
-    (row!(GetOrCreate, 3, GROWS, "RW access update", reading::get), "set"),
-    (row!(Touch, 3, CHANGES, "RW update", reading::get), "expire"),
-    (row!(Set, 4, GROWS, "OW update", writing::set), "set"),
-    (row!(Append, 4, GROWS, "RW insert", writing::append), "append"),
-    (row!(Delete, 3, CHANGES, "RM delete", writing::delete), "del"),
-    (row!(Increment, 3, GROWS, "RW access update", writing::count), "incrby"),
-    (row!(Decrement, 3, GROWS, "RW access update", writing::count), "decrby"),
+    (row!(Get, 3, READS, "RO access", reading::get, Rules::READ), "get"),
+    (row!(GetAndTouch, 3, CHANGES, "RW access update", reading::get, Rules::ITEM), "getex"),
+    (row!(GetOrCreate, 3, GROWS, "RW access update", reading::get, Rules::ITEM), "set"),
+    (row!(Touch, 3, CHANGES, "RW update", reading::get, Rules::ITEM), "expire"),
+    (row!(Set, 4, GROWS, "OW update", writing::set, Rules::ITEM), "set"),
+    (row!(Append, 4, GROWS, "RW insert", writing::append, Rules::ITEM), "append"),
+    (row!(Delete, 3, CHANGES, "RM delete", writing::delete, DELETE), "del"),
+    (row!(Increment, 3, GROWS, "RW access update", writing::count, Rules::ITEM), "incrby"),
+    (row!(Decrement, 3, GROWS, "RW access update", writing::count, Rules::ITEM), "decrby"),
     (
         Command {
             name: LIST,
             arity: 4,
-            flags: READS
-                .or(Flags::WHOLE_KEYSPACE)
-                .or(Flags::LOCKS_INCREMENTALLY)
-                .or(Flags::THIS_NODE),
-            ..Command::data(Group::Generic, listing::list)
+            flags: READS.or(Flags::WHOLE_KEYSPACE).or(Flags::LOCKS_INCREMENTALLY),
+            ..Command::data(Group::Generic, listing::list, Rules::LOCAL)
         },
         "scan",
     ),
@@ -90,7 +95,7 @@ fn run(
 }
 
 /// Whether the arguments of `mc.delete` ask for a plain deletion, with no CAS value to compare and no item left behind.
-pub fn is_plain_deletion(args: Args<'_>) -> bool {
+fn is_plain_deletion(args: Args<'_>) -> bool {
     Operation::parse(Verb::Delete, args.at(2))
         .is_some_and(|operation| writing::only_deletes(&operation))
 }

@@ -5,6 +5,7 @@ use larder_store::{Kind, Text};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
+use crate::rules::Rules;
 use crate::table::{Command, Flags, Group, KeySpec};
 
 /// LCS.
@@ -17,7 +18,7 @@ pub const COMMANDS: &[Command] = &[Command {
     complexity: "O(N*M) where N and M are the lengths of the strings",
     summary: "Finds the longest text that can be had from both strings by leaving bytes out.",
     usage: "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]",
-    ..Command::data(Group::String, lcs)
+    ..Command::data(Group::String, lcs, Rules::READ)
 }];
 
 /// A stretch of equal bytes: first and last position in both strings.

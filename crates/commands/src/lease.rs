@@ -10,6 +10,8 @@ use crate::cache_entry::{Head, LEASE_AT, LOADING, VERSION_AT};
 use crate::context::{Context, Outcome};
 use crate::deadline::Clock;
 use crate::error::CommandError;
+use crate::rules::Rules;
+use crate::sharing::Invalidates;
 use crate::string::store;
 use crate::table::{Command, Flags, Group, KeySpec};
 
@@ -27,7 +29,7 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Writes another lease over that of this token, or gives it back.",
         usage: "key token lease milliseconds",
-        ..Command::data(Group::String, renew)
+        ..Command::data(Group::String, renew, Rules::LEASE.invalidates(Invalidates::Never))
     },
     Command {
         name: "lease.set",
@@ -37,7 +39,7 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Stores an entry, unless a newer version is there or the lease is lost.",
         usage: "key entry milliseconds [TOKEN token | NEWER]",
-        ..Command::data(Group::String, set)
+        ..Command::data(Group::String, set, Rules::LEASE)
     },
     Command {
         name: "lease.take",
@@ -47,7 +49,7 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Takes the lease of an entry, which is created if need be, unless somebody has it.",
         usage: "key entry milliseconds unix-time-milliseconds fresh-until",
-        ..Command::data(Group::String, take)
+        ..Command::data(Group::String, take, Rules::LEASE)
     },
 ];
 

@@ -28,7 +28,9 @@ pub mod list;
 mod models;
 mod pops;
 pub mod regions;
+pub mod rules;
 pub mod set;
+pub mod sharing;
 pub mod sort;
 pub mod sorted_set;
 pub mod stream;
@@ -38,13 +40,13 @@ pub mod table;
 #[cfg(test)]
 mod testing;
 
-pub use access::access;
+pub use access::Access;
 pub use args::Args;
 pub use context::{CacheCounts, Context, Outcome, Wait};
 pub use dump::{dump_record, with_item_restore};
 pub use effects::{Effects, deletion};
 pub use error::CommandError;
-pub use table::{Access, Begin, Command, Find, Flags, Group, Handler, KeySpec, Run};
+pub use table::{Begin, Command, Draft, Find, Flags, Group, Handler, KeySpec, Run};
 
 /// All data commands.
 pub fn families() -> impl Iterator<Item = &'static Command> {

@@ -7,6 +7,8 @@ use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::deadline::Clock;
 use crate::error::CommandError;
+use crate::rules::{Rules, Special};
+use crate::sharing::Invalidates;
 use crate::table::{Command, Flags, Group, KeySpec};
 
 /// The command is Larder's own, and `since` is its version.
@@ -18,7 +20,11 @@ pub const COMMANDS: &[Command] = &[Command {
     since: "0.1.0",
     summary: "Deletes a key in the other regions, or replaces it there with a short-lived string.",
     usage: "key [value milliseconds]",
-    ..Command::data(Group::String, invalidate)
+    ..Command::data(
+        Group::String,
+        invalidate,
+        Rules::REPLACE.invalidates(Invalidates::Always).and(Special::Placeholder),
+    )
 }];
 
 /// The string that a request leaves in the other regions, and its expiry time.

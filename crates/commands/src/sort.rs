@@ -10,6 +10,7 @@ use larder_store::{Deadline, End, EventClass, Hash, Kind, List, Set, SortedSet, 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
+use crate::rules::{Rules, Touches};
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
 
 const CATEGORIES: &[&str] = &["@set", "@sortedset", "@list", "@dangerous"];
@@ -39,7 +40,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Answers or stores the elements of a list, set or sorted set in order.",
         usage: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] \
                 [ALPHA] [STORE destination]",
-        ..Command::data(Group::Generic, sort)
+        ..Command::data(Group::Generic, sort, Rules::SEQUENCE.touches(Touches::KeysByPatterns))
     },
     Command {
         name: "sort_ro",
@@ -52,7 +53,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Answers the elements of a list, set or sorted set in order.",
         usage: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] \
                 [ALPHA]",
-        ..Command::data(Group::Generic, sort_ro)
+        ..Command::data(Group::Generic, sort_ro, Rules::READ.touches(Touches::KeysByPatterns))
     },
 ];
 

@@ -19,8 +19,6 @@ mod increx;
 mod rows;
 
 use comparison::Comparison;
-pub use comparison::compares;
-pub use increx::increments_by_float;
 pub use rows::COMMANDS;
 
 /// Answers a string value.

@@ -8,12 +8,26 @@ use larder_store::{Kind, Text};
 use crate::args::Args;
 use crate::context::{Context, Outcome, Wait};
 use crate::error::CommandError;
+use crate::rules::Rules;
 use crate::table::{Command, Flags, Group, Handler, KeySpec};
 
 /// The rows of one family: what all of them share is said once.
 pub(crate) struct Family(pub Group);
 
 impl Family {
+    /// Begins the row of a command with these rules.
+    pub(crate) const fn with(self, rules: Rules) -> Member {
+        Member { group: self.0, rules }
+    }
+}
+
+/// A command of a family whose other columns are still to come.
+pub(crate) struct Member {
+    group: Group,
+    rules: Rules,
+}
+
+impl Member {
     /// A row of the table; `words` are the arguments in the usual notation and what the command is for.
     #[expect(clippy::too_many_arguments, reason = "the columns of a table")]
     pub(crate) const fn row(
@@ -37,7 +51,7 @@ impl Family {
             complexity,
             usage,
             summary,
-            ..Command::data(self.0, handler)
+            ..Command::data(self.group, handler, self.rules)
         }
     }
 }

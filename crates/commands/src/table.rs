@@ -1,10 +1,12 @@
 //! The shape of the command table: one declarative row a command. Arity errors, key extraction, routing,
-//! COMMAND, its documentation and the ACL categories derive from the rows. The rows of data commands lie
-//! in their families' files, those of control commands in the server.
+//! COMMAND, its documentation and the ACL categories derive from the rows, and `rules` holds their special cases. The rows of
+//! data commands lie in their families' files, those of control commands in the server.
 
+use crate::access::Access;
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
+use crate::rules::{Rules, Special, Touches};
 
 /// The function behind a data command.
 pub type Handler =
@@ -146,7 +148,6 @@ flags! {
     WHOLE_KEYSPACE = 22, None, "Ours: runs in the exclusive section, over keys it does not declare.";
     APART = 23, None, "Ours: not in the ACL category that its group has.";
     LOCKS_INCREMENTALLY = 24, None, "Ours: by itself it does without the exclusive section, since it locks one slot after the other.";
-    THIS_NODE = 25, None, "Ours: concerns only the node that is asked, so it is never forwarded.";
     HIT_ONLY_READS = 26, None, "Ours: a write that is admitted while writes could be lost. Its handler obeys `Context::write_refusal`.";
     NESTED = 30, None, "Ours: the other flags are those of the subcommands, and only told of them.";
 }
@@ -178,30 +179,6 @@ impl std::ops::BitOr for Flags {
     type Output = Flags;
     fn bitor(self, other: Flags) -> Flags {
         self.or(other)
-    }
-}
-
-/// What a command does with a key, a set: the rights that a user needs for it. A command that asks only whether a key is there
-/// needs neither.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Access(u8);
-
-impl Access {
-    /// It may answer with, or copy, what the key holds.
-    pub const READ: Access = Access(1);
-    /// It may change, add to or delete what the key holds.
-    pub const WRITE: Access = Access(2);
-
-    /// Both.
-    #[must_use]
-    pub const fn or(self, other: Access) -> Access {
-        Access(self.0 | other.0)
-    }
-
-    /// Whether all of `other` is in the set.
-    #[must_use]
-    pub const fn has(self, other: Access) -> bool {
-        self.0 & other.0 == other.0
     }
 }
 
@@ -422,7 +399,7 @@ fn to_i32(len: usize) -> i32 {
 
 /// One row of the table.
 #[derive(Clone, Copy)]
-pub struct Command {
+pub struct Command<R = Rules> {
     /// Lower case; subcommands carry only their own part ("get" below "config").
     pub name: &'static str,
     /// Number of arguments with the name; negative: at least that many.
@@ -449,21 +426,16 @@ pub struct Command {
     pub subcommands: &'static [Command],
     /// The function that runs it.
     pub run: Run,
+    /// How the parts of the server treat it.
+    pub rules: R,
 }
 
-impl Command {
-    /// A data command with every other field at its default: to be used with `..`.
-    pub const fn data(group: Group, handler: Handler) -> Command {
-        Command { run: Run::Data(handler), ..Command::control(group) }
-    }
+/// What several rows share. It has no rules, so no row can inherit them: each calls [`Draft::with`].
+pub type Draft = Command<()>;
 
-    /// The same with tips for proxies.
-    pub const fn with_tips(self, tips: &'static [&'static str]) -> Command {
-        Command { tips, ..self }
-    }
-
+impl Draft {
     /// A control command with every other field at its default.
-    pub const fn control(group: Group) -> Command {
+    pub const fn control(group: Group) -> Draft {
         Command {
             name: "",
             arity: 1,
@@ -478,7 +450,40 @@ impl Command {
             tips: &[],
             subcommands: &[],
             run: Run::Control,
+            rules: (),
         }
+    }
+
+    /// The row with these rules: to be used with `..`.
+    pub const fn with(self, rules: Rules) -> Command {
+        Command {
+            name: self.name,
+            arity: self.arity,
+            group: self.group,
+            flags: self.flags,
+            categories: self.categories,
+            keys: self.keys,
+            since: self.since,
+            complexity: self.complexity,
+            summary: self.summary,
+            usage: self.usage,
+            tips: self.tips,
+            subcommands: self.subcommands,
+            run: self.run,
+            rules,
+        }
+    }
+}
+
+impl Command {
+    /// A data command with every other field at its default: to be used with `..`.
+    pub const fn data(group: Group, handler: Handler, rules: Rules) -> Command {
+        Command { run: Run::Data(handler), ..Command::control(group).with(rules) }
+    }
+
+    /// The same with tips for proxies.
+    pub const fn with_tips(self, tips: &'static [&'static str]) -> Command {
+        Command { tips, ..self }
     }
 
     /// The row of HELP, which every command with subcommands has.
@@ -489,7 +494,7 @@ impl Command {
             flags: Flags::LOADING.or(Flags::STALE),
             since,
             summary: "Explains the subcommands.",
-            ..Command::control(group)
+            ..Command::control(group).with(Rules::LOCAL.and(Special::Help))
         }
     }
 
@@ -497,6 +502,20 @@ impl Command {
     #[inline]
     pub fn subcommand(&self, args: Args<'_>) -> Option<(usize, &'static Command)> {
         self.subcommands.iter().enumerate().find(|(_, sub)| args.is(1, sub.name))
+    }
+
+    /// The row of a request: its subcommand's, if it names one.
+    #[inline]
+    pub fn row(&self, args: Args<'_>) -> &Command {
+        self.subcommand(args).map_or(self, |(_, sub)| sub)
+    }
+
+    /// What a request does with a key for which the row declares `declared`.
+    pub fn access(&self, declared: Access, args: Args<'_>) -> Access {
+        match self.rules.touches {
+            Touches::KeysByOptions { access, .. } => access(args),
+            _ => declared,
+        }
     }
 
     /// Whether this many arguments (with the name) are right.
@@ -580,5 +599,31 @@ impl Command {
         add(flags.has(Flags::FAST), "@fast");
         add(!flags.has(Flags::FAST), "@slow");
         all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_decide_what_set_and_bitfield_do() {
+        let (read, write) = (Access::READ, Access::WRITE);
+        for (line, wanted) in [
+            ("set k v", write),
+            ("set k get", write),
+            ("set k v ex 1 get", read.or(write)),
+            ("bitfield k", read),
+            ("bitfield k get u8 0 overflow fail get u8 1", read),
+            ("bitfield k get u8 0 set u8 0 1", read.or(write)),
+            ("bitfield k get u8", read.or(write)),
+            ("incr k", read.or(write)),
+        ] {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let name = line.split(' ').next();
+            let command = crate::families().find(|command| Some(command.name) == name).unwrap();
+            let declared = command.keys[0].access();
+            assert_eq!(command.access(declared, Args::new(&words)), wanted, "{line}");
+        }
     }
 }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use larder_commands::rules::Undo;
 use larder_commands::{Args, Outcome};
 use larder_protocol::reply::{Reply, Version};
 use larder_protocol::response::{self, Value};
@@ -339,7 +340,9 @@ impl Engine {
         rng: &mut Rng,
         ready: &mut Vec<Ready>,
     ) {
-        let Some(request) = undoing(waiter.entry.command.name, &waiter.args, reply) else { return };
+        let Some(request) = undoing(waiter.entry.command.rules.undo, &waiter.args, reply) else {
+            return;
+        };
         let slices: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
         let Some(entry) = self.registry.find(slices.first().copied().unwrap_or(b"")) else {
             return;
@@ -396,7 +399,7 @@ impl Engine {
 }
 
 /// The request that undoes what a command took, told from its reply.
-fn undoing(name: &str, args: &[Vec<u8>], reply: &[u8]) -> Option<OwnedArgs> {
+fn undoing(undo: Undo, args: &[Vec<u8>], reply: &[u8]) -> Option<OwnedArgs> {
     let (Value::Array(parts), _) = response::parse(reply).ok()?? else { return None };
     let bytes = |value: &Value| match value {
         Value::Bulk(text) | Value::Double(text) => Some(text.clone()),
@@ -404,23 +407,23 @@ fn undoing(name: &str, args: &[Vec<u8>], reply: &[u8]) -> Option<OwnedArgs> {
     };
     let key = bytes(parts.first()?)?;
     let mut request = vec![Vec::new(), key];
-    let verb: &[u8] = match (name, parts.get(1)?) {
-        ("blpop", element) => {
+    let verb: &[u8] = match (undo, parts.get(1)?) {
+        (Undo::Head, element) => {
             request.push(bytes(element)?);
             b"LPUSH"
         }
-        ("brpop", element) => {
+        (Undo::Tail, element) => {
             request.push(bytes(element)?);
             b"RPUSH"
         }
         // A member that was added again since keeps its new score.
-        ("bzpopmin" | "bzpopmax", member) => {
+        (Undo::Member, member) => {
             request.push(b"NX".to_vec());
             request.push(bytes(parts.get(2)?)?);
             request.push(bytes(member)?);
             b"ZADD"
         }
-        ("bzmpop", Value::Array(rows)) => {
+        (Undo::Members, Value::Array(rows)) => {
             request.push(b"NX".to_vec());
             for row in rows {
                 let Value::Array(row) = row else { return None };
@@ -429,7 +432,7 @@ fn undoing(name: &str, args: &[Vec<u8>], reply: &[u8]) -> Option<OwnedArgs> {
             }
             b"ZADD"
         }
-        ("blmpop", Value::Array(elements)) => {
+        (Undo::Elements, Value::Array(elements)) => {
             // Taken from one end, the last taken goes back first.
             for element in elements.iter().rev() {
                 request.push(bytes(element)?);
@@ -453,7 +456,8 @@ mod tests {
         let undo = |sent: &str, reply: &str| {
             let args: OwnedArgs = sent.split(' ').map(|word| word.as_bytes().to_vec()).collect();
             let name = sent.split(' ').next().unwrap().to_lowercase();
-            let words = undoing(&name, &args, reply.as_bytes())?;
+            let command = larder_commands::families().find(|row| row.name == name).unwrap();
+            let words = undoing(command.rules.undo, &args, reply.as_bytes())?;
             Some(String::from_utf8(words.join(&b' ')).unwrap())
         };
         let pair = "*2\r\n$1\r\nk\r\n$1\r\na\r\n";

@@ -2,7 +2,7 @@
 //! deltas in the shadow database and in the journal.
 //!
 //! The journal holds each delta as `REGION.APPLY`. Replicas and the AOF replay it with the same merge, and links read this
-//! region's own deltas there. A command without a rule replaces the whole key, so a new command converges without further work.
+//! region's own deltas there. Each command's row has its rule (`larder_commands::sharing`).
 //!
 //! An expiry is a write that removes only what its region holds. It waits until `have` has passed the deadline
 //! (`Keyspace::guard_expiry`), because an extension may be on its way.
@@ -12,13 +12,14 @@ mod rules;
 
 use std::sync::atomic::Ordering;
 
+use larder_commands::rules::Special;
+use larder_commands::sharing::{Invalidates, Rule};
 use larder_commands::{Access, CommandError, Context, Handler, Outcome, regions};
 use larder_regions::{Kind, Malformed, Mode, Placeholder, State};
 use larder_store::{DbIndex, ExpiryMode, View};
 use smallvec::SmallVec;
 
 use self::deltas::SharedWrite;
-use self::rules::{Invalidates, Rule};
 use crate::Engine;
 use crate::record::{self, Copies, Unit};
 use crate::regions::{Effect, KeyState};
@@ -45,7 +46,7 @@ pub fn expire_due(
 ) {
     for key in &request.keys {
         if engine.regions.is_shared(keys.db(), key.name) {
-            match rules::ignores_absent_keys(request) {
+            match (request.entry.command.rules.ignores_absent)(request.args) {
                 // The look-up deletes the key once no extension can be on its way.
                 true => _ = keys.contains(key.name),
                 false => keys.expire_now(key.name),
@@ -71,7 +72,7 @@ pub fn run(
     let (settings, command) = (&*engine.regions.settings, request.entry.command);
     rules::check_databases(settings, context.keys.db(), request)?;
     let (mut shared, mut invalidated, mut has_others) = (Keys::new(), Keys::new(), false);
-    let invalidates = Invalidates::of(command.name);
+    let invalidates = command.rules.invalidates;
     for key in request.keys.iter().filter(|key| key.access.has(Access::WRITE)) {
         let mode = settings.mode_of(key.name).filter(|_| context.keys.db() == DbIndex(0));
         has_others |= mode != Some(Mode::Shared);
@@ -103,7 +104,7 @@ pub fn run(
     let outcome = if shared.is_empty() {
         handler(context, request.args)?
     } else {
-        let rule = Rule::of(&mut context.keys, request)?;
+        let rule = rules::rule_of(&mut context.keys, request)?;
         write_shared(engine, context, (request, handler), (rule, &shared), has_others)?
     };
     invalidated
@@ -185,9 +186,9 @@ fn invalidate(
     key: &[u8],
 ) -> Result<(), CommandError> {
     let now = context.keys.now();
-    let placeholder = match request.entry.command.name {
-        "region.invalidate" => regions::placeholder(request.args, now)?,
-        _ => None,
+    let placeholder = match request.entry.command.rules.has(Special::Placeholder) {
+        true => regions::placeholder(request.args, now)?,
+        false => None,
     };
     let placeholder = placeholder.map(|(value, deadline)| Placeholder { value, deadline });
     // A tombstone is a change that save points wait for.

@@ -1,6 +1,8 @@
 //! All commands by name: the data commands' rows and those of the server around them, found in one look-up.
 
-use larder_commands::{Access, Args, Command, Flags, Group, KeySpec};
+use larder_commands::rules::{Commit, Route, Special};
+use larder_commands::sharing::Shared;
+use larder_commands::{Access, Args, Command, Flags, Group, KeySpec, Run};
 
 /// Places of the hash table of names, a power of two: several times the names, so that most look-ups
 /// find theirs at the first place.
@@ -111,10 +113,10 @@ impl Registry {
             control,
             one_key,
             is_simple: one_key && is_simple(command),
-            runs_scripts: command.group == Group::Scripting && !command.keys.is_empty(),
+            runs_scripts: command.rules.script.is_some(),
             access: command.keys.first().map(KeySpec::access).unwrap_or_default(),
-            has_fast_path: matches!(command.name, "get" | "cache.get"),
-            is_exec: command.name == "exec",
+            has_fast_path: command.rules.has(Special::FastPath),
+            is_exec: command.rules.commit == Commit::Transaction,
             collection,
             number,
         })));
@@ -151,6 +153,7 @@ impl Registry {
     }
 
     fn add(&mut self, entry: Entry) {
+        assert_consistent(entry.command);
         self.all.push(entry);
         if entry.called.is_empty() {
             return;
@@ -229,6 +232,24 @@ impl Registry {
     }
 }
 
+/// Stops the server at its start if the rules of a row contradict its keys. Such a command would write on a node that does not own
+/// the key, or be refused in a region for no reason.
+fn assert_consistent(command: &Command) {
+    for row in std::iter::once(command).chain(command.subcommands) {
+        let mut keys = row.keys.iter().filter(|spec| !spec.flags.contains("not_key")).peekable();
+        let is_routed_by_keys = matches!(row.rules.route, Route::Owner | Route::Split(_));
+        assert!(
+            keys.peek().is_none() || is_routed_by_keys,
+            "{} is not routed by its keys",
+            row.name
+        );
+        let writes =
+            matches!(row.run, Run::Data(_)) && keys.any(|spec| spec.access().has(Access::WRITE));
+        let has_rule = !matches!(command.rules.shared, Shared::NoWrite);
+        assert!(!writes || has_rule, "{} writes keys but has no rule across regions", row.name);
+    }
+}
+
 /// Whether the only key of a command is its first argument.
 #[inline]
 fn has_one_key(command: &Command) -> bool {
@@ -242,8 +263,7 @@ fn has_one_key(command: &Command) -> bool {
 fn is_simple(command: &Command) -> bool {
     let special =
         [Flags::BLOCKING, Flags::WHOLE_KEYSPACE, Flags::LOCKS_INCREMENTALLY, Flags::MAY_REPLICATE];
-    // The server logs why it refuses a payload.
-    command.name != "restore"
+    !command.rules.has(Special::LogsBadPayload)
         && command.subcommands.is_empty()
         && !special.iter().any(|flag| command.flags.has(*flag))
 }
@@ -285,7 +305,27 @@ fn place_of(word: u64, len: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use larder_commands::rules::Rules;
+
     use super::*;
+
+    fn add_set_with(rules: Rules) {
+        let set = larder_commands::families().find(|row| row.name == "set").unwrap();
+        let row = Box::leak(Box::new(Command { name: "other", rules, ..*set }));
+        Registry::new(std::iter::empty(), &[]).add_data(row);
+    }
+
+    #[test]
+    #[should_panic(expected = "other writes keys but has no rule across regions")]
+    fn a_write_needs_a_rule_across_regions() {
+        add_set_with(Rules::READ);
+    }
+
+    #[test]
+    #[should_panic(expected = "other is not routed by its keys")]
+    fn a_command_with_keys_is_routed_by_them() {
+        add_set_with(Rules::REPLACE.route(Route::Entry));
+    }
 
     #[test]
     fn every_name_is_found_in_any_case_and_nearly_at_once() {

@@ -1,6 +1,7 @@
 //! RENAME and RENAMENX across slots, in three steps: read the source, create the destination, delete the source.
 
 use larder_base::Slot;
+use larder_commands::rules::Forwarding;
 
 use crate::frame::{elements, error, integer, is_error, string, unexpected};
 use crate::part::{Part, Target};
@@ -33,11 +34,7 @@ pub(crate) enum Next {
 
 /// The first step, if the request is a rename.
 pub(crate) fn begin(request: &Request<'_>) -> Option<(Part, Rename)> {
-    let replaces = match request.row.name {
-        "rename" => true,
-        "renamenx" => false,
-        _ => return None,
-    };
+    let Forwarding::Rename { replaces } = request.row.rules.forwarding else { return None };
     let (source, destination) = (request.args.at(1), request.args.at(2).to_vec());
     let mut part = Part::of_words(Target::Slot(Slot::of_key(source)), &[b"MULTI"]);
     part.add_words(&[b"PTTL", source]);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use larder_base::Slot;
+use larder_commands::rules::Special;
 use larder_commands::{CommandError, Flags, Group};
 
 use crate::join::{Join, Plan, SplitCommand};
@@ -59,7 +60,7 @@ impl Planner<'_> {
                 let subscribes = request.has(Flags::PUBSUB.or(Flags::NOSCRIPT));
                 let is_of_connection =
                     matches!(request.row.group, Group::Connection | Group::Cluster)
-                        && !matches!(request.row.name, "ping" | "echo");
+                        && !request.row.rules.has(Special::SelfContained);
                 !(subscribes || is_of_connection || request.has(Flags::ADMIN))
             }
         };

@@ -18,7 +18,7 @@ static STRAY: Command = Command {
     arity: -3,
     flags: Flags::WRITE,
     keys: &[KeySpec::one(1, "RW update")],
-    ..Command::data(Group::String, stray)
+    ..Command::data(Group::String, stray, larder_commands::rules::Rules::REPLACE)
 };
 
 fn stray(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {

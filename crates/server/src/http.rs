@@ -15,6 +15,7 @@ use larder_cluster::NodeId;
 use larder_cluster::layout::Address;
 use larder_cluster::replication::Stage;
 use larder_commands::Flags;
+use larder_commands::rules::Replay;
 use larder_http::{Host, Login, Policy, Topology, Viewer};
 use larder_net::TlsConfig;
 
@@ -129,7 +130,13 @@ impl Host for HttpHost {
     fn is_replicated(&self, command: &str) -> bool {
         let row = self.0.registry.find_row(command.as_bytes());
         row.is_some_and(|(_, row)| row.flags.has(Flags::WRITE))
-            || ["exec", "multi", "ping", "publish", "select", "spublish"].contains(&command)
+            || self.0.registry.find_recorded(command.as_bytes()).is_some_and(|entry| {
+                use Replay::{Begin, Commit, Heartbeat, Publish, PublishToShard, Select};
+                matches!(
+                    entry.command.rules.replay,
+                    Begin | Commit | Heartbeat | Publish | PublishToShard | Select
+                )
+            })
     }
 
     fn warn(&self, text: &str) {

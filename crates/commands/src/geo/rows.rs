@@ -1,5 +1,6 @@
 //! The rows of the commands on places.
 
+use crate::rules::Rules;
 use crate::support::{Family, READ_ONE};
 use crate::table::{Command, Flags, Group, KeySpec};
 
@@ -10,7 +11,7 @@ const AROUND: &str = "O(N+log(M)) with N = places near the shape and M = size of
 
 /// The rows of this family.
 pub const COMMANDS: &[Command] = &[
-    GEO.row(
+    GEO.with(Rules::scores::<3>()).row(
         "geoadd",
         -5,
         GROW,
@@ -23,7 +24,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::geoadd,
     ),
-    GEO.row(
+    GEO.with(Rules::READ).row(
         "geodist",
         -4,
         READ,
@@ -33,7 +34,7 @@ pub const COMMANDS: &[Command] = &[
         ("key member1 member2 [M | KM | FT | MI]", "Returns the distance of two places."),
         super::geodist,
     ),
-    GEO.row(
+    GEO.with(Rules::READ).row(
         "geohash",
         -2,
         READ,
@@ -43,7 +44,7 @@ pub const COMMANDS: &[Command] = &[
         ("key [member [member ...]]", "Returns places as geohash texts."),
         super::geohash,
     ),
-    GEO.row(
+    GEO.with(Rules::READ).row(
         "geopos",
         -2,
         READ,
@@ -53,7 +54,7 @@ pub const COMMANDS: &[Command] = &[
         ("key [member [member ...]]", "Returns the coordinates of places."),
         super::geopos,
     ),
-    GEO.row(
+    GEO.with(Rules::REPLACE).row(
         "georadius",
         -6,
         GROW.or(Flags::MOVABLE_KEYS),
@@ -70,7 +71,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::georadius,
     ),
-    GEO.row(
+    GEO.with(Rules::READ).row(
         "georadius_ro",
         -6,
         READ,
@@ -83,7 +84,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::georadius_ro,
     ),
-    GEO.row(
+    GEO.with(Rules::REPLACE).row(
         "georadiusbymember",
         -5,
         GROW.or(Flags::MOVABLE_KEYS),
@@ -100,7 +101,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::georadiusbymember,
     ),
-    GEO.row(
+    GEO.with(Rules::READ).row(
         "georadiusbymember_ro",
         -5,
         READ,
@@ -113,7 +114,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::georadiusbymember_ro,
     ),
-    GEO.row(
+    GEO.with(Rules::READ).row(
         "geosearch",
         -7,
         READ,
@@ -126,7 +127,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::geosearch,
     ),
-    GEO.row(
+    GEO.with(Rules::REPLACE).row(
         "geosearchstore",
         -8,
         GROW,

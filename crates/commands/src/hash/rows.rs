@@ -1,5 +1,7 @@
 //! The rows of the hashes' commands.
 
+use crate::rules::Rules;
+use crate::sharing::{Kind, Role, Rule};
 use crate::support::{Family, READ_ONE, UNORDERED, UNSTEADY};
 use crate::table::{Command, Flags, Group, KeySpec};
 
@@ -15,7 +17,7 @@ const WHOLE: &str = "O(N) with N = size of the hash";
 
 /// The rows of this family.
 pub const COMMANDS: &[Command] = &[
-    HASH.row(
+    HASH.with(Rules::members(Kind::Hash, 2, 1)).row(
         "hdel",
         -3,
         FAST_WRITE,
@@ -25,7 +27,7 @@ pub const COMMANDS: &[Command] = &[
         ("key field [field ...]", "Removes fields, and the hash if none is left."),
         super::hdel,
     ),
-    HASH.row(
+    HASH.with(Rules::READ).row(
         "hexists",
         3,
         FAST_READ,
@@ -35,7 +37,7 @@ pub const COMMANDS: &[Command] = &[
         ("key field", "Tells whether a field exists."),
         super::hexists,
     ),
-    HASH.row(
+    HASH.with(Rules::FIELD_TTL).row(
         "hexpire",
         -6,
         FAST_GROW,
@@ -48,7 +50,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::field_expiry::hexpire,
     ),
-    HASH.row(
+    HASH.with(Rules::FIELD_TTL).row(
         "hexpireat",
         -6,
         FAST_GROW,
@@ -61,7 +63,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::field_expiry::hexpireat,
     ),
-    HASH.row(
+    HASH.with(Rules::READ).row(
         "hexpiretime",
         -5,
         FAST_READ,
@@ -74,7 +76,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::field_expiry::hexpiretime,
     ),
-    HASH.row(
+    HASH.with(Rules::READ).row(
         "hget",
         3,
         FAST_READ,
@@ -84,7 +86,7 @@ pub const COMMANDS: &[Command] = &[
         ("key field", "Returns the value of a field."),
         super::hget,
     ),
-    HASH.row(
+    HASH.with(Rules::READ).row(
         "hgetall",
         2,
         READ,
@@ -95,7 +97,7 @@ pub const COMMANDS: &[Command] = &[
         super::hgetall,
     )
     .with_tips(UNORDERED),
-    HASH.row(
+    HASH.with(Rules::changed_members(Kind::Hash, 4, 1)).row(
         "hgetdel",
         -5,
         FAST_WRITE,
@@ -108,7 +110,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::field_expiry::hgetdel,
     ),
-    HASH.row(
+    HASH.with(Rules::FIELD_TTL).row(
         "hgetex",
         -5,
         FAST_WRITE,
@@ -121,7 +123,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::field_expiry::hgetex,
     ),
-    HASH.row(
+    HASH.with(Rules::merge(Rule::Count(Kind::Hash))).row(
         "hincrby",
         4,
         FAST_GROW,
@@ -131,7 +133,7 @@ pub const COMMANDS: &[Command] = &[
         ("key field increment", "Adds an integer to the value of a field."),
         super::hincrby,
     ),
-    HASH.row(
+    HASH.with(Rules::changed_members(Kind::Hash, 2, 2)).row(
         "hincrbyfloat",
         4,
         FAST_GROW,
@@ -141,8 +143,8 @@ pub const COMMANDS: &[Command] = &[
         ("key field increment", "Adds a floating point number to the value of a field."),
         super::hincrbyfloat,
     ),
-    HASH.row("hkeys", 2, READ, READ_ONE, "2.0.0", WHOLE, ("key", "Returns all fields."), super::hkeys).with_tips(UNORDERED),
-    HASH.row(
+    HASH.with(Rules::READ).row("hkeys", 2, READ, READ_ONE, "2.0.0", WHOLE, ("key", "Returns all fields."), super::hkeys).with_tips(UNORDERED),
+    HASH.with(Rules::READ).row(
         "hlen",
         2,
         FAST_READ,
@@ -152,7 +154,7 @@ pub const COMMANDS: &[Command] = &[
         ("key", "Returns the number of fields."),
         super::hlen,
     ),
-    HASH.row(
+    HASH.with(Rules::READ).row(
         "hmget",
         -3,
         FAST_READ,
@@ -162,7 +164,7 @@ pub const COMMANDS: &[Command] = &[
         ("key field [field ...]", "Returns the values of fields."),
         super::hmget,
     ),
-    HASH.row(
+    HASH.with(Rules::members(Kind::Hash, 2, 2)).row(
         "hmset",
         -4,
         FAST_GROW,
@@ -172,7 +174,7 @@ pub const COMMANDS: &[Command] = &[
         ("key field value [field value ...]", "Sets the values of fields, as HSET does."),
         super::hmset,
     ),
-    HASH.row(
+    HASH.with(Rules::FIELD_TTL).row(
         "hpersist",
         -5,
         FAST_WRITE,
@@ -182,7 +184,7 @@ pub const COMMANDS: &[Command] = &[
         ("key FIELDS numfields field [field ...]", "Lets fields never expire."),
         super::field_expiry::hpersist,
     ),
-    HASH.row(
+    HASH.with(Rules::FIELD_TTL).row(
         "hpexpire",
         -6,
         FAST_GROW,
@@ -195,7 +197,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::field_expiry::hpexpire,
     ),
-    HASH.row(
+    HASH.with(Rules::FIELD_TTL).row(
         "hpexpireat",
         -6,
         FAST_GROW,
@@ -208,7 +210,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::field_expiry::hpexpireat,
     ),
-    HASH.row(
+    HASH.with(Rules::READ).row(
         "hpexpiretime",
         -5,
         FAST_READ,
@@ -221,7 +223,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::field_expiry::hpexpiretime,
     ),
-    HASH.row(
+    HASH.with(Rules::READ).row(
         "hpttl",
         -5,
         FAST_READ,
@@ -234,7 +236,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::field_expiry::hpttl,
     ),
-    HASH.row(
+    HASH.with(Rules::READ).row(
         "hrandfield",
         -2,
         READ,
@@ -245,7 +247,7 @@ pub const COMMANDS: &[Command] = &[
         super::hrandfield,
     )
     .with_tips(UNSTEADY),
-    HASH.row(
+    HASH.with(Rules::READ).row(
         "hscan",
         -3,
         READ,
@@ -259,7 +261,7 @@ pub const COMMANDS: &[Command] = &[
         super::hscan,
     )
     .with_tips(UNSTEADY),
-    HASH.row(
+    HASH.with(Rules::members(Kind::Hash, 2, 2)).row(
         "hset",
         -4,
         FAST_GROW,
@@ -269,7 +271,7 @@ pub const COMMANDS: &[Command] = &[
         ("key field value [field value ...]", "Sets the values of fields."),
         super::hset,
     ),
-    HASH.row(
+    HASH.with(Rules::FIELD_TTL).row(
         "hsetex",
         -6,
         FAST_GROW,
@@ -282,7 +284,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::field_expiry::hsetex,
     ),
-    HASH.row(
+    HASH.with(Rules::merge(Rule::Offer { kind: Kind::Hash, names: (2, 2), role: Role::Initial })).row(
         "hsetnx",
         4,
         FAST_GROW,
@@ -292,7 +294,7 @@ pub const COMMANDS: &[Command] = &[
         ("key field value", "Sets the value of a field that does not exist yet."),
         super::hsetnx,
     ),
-    HASH.row(
+    HASH.with(Rules::READ).row(
         "hstrlen",
         3,
         FAST_READ,
@@ -302,7 +304,7 @@ pub const COMMANDS: &[Command] = &[
         ("key field", "Returns the length of the value of a field."),
         super::hstrlen,
     ),
-    HASH.row(
+    HASH.with(Rules::READ).row(
         "httl",
         -5,
         FAST_READ,
@@ -312,5 +314,5 @@ pub const COMMANDS: &[Command] = &[
         ("key FIELDS numfields field [field ...]", "Returns how many seconds fields have left."),
         super::field_expiry::httl,
     ),
-    HASH.row("hvals", 2, READ, READ_ONE, "2.0.0", WHOLE, ("key", "Returns all values."), super::hvals).with_tips(UNORDERED),
+    HASH.with(Rules::READ).row("hvals", 2, READ, READ_ONE, "2.0.0", WHOLE, ("key", "Returns all values."), super::hvals).with_tips(UNORDERED),
 ];

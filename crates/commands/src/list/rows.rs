@@ -3,6 +3,7 @@
 use larder_store::value::List;
 
 use crate::pops;
+use crate::rules::{Rules, Undo};
 use crate::support::{Family, READ_ONE};
 use crate::table::{Command, Flags, Group, KeySpec};
 
@@ -17,7 +18,7 @@ const MOVE: &[KeySpec] = &[KeySpec::one(1, "RW access delete"), KeySpec::one(2, 
 
 /// The rows of this family.
 pub const COMMANDS: &[Command] = &[
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "blmove",
         6,
         GROW.or(WAIT),
@@ -30,7 +31,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::blmove,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE.undo(Undo::Elements)).row(
         "blmpop",
         -5,
         WAIT.or(Flags::MOVABLE_KEYS),
@@ -43,7 +44,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         pops::blocking_pop_many::<List>,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE.undo(Undo::Head)).row(
         "blpop",
         -3,
         WAIT,
@@ -56,7 +57,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::blpop,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE.undo(Undo::Tail)).row(
         "brpop",
         -3,
         WAIT,
@@ -69,7 +70,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::brpop,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "brpoplpush",
         4,
         GROW.or(WAIT),
@@ -82,7 +83,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::brpoplpush,
     ),
-    LIST.row(
+    LIST.with(Rules::READ).row(
         "lindex",
         3,
         READ,
@@ -92,7 +93,7 @@ pub const COMMANDS: &[Command] = &[
         ("key index", "Returns the element at an index."),
         super::lindex,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "linsert",
         5,
         GROW,
@@ -102,7 +103,7 @@ pub const COMMANDS: &[Command] = &[
         ("key <BEFORE | AFTER> pivot element", "Inserts an element beside another."),
         super::linsert,
     ),
-    LIST.row(
+    LIST.with(Rules::READ).row(
         "llen",
         2,
         READ.or(Flags::FAST),
@@ -112,7 +113,7 @@ pub const COMMANDS: &[Command] = &[
         ("key", "Returns the length of a list."),
         super::llen,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "lmove",
         5,
         GROW,
@@ -125,7 +126,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::lmove,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "lmpop",
         -4,
         WRITE.or(Flags::MOVABLE_KEYS),
@@ -138,7 +139,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         pops::pop_many::<List>,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "lpop",
         -2,
         WRITE.or(Flags::FAST),
@@ -148,7 +149,7 @@ pub const COMMANDS: &[Command] = &[
         ("key [count]", "Takes elements from the front of a list."),
         super::lpop,
     ),
-    LIST.row(
+    LIST.with(Rules::READ).row(
         "lpos",
         -3,
         READ,
@@ -161,7 +162,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::lpos,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "lpush",
         -3,
         GROW.or(Flags::FAST),
@@ -174,7 +175,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::lpush,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "lpushx",
         -3,
         GROW.or(Flags::FAST),
@@ -184,7 +185,7 @@ pub const COMMANDS: &[Command] = &[
         ("key element [element ...]", "Puts elements before the first one if the list exists."),
         super::lpushx,
     ),
-    LIST.row(
+    LIST.with(Rules::READ).row(
         "lrange",
         4,
         READ,
@@ -194,7 +195,7 @@ pub const COMMANDS: &[Command] = &[
         ("key start stop", "Returns the elements between two indexes."),
         super::lrange,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "lrem",
         4,
         WRITE,
@@ -204,7 +205,7 @@ pub const COMMANDS: &[Command] = &[
         ("key count element", "Removes elements equal to one."),
         super::lrem,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "lset",
         4,
         GROW,
@@ -214,7 +215,7 @@ pub const COMMANDS: &[Command] = &[
         ("key index element", "Replaces the element at an index."),
         super::lset,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "ltrim",
         4,
         WRITE,
@@ -224,7 +225,7 @@ pub const COMMANDS: &[Command] = &[
         ("key start stop", "Removes the elements outside of two indexes."),
         super::ltrim,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "rpop",
         -2,
         WRITE.or(Flags::FAST),
@@ -234,7 +235,7 @@ pub const COMMANDS: &[Command] = &[
         ("key [count]", "Takes elements from the end of a list."),
         super::rpop,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "rpoplpush",
         3,
         GROW,
@@ -244,7 +245,7 @@ pub const COMMANDS: &[Command] = &[
         ("source destination", "Moves the last element of a list to the front of another."),
         super::rpoplpush,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "rpush",
         -3,
         GROW.or(Flags::FAST),
@@ -257,7 +258,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::rpush,
     ),
-    LIST.row(
+    LIST.with(Rules::SEQUENCE).row(
         "rpushx",
         -3,
         GROW.or(Flags::FAST),

@@ -1,6 +1,8 @@
 //! The rows of the sets' commands.
 
 use super::combine;
+use crate::rules::Rules;
+use crate::sharing::Kind;
 use crate::support::{Family, READ_ONE, UNORDERED, UNSTEADY};
 use crate::table::{Command, Flags, Group, KeySpec};
 
@@ -16,7 +18,7 @@ const MEET: &str = "O(N*M) with N = members of the smallest set and M = number o
 
 /// The rows of this family.
 pub const COMMANDS: &[Command] = &[
-    SET.row(
+    SET.with(Rules::members(Kind::Set, 2, 1)).row(
         "sadd",
         -3,
         GROW.or(Flags::FAST),
@@ -26,7 +28,7 @@ pub const COMMANDS: &[Command] = &[
         ("key member [member ...]", "Adds members; creates the set if need be."),
         super::sadd,
     ),
-    SET.row(
+    SET.with(Rules::READ).row(
         "scard",
         2,
         FAST_READ,
@@ -36,18 +38,22 @@ pub const COMMANDS: &[Command] = &[
         ("key", "Returns the number of members."),
         super::scard,
     ),
-    SET.row(
-        "sdiff",
-        -2,
-        READ,
-        READ_ALL,
-        "1.0.0",
-        ALL,
-        ("key [key ...]", "Returns the members of the first set that are in none of the others."),
-        combine::sdiff,
-    )
-    .with_tips(UNORDERED),
-    SET.row(
+    SET.with(Rules::READ)
+        .row(
+            "sdiff",
+            -2,
+            READ,
+            READ_ALL,
+            "1.0.0",
+            ALL,
+            (
+                "key [key ...]",
+                "Returns the members of the first set that are in none of the others.",
+            ),
+            combine::sdiff,
+        )
+        .with_tips(UNORDERED),
+    SET.with(Rules::REPLACE).row(
         "sdiffstore",
         -3,
         GROW,
@@ -57,18 +63,19 @@ pub const COMMANDS: &[Command] = &[
         ("destination key [key ...]", "Stores what SDIFF returns."),
         combine::sdiffstore,
     ),
-    SET.row(
-        "sinter",
-        -2,
-        READ,
-        READ_ALL,
-        "1.0.0",
-        MEET,
-        ("key [key ...]", "Returns the members that are in all of the sets."),
-        combine::sinter,
-    )
-    .with_tips(UNORDERED),
-    SET.row(
+    SET.with(Rules::READ)
+        .row(
+            "sinter",
+            -2,
+            READ,
+            READ_ALL,
+            "1.0.0",
+            MEET,
+            ("key [key ...]", "Returns the members that are in all of the sets."),
+            combine::sinter,
+        )
+        .with_tips(UNORDERED),
+    SET.with(Rules::READ).row(
         "sintercard",
         -3,
         READ.or(Flags::MOVABLE_KEYS),
@@ -78,7 +85,7 @@ pub const COMMANDS: &[Command] = &[
         ("numkeys key [key ...] [LIMIT limit]", "Counts the members that are in all of the sets."),
         combine::sintercard,
     ),
-    SET.row(
+    SET.with(Rules::REPLACE).row(
         "sinterstore",
         -3,
         GROW,
@@ -88,7 +95,7 @@ pub const COMMANDS: &[Command] = &[
         ("destination key [key ...]", "Stores what SINTER returns."),
         combine::sinterstore,
     ),
-    SET.row(
+    SET.with(Rules::READ).row(
         "sismember",
         3,
         FAST_READ,
@@ -98,18 +105,19 @@ pub const COMMANDS: &[Command] = &[
         ("key member", "Tells whether a member is in the set."),
         super::sismember,
     ),
-    SET.row(
-        "smembers",
-        2,
-        READ,
-        READ_ONE,
-        "1.0.0",
-        "O(N) with N = size of the set",
-        ("key", "Returns all members."),
-        super::smembers,
-    )
-    .with_tips(UNORDERED),
-    SET.row(
+    SET.with(Rules::READ)
+        .row(
+            "smembers",
+            2,
+            READ,
+            READ_ONE,
+            "1.0.0",
+            "O(N) with N = size of the set",
+            ("key", "Returns all members."),
+            super::smembers,
+        )
+        .with_tips(UNORDERED),
+    SET.with(Rules::READ).row(
         "smismember",
         -3,
         FAST_READ,
@@ -119,7 +127,7 @@ pub const COMMANDS: &[Command] = &[
         ("key member [member ...]", "Tells for each member whether it is in the set."),
         super::smismember,
     ),
-    SET.row(
+    SET.with(Rules::changed_members(Kind::Set, 3, 1)).row(
         "smove",
         4,
         FAST_WRITE,
@@ -129,29 +137,31 @@ pub const COMMANDS: &[Command] = &[
         ("source destination member", "Moves a member from one set to another."),
         super::smove,
     ),
-    SET.row(
-        "spop",
-        -2,
-        FAST_WRITE,
-        &[KeySpec::one(1, "RW access delete")],
-        "1.0.0",
-        "O(N) with N = members returned",
-        ("key [count]", "Takes random members out and returns them."),
-        super::spop,
-    )
-    .with_tips(UNSTEADY),
-    SET.row(
-        "srandmember",
-        -2,
-        READ,
-        READ_ONE,
-        "1.0.0",
-        "O(N) with N = members returned",
-        ("key [count]", "Returns members drawn at random."),
-        super::srandmember,
-    )
-    .with_tips(UNSTEADY),
-    SET.row(
+    SET.with(Rules::pop(Kind::Set))
+        .row(
+            "spop",
+            -2,
+            FAST_WRITE,
+            &[KeySpec::one(1, "RW access delete")],
+            "1.0.0",
+            "O(N) with N = members returned",
+            ("key [count]", "Takes random members out and returns them."),
+            super::spop,
+        )
+        .with_tips(UNSTEADY),
+    SET.with(Rules::READ)
+        .row(
+            "srandmember",
+            -2,
+            READ,
+            READ_ONE,
+            "1.0.0",
+            "O(N) with N = members returned",
+            ("key [count]", "Returns members drawn at random."),
+            super::srandmember,
+        )
+        .with_tips(UNSTEADY),
+    SET.with(Rules::members(Kind::Set, 2, 1)).row(
         "srem",
         -3,
         FAST_WRITE,
@@ -161,29 +171,31 @@ pub const COMMANDS: &[Command] = &[
         ("key member [member ...]", "Removes members, and the set if none is left."),
         super::srem,
     ),
-    SET.row(
-        "sscan",
-        -3,
-        READ,
-        READ_ONE,
-        "2.8.0",
-        "O(1) a call, O(N) for the whole iteration",
-        ("key cursor [MATCH pattern] [COUNT count]", "Walks over members step by step."),
-        super::sscan,
-    )
-    .with_tips(UNSTEADY),
-    SET.row(
-        "sunion",
-        -2,
-        READ,
-        READ_ALL,
-        "1.0.0",
-        ALL,
-        ("key [key ...]", "Returns the members that are in any of the sets."),
-        combine::sunion,
-    )
-    .with_tips(UNORDERED),
-    SET.row(
+    SET.with(Rules::READ)
+        .row(
+            "sscan",
+            -3,
+            READ,
+            READ_ONE,
+            "2.8.0",
+            "O(1) a call, O(N) for the whole iteration",
+            ("key cursor [MATCH pattern] [COUNT count]", "Walks over members step by step."),
+            super::sscan,
+        )
+        .with_tips(UNSTEADY),
+    SET.with(Rules::READ)
+        .row(
+            "sunion",
+            -2,
+            READ,
+            READ_ALL,
+            "1.0.0",
+            ALL,
+            ("key [key ...]", "Returns the members that are in any of the sets."),
+            combine::sunion,
+        )
+        .with_tips(UNORDERED),
+    SET.with(Rules::REPLACE).row(
         "sunionstore",
         -3,
         GROW,

@@ -4,6 +4,8 @@ use larder_store::value::SortedSet;
 
 use super::{combine, ranges};
 use crate::pops;
+use crate::rules::{Rules, Undo};
+use crate::sharing::{Kind, Rule};
 use crate::support::{Family, READ_ONE, UNSTEADY};
 use crate::table::{Command, Flags, Group, KeySpec};
 
@@ -33,7 +35,7 @@ const SORTED_SET: Family = Family(Group::SortedSet);
 
 /// The rows of this family.
 pub const COMMANDS: &[Command] = &[
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::KEYED_POP.undo(Undo::Members)).row(
         "bzmpop",
         -5,
         WAIT.or(MOVES),
@@ -46,7 +48,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         pops::blocking_pop_many::<SortedSet>,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::KEYED_POP.undo(Undo::Member)).row(
         "bzpopmax",
         -3,
         WAIT.or(FAST),
@@ -59,7 +61,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::bzpopmax,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::KEYED_POP.undo(Undo::Member)).row(
         "bzpopmin",
         -3,
         WAIT.or(FAST),
@@ -72,7 +74,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::bzpopmin,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::scores::<2>()).row(
         "zadd",
         -4,
         GROW.or(FAST),
@@ -85,7 +87,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::zadd,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zcard",
         2,
         FAST_READ,
@@ -95,7 +97,7 @@ pub const COMMANDS: &[Command] = &[
         ("key", "Returns the number of members."),
         super::zcard,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zcount",
         4,
         FAST_READ,
@@ -105,7 +107,7 @@ pub const COMMANDS: &[Command] = &[
         ("key min max", "Counts the members with scores between two."),
         ranges::zcount,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zdiff",
         -3,
         READ.or(MOVES),
@@ -118,7 +120,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         combine::zdiff,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::REPLACE).row(
         "zdiffstore",
         -4,
         GROW.or(MOVES),
@@ -128,7 +130,7 @@ pub const COMMANDS: &[Command] = &[
         ("destination numkeys key [key ...]", "Stores what ZDIFF returns."),
         combine::zdiffstore,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::merge(Rule::Score(2))).row(
         "zincrby",
         4,
         GROW.or(FAST),
@@ -138,7 +140,7 @@ pub const COMMANDS: &[Command] = &[
         ("key increment member", "Adds to the score of a member."),
         super::zincrby,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zinter",
         -3,
         READ.or(MOVES),
@@ -151,7 +153,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         combine::zinter,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zintercard",
         -3,
         READ.or(MOVES),
@@ -164,7 +166,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         combine::zintercard,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::REPLACE).row(
         "zinterstore",
         -4,
         GROW.or(MOVES),
@@ -177,7 +179,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         combine::zinterstore,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zlexcount",
         4,
         FAST_READ,
@@ -187,7 +189,7 @@ pub const COMMANDS: &[Command] = &[
         ("key min max", "Counts the members between two texts."),
         ranges::zlexcount,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::KEYED_POP).row(
         "zmpop",
         -4,
         WRITE.or(MOVES),
@@ -200,7 +202,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         pops::pop_many::<SortedSet>,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zmscore",
         -3,
         FAST_READ,
@@ -210,7 +212,7 @@ pub const COMMANDS: &[Command] = &[
         ("key member [member ...]", "Returns the scores of members."),
         super::zmscore,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::pop(Kind::SortedSet)).row(
         "zpopmax",
         -2,
         WRITE.or(FAST),
@@ -220,7 +222,7 @@ pub const COMMANDS: &[Command] = &[
         ("key [count]", "Takes the members with the highest scores."),
         super::zpopmax,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::pop(Kind::SortedSet)).row(
         "zpopmin",
         -2,
         WRITE.or(FAST),
@@ -230,7 +232,7 @@ pub const COMMANDS: &[Command] = &[
         ("key [count]", "Takes the members with the lowest scores."),
         super::zpopmin,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zrandmember",
         -2,
         READ,
@@ -241,7 +243,7 @@ pub const COMMANDS: &[Command] = &[
         super::zrandmember,
     )
     .with_tips(UNSTEADY),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zrange",
         -4,
         READ,
@@ -254,7 +256,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         ranges::zrange,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zrangebylex",
         -4,
         READ,
@@ -264,7 +266,7 @@ pub const COMMANDS: &[Command] = &[
         ("key min max [LIMIT offset count]", "Returns the members between two texts."),
         ranges::zrangebylex,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zrangebyscore",
         -4,
         READ,
@@ -277,7 +279,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         ranges::zrangebyscore,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::REPLACE).row(
         "zrangestore",
         -5,
         GROW,
@@ -290,7 +292,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         ranges::zrangestore,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zrank",
         -3,
         FAST_READ,
@@ -300,7 +302,7 @@ pub const COMMANDS: &[Command] = &[
         ("key member [WITHSCORE]", "Returns how many members come before one."),
         super::zrank,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::members(Kind::SortedSet, 2, 1)).row(
         "zrem",
         -3,
         WRITE.or(FAST),
@@ -310,7 +312,7 @@ pub const COMMANDS: &[Command] = &[
         ("key member [member ...]", "Removes members, and the sorted set if none is left."),
         super::zrem,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::merge(Rule::Range("zrangebylex")).if_present()).row(
         "zremrangebylex",
         4,
         WRITE,
@@ -320,7 +322,7 @@ pub const COMMANDS: &[Command] = &[
         ("key min max", "Removes the members between two texts."),
         ranges::zremrangebylex,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::merge(Rule::Range("zrange")).if_present()).row(
         "zremrangebyrank",
         4,
         WRITE,
@@ -330,7 +332,7 @@ pub const COMMANDS: &[Command] = &[
         ("key start stop", "Removes the members of a range of ranks."),
         ranges::zremrangebyrank,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::merge(Rule::Range("zrangebyscore")).if_present()).row(
         "zremrangebyscore",
         4,
         WRITE,
@@ -340,7 +342,7 @@ pub const COMMANDS: &[Command] = &[
         ("key min max", "Removes the members with scores between two."),
         ranges::zremrangebyscore,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zrevrange",
         -4,
         READ,
@@ -353,7 +355,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         ranges::zrevrange,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zrevrangebylex",
         -4,
         READ,
@@ -366,7 +368,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         ranges::zrevrangebylex,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zrevrangebyscore",
         -4,
         READ,
@@ -379,7 +381,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         ranges::zrevrangebyscore,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zrevrank",
         -3,
         FAST_READ,
@@ -389,7 +391,7 @@ pub const COMMANDS: &[Command] = &[
         ("key member [WITHSCORE]", "Returns how many members come after one."),
         super::zrevrank,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zscan",
         -3,
         READ,
@@ -400,7 +402,7 @@ pub const COMMANDS: &[Command] = &[
         super::zscan,
     )
     .with_tips(UNSTEADY),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zscore",
         3,
         FAST_READ,
@@ -410,7 +412,7 @@ pub const COMMANDS: &[Command] = &[
         ("key member", "Returns the score of a member."),
         super::zscore,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::READ).row(
         "zunion",
         -3,
         READ.or(MOVES),
@@ -423,7 +425,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         combine::zunion,
     ),
-    SORTED_SET.row(
+    SORTED_SET.with(Rules::REPLACE).row(
         "zunionstore",
         -4,
         GROW.or(MOVES),

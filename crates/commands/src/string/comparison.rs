@@ -51,7 +51,7 @@ impl<'a> Comparison<'a> {
 
 /// Whether a request has one of the four conditions at a position from `from` on.
 #[must_use]
-pub fn compares(args: Args<'_>, from: usize) -> bool {
+pub(super) fn compares(args: Args<'_>, from: usize) -> bool {
     (from..args.len()).any(|at| Comparison::parse(args, at).is_some())
 }
 

@@ -176,7 +176,7 @@ impl Number for LongDouble {
 }
 
 /// Whether a request of INCREX adds a fractional number.
-pub fn increments_by_float(args: Args<'_>) -> bool {
+pub(super) fn increments_by_float(args: Args<'_>) -> bool {
     matches!(Options::parse(args), Ok(Options { step: Some(Step::Float(_)), .. }))
 }
 

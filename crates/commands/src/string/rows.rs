@@ -1,5 +1,11 @@
 //! The rows of the strings' commands.
 
+use super::comparison::compares;
+use super::increx::increments_by_float;
+use crate::access::Access;
+use crate::args::Args;
+use crate::rules::{Merge, Route, Rules, Special, Touches};
+use crate::sharing::{Rule, Shared};
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
 
 const READ: Flags = Flags::READONLY;
@@ -11,6 +17,37 @@ const UPDATE: &[KeySpec] = &[KeySpec::one(1, "RW access update")];
 const OVERWRITE: &[KeySpec] = &[KeySpec::one(1, "OW update")];
 const ACCESS: &[KeySpec] = &[KeySpec::one(1, "RO access")];
 
+/// SET reads its key only with the option GET.
+const SET: Rules = Rules::write(Shared::ByOptions(|args| {
+    Ok(if has_set_option(args, "NX") { Rule::Create } else { Rule::Replace })
+}))
+.ignores_absent(|args| has_set_option(args, "XX") || has_set_option(args, "IFEQ"))
+.touches(Touches::KeysByOptions {
+    access: |args| if args.has(3, "GET") { Access::READ.or(Access::WRITE) } else { Access::WRITE },
+    flags: |args| match () {
+        () if args.has(2, "GET") => "RW access update",
+        () if compares(args, 3) => "RW update",
+        () => "OW update",
+    },
+});
+
+/// Only increments by integers add up across regions.
+const INCREX: Rules = Rules::write(Shared::ByOptions(|args| {
+    Ok(if increments_by_float(args) { Rule::Replace } else { Rule::DatedCount })
+}));
+
+/// DELEX looks at the value only for a condition.
+const DELEX_KEY: Touches = Touches::KeysByOptions {
+    access: |_| Access::WRITE,
+    flags: |args| if compares(args, 2) { "RW delete" } else { "RM delete" },
+};
+
+/// Whether SET has this option, which the value after `IFEQ` or `IFNE` is not.
+fn has_set_option(args: Args<'_>, option: &str) -> bool {
+    let is_value = |at: usize| at > 3 && (args.is(at - 1, "IFEQ") || args.is(at - 1, "IFNE"));
+    (3..args.len()).any(|at| args.is(at, option) && !is_value(at))
+}
+
 /// The string commands.
 pub const COMMANDS: &[Command] = &[
     Command {
@@ -21,7 +58,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Adds text to the end of a string, which is created if need be.",
         usage: "key value",
-        ..Command::data(Group::String, super::append)
+        ..Command::data(Group::String, super::append, Rules::REPLACE)
     },
     Command {
         name: "decr",
@@ -30,7 +67,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         summary: "Takes one from the integer at a key; an absent key counts as 0.",
         usage: "key",
-        ..Command::data(Group::String, super::decr)
+        ..Command::data(Group::String, super::decr, Rules::COUNT)
     },
     Command {
         name: "decrby",
@@ -39,7 +76,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         summary: "Subtracts a number from the integer at a key; an absent key counts as 0.",
         usage: "key decrement",
-        ..Command::data(Group::String, super::decrby)
+        ..Command::data(Group::String, super::decrby, Rules::COUNT)
     },
     Command {
         name: "delex",
@@ -50,7 +87,11 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the length of the value",
         summary: "Deletes a key, if wanted only when its string or that string's digest meets a condition.",
         usage: "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
-        ..Command::data(Group::String, super::comparison::delex)
+        ..Command::data(
+            Group::String,
+            super::comparison::delex,
+            Rules::REPLACE.if_present().touches(DELEX_KEY),
+        )
     },
     Command {
         name: "delifeq",
@@ -60,7 +101,7 @@ pub const COMMANDS: &[Command] = &[
         since: "9.0.0",
         summary: "Deletes a key whose string equals the given one.",
         usage: "key value",
-        ..Command::data(Group::String, super::delifeq)
+        ..Command::data(Group::String, super::delifeq, Rules::REPLACE.if_present())
     },
     Command {
         name: "digest",
@@ -71,7 +112,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the length of the value",
         summary: "Returns the XXH3 hash of the string at a key, for use with IFDEQ and IFDNE.",
         usage: "key",
-        ..Command::data(Group::String, super::comparison::digest)
+        ..Command::data(Group::String, super::comparison::digest, Rules::READ)
     },
     Command {
         name: "get",
@@ -80,7 +121,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ACCESS,
         summary: "Answers the string at a key.",
         usage: "key",
-        ..Command::data(Group::String, super::get)
+        ..Command::data(Group::String, super::get, Rules::READ.and(Special::FastPath))
     },
     Command {
         name: "getdel",
@@ -90,7 +131,7 @@ pub const COMMANDS: &[Command] = &[
         since: "6.2.0",
         summary: "Answers the string at a key and deletes the key.",
         usage: "key",
-        ..Command::data(Group::String, super::getdel)
+        ..Command::data(Group::String, super::getdel, Rules::DELETE)
     },
     Command {
         name: "getex",
@@ -101,7 +142,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Answers the string at a key and changes when the key expires.",
         usage: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
                 PXAT unix-time-milliseconds | PERSIST]",
-        ..Command::data(Group::String, super::getex)
+        ..Command::data(Group::String, super::getex, Rules::DATE)
     },
     Command {
         name: "getrange",
@@ -112,7 +153,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the length of the answer",
         summary: "Answers a part of the string at a key.",
         usage: "key start end",
-        ..Command::data(Group::String, super::getrange)
+        ..Command::data(Group::String, super::getrange, Rules::READ)
     },
     Command {
         name: "getset",
@@ -121,7 +162,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         summary: "Sets a key to a string and answers the one it held before.",
         usage: "key value",
-        ..Command::data(Group::String, super::getset)
+        ..Command::data(Group::String, super::getset, Rules::REPLACE)
     },
     Command {
         name: "incr",
@@ -130,7 +171,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         summary: "Adds one to the integer at a key; an absent key counts as 0.",
         usage: "key",
-        ..Command::data(Group::String, super::incr)
+        ..Command::data(Group::String, super::incr, Rules::COUNT)
     },
     Command {
         name: "incrby",
@@ -139,7 +180,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         summary: "Adds a number to the integer at a key; an absent key counts as 0.",
         usage: "key increment",
-        ..Command::data(Group::String, super::incrby)
+        ..Command::data(Group::String, super::incrby, Rules::COUNT)
     },
     Command {
         name: "incrbyfloat",
@@ -149,7 +190,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Adds a fractional number to the number at a key; an absent key counts as 0.",
         usage: "key increment",
-        ..Command::data(Group::String, super::incrbyfloat)
+        ..Command::data(Group::String, super::incrbyfloat, Rules::REPLACE)
     },
     Command {
         name: "increx",
@@ -159,7 +200,7 @@ pub const COMMANDS: &[Command] = &[
         since: "8.8.0",
         summary: "Adds to the number at a key within bounds, and sets or removes its TTL.",
         usage: "key [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
-        ..Command::data(Group::String, super::increx::increx)
+        ..Command::data(Group::String, super::increx::increx, INCREX)
     },
     Command {
         name: "mget",
@@ -170,7 +211,11 @@ pub const COMMANDS: &[Command] = &[
         summary: "Answers the strings at several keys, null where there is none.",
         usage: "key [key ...]",
         tips: &["request_policy:multi_shard"],
-        ..Command::data(Group::String, super::mget)
+        ..Command::data(
+            Group::String,
+            super::mget,
+            Rules::READ.route(Route::Split(Merge::Elements)),
+        )
     },
     Command {
         name: "mset",
@@ -182,7 +227,11 @@ pub const COMMANDS: &[Command] = &[
         summary: "Sets several keys to strings, all at once.",
         usage: "key value [key value ...]",
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
-        ..Command::data(Group::String, super::mset)
+        ..Command::data(
+            Group::String,
+            super::mset,
+            Rules::REPLACE.route(Route::Split(Merge::AllSucceeded)),
+        )
     },
     Command {
         name: "msetex",
@@ -198,7 +247,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Sets several keys at once, on a condition and with one time to expire.",
         usage: "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
                 EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
-        ..Command::data(Group::String, super::msetex)
+        ..Command::data(Group::String, super::msetex, Rules::REPLACE)
     },
     Command {
         name: "msetnx",
@@ -209,7 +258,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of keys",
         summary: "Sets several keys to strings if none of them exists.",
         usage: "key value [key value ...]",
-        ..Command::data(Group::String, super::msetnx)
+        ..Command::data(Group::String, super::msetnx, Rules::REPLACE)
     },
     Command {
         name: "psetex",
@@ -219,7 +268,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Sets a key to a string that expires after some milliseconds.",
         usage: "key milliseconds value",
-        ..Command::data(Group::String, super::psetex)
+        ..Command::data(Group::String, super::psetex, Rules::REPLACE)
     },
     Command {
         name: "set",
@@ -230,7 +279,7 @@ pub const COMMANDS: &[Command] = &[
         usage: "key value [NX | XX | IFEQ comparison-value | IFNE comparison-value | \
                 IFDEQ digest | IFDNE digest] [GET] [EX seconds | \
                 PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
-        ..Command::data(Group::String, super::set)
+        ..Command::data(Group::String, super::set, SET)
     },
     Command {
         name: "setex",
@@ -240,7 +289,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Sets a key to a string that expires after some seconds.",
         usage: "key seconds value",
-        ..Command::data(Group::String, super::setex)
+        ..Command::data(Group::String, super::setex, Rules::REPLACE)
     },
     Command {
         name: "setnx",
@@ -249,7 +298,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "OW insert")],
         summary: "Sets a key to a string if the key does not exist.",
         usage: "key value",
-        ..Command::data(Group::String, super::setnx)
+        ..Command::data(Group::String, super::setnx, Rules::merge(Rule::Create))
     },
     Command {
         name: "setrange",
@@ -260,7 +309,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the length of the value",
         summary: "Overwrites a part of the string at a key, filling gaps with zero bytes.",
         usage: "key offset value",
-        ..Command::data(Group::String, super::setrange)
+        ..Command::data(Group::String, super::setrange, Rules::REPLACE)
     },
     Command {
         name: "strlen",
@@ -270,7 +319,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.2.0",
         summary: "Answers the length of the string at a key in bytes.",
         usage: "key",
-        ..Command::data(Group::String, super::strlen)
+        ..Command::data(Group::String, super::strlen, Rules::READ)
     },
     Command {
         name: "substr",
@@ -280,6 +329,6 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the length of the answer",
         summary: "The old name of GETRANGE.",
         usage: "key start end",
-        ..Command::data(Group::String, super::getrange)
+        ..Command::data(Group::String, super::getrange, Rules::READ)
     },
 ];

@@ -1,6 +1,7 @@
 //! `REGION.APPLY key action payload`, the form in which changes of a key's state stand in the journal. Replicas, the AOF and
 //! slot moves replay it, and links pick this region's own deltas out of it.
 
+use larder_commands::rules::Rules;
 use larder_commands::{Args, Command, CommandError, Context, Flags, Group, KeySpec, Outcome};
 use larder_regions::{Malformed, Mode, Stamp, State};
 use larder_store::View;
@@ -16,7 +17,7 @@ pub const APPLY: Command = Command {
     arity: 4,
     flags: Flags::WRITE,
     keys: &[KeySpec::one(1, "RW update")],
-    ..Command::data(Group::Generic, replay)
+    ..Command::data(Group::Generic, replay, Rules::REPLACE)
 };
 
 /// A change of a key's state.

@@ -9,6 +9,7 @@ use larder_acl::User;
 use larder_base::time::Millis;
 use larder_cluster::replication::{Offset, ReplicaState};
 use larder_commands::Flags;
+use larder_commands::rules::{Rules, Special};
 use larder_engine::request::OwnedArgs;
 use larder_net::PeerAddr;
 use larder_protocol::reply::{Reply, Version};
@@ -359,10 +360,10 @@ impl Session {
 
     /// A command has run: ASKING and CLIENT CACHING hold for the one behind them, or for a whole transaction.
     #[inline]
-    pub fn end_what_held_once(&mut self, name: &str) {
+    pub fn end_what_held_once(&mut self, rules: &Rules) {
         if self.multi.is_none() {
-            self.modes.asking &= name == "asking";
-            if self.modes.caching.is_some() && name != "client" {
+            self.modes.asking &= rules.has(Special::Asks);
+            if self.modes.caching.is_some() && !rules.has(Special::KeepsCaching) {
                 self.modes.caching = None;
             }
         }

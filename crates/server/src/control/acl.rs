@@ -1,7 +1,8 @@
 //! ACL: shows, changes, loads and saves users, and tells who was refused what.
 
 use larder_acl::{CATEGORIES, Catalog, CommandId, SetError, Users, category};
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::{Rules, Secrets};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_protocol::reply::Reply;
 
 use super::valkey_fields::client_line;
@@ -11,11 +12,11 @@ use crate::dispatch::runner::{Call, ControlCommand};
 use crate::request::Request;
 use crate::server::{Server, acl_file, users};
 
-const SUB: Command = Command {
+const SUB: Draft = Command {
     flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
     ..Command::control(Group::Server)
 };
-const ADMIN: Command = Command { flags: SUB.flags.or(Flags::ADMIN), ..SUB };
+const ADMIN: Draft = Command { flags: SUB.flags.or(Flags::ADMIN), ..SUB };
 
 /// The row.
 pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
@@ -26,7 +27,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
         complexity: "Depends on subcommand.",
         summary: "Users and what they may do.",
         subcommands: SUBCOMMANDS,
-        ..Command::control(Group::Server)
+        ..Command::control(Group::Server).with(Rules::LOCAL)
     },
     acl,
     // Every connection follows its user at once.
@@ -41,7 +42,7 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1) since the categories and commands are a fixed set.",
         summary: "The categories of commands, or the commands of one.",
         usage: "[category]",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "deluser",
@@ -51,7 +52,7 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1) amortized time considering the typical user.",
         summary: "Deletes users, and closes their connections.",
         usage: "username [username ...]",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "dryrun",
@@ -59,7 +60,7 @@ const SUBCOMMANDS: &[Command] = &[
         since: "7.0.0",
         summary: "Whether a user may run a command, without running it.",
         usage: "username command [arg [arg ...]]",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "genpass",
@@ -67,7 +68,7 @@ const SUBCOMMANDS: &[Command] = &[
         since: "6.0.0",
         summary: "A random password that cannot be guessed.",
         usage: "[bits]",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "getuser",
@@ -76,7 +77,7 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N). Where N is the number of password, command and pattern rules that the user has.",
         summary: "What a user may do.",
         usage: "username",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command::help(Group::Server, "6.0.0"),
     Command {
@@ -85,7 +86,7 @@ const SUBCOMMANDS: &[Command] = &[
         since: "6.0.0",
         complexity: "O(N). Where N is the number of configured users.",
         summary: "All users, as lines of an ACL file.",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "load",
@@ -93,7 +94,7 @@ const SUBCOMMANDS: &[Command] = &[
         since: "6.0.0",
         complexity: "O(N). Where N is the number of configured users.",
         summary: "Reads the users from the ACL file anew.",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "log",
@@ -102,7 +103,7 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) with N being the number of entries shown.",
         summary: "The latest refusals.",
         usage: "[count | RESET]",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "save",
@@ -111,7 +112,7 @@ const SUBCOMMANDS: &[Command] = &[
         since: "6.0.0",
         complexity: "O(N). Where N is the number of configured users.",
         summary: "Writes the users into the ACL file.",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "setuser",
@@ -121,7 +122,7 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N). Where N is the number of rules provided.",
         summary: "Makes or changes a user.",
         usage: "username [rule [rule ...]]",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL.secrets(Secrets::From(2)))
     },
     Command {
         name: "users",
@@ -129,14 +130,14 @@ const SUBCOMMANDS: &[Command] = &[
         since: "6.0.0",
         complexity: "O(N). Where N is the number of configured users.",
         summary: "The names of all users.",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "whoami",
         arity: 2,
         since: "6.0.0",
         summary: "The user of this connection.",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
 ];
 

@@ -8,7 +8,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::{Rules, Special};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_protocol::reply::Reply;
 use parking_lot::Mutex;
 
@@ -31,6 +32,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
         summary: "Asks about connections and changes them.",
         subcommands: CLIENT,
         ..Command::control(Group::Connection)
+            .with(Rules::LOCAL.and(Special::Probe).and(Special::KeepsCaching))
     },
     client,
     looks_at_others,
@@ -44,12 +46,12 @@ fn looks_at_others(args: Args<'_>) -> bool {
         || (args.is(1, "TRACKING") && redirects())
 }
 
-const SUB: Command = Command {
+const SUB: Draft = Command {
     flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
     ..Command::control(Group::Connection)
 };
 
-const ADMIN: Command = Command {
+const ADMIN: Draft = Command {
     flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     ..Command::control(Group::Connection)
 };
@@ -71,7 +73,7 @@ const CLIENT: &[Command] = &[
         since: "6.0.0",
         summary: "Chooses whether the keys of the next command are tracked.",
         usage: "<YES | NO>",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "capa",
@@ -79,7 +81,7 @@ const CLIENT: &[Command] = &[
         since: "8.0.0",
         summary: "Tells the server what the client is able to do.",
         usage: "capability [capability ...]",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     super::forwarding::ROW,
     Command {
@@ -87,23 +89,29 @@ const CLIENT: &[Command] = &[
         arity: 2,
         since: "2.6.9",
         summary: "Name of this connection.",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "getredir",
         arity: 2,
         since: "6.0.0",
         summary: "Where invalidations of this connection go.",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
-    Command { name: "id", arity: 2, since: "5.0.0", summary: "Number of this connection.", ..SUB },
+    Command {
+        name: "id",
+        arity: 2,
+        since: "5.0.0",
+        summary: "Number of this connection.",
+        ..SUB.with(Rules::LOCAL)
+    },
     Command {
         name: "import-source",
         arity: 3,
         since: "8.1.0",
         summary: "Marks this connection as one that imports keys from another server.",
         usage: "<ON | OFF>",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "info",
@@ -111,7 +119,7 @@ const CLIENT: &[Command] = &[
         arity: 2,
         since: "6.2.0",
         summary: "Describes this connection.",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "kill",
@@ -120,7 +128,7 @@ const CLIENT: &[Command] = &[
         complexity: "O(N) where N is the number of client connections",
         summary: "Closes connections.",
         usage: KILL_USAGE,
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "list",
@@ -130,7 +138,7 @@ const CLIENT: &[Command] = &[
         complexity: "O(N) where N is the number of client connections",
         summary: "Lists the connections.",
         usage: LIST_USAGE,
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "no-evict",
@@ -138,7 +146,7 @@ const CLIENT: &[Command] = &[
         since: "7.0.0",
         summary: "Chooses whether this connection is spared when memory for connections runs out.",
         usage: "<ON | OFF>",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "no-touch",
@@ -146,7 +154,7 @@ const CLIENT: &[Command] = &[
         since: "7.2.0",
         summary: "Chooses whether reads count as uses for eviction.",
         usage: "<ON | OFF>",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "pause",
@@ -154,7 +162,7 @@ const CLIENT: &[Command] = &[
         since: "2.9.50",
         summary: "Holds commands back for a time.",
         usage: "timeout [WRITE | ALL]",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "reply",
@@ -162,7 +170,7 @@ const CLIENT: &[Command] = &[
         since: "3.2.0",
         summary: "Chooses which replies the connection gets.",
         usage: "<ON | OFF | SKIP>",
-        ..SUB
+        ..SUB.with(Rules::LOCAL.and(Special::SetsReplyMode))
     },
     Command {
         name: "setinfo",
@@ -171,7 +179,7 @@ const CLIENT: &[Command] = &[
         since: "7.2.0",
         summary: "Tells the server which library talks to it.",
         usage: "<LIB-NAME libname | LIB-VER libver>",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "setname",
@@ -180,7 +188,7 @@ const CLIENT: &[Command] = &[
         since: "2.6.9",
         summary: "Names this connection.",
         usage: "connection-name",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "tracking",
@@ -189,14 +197,14 @@ const CLIENT: &[Command] = &[
         complexity: "O(1). Some options may introduce additional complexity.",
         summary: "Chooses whether the server tells when keys change that this connection caches.",
         usage: "<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "trackinginfo",
         arity: 2,
         since: "6.2.0",
         summary: "How this connection tracks keys.",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "unblock",
@@ -205,7 +213,7 @@ const CLIENT: &[Command] = &[
         complexity: "O(log N) where N is the number of client connections",
         summary: "Ends the wait of a blocked connection.",
         usage: "client-id [TIMEOUT | ERROR]",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "unpause",
@@ -213,7 +221,7 @@ const CLIENT: &[Command] = &[
         since: "6.2.0",
         complexity: "O(N) Where N is the number of paused clients",
         summary: "Lets commands go on.",
-        ..ADMIN
+        ..ADMIN.with(Rules::LOCAL.and(Special::EndsPause))
     },
 ];
 

@@ -10,7 +10,8 @@ use larder_base::Slot;
 use larder_cluster::membership::{
     Asker, Command as Change, FailoverKind, Query, SlotChange, Value,
 };
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::{Replay, Rules, Special};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_protocol::reply::Reply;
 
 use crate::client::session::Session;
@@ -20,10 +21,10 @@ use crate::dispatch::runner::{Call, ControlCommand};
 
 const DISABLED: CommandError = CommandError::text("ERR This instance has cluster support disabled");
 
-const BASE: Command = Command { since: "3.0.0", ..Command::control(Group::Cluster) };
+const BASE: Draft = Command { since: "3.0.0", ..Command::control(Group::Cluster) };
 /// Those that are for a connection.
-const OWN: Command = Command { flags: Flags::FAST, categories: &["@connection"], ..BASE };
-const ALWAYS: Command = Command { flags: Flags::FAST.or(Flags::LOADING).or(Flags::STALE), ..OWN };
+const OWN: Draft = Command { flags: Flags::FAST, categories: &["@connection"], ..BASE };
+const ALWAYS: Draft = Command { flags: Flags::FAST.or(Flags::LOADING).or(Flags::STALE), ..OWN };
 
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[
@@ -35,7 +36,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: "Depends on subcommand.",
             summary: "Asks about the cluster, and changes it.",
             subcommands: rows::SUBCOMMANDS,
-            ..BASE
+            ..BASE.with(Rules::LOCAL.replay(Replay::Cluster).and(Special::NeedsCluster))
         },
         cluster,
     ),
@@ -43,7 +44,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "asking",
             summary: "Lets the next command use a slot that this node is taking over.",
-            ..OWN
+            ..OWN.with(Rules::LOCAL.and(Special::Asks))
         },
         |call, _| {
             if !call.sees_cluster() {
@@ -58,12 +59,12 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "readonly",
             summary: "Lets a client that follows redirections read from a replica.",
-            ..ALWAYS
+            ..ALWAYS.with(Rules::LOCAL)
         },
         |call, _| reads_here(call, true),
     ),
     ControlCommand::new(
-        Command { name: "readwrite", summary: "Takes READONLY back.", ..ALWAYS },
+        Command { name: "readwrite", summary: "Takes READONLY back.", ..ALWAYS.with(Rules::LOCAL) },
         |call, _| reads_here(call, false),
     ),
 ];

@@ -1,14 +1,14 @@
 //! COMMAND and its subcommands: everything about commands follows from their rows.
 
 use larder_base::glob;
-use larder_commands::string::compares;
-use larder_commands::{Args, Begin, Command, CommandError, Find, Flags, Group, KeySpec};
+use larder_commands::rules::{Rules, Touches};
+use larder_commands::{Args, Begin, Command, CommandError, Draft, Find, Flags, Group, KeySpec};
 use larder_protocol::reply::Reply;
 
 use super::{docs, named};
 use crate::dispatch::runner::{Call, ControlCommand};
 
-const BASE: Command = Command { ..Command::control(Group::Server) };
+const BASE: Draft = Command { ..Command::control(Group::Server) };
 const OPEN: Flags = Flags::LOADING.or(Flags::STALE);
 
 /// The rows.
@@ -23,12 +23,12 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         complexity: "O(N) where N is the total number of commands",
         summary: "Describes the commands.",
         subcommands: COMMAND,
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     command,
 )];
 
-const COMMAND_SUB: Command =
+const COMMAND_SUB: Draft =
     Command { flags: OPEN, categories: &["@connection"], ..Command::control(Group::Server) };
 const COMMAND: &[Command] = &[
     Command { categories: &["@connection"], ..Command::help(Group::Server, "5.0.0") },
@@ -37,7 +37,7 @@ const COMMAND: &[Command] = &[
         arity: 2,
         since: "2.8.13",
         summary: "Number of commands.",
-        ..COMMAND_SUB
+        ..COMMAND_SUB.with(Rules::LOCAL)
     },
     Command {
         name: "info",
@@ -46,7 +46,7 @@ const COMMAND: &[Command] = &[
         since: "2.8.13",
         summary: "Describes some commands.",
         usage: "[command-name [command-name ...]]",
-        ..COMMAND_SUB
+        ..COMMAND_SUB.with(Rules::LOCAL)
     },
     Command {
         name: "list",
@@ -54,7 +54,7 @@ const COMMAND: &[Command] = &[
         arity: -2,
         since: "7.0.0",
         summary: "Names of the commands.",
-        ..COMMAND_SUB
+        ..COMMAND_SUB.with(Rules::LOCAL)
     },
     Command {
         name: "docs",
@@ -63,7 +63,7 @@ const COMMAND: &[Command] = &[
         since: "7.0.0",
         summary: "Documentation of commands.",
         usage: "[command-name [command-name ...]]",
-        ..COMMAND_SUB
+        ..COMMAND_SUB.with(Rules::LOCAL)
     },
     Command {
         name: "getkeysandflags",
@@ -71,7 +71,7 @@ const COMMAND: &[Command] = &[
         since: "7.0.0",
         summary: "The keys in a request, and what happens to them.",
         usage: "command [arg [arg ...]]",
-        ..COMMAND_SUB
+        ..COMMAND_SUB.with(Rules::LOCAL)
     },
     Command {
         name: "getkeys",
@@ -79,7 +79,7 @@ const COMMAND: &[Command] = &[
         since: "2.8.13",
         summary: "The keys in a request.",
         usage: "command [arg [arg ...]]",
-        ..COMMAND_SUB
+        ..COMMAND_SUB.with(Rules::LOCAL)
     },
 ];
 
@@ -199,7 +199,10 @@ fn getkeys(
     let mut positions = Vec::new();
     if command.keys.iter().all(|spec| spec.has_all_keys(inner)) {
         for spec in entry.command.key_specs(inner) {
-            let flags = exact_flags(command.name, spec, inner);
+            let flags = match command.rules.touches {
+                Touches::KeysByOptions { flags, .. } => flags(inner),
+                _ => spec.flags,
+            };
             spec.positions(inner, |at| positions.push((at, flags)));
         }
     }
@@ -220,22 +223,6 @@ fn getkeys(
         }
     }
     Ok(())
-}
-
-/// What a request does to its keys, where that depends on its arguments.
-fn exact_flags(name: &str, spec: &KeySpec, request: Args<'_>) -> &'static str {
-    let has = |word: &str| (2..request.len()).any(|at| request.is(at, word));
-    match name {
-        _ if !spec.flags.contains("variable_flags") => spec.flags,
-        "set" if has("GET") => "RW access update",
-        "set" if compares(request, 3) => "RW update",
-        "set" => "OW update",
-        "delex" if compares(request, 2) => "RW delete",
-        "delex" => "RM delete",
-        "bitfield" if has("SET") || has("INCRBY") => "RW access update",
-        "bitfield" => "RO access",
-        _ => spec.flags,
-    }
 }
 
 /// The ACL categories in the order in which Redis names them.

@@ -4,7 +4,8 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::{Rules, Secrets};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_engine::restrictions::Restriction;
 
 use super::{ON_ALL_NODES, user_changes};
@@ -19,7 +20,7 @@ use crate::observe;
 use crate::server::{Server, acl_file};
 use crate::system::descriptors;
 
-const SUB: Command = Command {
+const SUB: Draft = Command {
     flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     ..Command::control(Group::Server)
 };
@@ -33,7 +34,7 @@ pub const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) when N is the number of configuration parameters provided",
         summary: "Values of options.",
         usage: "parameter [parameter ...]",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command::help(Group::Server, "5.0.0"),
     Command {
@@ -42,7 +43,7 @@ pub const SUBCOMMANDS: &[Command] = &[
         arity: 2,
         since: "2.0.0",
         summary: "Counters of INFO begin anew.",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "rewrite",
@@ -50,7 +51,7 @@ pub const SUBCOMMANDS: &[Command] = &[
         arity: 2,
         since: "2.8.0",
         summary: "Writes the options in force into the configuration file.",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "set",
@@ -60,7 +61,7 @@ pub const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) when N is the number of configuration parameters provided",
         summary: "Changes options.",
         usage: "parameter value [parameter value ...]",
-        ..SUB
+        ..SUB.with(Rules::LOCAL.secrets(Secrets::OptionValues))
     },
 ];
 

@@ -1,7 +1,8 @@
 //! Connection commands: PING, ECHO, AUTH, HELLO, SELECT, QUIT and RESET.
 
 use larder_base::number;
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::{Replay, Rules, Secrets, Special, Touches};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
 
@@ -12,7 +13,7 @@ use crate::dispatch::runner::{Call, ControlCommand};
 use crate::pubsub::{Address, Space};
 use crate::server::{leaving, users};
 
-const BASE: Command = Command {
+const BASE: Draft = Command {
     flags: Flags::NOSCRIPT
         .or(Flags::LOADING)
         .or(Flags::STALE)
@@ -32,7 +33,13 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: Flags::FAST,
             summary: "Answers, to show that the server is there.",
             usage: "[message]",
-            ..BASE
+            ..BASE.with(
+                Rules::LOCAL
+                    .replay(Replay::Heartbeat)
+                    .and(Special::WhileSubscribed)
+                    .and(Special::SelfContained)
+                    .and(Special::HealthCheck),
+            )
         },
         ping,
     ),
@@ -43,7 +50,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             summary: "Answers the given text.",
             usage: "message",
-            ..BASE
+            ..BASE.with(Rules::LOCAL.and(Special::SelfContained))
         },
         echo,
     ),
@@ -54,7 +61,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: "O(N) where N is the number of passwords of the user",
             summary: "Authenticates the connection.",
             usage: "[username] password",
-            ..BASE
+            ..BASE.with(Rules::LOCAL.secrets(Secrets::From(1)).and(Special::BesideScript))
         },
         auth,
     ),
@@ -65,7 +72,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             since: "6.0.0",
             summary: "Chooses the protocol version, and may authenticate and name the connection.",
             usage: "[protover [AUTH username password] [SETNAME clientname]]",
-            ..BASE
+            ..BASE.with(Rules::LOCAL.secrets(Secrets::Login).and(Special::BesideScript))
         },
         hello,
     ),
@@ -76,12 +83,22 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             summary: "Chooses the database of the connection.",
             usage: "index",
-            ..BASE
+            ..BASE.with(Rules::LOCAL.touches(Touches::NextDatabase).replay(Replay::Select))
         },
         select,
     ),
     ControlCommand::new(
-        Command { name: "quit", arity: -1, summary: "Closes the connection.", ..BASE },
+        Command {
+            name: "quit",
+            arity: -1,
+            summary: "Closes the connection.",
+            ..BASE.with(
+                Rules::LOCAL
+                    .and(Special::NotQueued)
+                    .and(Special::WhileSubscribed)
+                    .and(Special::BesideScript),
+            )
+        },
         quit,
     ),
     ControlCommand::new(
@@ -89,7 +106,12 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "reset",
             since: "6.2.0",
             summary: "Brings the connection back to its first state.",
-            ..BASE
+            ..BASE.with(
+                Rules::LOCAL
+                    .and(Special::NotQueued)
+                    .and(Special::WhileSubscribed)
+                    .and(Special::Resets),
+            )
         },
         reset,
     ),

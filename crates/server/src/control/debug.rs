@@ -6,6 +6,7 @@ use std::time::Duration;
 use larder_base::glob;
 use larder_cluster::membership::{Event, Fault};
 use larder_commands::digest::Digest;
+use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_engine::reporting;
 use larder_store::value::{Hash, List, Set, SortedSet};
@@ -33,7 +34,7 @@ const DEBUG: Command = Command {
         .or(Flags::PROTECTED),
     complexity: "Depends on subcommand.",
     summary: "For tests.",
-    ..Command::control(Group::Server)
+    ..Command::control(Group::Server).with(Rules::LOCAL.and(Special::Probe))
 };
 
 /// What one subcommand does.

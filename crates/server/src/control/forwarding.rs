@@ -1,6 +1,7 @@
 //! CLIENT FORWARDING, with which another node opens a link for the requests of its clients.
 
 use larder_acl::{Catalog, User};
+use larder_commands::rules::Rules;
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
 use crate::client::session::Via;
@@ -14,7 +15,7 @@ pub const ROW: Command = Command {
     flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     summary: "For cluster nodes: the connection carries forwarded requests of this user.",
     usage: "username",
-    ..Command::control(Group::Connection)
+    ..Command::control(Group::Connection).with(Rules::LOCAL)
 };
 
 /// Gives the session the rights of another user. A refusal has the code NOPERM, because a link takes ERR to mean that the server

@@ -1,7 +1,8 @@
 //! FUNCTION and FCALL. The libraries are `crate::node::functions`; a function runs as a script does.
 
 use larder_base::number::parse_i64;
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::{Merge, Replay, Route, Rules, ScriptForm, Special};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
 use super::scripting::{Code, EVAL, EVAL_RO, forget_old_libraries, kill, run_found};
 use super::{bad_subcommand, named};
@@ -21,7 +22,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: CALL_COST,
             summary: "Calls a function.",
             usage: CALL,
-            ..EVAL
+            ..EVAL.with(Rules::at(Route::Owner).script(ScriptForm::Function))
         },
         call,
     ),
@@ -31,7 +32,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: CALL_COST,
             summary: "Calls a function that does not write.",
             usage: CALL,
-            ..EVAL_RO
+            ..EVAL_RO.with(Rules::at(Route::Owner).script(ScriptForm::Function))
         },
         call,
     ),
@@ -44,21 +45,21 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: "Depends on subcommand.",
             summary: "The libraries of functions.",
             subcommands: FUNCTION,
-            ..Command::control(Group::Scripting)
+            ..Command::control(Group::Scripting).with(Rules::PRIMARY.replay(Replay::Functions))
         },
         function,
         FunctionRegistry::is_change,
     ),
 ];
 
-const SUB: Command =
+const SUB: Draft =
     Command { since: "7.0.0", flags: Flags::NOSCRIPT, ..Command::control(Group::Scripting) };
-const CHANGE: Command = Command {
+const CHANGE: Draft = Command {
     flags: Flags::NOSCRIPT.or(Flags::WRITE),
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     ..SUB
 };
-const ADDITION: Command =
+const ADDITION: Draft =
     Command { arity: -3, flags: Flags::NOSCRIPT.or(Flags::WRITE).or(Flags::DENYOOM), ..CHANGE };
 
 const FUNCTION: &[Command] = &[
@@ -67,14 +68,14 @@ const FUNCTION: &[Command] = &[
         arity: 3,
         summary: "Removes a library.",
         usage: "library-name",
-        ..CHANGE
+        ..CHANGE.with(Rules::on_shards(Merge::AllSucceeded))
     },
     Command {
         name: "dump",
         arity: 2,
         complexity: "O(N) where N is the number of functions",
         summary: "Gives all libraries as a payload for FUNCTION RESTORE.",
-        ..SUB
+        ..SUB.with(Rules::PRIMARY)
     },
     Command {
         name: "flush",
@@ -82,16 +83,19 @@ const FUNCTION: &[Command] = &[
         complexity: "O(N) where N is the number of functions deleted",
         summary: "Removes all libraries.",
         usage: "[ASYNC | SYNC]",
-        ..CHANGE
+        ..CHANGE.with(Rules::on_shards(Merge::AllSucceeded))
     },
-    Command::help(Group::Scripting, "7.0.0"),
+    Command {
+        rules: Rules::PRIMARY.and(Special::Help),
+        ..Command::help(Group::Scripting, "7.0.0")
+    },
     Command {
         name: "kill",
         arity: 2,
         flags: Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
         summary: "Ends the function that runs.",
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-        ..SUB
+        ..SUB.with(Rules::on_shards(Merge::OneSucceeded).and(Special::BesideScript))
     },
     Command {
         name: "list",
@@ -100,21 +104,21 @@ const FUNCTION: &[Command] = &[
         summary: "Tells of the libraries and their functions.",
         usage: "[LIBRARYNAME library-name-pattern] [WITHCODE]",
         tips: &["nondeterministic_output_order"],
-        ..SUB
+        ..SUB.with(Rules::PRIMARY)
     },
     Command {
         name: "load",
         complexity: "O(1) (considering compilation time is redundant)",
         summary: "Adds a library.",
         usage: "[REPLACE] function-code",
-        ..ADDITION
+        ..ADDITION.with(Rules::on_shards(Merge::AllSucceeded))
     },
     Command {
         name: "restore",
         complexity: "O(N) where N is the number of functions on the payload",
         summary: "Adds the libraries of a payload.",
         usage: "serialized-value [FLUSH | APPEND | REPLACE]",
-        ..ADDITION
+        ..ADDITION.with(Rules::on_shards(Merge::AllSucceeded))
     },
     Command {
         name: "stats",
@@ -122,7 +126,7 @@ const FUNCTION: &[Command] = &[
         flags: Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
         summary: "Tells which function runs and how many there are.",
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-        ..SUB
+        ..SUB.with(Rules::PRIMARY.and(Special::BesideScript))
     },
 ];
 

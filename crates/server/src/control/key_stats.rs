@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use larder_commands::rules::Rules;
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_protocol::reply::Reply;
 use larder_store::DbIndex;
@@ -23,7 +24,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
         summary: "Estimates of the hottest keys, the largest keys, and the load of the slots.",
-        ..Command::control(Group::Server)
+        ..Command::control(Group::Server).with(Rules::LOCAL)
     },
     key_stats,
 )];

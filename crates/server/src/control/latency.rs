@@ -1,14 +1,15 @@
 //! LATENCY: delays that the server noticed, and how long commands take. It reads what others record.
 
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::Rules;
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
 use super::named;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::observe;
 use crate::telemetry::latency::Event;
 
-const BASE: Command = Command { since: "2.8.13", ..Command::control(Group::Server) };
-const DELAYS: Command = Command {
+const BASE: Draft = Command { since: "2.8.13", ..Command::control(Group::Server) };
+const DELAYS: Draft = Command {
     flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     arity: 2,
     ..BASE
@@ -22,7 +23,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::reading_metrics(
         complexity: "Depends on subcommand.",
         summary: "Delays that the server noticed.",
         subcommands: LATENCY,
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     latency,
     |args| args.is(1, "HISTOGRAM"),
@@ -33,7 +34,7 @@ const LATENCY: &[Command] = &[
         name: "doctor",
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
         summary: "Says in words what was slow.",
-        ..DELAYS
+        ..DELAYS.with(Rules::LOCAL)
     },
     Command {
         name: "graph",
@@ -41,7 +42,7 @@ const LATENCY: &[Command] = &[
         arity: 3,
         summary: "Draws the delays of one event over time.",
         usage: "event",
-        ..DELAYS
+        ..DELAYS.with(Rules::LOCAL)
     },
     Command::help(Group::Server, "2.8.13"),
     Command {
@@ -52,7 +53,7 @@ const LATENCY: &[Command] = &[
         complexity: "O(N) where N is the number of commands with latency information being retrieved.",
         summary: "How many calls of commands took how long.",
         usage: "[command [command ...]]",
-        ..DELAYS
+        ..DELAYS.with(Rules::LOCAL)
     },
     Command {
         name: "history",
@@ -60,13 +61,13 @@ const LATENCY: &[Command] = &[
         arity: 3,
         summary: "Times and delays of one event.",
         usage: "event",
-        ..DELAYS
+        ..DELAYS.with(Rules::LOCAL)
     },
     Command {
         name: "latest",
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
         summary: "The latest delay of every event.",
-        ..DELAYS
+        ..DELAYS.with(Rules::LOCAL)
     },
     Command {
         name: "reset",
@@ -74,7 +75,7 @@ const LATENCY: &[Command] = &[
         arity: -2,
         summary: "Forgets events.",
         usage: "[event [event ...]]",
-        ..DELAYS
+        ..DELAYS.with(Rules::LOCAL)
     },
 ];
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use larder_cluster::routing::RoutingNode;
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::{Merge, Rules};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_memcached::Report;
 use larder_protocol::reply::{Reply, Version};
 
@@ -31,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// How long the list of nodes is reused while the routing table stays the same.
 const FRESH: Duration = Duration::from_secs(5);
 
-const BASE: Command = Command {
+const BASE: Draft = Command {
     flags: Flags::NOSCRIPT.or(Flags::NO_MULTI).or(Flags::LOADING).or(Flags::STALE),
     ..Command::control(Group::Server)
 };
@@ -45,18 +46,22 @@ pub const COMMANDS: &[(ControlCommand, &str)] = &[
                 arity: 2,
                 flags: Flags::WRITE.or(Flags::NOSCRIPT).or(Flags::NO_MULTI),
                 tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-                ..BASE
+                ..BASE.with(Rules::on_shards(Merge::AllSucceeded))
             },
             flush,
         ),
         "flushdb",
     ),
     (
-        ControlCommand::reading_metrics(Command { name: STATS, arity: 2, ..BASE }, stats, |_| true),
+        ControlCommand::reading_metrics(
+            Command { name: STATS, arity: 2, ..BASE.with(Rules::LOCAL) },
+            stats,
+            |_| true,
+        ),
         "info",
     ),
-    (ControlCommand::new(Command { name: NODES, ..BASE }, nodes), "ping"),
-    (ControlCommand::new(Command { name: PORTS, ..BASE }, ports), "ping"),
+    (ControlCommand::new(Command { name: NODES, ..BASE.with(Rules::LOCAL) }, nodes), "ping"),
+    (ControlCommand::new(Command { name: PORTS, ..BASE.with(Rules::LOCAL) }, ports), "ping"),
 ];
 
 /// Each flush replaces one that is still to come.

@@ -1,6 +1,7 @@
 //! MEMORY: where memory went, for operators. It reads figures that others gather.
 
-use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
+use larder_commands::rules::Rules;
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec};
 
 use super::named;
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -9,7 +10,7 @@ use crate::observe::memory::{beyond_backlog, kept_for_replicas};
 use crate::observe::persistence::unwritten;
 use crate::observe::snapshot::{Memory, Snapshot, TABLE_BYTES_PER_KEY, percent, ratio};
 
-const BASE: Command =
+const BASE: Draft =
     Command { since: "4.0.0", summary: "Asks about memory.", ..Command::control(Group::Server) };
 
 /// The row.
@@ -19,7 +20,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::reading_metrics(
         arity: -2,
         complexity: "Depends on subcommand.",
         subcommands: MEMORY,
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     memory,
     |args| args.is(1, "STATS") || args.is(1, "DOCTOR"),
@@ -31,7 +32,7 @@ const MEMORY: &[Command] = &[
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         arity: 2,
         summary: "Says in words what is remarkable about the use of memory.",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command::help(Group::Server, "4.0.0"),
     Command {
@@ -41,7 +42,7 @@ const MEMORY: &[Command] = &[
         flags: Flags::LOADING,
         complexity: "Depends on how much memory is allocated, could be slow",
         summary: "The allocator's own report.",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "purge",
@@ -50,14 +51,14 @@ const MEMORY: &[Command] = &[
         flags: Flags::LOADING,
         complexity: "Depends on how much memory is allocated, could be slow",
         summary: "Gives free memory back to the system.",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "stats",
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         arity: 2,
         summary: "Figures on memory.",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "usage",
@@ -67,7 +68,7 @@ const MEMORY: &[Command] = &[
         complexity: "O(N) where N is the number of samples.",
         summary: "Bytes that a key and its value hold.",
         usage: "key [SAMPLES count]",
-        ..BASE
+        ..BASE.with(Rules::READ)
     },
 ];
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use larder_commands::rules::{Route, Rules, Secrets, Special};
 use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 
 use super::transactions::{self, Part};
@@ -31,6 +32,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         usage: "host port <key | \"\"> destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key [key ...]]",
         tips: &["nondeterministic_output"],
         ..Command::control(Group::Generic)
+            .with(Rules::at(Route::Owner).secrets(Secrets::TargetLogin).and(Special::Migrates))
     },
     run,
 )];

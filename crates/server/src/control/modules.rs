@@ -1,10 +1,11 @@
 //! MODULE: what a server says of modules that has none. `redis-cli` and other tools ask.
 
-use larder_commands::{Command, Flags, Group};
+use larder_commands::rules::Rules;
+use larder_commands::{Command, Draft, Flags, Group};
 
 use crate::dispatch::runner::ControlCommand;
 
-const MODULES: Command = Command { since: "4.0.0", ..Command::control(Group::Server) };
+const MODULES: Draft = Command { since: "4.0.0", ..Command::control(Group::Server) };
 
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
@@ -14,7 +15,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         complexity: "Depends on subcommand.",
         summary: "Modules: there are none.",
         subcommands: MODULE,
-        ..MODULES
+        ..MODULES.with(Rules::LOCAL)
     },
     |session, _| {
         session.reply().array(0);
@@ -31,6 +32,6 @@ const MODULE: &[Command] = &[
         complexity: "O(N) where N is the number of loaded modules.",
         summary: "The modules that are loaded.",
         tips: &["nondeterministic_output_order"],
-        ..MODULES
+        ..MODULES.with(Rules::LOCAL)
     },
 ];

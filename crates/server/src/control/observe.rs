@@ -1,6 +1,7 @@
 //! SLOWLOG, COMMANDLOG and MONITOR: what operators look at while the server runs.
 
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::Rules;
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
 use super::named;
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -8,9 +9,9 @@ use crate::pubsub::Address;
 use crate::telemetry::commandlog::CommandLog;
 
 const ADMIN: Flags = Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE);
-const BASE: Command = Command { arity: -2, complexity: "Depends on subcommand.", ..SUB };
-const SUB: Command = Command { ..Command::control(Group::Server) };
-const LOG: Command = Command { flags: ADMIN, ..SUB };
+const BASE: Draft = Command { arity: -2, complexity: "Depends on subcommand.", ..SUB };
+const SUB: Draft = Command { ..Command::control(Group::Server) };
+const LOG: Draft = Command { flags: ADMIN, ..SUB };
 
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[
@@ -20,7 +21,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             since: "2.2.12",
             summary: "The log of slow commands.",
             subcommands: SLOWLOG,
-            ..BASE
+            ..BASE.with(Rules::LOCAL)
         },
         slowlog,
     ),
@@ -30,7 +31,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             since: "8.1.0",
             summary: "The logs of slow commands, large requests and large replies.",
             subcommands: COMMANDLOG,
-            ..BASE
+            ..BASE.with(Rules::LOCAL)
         },
         commandlog,
     ),
@@ -39,7 +40,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "monitor",
             flags: ADMIN.or(Flags::NOSCRIPT),
             summary: "Shows every command that the server runs.",
-            ..SUB
+            ..SUB.with(Rules::LOCAL)
         },
         monitor,
     ),
@@ -55,7 +56,7 @@ const SLOWLOG: &[Command] = &[
         complexity: "O(N) where N is the number of entries returned",
         summary: "The newest entries.",
         usage: "[count]",
-        ..LOG
+        ..LOG.with(Rules::LOCAL)
     },
     Command {
         name: "len",
@@ -63,7 +64,7 @@ const SLOWLOG: &[Command] = &[
         arity: 2,
         since: "2.2.12",
         summary: "Number of entries.",
-        ..LOG
+        ..LOG.with(Rules::LOCAL)
     },
     Command {
         name: "reset",
@@ -72,7 +73,7 @@ const SLOWLOG: &[Command] = &[
         since: "2.2.12",
         complexity: "O(N) where N is the number of entries in the slowlog",
         summary: "Forgets all entries.",
-        ..LOG
+        ..LOG.with(Rules::LOCAL)
     },
 ];
 
@@ -85,7 +86,7 @@ const COMMANDLOG: &[Command] = &[
         complexity: "O(N) where N is the number of entries returned",
         summary: "The newest entries of one log.",
         usage: "count <SLOW | LARGE-REQUEST | LARGE-REPLY>",
-        ..LOG
+        ..LOG.with(Rules::LOCAL)
     },
     Command {
         name: "len",
@@ -93,7 +94,7 @@ const COMMANDLOG: &[Command] = &[
         since: "8.1.0",
         summary: "Number of entries of one log.",
         usage: "<SLOW | LARGE-REQUEST | LARGE-REPLY>",
-        ..LOG
+        ..LOG.with(Rules::LOCAL)
     },
     Command {
         name: "reset",
@@ -102,7 +103,7 @@ const COMMANDLOG: &[Command] = &[
         complexity: "O(N) where N is the number of entries in the commandlog",
         summary: "Forgets all entries of one log.",
         usage: "<SLOW | LARGE-REQUEST | LARGE-REPLY>",
-        ..LOG
+        ..LOG.with(Rules::LOCAL)
     },
 ];
 

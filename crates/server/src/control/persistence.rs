@@ -1,13 +1,14 @@
 //! SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF: the commands around the files of the data. How they are written, `durability`
 //! knows.
 
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::Rules;
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::durability::save;
 use crate::durability::save_state::SaveError;
 
-const BASE: Command = Command { ..Command::control(Group::Server) };
+const BASE: Draft = Command { ..Command::control(Group::Server) };
 const RARE: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
 
 /// The rows.
@@ -17,7 +18,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "bgrewriteaof",
             flags: RARE,
             summary: "Writes the append-only file anew, as short as it can be, while everybody goes on.",
-            ..BASE
+            ..BASE.with(Rules::LOCAL)
         },
         bgrewriteaof,
     ),
@@ -28,7 +29,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: RARE,
             summary: "Saves the data to disk, while everybody goes on.",
             usage: "[SCHEDULE | CANCEL]",
-            ..BASE
+            ..BASE.with(Rules::LOCAL)
         },
         bgsave,
     ),
@@ -39,7 +40,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             categories: &["@admin", "@dangerous"],
             summary: "When the data was last saved to disk, in Unix seconds.",
             tips: &["nondeterministic_output"],
-            ..BASE
+            ..BASE.with(Rules::LOCAL)
         },
         lastsave,
     ),
@@ -49,7 +50,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: RARE.or(Flags::NO_MULTI),
             complexity: "O(N) where N is the total number of keys in all databases",
             summary: "Saves the data to disk; everybody waits.",
-            ..BASE
+            ..BASE.with(Rules::LOCAL)
         },
         save_command,
     ),

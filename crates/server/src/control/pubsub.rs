@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::glob;
-use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
+use larder_commands::rules::{Replay, Route, Rules, Special, Touches};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec};
 use larder_engine::Engine;
 use larder_protocol::encode::encode_command;
 
@@ -16,7 +17,7 @@ use crate::dispatch::subcommands::unknown_subcommand;
 use crate::durability::record;
 use crate::pubsub::{Address, Space};
 
-const BASE: Command = Command {
+const BASE: Draft = Command {
     flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     ..Command::control(Group::PubSub)
 };
@@ -27,7 +28,7 @@ const fn listen(
     since: &'static str,
     summary: &'static str,
     usage: &'static str,
-) -> Command {
+) -> Draft {
     Command {
         name,
         arity,
@@ -44,7 +45,8 @@ const SHARD_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1, "not_key")];
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
-        listen("subscribe", -2, "2.0.0", "Listens to channels.", "channel [channel ...]"),
+        listen("subscribe", -2, "2.0.0", "Listens to channels.", "channel [channel ...]")
+            .with(Rules::LOCAL.touches(Touches::Channels).and(Special::WhileSubscribed)),
         |call, args| subscribe(call, args, Space::Channel, "subscribe"),
     ),
     ControlCommand::new(
@@ -54,7 +56,8 @@ pub const COMMANDS: &[ControlCommand] = &[
             "2.0.0",
             "Listens to patterns of channels.",
             "pattern [pattern ...]",
-        ),
+        )
+        .with(Rules::LOCAL.touches(Touches::ChannelPatterns).and(Special::WhileSubscribed)),
         |call, args| subscribe(call, args, Space::Pattern, "psubscribe"),
     ),
     ControlCommand::new(
@@ -67,6 +70,7 @@ pub const COMMANDS: &[ControlCommand] = &[
                 "Listens to shard channels.",
                 "shardchannel [shardchannel ...]",
             )
+            .with(Rules::LOCAL.touches(Touches::ShardChannels).and(Special::WhileSubscribed))
         },
         |call, args| subscribe(call, args, Space::Shard, "ssubscribe"),
     ),
@@ -77,7 +81,8 @@ pub const COMMANDS: &[ControlCommand] = &[
             "2.0.0",
             "Stops listening to channels.",
             "[channel [channel ...]]",
-        ),
+        )
+        .with(Rules::LOCAL.and(Special::WhileSubscribed)),
         |call, args| unsubscribe(call, args, Space::Channel, "unsubscribe"),
     ),
     ControlCommand::new(
@@ -87,7 +92,8 @@ pub const COMMANDS: &[ControlCommand] = &[
             "2.0.0",
             "Stops listening to patterns.",
             "[pattern [pattern ...]]",
-        ),
+        )
+        .with(Rules::LOCAL.and(Special::WhileSubscribed)),
         |call, args| unsubscribe(call, args, Space::Pattern, "punsubscribe"),
     ),
     ControlCommand::new(
@@ -100,6 +106,7 @@ pub const COMMANDS: &[ControlCommand] = &[
                 "Stops listening to shard channels.",
                 "[shardchannel [shardchannel ...]]",
             )
+            .with(Rules::LOCAL.touches(Touches::FormerShardChannels).and(Special::WhileSubscribed))
         },
         |call, args| unsubscribe(call, args, Space::Shard, "sunsubscribe"),
     ),
@@ -116,7 +123,12 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: "O(N+M) where N is the number of clients on the channel and M of all patterns",
             summary: "Sends a message to a channel.",
             usage: "channel message",
-            ..BASE
+            ..BASE.with(
+                Rules::LOCAL
+                    .touches(Touches::Channel)
+                    .replay(Replay::Publish)
+                    .and(Special::SelfContained),
+            )
         },
         |call, args| publish(call, args, false),
     ),
@@ -134,7 +146,12 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: "O(N) where N is the number of clients on the shard channel",
             summary: "Sends a message to a shard channel.",
             usage: "shardchannel message",
-            ..BASE
+            ..BASE.with(
+                Rules::at(Route::Owner)
+                    .touches(Touches::ShardChannel)
+                    .replay(Replay::PublishToShard)
+                    .and(Special::SelfContained),
+            )
         },
         |call, args| publish(call, args, true),
     ),
@@ -147,13 +164,13 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: "Depends on subcommand.",
             summary: "Asks about channels and listeners.",
             subcommands: PUBSUB,
-            ..BASE
+            ..BASE.with(Rules::LOCAL)
         },
         pubsub,
     ),
 ];
 
-const SUB: Command = Command {
+const SUB: Draft = Command {
     flags: Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE),
     ..Command::control(Group::PubSub)
 };
@@ -169,7 +186,7 @@ const PUBSUB: &[Command] = &[
         since: "2.8.0",
         summary: "Channels with listeners.",
         usage: "[pattern]",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "numsub",
@@ -177,14 +194,14 @@ const PUBSUB: &[Command] = &[
         since: "2.8.0",
         summary: "Listeners per channel.",
         usage: "[channel [channel ...]]",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "numpat",
         arity: 2,
         since: "2.8.0",
         summary: "Number of patterns listened to.",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "shardchannels",
@@ -192,7 +209,7 @@ const PUBSUB: &[Command] = &[
         since: "7.0.0",
         summary: "Shard channels with listeners.",
         usage: "[pattern]",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "shardnumsub",
@@ -200,7 +217,7 @@ const PUBSUB: &[Command] = &[
         since: "7.0.0",
         summary: "Listeners per shard channel.",
         usage: "[shardchannel [shardchannel ...]]",
-        ..SUB
+        ..SUB.with(Rules::LOCAL)
     },
 ];
 

@@ -1,15 +1,16 @@
 //! REGION: the settings of active-active regions, and the start of a link. `larder geo` and other regions send these.
 
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::Rules;
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_regions::link::PROTOCOL;
-use larder_regions::{Announcement, Rules, Settings};
+use larder_regions::{Announcement, Settings};
 
 use super::named;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::regions::{incoming, rules, setup};
 
 const ADMIN: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_MULTI);
-const BASE: Command = Command { since: "0.1.0", ..Command::control(Group::Server) };
+const BASE: Draft = Command { since: "0.1.0", ..Command::control(Group::Server) };
 
 /// The rows. The command is Larder's own, and `since` is its version.
 pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
@@ -19,7 +20,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
         complexity: "Depends on subcommand.",
         summary: "Active-active regions.",
         subcommands: REGION,
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     run,
     |args| args.is(1, "CONFIGURE"),
@@ -33,7 +34,7 @@ const REGION: &[Command] = &[
         complexity: "O(N) where N is the number of keys, when the server joins a group.",
         summary: "Sets the members and prefixes of this server's group of regions.",
         usage: "settings",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command::help(Group::Server, "0.1.0"),
     Command {
@@ -42,14 +43,14 @@ const REGION: &[Command] = &[
         flags: ADMIN,
         summary: "Turns the connection into a link from another region.",
         usage: "protocol",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "settings",
         arity: 2,
         flags: ADMIN,
         summary: "Returns the members and prefixes of this server's group of regions.",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
 ];
 
@@ -83,7 +84,8 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         _ if server.regions.settings.epoch == 0 => call.reply().null(),
         _ => {
             // The rules are not the operator's to set, and the tools of 0.1 cannot read them.
-            let settings = Settings { rules: Rules::First, ..server.regions.settings.clone() };
+            let settings =
+                Settings { rules: larder_regions::Rules::First, ..server.regions.settings.clone() };
             call.reply().bulk(settings.to_string().as_bytes());
         }
     }

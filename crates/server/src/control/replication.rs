@@ -3,7 +3,8 @@
 
 use larder_cluster::membership::NotReady;
 use larder_cluster::replication::{Answer, ReplicaState, SyncRequest};
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::{Merge, Rules, Special};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
 use crate::client::session::{Role, Via};
 use crate::dispatch::outcome::Retry;
@@ -15,11 +16,11 @@ use crate::replication::{failover, feeding, roles, show, waiting};
 use crate::system::clock::now;
 use crate::system::log::notice;
 
-const BASE: Command = Command { ..Command::control(Group::Server) };
+const BASE: Draft = Command { ..Command::control(Group::Server) };
 const ADMIN: Flags = Flags::ADMIN.or(Flags::NOSCRIPT);
 const SYNC: Flags = ADMIN.or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI);
 const WAITS: Flags = Flags::BLOCKING.or(Flags::APART);
-const FOLLOW: Command = Command {
+const FOLLOW: Draft = Command {
     arity: 3,
     flags: ADMIN.or(Flags::NO_ASYNC_LOADING).or(Flags::STALE),
     summary: "Follows a primary, or ends that.",
@@ -29,8 +30,11 @@ const FOLLOW: Command = Command {
 
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[
-    ControlCommand::exclusive(Command { name: "replicaof", since: "5.0.0", ..FOLLOW }, replica_of),
-    ControlCommand::exclusive(Command { name: "slaveof", ..FOLLOW }, replica_of),
+    ControlCommand::exclusive(
+        Command { name: "replicaof", since: "5.0.0", ..FOLLOW.with(Rules::LOCAL) },
+        replica_of,
+    ),
+    ControlCommand::exclusive(Command { name: "slaveof", ..FOLLOW.with(Rules::LOCAL) }, replica_of),
     ControlCommand::new(
         Command {
             name: "role",
@@ -38,7 +42,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST),
             categories: &["@admin", "@dangerous"],
             summary: "The part that this server plays in replication.",
-            ..BASE
+            ..BASE.with(Rules::LOCAL)
         },
         |call, _| {
             let server = call.runner.server;
@@ -55,7 +59,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: ADMIN.or(Flags::STALE),
             summary: "Hands the primary's part over to a replica that has everything.",
             usage: "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
-            ..BASE
+            ..BASE.with(Rules::LOCAL)
         },
         failover_command,
     ),
@@ -67,12 +71,17 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: SYNC,
             summary: "For replicas: goes on from a point of a history, or sends all data.",
             usage: "replicationid offset [FAILOVER]",
-            ..BASE
+            ..BASE.with(Rules::LOCAL)
         },
         psync,
     ),
     ControlCommand::exclusive(
-        Command { name: "sync", flags: SYNC, summary: "For old replicas: sends all data.", ..BASE },
+        Command {
+            name: "sync",
+            flags: SYNC,
+            summary: "For old replicas: sends all data.",
+            ..BASE.with(Rules::LOCAL)
+        },
         psync,
     ),
     ControlCommand::new(
@@ -83,7 +92,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: ADMIN.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
             summary: "For replicas: what they are, and how far.",
             usage: "option value [option value ...]",
-            ..BASE
+            ..BASE.with(Rules::LOCAL.and(Special::FromReplica))
         },
         replconf,
     ),
@@ -98,7 +107,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             categories: &["@connection"],
             summary: "Waits until so many replicas have applied what this connection wrote.",
             usage: "numreplicas timeout",
-            ..BASE
+            ..BASE.with(Rules::on_shards(Merge::Min))
         },
         wait,
     ),
@@ -113,7 +122,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             categories: &["@connection"],
             summary: "Waits until what this connection wrote is on disk, here and on so many replicas.",
             usage: "numlocal numreplicas timeout",
-            ..BASE
+            ..BASE.with(Rules::on_shards(Merge::Min))
         },
         wait_aof,
     ),
@@ -225,7 +234,7 @@ fn psync(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     }
     let server = call.runner.server;
     let replication = &server.replication;
-    let request = if args.is(0, "SYNC") || args.len() == 1 {
+    let request = if args.len() == 1 {
         SyncRequest::OLD
     } else {
         SyncRequest::parse(args.from(1)).map_err(|reason| {

@@ -15,7 +15,8 @@ use std::sync::atomic::Ordering;
 use larder_base::limits::KIB;
 use larder_base::number::parse_i64;
 use larder_base::rng::Rng;
-use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
+use larder_commands::rules::{Forwarding, Merge, Route, Rules, ScriptForm, Special};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec};
 use larder_protocol::Reply;
 use larder_script::{
     Arguments, Cause, Extent, FunctionInfo, Library, Reach, Script, ScriptDigest, ScriptFlags,
@@ -40,7 +41,7 @@ const SAID_BYTES_KEPT: usize = 64 * KIB;
 const NO_SCRIPT: CommandError = CommandError::text("NOSCRIPT No matching script. Please use EVAL.");
 
 /// What all commands that run code have in common.
-pub const EVAL: Command = Command {
+pub const EVAL: Draft = Command {
     arity: -3,
     since: "2.6.0",
     flags: Flags::NOSCRIPT
@@ -56,7 +57,7 @@ pub const EVAL: Command = Command {
 };
 
 /// The same for those whose code may not write.
-pub const EVAL_RO: Command = Command {
+pub const EVAL_RO: Draft = Command {
     since: "7.0.0",
     flags: Flags::NOSCRIPT
         .or(Flags::STALE)
@@ -72,9 +73,20 @@ const BY_DIGEST: &str = "sha1 numkeys [key [key ...]] [arg [arg ...]]";
 
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[
-    ControlCommand::new(Command { name: "eval", summary: "Runs a script in Lua.", ..EVAL }, eval),
     ControlCommand::new(
-        Command { name: "eval_ro", summary: "Runs a script that may not write.", ..EVAL_RO },
+        Command {
+            name: "eval",
+            summary: "Runs a script in Lua.",
+            ..EVAL.with(Rules::at(Route::Owner).script(ScriptForm::Source))
+        },
+        eval,
+    ),
+    ControlCommand::new(
+        Command {
+            name: "eval_ro",
+            summary: "Runs a script that may not write.",
+            ..EVAL_RO.with(Rules::at(Route::Owner).script(ScriptForm::Source))
+        },
         eval,
     ),
     ControlCommand::new(
@@ -82,7 +94,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "evalsha",
             summary: "Runs a script that the server knows.",
             usage: BY_DIGEST,
-            ..EVAL
+            ..EVAL.with(Rules::at(Route::Owner).script(ScriptForm::Digest))
         },
         eval_known,
     ),
@@ -91,7 +103,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "evalsha_ro",
             summary: "Runs a script that the server knows and that may not write.",
             usage: BY_DIGEST,
-            ..EVAL_RO
+            ..EVAL_RO.with(Rules::at(Route::Owner).script(ScriptForm::Digest))
         },
         eval_known,
     ),
@@ -103,13 +115,13 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: "Depends on subcommand.",
             summary: "The scripts that the server knows.",
             subcommands: SCRIPT,
-            ..Command::control(Group::Scripting)
+            ..Command::control(Group::Scripting).with(Rules::PRIMARY)
         },
         script,
     ),
 ];
 
-const SUB: Command =
+const SUB: Draft =
     Command { since: "2.6.0", flags: Flags::NOSCRIPT, ..Command::control(Group::Scripting) };
 
 const SCRIPT: &[Command] = &[
@@ -119,7 +131,7 @@ const SCRIPT: &[Command] = &[
         since: "3.2.0",
         summary: "Chooses how scripts are debugged. There is no debugger.",
         usage: "<YES | SYNC | NO>",
-        ..SUB
+        ..SUB.with(Rules::PRIMARY)
     },
     Command {
         name: "exists",
@@ -128,7 +140,7 @@ const SCRIPT: &[Command] = &[
         summary: "Tells which scripts the server knows.",
         usage: "sha1 [sha1 ...]",
         tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
-        ..SUB
+        ..SUB.with(Rules::on_shards(Merge::Min).forwarding(Forwarding::KnownScripts))
     },
     Command {
         name: "flush",
@@ -137,16 +149,19 @@ const SCRIPT: &[Command] = &[
         summary: "Forgets all scripts.",
         usage: "[ASYNC | SYNC]",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        ..SUB
+        ..SUB.with(Rules::at(Route::All { merge: Merge::AllSucceeded, replicas: true }))
     },
-    Command::help(Group::Scripting, "5.0.0"),
+    Command {
+        rules: Rules::PRIMARY.and(Special::Help),
+        ..Command::help(Group::Scripting, "5.0.0")
+    },
     Command {
         name: "kill",
         arity: 2,
         flags: Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
         summary: "Ends the script that runs.",
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-        ..SUB
+        ..SUB.with(Rules::on_shards(Merge::OneSucceeded).and(Special::BesideScript))
     },
     Command {
         name: "show",
@@ -155,7 +170,7 @@ const SCRIPT: &[Command] = &[
         complexity: "O(1).",
         summary: "The text of a script that the server knows.",
         usage: "sha1",
-        ..SUB
+        ..SUB.with(Rules::PRIMARY)
     },
     Command {
         name: "load",
@@ -165,7 +180,7 @@ const SCRIPT: &[Command] = &[
         summary: "Keeps a script for EVALSHA.",
         usage: "script",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        ..SUB
+        ..SUB.with(Rules::at(Route::All { merge: Merge::AllSucceeded, replicas: true }))
     },
 ];
 

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_commands::rules::{Forwarding, Merge, Replay, Rules, Special, Touches};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_store::DbIndex;
 
 use super::config::config;
@@ -17,9 +18,9 @@ use crate::regions::setup::refuse_in_region;
 use crate::server::shutdown;
 use crate::server::shutdown_state::ShutdownOptions;
 
-const BASE: Command = Command { ..Command::control(Group::Server) };
+const BASE: Draft = Command { ..Command::control(Group::Server) };
 const OPEN: Flags = Flags::LOADING.or(Flags::STALE);
-const FLUSH: Command = Command {
+const FLUSH: Draft = Command {
     arity: -1,
     flags: Flags::WRITE,
     categories: &["@keyspace", "@dangerous"],
@@ -37,7 +38,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: Flags::READONLY.or(Flags::FAST),
             categories: &["@keyspace"],
             summary: "Number of keys in the selected database.",
-            ..BASE
+            ..BASE.with(Rules::on_shards(Merge::Sum))
         },
         dbsize,
     ),
@@ -46,7 +47,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "flushdb",
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             summary: "Removes all keys of the selected database.",
-            ..FLUSH
+            ..FLUSH.with(Rules::on_shards(Merge::AllSucceeded).replay(Replay::FlushDatabase))
         },
         |call, args| flush(call, args, false),
     ),
@@ -55,7 +56,11 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "flushall",
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             summary: "Removes all keys of all databases.",
-            ..FLUSH
+            ..FLUSH.with(
+                Rules::on_shards(Merge::AllSucceeded)
+                    .touches(Touches::AllDatabases)
+                    .replay(Replay::FlushAll),
+            )
         },
         |call, args| flush(call, args, true),
     ),
@@ -69,7 +74,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: "O(N) where N is the count of clients watching or blocking on keys from both databases.",
             summary: "Exchanges two databases.",
             usage: "index1 index2",
-            ..BASE
+            ..BASE.with(Rules::PRIMARY.touches(Touches::TwoDatabases).replay(Replay::Swap))
         },
         swapdb,
     ),
@@ -80,7 +85,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             since: "2.6.0",
             flags: OPEN.or(Flags::FAST),
             summary: "The server's time: seconds and microseconds.",
-            ..BASE
+            ..BASE.with(Rules::LOCAL.and(Special::SelfContained))
         },
         time,
     ),
@@ -92,7 +97,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: Flags::READONLY.or(Flags::FAST),
             summary: "A picture and the version.",
             usage: "[VERSION version]",
-            ..BASE
+            ..BASE.with(Rules::PRIMARY)
         },
         |call, _| {
             let version = env!("CARGO_PKG_VERSION");
@@ -117,7 +122,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             categories: &["@dangerous"],
             summary: "Facts and figures of the server, in sections.",
             usage: "[section [section ...]]",
-            ..BASE
+            ..BASE.with(Rules::LOCAL.forwarding(Forwarding::SumKeyspace))
         },
         info,
         |_| true,
@@ -130,7 +135,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: "Depends on subcommand.",
             summary: "Reads and changes the configuration.",
             subcommands: super::config::SUBCOMMANDS,
-            ..BASE
+            ..BASE.with(Rules::LOCAL.forwarding(Forwarding::SpreadEvents))
         },
         config,
         // GET keeps no other client waiting, and a rewrite waits for the disk.
@@ -147,7 +152,7 @@ pub const COMMANDS: &[ControlCommand] = &[
                 .or(Flags::ALLOW_BUSY),
             summary: "Ends the server.",
             usage: "[NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]",
-            ..BASE
+            ..BASE.with(Rules::LOCAL.and(Special::ShutsDown))
         },
         shutdown,
     ),

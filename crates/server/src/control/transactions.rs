@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_base::rng::Rng;
-use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec, Run};
+use larder_commands::rules::{Commit, Forwarding, Replay, Route, Rules, Special};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec, Run};
 use larder_engine::registry::Entry;
 use larder_engine::reporting;
 use larder_protocol::reply::Reply;
@@ -28,7 +29,7 @@ use crate::server::leaving::forget_watches;
 use crate::system::clock::Ticks;
 use crate::telemetry::monitor;
 
-const BASE: Command = Command {
+const BASE: Draft = Command {
     flags: Flags::NOSCRIPT
         .or(Flags::LOADING)
         .or(Flags::STALE)
@@ -44,7 +45,12 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "multi",
             since: "1.2.0",
             summary: "Begins a transaction: what follows is queued.",
-            ..BASE
+            ..BASE.with(
+                Rules::LOCAL
+                    .replay(Replay::Begin)
+                    .and(Special::NotQueued)
+                    .and(Special::BesideScript),
+            )
         },
         multi,
     ),
@@ -55,12 +61,22 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::SKIP_SLOWLOG),
             complexity: "Depends on commands in the transaction",
             summary: "Runs all that was queued, as one.",
-            ..BASE
+            ..BASE.with(
+                Rules::LOCAL
+                    .commit(Commit::Transaction)
+                    .replay(Replay::Commit)
+                    .and(Special::NotQueued),
+            )
         },
         exec,
     ),
     ControlCommand::new(
-        Command { name: "discard", since: "2.0.0", summary: "Forgets what was queued.", ..BASE },
+        Command {
+            name: "discard",
+            since: "2.0.0",
+            summary: "Forgets what was queued.",
+            ..BASE.with(Rules::LOCAL.and(Special::NotQueued).and(Special::BesideScript))
+        },
         discard,
     ),
     ControlCommand::new(
@@ -73,11 +89,17 @@ pub const COMMANDS: &[ControlCommand] = &[
             summary: "Lets the next EXEC fail if one of these keys changes before.",
             usage: "key [key ...]",
             ..BASE
+                .with(Rules::at(Route::Owner).forwarding(Forwarding::Watch).and(Special::NotQueued))
         },
         watch,
     ),
     ControlCommand::new(
-        Command { name: "unwatch", since: "2.2.0", summary: "Forgets all watched keys.", ..BASE },
+        Command {
+            name: "unwatch",
+            since: "2.2.0",
+            summary: "Forgets all watched keys.",
+            ..BASE.with(Rules::LOCAL.and(Special::BesideScript))
+        },
         unwatch,
     ),
 ];

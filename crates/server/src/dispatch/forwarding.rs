@@ -3,7 +3,8 @@
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::routing::Role;
-use larder_commands::{Args, Group};
+use larder_commands::Args;
+use larder_commands::rules::Forwarding;
 use larder_engine::registry::Entry;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
@@ -85,7 +86,7 @@ impl Here<'_> {
         let known = &self.server.scripts.known;
         let is_known =
             |text: &&[u8]| ScriptDigest::parse(text).is_some_and(|one| known.contains(&one));
-        (request.row.group, request.row.name) == (Group::Scripting, "exists")
+        request.row.rules.forwarding == Forwarding::KnownScripts
             && request.args.from(2).iter().all(is_known)
     }
 

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use larder_base::limits;
 use larder_base::time::Millis;
+use larder_commands::rules::Special;
 use larder_commands::{Args, CommandError, Flags};
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::Restriction;
@@ -69,7 +70,7 @@ pub(super) fn check_subscription(
     entry: Entry,
     args: Args<'_>,
 ) -> Result<(), CommandError> {
-    if !only_listens(session) || allowed_when_subscribed(entry.command.name) {
+    if !only_listens(session) || entry.command.rules.has(Special::WhileSubscribed) {
         return Ok(());
     }
     Err(CommandError::new(format!(
@@ -126,7 +127,7 @@ pub fn check_state(
     let is_write = entry.command.flags.has(Flags::WRITE) && flags.has(Flags::WRITE);
     let stores =
         is_write && entry.command.flags.always_writes() || ended.is_some_and(|multi| multi.stores);
-    if stores || entry.command.name == "ping" {
+    if stores || entry.command.rules.has(Special::HealthCheck) {
         check_disk(server)?;
     }
     let writes = is_write || ended.is_some_and(|multi| multi.writes);
@@ -334,20 +335,4 @@ pub fn log_fails(server: &Server) -> CommandError {
         "MISCONF Errors writing to the AOF file: {}",
         server.durability.gate.reason()
     ))
-}
-
-/// What a RESP2 connection may do while it is subscribed.
-fn allowed_when_subscribed(name: &str) -> bool {
-    matches!(
-        name,
-        "subscribe"
-            | "unsubscribe"
-            | "psubscribe"
-            | "punsubscribe"
-            | "ssubscribe"
-            | "sunsubscribe"
-            | "ping"
-            | "quit"
-            | "reset"
-    )
 }

@@ -1,6 +1,8 @@
 //! The queue of an open transaction. `control::transactions` has the commands that begin and run it.
 
+use larder_commands::rules::Touches;
 use larder_commands::{Args, CommandError, Flags, Run};
+use larder_engine::registry::Entry;
 use larder_engine::request;
 use larder_protocol::reply::Reply;
 use larder_store::DbIndex;
@@ -14,13 +16,8 @@ use crate::server::leaving::forget_watches;
 pub const BROKEN: CommandError =
     CommandError::text("EXECABORT Transaction discarded because of previous errors.");
 
-/// Commands that a transaction does not queue.
-pub fn runs_at_once(name: &str) -> bool {
-    matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
-}
-
-/// Queues a request of a command with these flags.
-pub fn queue(server: &Server, session: &mut Session, args: Args<'_>, flags: Flags) {
+/// Queues a request, which has these flags.
+pub fn queue(server: &Server, session: &mut Session, entry: Entry, args: Args<'_>, flags: Flags) {
     let Some(multi) = &mut session.multi else { unreachable!("only an open transaction queues") };
     multi.needs_memory |= flags.has(Flags::DENYOOM);
     multi.writes |= flags.has(Flags::WRITE);
@@ -28,7 +25,7 @@ pub fn queue(server: &Server, session: &mut Session, args: Args<'_>, flags: Flag
     multi.needs_loaded |= !flags.has(Flags::LOADING);
     multi.needs_settled |= flags.has(Flags::NO_ASYNC_LOADING);
     multi.needs_fresh |= !flags.has(Flags::STALE);
-    if args.is(0, "SELECT") {
+    if let Touches::NextDatabase = entry.command.rules.touches {
         let number = args.i64(1).ok().and_then(|number| u8::try_from(number).ok());
         // One that fails leaves the database as it is.
         let number = number.filter(|number| usize::from(*number) < server.keyspace.databases());

@@ -101,9 +101,7 @@ impl CommandRecorder<'_> {
         let (server, command, args) = (self.server, ran.entry.command, ran.args);
         let slot = match request.keys.first() {
             Some(key) => key.at.slot,
-            None if ["spublish", "ssubscribe", "sunsubscribe"].contains(&command.name) => {
-                Slot::of_key(args.at(1)).get()
-            }
+            None if command.rules.touches.has_shard_channels() => Slot::of_key(args.at(1)).get(),
             None => return,
         };
         // As they came, in RESP.
@@ -121,8 +119,7 @@ impl CommandRecorder<'_> {
         let sizes = sizes.map(|amount| i64::try_from(amount).unwrap_or(i64::MAX));
         for (log, amount) in self.server.logs.iter().zip(sizes) {
             if log.wants(amount.unsigned_abs()) {
-                let short =
-                    crate::telemetry::commandlog::shortened(ran.entry.command.name, ran.args);
+                let short = crate::telemetry::commandlog::shortened(ran.entry.command, ran.args);
                 let peer = session.remote.address.to_string();
                 log.add(self.now.0 / 1000, amount, short, peer, &session.name);
             }

@@ -3,6 +3,7 @@
 use larder_acl::{Call, ChannelUse, CommandId, Databases, Denial, KeyUse, User};
 use larder_base::number;
 use larder_base::time::Millis;
+use larder_commands::rules::{Special, Touches};
 use larder_commands::{Access, Args, CommandError, Flags, sort};
 use larder_engine::registry::Entry;
 use larder_store::DbIndex;
@@ -87,7 +88,7 @@ pub fn check_request(
     match &client.session.login.user {
         Some(user) if client.session.login.is_limited => {
             // A link follows redirects on behalf of a user who knows nothing of them.
-            if client.session.via == Via::Link && request.entry.command.name == "asking" {
+            if client.session.via == Via::Link && request.entry.command.rules.has(Special::Asks) {
                 return Ok(());
             }
             let queued = client.session.multi.as_ref();
@@ -178,15 +179,12 @@ pub fn judge(user: &User, request: &Request<'_>, db: DbIndex) -> Result<(), Refu
 
 /// SORT reads keys that only its elements name: nobody may let it who may not read all.
 fn check_patterns(user: &User, request: &Request<'_>, db: DbIndex) -> Result<(), CommandError> {
-    let read_only = match request.entry.command.name {
-        "sort" => false,
-        "sort_ro" => true,
-        _ => return Ok(()),
-    };
+    let command = request.entry.command;
+    let Touches::KeysByPatterns = command.rules.touches else { return Ok(()) };
     let needs = Needs::of(request, db);
     match user.reads_all_keys(&needs.call(request.entry, request.args)) {
         true => Ok(()),
-        false => sort::check_patterns(request.args, read_only),
+        false => sort::check_patterns(request.args, command.flags.has(Flags::READONLY)),
     }
 }
 
@@ -205,44 +203,39 @@ impl<'b> Needs<'b> {
         // A request that announces more keys than it has is refused by the command itself, which says what is wrong with it.
         let is_whole = command.keys.iter().all(|spec| spec.has_all_keys(args));
         for key in request.keys.iter().filter(|_| is_whole) {
-            let access = larder_commands::access(command, key.access, args);
+            let access = command.access(key.access, args);
             let (reads, writes) = (access.has(Access::READ), access.has(Access::WRITE));
             keys.push(KeyUse { name: key.name, reads, writes });
         }
-        let names = match command.name {
-            "subscribe" | "ssubscribe" | "psubscribe" => args.from(1),
-            "publish" | "spublish" => args.from(1).get(..1).unwrap_or_default(),
+        let touches = command.row(args).rules.touches;
+        let names = match touches {
+            Touches::Channels | Touches::ShardChannels | Touches::ChannelPatterns => args.from(1),
+            Touches::Channel | Touches::ShardChannel => args.from(1).get(..1).unwrap_or_default(),
             _ => &[],
         };
-        let is_pattern = command.name == "psubscribe";
+        let is_pattern = matches!(touches, Touches::ChannelPatterns);
         let flags = command.flags;
-        let is_cluster =
-            |subs: &[&str]| command.name == "cluster" && subs.iter().any(|sub| args.is(1, sub));
-        let touches_data = !keys.is_empty()
-            || flags.has(Flags::READONLY)
-            || flags.has(Flags::WRITE)
-            || command.name == "clusterscan"
-            || is_cluster(&["GETKEYSINSLOT", "COUNTKEYSINSLOT"]);
-        let mut databases = named_databases(command.name, args);
-        if touches_data && !matches!(command.name, "flushall" | "swapdb") {
+        let uses_selected = match touches {
+            Touches::Database | Touches::SlotOfCursor => true,
+            Touches::TwoDatabases | Touches::AllDatabases => false,
+            _ => !keys.is_empty() || flags.has(Flags::READONLY) || flags.has(Flags::WRITE),
+        };
+        let mut databases = named_databases(touches, args);
+        if uses_selected {
             databases.push(u32::from(db.0));
         }
         Needs {
             keys,
             channels: names.iter().map(|name| ChannelUse { name, is_pattern }).collect(),
             databases,
-            // A slot has keys in each of them.
-            all_databases: command.name == "flushall"
-                || is_cluster(&["FLUSHSLOT", "MIGRATESLOTS", "CANCELSLOTMIGRATIONS", "SYNCSLOTS"]),
+            all_databases: matches!(touches, Touches::AllDatabases),
         }
     }
 
     fn call<'a>(&'a self, entry: Entry, args: Args<'a>) -> Call<'a> {
-        let command = entry.command;
-        let flags = command.subcommand(args).map_or(command.flags, |(_, sub)| sub.flags);
         Call {
             command: CommandId(entry.number(args)),
-            is_free: flags.has(Flags::NO_AUTH),
+            is_free: entry.command.row(args).flags.has(Flags::NO_AUTH),
             argument: args.get(1),
             keys: &self.keys,
             channels: &self.channels,
@@ -255,16 +248,16 @@ impl<'b> Needs<'b> {
 }
 
 /// The databases that a request names. What is no number the command refuses itself.
-fn named_databases(name: &str, args: Args<'_>) -> SmallVec<[u32; 4]> {
+fn named_databases(touches: Touches, args: Args<'_>) -> SmallVec<[u32; 4]> {
     let number = |at: usize| {
         let number = args.get(at).and_then(number::parse_i64)?;
         u32::try_from(number).ok()
     };
-    match name {
-        "select" => number(1).into_iter().collect(),
-        "swapdb" => [number(1), number(2)].into_iter().flatten().collect(),
-        "move" => number(2).into_iter().collect(),
-        "copy" => (3..args.len())
+    match touches {
+        Touches::NextDatabase => number(1).into_iter().collect(),
+        Touches::TwoDatabases => [number(1), number(2)].into_iter().flatten().collect(),
+        Touches::TargetDatabase => number(2).into_iter().collect(),
+        Touches::OptionalDatabase => (3..args.len())
             .filter(|at| args.is(*at, "DB"))
             .filter_map(|at| number(at + 1))
             .collect(),

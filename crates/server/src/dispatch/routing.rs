@@ -5,6 +5,7 @@ use larder_base::time::Millis;
 use larder_cluster::fence::{self, Access, Refusal, WhenDown};
 use larder_cluster::routing::{ClusterState, DownReason, Role, RoutingTable};
 use larder_commands::Flags;
+use larder_commands::rules::{Special, Touches};
 use larder_engine::registry::Entry;
 use larder_forward::topology::is_one_shard;
 use larder_store::{DbIndex, ExpiryMode};
@@ -146,31 +147,34 @@ impl<'b> Wanted<'b> {
             (request.entry.command, request.args, &request.keys, self.db);
         self.writes |= command.flags.has(Flags::WRITE);
         self.asks |= command.flags.has(Flags::ASKING);
-        self.migrates |= command.name == "migrate";
+        self.migrates |= command.rules.has(Special::Migrates);
         let located = keys.iter().filter_map(|key| Some((Slot::new(key.at.slot)?, db, key.name)));
         self.slots.extend(located);
-        let channels = match command.name {
-            "select" => {
+        let channels = match command.rules.touches {
+            Touches::NextDatabase => {
                 let number = args.i64(1).ok().and_then(|number| u8::try_from(number).ok());
                 let is_there = |number: &u8| usize::from(*number) < server.keyspace.databases();
                 self.db = number.filter(is_there).map_or(db, DbIndex);
                 return;
             }
-            "move" | "copy" => {
+            Touches::TargetDatabase => {
+                self.crosses_databases = true;
+                return;
+            }
+            Touches::OptionalDatabase => {
                 let names_other = |at| {
                     args.is(at, "DB") && args.i64(at + 1).is_ok_and(|to| to != i64::from(db.0))
                 };
-                self.crosses_databases |=
-                    command.name == "move" || (3..args.len()).any(names_other);
+                self.crosses_databases |= (3..args.len()).any(names_other);
                 return;
             }
-            "clusterscan" => {
+            Touches::SlotOfCursor => {
                 self.lists = true;
                 self.slots.push((Slot::of_key(args.at(1)), db, args.at(1)));
                 return;
             }
-            "ssubscribe" | "sunsubscribe" => args.from(1),
-            "spublish" => args.span(1, 1),
+            Touches::ShardChannels | Touches::FormerShardChannels => args.from(1),
+            Touches::ShardChannel => args.span(1, 1),
             _ => return,
         };
         self.channels = true;

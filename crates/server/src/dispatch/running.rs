@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use larder_base::time::Millis;
+use larder_commands::rules::Special;
 use larder_commands::{Args, Command, Flags, Run, Wait};
 use larder_engine::registry::Entry;
 use larder_engine::request::owned;
@@ -57,17 +58,21 @@ impl CommandRunner<'_> {
             Err(Stop::Paused) => return Outcome::Retry(Retry::Paused),
             Err(Stop::Rejected(rejection)) => return self.turn_away(session, args, rejection),
         };
-        let queues = session.multi.is_some() && !queue::runs_at_once(entry.command.name);
+        let queues = session.multi.is_some() && !entry.command.rules.has(Special::NotQueued);
         if queues {
             let (start, wanted) = (session.out.len(), session.takes_reply());
             let mut flags = gates::flags_of(entry, args);
             // EXEC is judged like a write, then.
-            if declares_writes(&self.server.scripts.known, &self.server.functions, args)
-                == Some(true)
+            if declares_writes(
+                &self.server.scripts.known,
+                &self.server.functions,
+                entry.command,
+                args,
+            ) == Some(true)
             {
                 flags = flags.or(Flags::WRITE);
             }
-            queue::queue(self.server, session, args, flags);
+            queue::queue(self.server, session, entry, args, flags);
             if !wanted {
                 session.out.truncate(start);
             }
@@ -185,7 +190,7 @@ impl CommandRunner<'_> {
             session.delivery.overflown = true;
             session.close();
         }
-        session.end_what_held_once(entry.command.name);
+        session.end_what_held_once(&entry.command.rules);
         self.serve_waiting();
         if session.waiting.is_some() { Outcome::Waits } else { Outcome::Done }
     }
@@ -330,7 +335,7 @@ pub fn caller(server: &Server, session: &Session) -> Caller {
 #[cold]
 fn explain_refusal(server: &Server, command: &Command, args: Args<'_>) {
     use std::error::Error as _;
-    if command.name != "restore" {
+    if !command.rules.has(Special::LogsBadPayload) {
         return;
     }
     let payload = restore_unsummed(args.at(3), &server.settings.thresholds);
@@ -395,12 +400,9 @@ fn may_record(entry: Entry) -> bool {
 
 /// Whether a command is answered although no reply was wanted when it came: it switches them on.
 fn switches_replies_on(entry: Entry, args: Args<'_>, were_off: bool) -> bool {
-    match entry.command.name {
-        "client" => args.is(1, "REPLY") && args.is(2, "ON"),
-        // CLIENT REPLY SKIP holds for it as for any other.
-        "reset" => were_off,
-        _ => false,
-    }
+    let rules = &entry.command.row(args).rules;
+    // CLIENT REPLY SKIP holds for RESET as for any other.
+    rules.has(Special::SetsReplyMode) && args.is(2, "ON") || rules.has(Special::Resets) && were_off
 }
 
 /// Whether a request needs the exclusive section or the reports of all workers.

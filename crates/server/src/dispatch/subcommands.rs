@@ -1,5 +1,6 @@
 //! Calls a control command, after what all of them share: the check of the subcommand, and HELP.
 
+use larder_commands::rules::Special;
 use larder_commands::{Args, Command, CommandError};
 
 use super::runner::{Call, ControlCommand};
@@ -21,8 +22,8 @@ pub fn run(
         if !sub.fits(args.len()) {
             return Err(CommandError::arity(&format!("{}|{}", command.name, sub.name)));
         }
-        let is_off = command.name == "cluster" && !call.sees_cluster();
-        if sub.name == "help" && !is_off {
+        let is_off = command.rules.has(Special::NeedsCluster) && !call.sees_cluster();
+        if sub.rules.has(Special::Help) && !is_off {
             help(call, command);
             return Ok(());
         }
@@ -39,7 +40,7 @@ pub(crate) fn unknown_subcommand(args: Args<'_>) -> CommandError {
 
 /// The answer to HELP: the subcommands with their arguments and what they are for.
 pub(crate) fn help(call: &mut Call<'_, '_, '_>, command: &Command) {
-    let subs = command.subcommands.iter().filter(|sub| sub.name != "help");
+    let subs = command.subcommands.iter().filter(|sub| !sub.rules.has(Special::Help));
     help_of(call, command.name, subs.map(|sub| (sub.name, sub.usage, sub.summary)));
 }
 

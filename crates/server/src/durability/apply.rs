@@ -6,6 +6,7 @@
 //! journal.
 
 use larder_base::rng::Rng;
+use larder_commands::rules::Replay;
 use larder_commands::{Args, CommandError, Flags, Run};
 use larder_engine::registry::Entry;
 use larder_engine::reporting::Ready;
@@ -195,18 +196,19 @@ impl<'s> Applier<'s> {
         if !entry.command.fits(args.len()) {
             return Err(ApplyError::Arguments(name));
         }
-        let selected = self.index(args.at(1)).filter(|_| name == "select");
-        match (name, &mut self.queue) {
-            ("multi", None) => {
+        let replay = entry.command.rules.replay;
+        let selected = self.index(args.at(1)).filter(|_| replay == Replay::Select);
+        match (replay, &mut self.queue) {
+            (Replay::Begin, None) => {
                 let (begun, raw) = (self.db, raw.to_vec());
                 self.queue = Some(Queue { begun, requests: Vec::new(), raw });
             }
-            ("multi", Some(_)) => return Err(ApplyError::Misplaced(name)),
-            ("exec", _) => {
+            (Replay::Begin, Some(_)) => return Err(ApplyError::Misplaced(name)),
+            (Replay::Commit, _) => {
                 let queue = self.queue.take().ok_or(ApplyError::Misplaced(name))?;
                 self.run_transaction(applier_state, queue, raw)?;
             }
-            ("select", queue) => {
+            (Replay::Select, queue) => {
                 self.db = selected.ok_or(ApplyError::Arguments(name))?;
                 match queue {
                     Some(queue) => queue.raw.extend_from_slice(raw),
@@ -214,12 +216,12 @@ impl<'s> Applier<'s> {
                 }
             }
             // It stands for what a script wrote for its primary's append-only file alone.
-            ("ping", Some(queue)) => queue.raw.extend_from_slice(raw),
+            (Replay::Heartbeat, Some(queue)) => queue.raw.extend_from_slice(raw),
             (_, Some(queue)) => {
                 queue.raw.extend_from_slice(raw);
                 queue.requests.push((self.db, request::owned(args)));
             }
-            ("ping", None) => {
+            (Replay::Heartbeat, None) => {
                 self.record_stream_only(raw);
                 return Ok(Applied::Ping);
             }
@@ -291,7 +293,8 @@ impl<'s> Applier<'s> {
         let (server, db) = (self.server, self.db);
         if matches!(entry.command.run, Run::Control) {
             self.check_control(entry, args)?;
-            let changes = entry.command.flags.has(Flags::WRITE) || entry.command.name == "function";
+            let changes = entry.command.flags.has(Flags::WRITE)
+                || entry.command.rules.replay == Replay::Functions;
             let change = |this: &mut Self, state: &mut WorkerState| {
                 this.control(state, db, entry, args)?;
                 if changes {
@@ -455,12 +458,14 @@ impl<'s> Applier<'s> {
     /// on behind that.
     fn check_control(&self, entry: Entry, args: Args<'_>) -> Result<(), ApplyError> {
         let has = |at| self.index(args.at(at)).is_some();
-        match entry.command.name {
-            "swapdb" if !has(1) || !has(2) => Err(ApplyError::Arguments("swapdb")),
-            "flushdb" | "flushall" | "swapdb" | "publish" | "spublish" => Ok(()),
-            "function" if FunctionRegistry::is_change(args) => Ok(()),
-            "cluster" if self.server.settings.in_cluster || self.rehearses => Ok(()),
-            name => Err(ApplyError::Misplaced(name)),
+        let name = entry.command.name;
+        match entry.command.rules.replay {
+            Replay::Swap if !has(1) || !has(2) => Err(ApplyError::Arguments(name)),
+            Replay::FlushDatabase | Replay::FlushAll | Replay::Swap => Ok(()),
+            Replay::Publish | Replay::PublishToShard => Ok(()),
+            Replay::Functions if FunctionRegistry::is_change(args) => Ok(()),
+            Replay::Cluster if self.server.settings.in_cluster || self.rehearses => Ok(()),
+            _ => Err(ApplyError::Misplaced(name)),
         }
     }
 
@@ -475,37 +480,37 @@ impl<'s> Applier<'s> {
         let (server, name) = (self.server, entry.command.name);
         let begun = Ticks::now();
         let stats = &mut state.stats;
-        match name {
-            "flushdb" => {
+        match entry.command.rules.replay {
+            Replay::FlushDatabase => {
                 stats.dirty += databases::flush(server, db, now(), false);
                 databases::tell_flushed(server);
             }
-            "flushall" => {
+            Replay::FlushAll => {
                 stats.dirty += databases::flush_all(server, now(), false);
                 save::follow_flush(server);
             }
-            "swapdb" => {
+            Replay::Swap => {
                 let (Some(a), Some(b)) = (self.index(args.at(1)), self.index(args.at(2))) else {
                     return Err(ApplyError::Arguments(name));
                 };
                 databases::swap(server, a, b, now(), &mut self.ready);
                 stats.dirty += 1;
             }
-            "function" => {
+            Replay::Functions => {
                 server
                     .functions
                     .repeat(args)
                     .map_err(|fault| ApplyError::of(name, &fault, false))?;
                 stats.dirty += 1;
             }
-            "cluster" if self.rehearses => {}
-            "cluster" => {
+            Replay::Cluster if self.rehearses => {}
+            Replay::Cluster => {
                 server.replay_cluster_command(args).map_err(|_| ApplyError::Arguments(name))?
             }
-            "publish" => {
+            Replay::Publish => {
                 server.publish(args.at(1), args.at(2));
             }
-            "spublish" => {
+            Replay::PublishToShard => {
                 server.publish_shard(args.at(1), args.at(2));
             }
             _ => return Err(ApplyError::Misplaced(name)),

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 
 use larder_base::Slot;
 use larder_cluster::NodeId;
+use larder_commands::rules::{Forwarding, Special};
 use larder_commands::{Args, Flags, Group};
 use larder_engine::registry::Entry;
 use larder_forward::join::{Join, Plan};
@@ -46,18 +47,20 @@ impl Forwarder {
         self.end_watch(turn, client);
         let row = entry.command;
         let changes_session = match row.group {
-            Group::Connection => row.name != "ping",
+            Group::Connection => !row.rules.has(Special::HealthCheck),
             _ => entry.is_exec || row.flags.has(Flags::PUBSUB.or(Flags::NOSCRIPT)),
         };
-        if !changes_session && !matches!(row.name, "info" | "config") {
+        if !changes_session
+            && !matches!(row.rules.forwarding, Forwarding::SumKeyspace | Forwarding::SpreadEvents)
+        {
             return;
         }
         self.refresh(turn.server);
         self.set_profile(turn, client, token);
         let glance = turn.now.saturating_add(GLANCE_MS.min(self.view.patience_ms));
-        let (plan, deadline) = match row.name {
-            "info" => (self.sum_keyspace(&mut client.session, start), glance),
-            "config" => {
+        let (plan, deadline) = match row.rules.forwarding {
+            Forwarding::SumKeyspace => (self.sum_keyspace(&mut client.session, start), glance),
+            Forwarding::SpreadEvents => {
                 (self.spread_events(&mut client.session, args, start), self.view.deadline(turn.now))
             }
             _ if self.listening.contains(&token) || may_listen(&client.session, entry, args) => {

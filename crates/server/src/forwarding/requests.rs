@@ -115,7 +115,7 @@ impl Forwarder {
                 Taken::Answered
             }
         };
-        session.end_what_held_once(entry.command.name);
+        session.end_what_held_once(&entry.command.rules);
         self.end_watch(turn, client);
         taken
     }

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use larder_base::time::Millis;
 use larder_cluster::replication::{Decision, Offset, ReplicaState, Stage, SyncRequest};
+use larder_commands::rules::Special;
 use larder_commands::{Args, Run};
 use larder_net::{ReadOutcome, Until, WriteOutcome};
 use larder_persist::rdb::Version;
@@ -588,7 +589,7 @@ fn asks(server: &dyn ReplicationHost, replica: &Replica, args: Args<'_>) -> bool
     // An unknown command would be answered, too: with an error.
     let command = server.registry.find(args.at(0)).map(|entry| entry.command);
     let name = command.map_or("<unset>", |command| command.name);
-    if args.len() == 0 || name == "replconf" {
+    if args.len() == 0 || command.is_some_and(|command| command.rules.has(Special::FromReplica)) {
         return false;
     }
     let sub = command.and_then(|command| command.subcommand(args));

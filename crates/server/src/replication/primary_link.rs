@@ -14,6 +14,7 @@ use larder_cluster::replication::{
     ACK_GAP_MS, Link, LinkConfig, LinkError, Output, Phase, Position,
 };
 use larder_commands::Args;
+use larder_commands::rules::Replay;
 use larder_engine::request::may_write;
 use larder_engine::restrictions::Restriction;
 use larder_net::{ReadOutcome, Stream, Until, WriteOutcome};
@@ -550,7 +551,8 @@ impl<'s, 'a> Call<'s, 'a> {
     fn holds(&self, args: Args<'_>) -> bool {
         let entry = self.server.registry.find_recorded(args.at(0));
         let writes = entry.is_some_and(|entry| {
-            may_write(entry.command.flags) || entry.is_exec || entry.command.name == "multi"
+            may_write(entry.command.flags)
+                || matches!(entry.command.rules.replay, Replay::Begin | Replay::Commit)
         });
         self.is_paused() && self.server.is_paused(writes, now())
     }

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
+use larder_commands::rules::{Replay, Special};
 use larder_commands::{Args, Command};
 use larder_engine::registry::{Entry, RegisteredCommand};
 use larder_engine::request::may_write;
@@ -21,7 +22,7 @@ impl Server {
     pub fn holds(&self, session: &Session, entry: Entry, args: Args<'_>, now: Millis) -> bool {
         let RegisteredCommand { command, is_exec, .. } = entry;
         // The client that would end the pause must not have to wait for its end.
-        if command.name == "client" && args.is(1, "UNPAUSE") {
+        if command.row(args).rules.has(Special::EndsPause) {
             return false;
         }
         let queued = || session.multi.iter().flat_map(|multi| &multi.queue);
@@ -36,11 +37,11 @@ impl Server {
 
     /// Whether a request may add to the journal.
     fn may_write(&self, command: &Command, args: Args<'_>) -> bool {
-        if command.name == "function" {
+        if command.rules.replay == Replay::Functions {
             return FunctionRegistry::is_change(args);
         }
         may_write(command.flags)
-            && declares_writes(&self.scripts.known, &self.functions, args) != Some(false)
+            && declares_writes(&self.scripts.known, &self.functions, command, args) != Some(false)
     }
 
     /// Whether a connection may stay: answers and drops it if not.

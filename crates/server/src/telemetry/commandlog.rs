@@ -4,7 +4,8 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use larder_commands::Args;
+use larder_commands::rules::Secrets;
+use larder_commands::{Args, Command};
 use larder_engine::request::OwnedArgs;
 use parking_lot::Mutex;
 
@@ -106,45 +107,41 @@ const fn least(limit: i64) -> u64 {
     if limit < 0 { u64::MAX } else { limit.unsigned_abs() }
 }
 
-/// Which arguments of a request must never be shown: passwords. `name` is the command's own, by whatever name
-/// it was called.
-fn is_secret(name: &str, args: Args<'_>, at: usize) -> bool {
-    if name == "auth" {
-        return at > 0;
-    }
-    if name == "hello" {
-        return at > 2 && (args.is(at - 1, "AUTH") || args.is(at - 2, "AUTH"));
-    }
-    if name == "acl" {
-        return at > 1 && args.is(1, "SETUSER");
-    }
-    if name == "migrate" {
-        return at > 6
-            && (args.is(at - 1, "AUTH") || args.is(at - 1, "AUTH2") || args.is(at - 2, "AUTH2"));
-    }
-    let sets = name == "config" && args.is(1, "SET");
+/// Whether an argument of a request must never be shown, because it is a password.
+fn is_secret(secrets: Secrets, args: Args<'_>, at: usize) -> bool {
+    let follows = |distance: usize, word| args.is(at - distance, word);
     let is_secret_option = |name: &[u8]| {
         let row = std::str::from_utf8(name).ok().and_then(options::find);
         row.is_some_and(|(_, row, _)| row.kind == options::Kind::Secret || row.name == "masteruser")
     };
-    sets && at > 2 && is_secret_option(args.at(at - 1))
+    match secrets {
+        Secrets::None => false,
+        Secrets::From(first) => at >= first,
+        Secrets::Login => at > 2 && (follows(1, "AUTH") || follows(2, "AUTH")),
+        Secrets::TargetLogin => {
+            at > 6 && (follows(1, "AUTH") || follows(1, "AUTH2") || follows(2, "AUTH2"))
+        }
+        Secrets::OptionValues => at > 2 && is_secret_option(args.at(at - 1)),
+    }
 }
 
 /// The arguments of a request as others may see them.
-pub fn presentable(name: &str, args: Args<'_>) -> OwnedArgs {
+pub fn presentable(command: &Command, args: Args<'_>) -> OwnedArgs {
+    let secrets = command.row(args).rules.secrets;
     let show = |(at, arg): (usize, &&[u8])| {
-        if is_secret(name, args, at) { b"(redacted)".to_vec() } else { arg.to_vec() }
+        if is_secret(secrets, args, at) { b"(redacted)".to_vec() } else { arg.to_vec() }
     };
     args.all().iter().enumerate().map(show).collect()
 }
 
 /// The same, shortened to what a log keeps.
-pub fn shortened(name: &str, args: Args<'_>) -> OwnedArgs {
+pub fn shortened(command: &Command, args: Args<'_>) -> OwnedArgs {
+    let secrets = command.row(args).rules.secrets;
     let count = args.len();
     let kept = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
     let mut short: OwnedArgs = Vec::with_capacity(kept + 1);
     for (at, arg) in args.all().iter().enumerate().take(kept) {
-        short.push(match is_secret(name, args, at) {
+        short.push(match is_secret(secrets, args, at) {
             true => b"(redacted)".to_vec(),
             false => shortened_argument(arg),
         });

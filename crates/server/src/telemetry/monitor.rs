@@ -72,7 +72,7 @@ impl Monitors {
         let mut line =
             format!("+{}.{:06} [{} {from}]", since.as_secs(), since.subsec_micros(), db.0)
                 .into_bytes();
-        for arg in commandlog::presentable(command.name, args) {
+        for arg in commandlog::presentable(command, args) {
             line.push(b' ');
             quote(&mut line, &arg);
         }

@@ -2,6 +2,7 @@
 //! configuration promises. They are neither read nor run meanwhile. It knows no files.
 
 use larder_cluster::replication::Offset;
+use larder_commands::rules::Commit;
 use larder_commands::{Args, Flags, Run};
 use larder_engine::journal::Scope;
 use larder_engine::request::Request;
@@ -46,8 +47,10 @@ impl Before {
 pub(super) fn note_served(server: &Server, session: &mut Session, is_served: bool) {
     // MIGRATE and CLUSTER FLUSHSLOT change data in a thread. A redirect or the answer of the cluster bus shows none.
     let has_written = session.waiting.as_ref().is_some_and(|waiter| {
-        waiter.keys.is_empty() && waiter.entry.command.flags.has(Flags::WRITE)
-            || session.last_command.1 == "flushslot"
+        let command = waiter.entry.command;
+        let words = [0, 1].map(|at| waiter.args.get(at).map_or(&[][..], Vec::as_slice));
+        waiter.keys.is_empty() && command.flags.has(Flags::WRITE)
+            || command.row(Args::new(&words)).rules.commit == Commit::Background
     });
     if server.durability.gate.is_closing() && (is_served || has_written) {
         let end = server.journal.end();

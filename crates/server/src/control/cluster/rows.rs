@@ -1,8 +1,9 @@
 //! The subcommands of CLUSTER, a row each.
 
-use larder_commands::{Command, Flags, Group};
+use larder_commands::rules::{Commit, Rules, Touches};
+use larder_commands::{Command, Draft, Flags, Group};
 
-const BASE: Command = Command::control(Group::Cluster);
+const BASE: Draft = Command::control(Group::Cluster);
 const STALE: Flags = Flags::STALE;
 const ALWAYS_ASKS: Flags = Flags::LOADING.or(Flags::STALE);
 const ASKS: Flags = Flags::ADMIN.or(Flags::STALE);
@@ -20,7 +21,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of slots",
         summary: "Gives slots that nobody has to this node.",
         usage: "slot [slot ...]",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "addslotsrange",
@@ -30,7 +31,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of slots",
         summary: "Gives ranges of slots that nobody has to this node.",
         usage: "start-slot end-slot [start-slot end-slot ...]",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "bumpepoch",
@@ -40,7 +41,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Moves the epoch of this node's slots forward.",
         tips: &["nondeterministic_output"],
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "cancelslotmigrations",
@@ -49,7 +50,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: CHANGES,
         complexity: "O(N) where N is the number of moves under way",
         summary: "Ends all moves of whole slots to other nodes.",
-        ..BASE
+        ..BASE.with(Rules::LOCAL.touches(Touches::AllDatabases))
     },
     Command {
         name: "count-failure-reports",
@@ -60,7 +61,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         summary: "How many nodes report a node as failing.",
         usage: "node-id",
         tips: &["nondeterministic_output"],
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "countkeysinslot",
@@ -70,7 +71,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Keys of a slot on this node.",
         usage: "slot",
-        ..BASE
+        ..BASE.with(Rules::LOCAL.touches(Touches::Database))
     },
     Command {
         name: "delslots",
@@ -80,7 +81,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of slots",
         summary: "Forgets who has these slots.",
         usage: "slot [slot ...]",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "delslotsrange",
@@ -90,7 +91,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of slots",
         summary: "Forgets who has the slots of these ranges.",
         usage: "start-slot end-slot [start-slot end-slot ...]",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "failover",
@@ -100,7 +101,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Lets this replica take its primary's place.",
         usage: "[FORCE | TAKEOVER [ACCEPT-LOSS]]",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "flushslot",
@@ -111,7 +112,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of keys in the slot",
         summary: "Deletes all keys of a slot.",
         usage: "slot [ASYNC | SYNC]",
-        ..BASE
+        ..BASE.with(Rules::LOCAL.touches(Touches::AllDatabases).commit(Commit::Background))
     },
     Command {
         name: "flushslots",
@@ -120,7 +121,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: CHANGES,
         complexity: "O(1)",
         summary: "Gives up all slots of this node.",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "forget",
@@ -130,7 +131,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Removes a node from what this one knows.",
         usage: "node-id",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "getkeysinslot",
@@ -141,7 +142,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         summary: "Names of keys in a slot of this node.",
         usage: "slot count",
         tips: &["nondeterministic_output"],
-        ..BASE
+        ..BASE.with(Rules::LOCAL.touches(Touches::Database))
     },
     Command {
         name: "getslotmigrations",
@@ -150,7 +151,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: CHANGES,
         complexity: "O(N) where N is the number of moves",
         summary: "Moves of whole slots that are under way or have ended.",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command::help(Group::Cluster, "5.0.0"),
     Command {
@@ -161,7 +162,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "State of the cluster as this node sees it.",
         tips: &["nondeterministic_output"],
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "keepers",
@@ -171,7 +172,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of nodes",
         summary: "Lets keepers decide failovers and slot moves, or the primaries again.",
         usage: "<ON | OFF>",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "keyslot",
@@ -181,7 +182,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the length of the key",
         summary: "The slot of a key.",
         usage: "key",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "links",
@@ -191,7 +192,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of nodes",
         summary: "Connections with the other nodes.",
         tips: &["nondeterministic_output"],
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "meet",
@@ -201,7 +202,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Joins another node, and so its cluster.",
         usage: "ip port [cluster-bus-port]",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "migrateslots",
@@ -211,7 +212,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of keys in the slots",
         summary: "Moves slots of this node with all their keys to other nodes.",
         usage: "SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id [SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id ...]",
-        ..BASE
+        ..BASE.with(Rules::LOCAL.touches(Touches::AllDatabases))
     },
     Command {
         name: "myid",
@@ -220,7 +221,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: ALWAYS_ASKS,
         complexity: "O(1)",
         summary: "Id of this node.",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "myshardid",
@@ -230,7 +231,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: ALWAYS_ASKS,
         complexity: "O(1)",
         summary: "Id of this node's shard.",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "no-loss",
@@ -240,7 +241,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of nodes",
         summary: "Switches no-loss mode on or off for the whole cluster.",
         usage: "<ON | OFF>",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "nodes",
@@ -250,7 +251,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of nodes",
         summary: "All nodes, with what this one knows of them.",
         tips: &["nondeterministic_output"],
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "replicas",
@@ -261,7 +262,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         summary: "Replicas of a primary.",
         usage: "node-id",
         tips: &["nondeterministic_output"],
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "replicate",
@@ -271,7 +272,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Makes this node a replica of a primary, or an empty primary again.",
         usage: "<node-id | NO ONE>",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "reset",
@@ -281,7 +282,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of known nodes",
         summary: "Takes this node out of its cluster.",
         usage: "[HARD | SOFT]",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "roster",
@@ -291,7 +292,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of nodes",
         summary: "The keepers, and the primary and in-sync members of each shard.",
         tips: &["nondeterministic_output"],
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "saveconfig",
@@ -300,7 +301,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: CHANGES,
         complexity: "O(1)",
         summary: "Writes the file of the nodes to disk.",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "set-config-epoch",
@@ -310,7 +311,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Sets the epoch of a node that knows no other.",
         usage: "config-epoch",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "setslot",
@@ -320,7 +321,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Begins, gives up or ends the move of a slot.",
         usage: "slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE> [TIMEOUT milliseconds]",
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "shards",
@@ -330,7 +331,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of nodes",
         summary: "All shards with their slots and nodes.",
         tips: &["nondeterministic_output"],
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "slaves",
@@ -341,7 +342,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         summary: "The old name of REPLICAS.",
         usage: "node-id",
         tips: &["nondeterministic_output"],
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "slot-stats",
@@ -352,7 +353,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         summary: "Keys of this node's slots, and what their commands take.",
         usage: "<SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]>",
         tips: &["nondeterministic_output", "request_policy:all_shards"],
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "slots",
@@ -362,7 +363,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of nodes",
         summary: "Ranges of slots with the nodes that serve them.",
         tips: &["nondeterministic_output"],
-        ..BASE
+        ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "syncslots",
@@ -372,6 +373,6 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "Depends on the word.",
         summary: "What nodes say to each other while slots move.",
         usage: "word [argument [argument ...]]",
-        ..BASE
+        ..BASE.with(Rules::LOCAL.touches(Touches::AllDatabases))
     },
 ];

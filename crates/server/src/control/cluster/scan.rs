@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use larder_base::slot::hash_tag;
 use larder_base::{Slot, glob};
+use larder_commands::rules::{Rules, Touches};
 use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 use larder_protocol::reply::Reply;
 use larder_store::value::type_names;
@@ -32,7 +33,7 @@ pub(super) const ROW: ControlCommand = ControlCommand::new(
         summary: "Lists the keys of the cluster in steps, led by a cursor.",
         usage: "cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]",
         tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
-        ..Command::control(Group::Cluster)
+        ..Command::control(Group::Cluster).with(Rules::LOCAL.touches(Touches::SlotOfCursor))
     },
     run,
 );

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use larder_base::limits::KIB;
 use larder_base::rng::Rng;
+use larder_commands::rules::Special;
 use larder_commands::{Args, CommandError};
 use larder_engine::registry::Entry;
 use larder_engine::request::OwnedArgs;
@@ -306,7 +307,7 @@ impl Counter<'_> {
         entry: Entry,
         args: Args<'_>,
     ) -> Result<(), CommandError> {
-        if entry.command.name == "shutdown" {
+        if entry.command.rules.has(Special::ShutsDown) {
             crate::system::log::notice("User requested shutdown while a script runs...");
             let wish = ShutdownOptions::of(|word| matches!(word, "nosave" | "now" | "force"));
             return shutdown::ask(self.server, wish, 0)
@@ -336,15 +337,10 @@ impl Counter<'_> {
 
 /// Whether a request is served while a script runs: it ends that, or tells who the client is. None of them takes a slot.
 fn is_served(session: &Session, entry: Entry, args: Args<'_>) -> bool {
-    let name = entry.command.name;
-    if session.multi.is_some() && !queue::runs_at_once(name) {
+    let rules = &entry.command.row(args).rules;
+    if session.multi.is_some() && !rules.has(Special::NotQueued) {
         return false;
     }
-    match name {
-        "auth" | "hello" | "quit" | "multi" | "discard" | "unwatch" => true,
-        "script" => args.is(1, "KILL"),
-        "function" => args.is(1, "KILL") || args.is(1, "STATS"),
-        "shutdown" => args.len() == 2 && args.is(1, "NOSAVE"),
-        _ => false,
-    }
+    rules.has(Special::BesideScript)
+        || rules.has(Special::ShutsDown) && args.len() == 2 && args.is(1, "NOSAVE")
 }

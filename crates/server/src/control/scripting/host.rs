@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use larder_acl::User;
 use larder_base::rng::Rng;
+use larder_commands::rules::Special;
 use larder_commands::{Args, CommandError, Flags, Run};
 use larder_engine::execution::{Execution, Origin};
 use larder_engine::request::{self, may_write};
@@ -227,7 +228,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         }
         let flags = sub.map_or(command.flags, |sub| sub.flags.or(command.flags));
         let probes = server.switches.scripts_probe.load(Ordering::Relaxed)
-            && matches!(command.name, "debug" | "client");
+            && command.rules.has(Special::Probe);
         if flags.has(Flags::NOSCRIPT) && !probes {
             return Err(CommandError::text(refusal::NOT_ALLOWED));
         }

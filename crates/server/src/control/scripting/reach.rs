@@ -6,6 +6,7 @@
 //! section if its commands cannot be determined from the code (a name taken from an argument, `_G`) or need more than keys
 //! (KEYS, SELECT).
 
+use larder_commands::rules::Special;
 use larder_commands::{Args, Begin, Command, Find, Flags, KeySpec, Run};
 use larder_engine::registry::Registry;
 use larder_script::{Argument, CommandCall, Extent};
@@ -20,12 +21,7 @@ pub fn extent_of(registry: &Registry, call: &CommandCall) -> Extent {
     let Some(entry) = registry.find(name) else { return Extent::Declared };
     let command = entry.command;
     match command.run {
-        // They take no slots, and what they answer depends on none.
-        Run::Control
-            if matches!(command.name, "time" | "ping" | "echo" | "publish" | "spublish") =>
-        {
-            Extent::Declared
-        }
+        Run::Control if command.rules.has(Special::SelfContained) => Extent::Declared,
         Run::Data(_) if !command.flags.has(Flags::WHOLE_KEYSPACE) => {
             if keeps_to_keys(command, call) { Extent::Declared } else { Extent::Named }
         }

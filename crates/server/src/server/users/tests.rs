@@ -135,7 +135,7 @@ fn check_keys(server: &Server, words: &[String]) {
         for other in wanted.iter().filter(|other| **other != key.name) {
             write!(others, " ~{}", String::from_utf8_lossy(other)).unwrap();
         }
-        let access = larder_commands::access(entry.command, key.access, Args::new(&args));
+        let access = entry.command.access(key.access, Args::new(&args));
         let needs = (access.has(Access::READ), access.has(Access::WRITE));
         for (right, reads, writes) in
             [("%R~", true, false), ("%W~", false, true), ("~", true, true), ("~not-", false, false)]
