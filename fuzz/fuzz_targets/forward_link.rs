@@ -5,9 +5,9 @@
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
-use larder_forward::frame::Framer;
 use larder_forward::link::{Event, Link, Login, Profile};
 use larder_forward::subscriptions::Push;
+use larder_protocol::token::Framer;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

@@ -5,9 +5,10 @@ use std::collections::VecDeque;
 
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
+use larder_protocol::token::Framer;
 use larder_protocol::{Value, encode_command};
 
-use crate::frame::{self, Framer, Malformed, is_error};
+use crate::frame::{self, is_error};
 use crate::part::{Kind, Needs, Part};
 use crate::queue::Ticket;
 use crate::refusal::Refusal;
@@ -52,12 +53,6 @@ pub enum LinkError {
     /// The node refused the handshake. The text is an error for clients.
     #[error("{0}")]
     Refused(String),
-}
-
-impl From<Malformed> for LinkError {
-    fn from(_: Malformed) -> LinkError {
-        LinkError::Protocol
-    }
 }
 
 /// What arrived on a link.
@@ -302,7 +297,7 @@ impl Link {
         report: &mut dyn FnMut(Event<'_>),
     ) -> Result<usize, LinkError> {
         let mut rest = input;
-        while let Some(len) = self.framer.next(rest)? {
+        while let Some(len) = self.framer.next(rest).map_err(|_| LinkError::Protocol)? {
             let reply;
             (reply, rest) = rest.split_at(len);
             if reply.first() == Some(&b'>') {

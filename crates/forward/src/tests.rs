@@ -16,7 +16,7 @@ use larder_commands::Args;
 use larder_protocol::{Value, Version, parse};
 use proptest::prelude::*;
 
-use crate::frame::{Framer, array, error};
+use crate::frame::{array, error};
 use crate::join::{Join, Joined, Plan};
 use crate::link::{Event, Link, LinkError, Login, Profile};
 use crate::part::{LinkId, Part};
@@ -231,29 +231,6 @@ fn play(world: &mut World, requests: &[Wanted]) -> (Vec<Value>, bool) {
     (replies, is_closed)
 }
 
-fn any_value() -> impl Strategy<Value = Value> {
-    let text = || proptest::collection::vec(b' '..=b'~', 0..6);
-    let leaf = prop_oneof![
-        text().prop_map(Value::Simple),
-        text().prop_map(Value::Error),
-        any::<i64>().prop_map(Value::Integer),
-        proptest::collection::vec(proptest::sample::select(&b"\r\n$1"[..]), 0..9)
-            .prop_map(Value::Bulk),
-        text().prop_map(|text| Value::Verbatim(*b"txt", text)),
-        Just(Value::Null),
-        Just(Value::NullArray),
-    ];
-    leaf.prop_recursive(3, 24, 4, |inner| {
-        let pairs = || proptest::collection::vec((inner.clone(), inner.clone()), 0..3);
-        prop_oneof![
-            proptest::collection::vec(inner.clone(), 0..4).prop_map(Value::Array),
-            pairs().prop_map(Value::Map),
-            (pairs(), inner.clone())
-                .prop_map(|(pairs, value)| Value::Attribute(pairs, Box::new(value))),
-        ]
-    })
-}
-
 proptest! {
     #[test]
     fn requests_run_once_and_in_order_or_fail_openly(
@@ -282,18 +259,6 @@ proptest! {
                 }
             }
         }
-    }
-
-    #[test]
-    fn a_reply_ends_where_the_parser_says_however_it_arrives(value in any_value(), step in 1..9usize) {
-        let mut bytes = Vec::new();
-        value.encode(&mut bytes);
-        let (len, mut framer) = (bytes.len(), Framer::default());
-        bytes.extend(b"+next\r\n");
-        for end in (0..len).step_by(step) {
-            prop_assert_eq!(framer.next(&bytes[..end]), Ok(None));
-        }
-        prop_assert_eq!(framer.next(&bytes), Ok(Some(len)));
     }
 
     #[test]

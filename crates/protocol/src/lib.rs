@@ -9,6 +9,7 @@ mod inline;
 pub mod reply;
 pub mod request;
 pub mod response;
+pub mod token;
 
 pub use encode::encode_command;
 pub use inline::split_words;

@@ -6,6 +6,8 @@
 use larder_base::limits::RESPONSE_DEPTH_MAX;
 use larder_base::number::parse_i64;
 
+use crate::token::{self, Stop, Token};
+
 /// A reply. Text that is not the server's own is kept as bytes, doubles as the text they came as.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
@@ -179,120 +181,52 @@ impl std::error::Error for Error {}
 /// # Errors
 /// When no further bytes could make it a reply.
 pub fn parse(buf: &[u8]) -> Result<Option<(Value, usize)>, Error> {
-    let mut reader = Reader { rest: buf };
-    match reader.value(RESPONSE_DEPTH_MAX) {
-        Ok(value) => Ok(Some((value, buf.len() - reader.rest.len()))),
+    let mut rest = buf;
+    match take_value(&mut rest, RESPONSE_DEPTH_MAX) {
+        Ok(value) => Ok(Some((value, buf.len() - rest.len()))),
         Err(Stop::Incomplete) => Ok(None),
         Err(Stop::Broken(error)) => Err(error),
     }
 }
 
-/// Why reading stopped.
-enum Stop {
-    Incomplete,
-    Broken(Error),
+fn take_value(input: &mut &[u8], depth: usize) -> Result<Value, Stop> {
+    const BAD_LINE: Stop = Stop::Broken(Error::BadLine);
+    Ok(match token::take(input)? {
+        Token::Line(b'+', text) => Value::Simple(text.to_vec()),
+        Token::Line(b'-', text) => Value::Error(text.to_vec()),
+        Token::Line(b',', text) => Value::Double(text.to_vec()),
+        Token::Line(b'(', text) => Value::BigNumber(text.to_vec()),
+        Token::Line(b':', text) => Value::Integer(parse_i64(text).ok_or(BAD_LINE)?),
+        Token::Line(b'#', text @ (b"t" | b"f")) => Value::Boolean(text == b"t"),
+        Token::Line(b'_', b"") | Token::Line(b'$', _) => Value::Null,
+        Token::Line(b'*', _) => Value::NullArray,
+        Token::Line(..) => return Err(BAD_LINE),
+        Token::String(b'$', bytes) => Value::Bulk(bytes.to_vec()),
+        Token::String(b'!', bytes) => Value::BulkError(bytes.to_vec()),
+        Token::String(_, [a, b, c, b':', text @ ..]) => {
+            Value::Verbatim([*a, *b, *c], text.to_vec())
+        }
+        Token::String(..) => return Err(Stop::Broken(Error::BadString)),
+        Token::Aggregate(kind, len) => {
+            let depth = depth.checked_sub(1).ok_or(Stop::Broken(Error::TooDeep))?;
+            let mut next = || take_value(input, depth);
+            match kind {
+                b'%' => Value::Map(repeat(len, || Ok((next()?, next()?)))?),
+                b'|' => {
+                    let pairs = repeat(len, || Ok((next()?, next()?)))?;
+                    Value::Attribute(pairs, Box::new(next()?))
+                }
+                b'~' => Value::Set(repeat(len, next)?),
+                b'>' => Value::Push(repeat(len, next)?),
+                _ => Value::Array(repeat(len, next)?),
+            }
+        }
+    })
 }
 
-struct Reader<'b> {
-    rest: &'b [u8],
-}
-
-impl<'b> Reader<'b> {
-    fn value(&mut self, depth: usize) -> Result<Value, Stop> {
-        let (&kind, rest) = self.rest.split_first().ok_or(Stop::Incomplete)?;
-        if !b"+-:$*%~>,#=(_|!".contains(&kind) {
-            return Err(Stop::Broken(Error::UnknownKind(kind)));
-        }
-        self.rest = rest;
-        let line = self.line()?;
-        Ok(match kind {
-            b'+' => Value::Simple(line.to_vec()),
-            b'-' => Value::Error(line.to_vec()),
-            b',' => Value::Double(line.to_vec()),
-            b'(' => Value::BigNumber(line.to_vec()),
-            b':' => Value::Integer(parse_i64(line).ok_or(Stop::Broken(Error::BadLine))?),
-            b'#' => match line {
-                b"t" => Value::Boolean(true),
-                b"f" => Value::Boolean(false),
-                _ => return Err(Stop::Broken(Error::BadLine)),
-            },
-            b'_' if line.is_empty() => Value::Null,
-            b'_' => return Err(Stop::Broken(Error::BadLine)),
-            b'$' if line == b"-1" => Value::Null,
-            b'*' if line == b"-1" => Value::NullArray,
-            b'$' => Value::Bulk(self.string(length(line)?)?.to_vec()),
-            b'!' => Value::BulkError(self.string(length(line)?)?.to_vec()),
-            b'=' => match self.string(length(line)?)? {
-                [a, b, c, b':', text @ ..] => Value::Verbatim([*a, *b, *c], text.to_vec()),
-                _ => return Err(Stop::Broken(Error::BadString)),
-            },
-            _ => self.aggregate(kind, length(line)?, depth)?,
-        })
-    }
-
-    fn aggregate(&mut self, kind: u8, len: usize, depth: usize) -> Result<Value, Stop> {
-        let depth = depth.checked_sub(1).ok_or(Stop::Broken(Error::TooDeep))?;
-        Ok(match kind {
-            b'%' => Value::Map(self.pairs(len, depth)?),
-            b'|' => {
-                let pairs = self.pairs(len, depth)?;
-                Value::Attribute(pairs, Box::new(self.value(depth)?))
-            }
-            b'~' => Value::Set(self.values(len, depth)?),
-            b'>' => Value::Push(self.values(len, depth)?),
-            _ => Value::Array(self.values(len, depth)?),
-        })
-    }
-
-    fn values(&mut self, len: usize, depth: usize) -> Result<Vec<Value>, Stop> {
-        // Grows as elements arrive: the length is only what the other side says.
-        let mut values = Vec::new();
-        for _ in 0..len {
-            values.push(self.value(depth)?);
-        }
-        Ok(values)
-    }
-
-    fn pairs(&mut self, len: usize, depth: usize) -> Result<Vec<(Value, Value)>, Stop> {
-        let mut pairs = Vec::new();
-        for _ in 0..len {
-            let key = self.value(depth)?;
-            pairs.push((key, self.value(depth)?));
-        }
-        Ok(pairs)
-    }
-
-    /// The rest of the line, without its end.
-    fn line(&mut self) -> Result<&'b [u8], Stop> {
-        let end = memchr::memchr(b'\r', self.rest).ok_or(Stop::Incomplete)?;
-        let (line, rest) = self.rest.split_at_checked(end).ok_or(Stop::Incomplete)?;
-        match rest {
-            [_, b'\n', rest @ ..] => {
-                self.rest = rest;
-                Ok(line)
-            }
-            [_] => Err(Stop::Incomplete),
-            _ => Err(Stop::Broken(Error::BadLine)),
-        }
-    }
-
-    /// `len` bytes and the end of the line behind them.
-    fn string(&mut self, len: usize) -> Result<&'b [u8], Stop> {
-        let (text, rest) = self.rest.split_at_checked(len).ok_or(Stop::Incomplete)?;
-        match rest {
-            [b'\r', b'\n', rest @ ..] => {
-                self.rest = rest;
-                Ok(text)
-            }
-            [] | [b'\r'] => Err(Stop::Incomplete),
-            _ => Err(Stop::Broken(Error::BadString)),
-        }
-    }
-}
-
-fn length(line: &[u8]) -> Result<usize, Stop> {
-    let len = parse_i64(line).and_then(|len| usize::try_from(len).ok());
-    len.ok_or(Stop::Broken(Error::BadLine))
+/// Collects `len` elements. The vector grows as they arrive, because the length is only what the other side declares.
+fn repeat<T>(len: u64, mut next: impl FnMut() -> Result<T, Stop>) -> Result<Vec<T>, Stop> {
+    (0..len).map(|_| next()).collect()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::reply::{Reply, Version};
+use crate::token::Framer;
 use proptest::prelude::*;
 
 fn whole(bytes: &[u8]) -> Value {
@@ -90,6 +91,17 @@ fn what_the_writer_writes_is_read() {
     }
 }
 
+#[test]
+fn the_framer_passes_what_only_a_value_cannot_hold() {
+    let deep = [b"*1\r\n".repeat(100_000), b":1\r\n".to_vec()].concat();
+    for bytes in [&b":18446744073709551615\r\n"[..], &deep] {
+        assert!(parse(bytes).is_err());
+        assert_eq!(Framer::default().next(bytes), Ok(Some(bytes.len())));
+    }
+    let countless = b"%9223372036854775807\r\n".repeat(2);
+    assert_eq!(Framer::default().next(&countless), Err(Error::BadLine));
+}
+
 fn value() -> impl Strategy<Value = Value> {
     let text = || proptest::collection::vec(any::<u8>(), 0..20);
     let plain = || "[ -~]{0,12}".prop_map(String::into_bytes);
@@ -130,6 +142,36 @@ proptest! {
         }
         bytes.push(tail);
         prop_assert_eq!(parse(&bytes), Ok(Some((value, len))));
+    }
+
+    #[test]
+    fn a_reply_ends_where_the_parser_says_however_it_arrives(value in value(), step in 1..9usize) {
+        let mut bytes = Vec::new();
+        value.encode(&mut bytes);
+        let (len, mut framer) = (bytes.len(), Framer::default());
+        bytes.extend(b"+next\r\n");
+        for end in (0..len).step_by(step) {
+            prop_assert_eq!(framer.next(&bytes[..end]), Ok(None));
+        }
+        prop_assert_eq!(framer.next(&bytes), Ok(Some(len)));
+        prop_assert_eq!(framer.next(&bytes[len..]), Ok(Some(7)));
+    }
+
+    #[test]
+    fn a_resumed_framer_decides_as_a_new_one(
+        pieces in proptest::collection::vec(
+            proptest::sample::select(&["\r\n", "\r\n", "\r", "\n", "*2\r\n", "$1\r\n", "$", "|", "+", "-", "1", "x"][..]),
+            0..20,
+        ),
+    ) {
+        let (bytes, mut framer) = (pieces.concat().into_bytes(), Framer::default());
+        for end in 0..=bytes.len() {
+            let found = framer.next(&bytes[..end]);
+            prop_assert_eq!(found, Framer::default().next(&bytes[..end]));
+            if found != Ok(None) {
+                break;
+            }
+        }
     }
 
     #[test]

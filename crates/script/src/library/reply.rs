@@ -1,6 +1,7 @@
 //! Replies of commands to values, and what a script returns to a reply.
 
 use larder_base::number::parse_i64;
+use larder_protocol::token::{self, Token};
 use larder_protocol::{Reply, Version};
 
 use super::redis::error_table;
@@ -17,103 +18,69 @@ const RESULT_DEPTH_MAX: usize = 7995;
 // ---- Replies of commands ----
 
 /// The reply in a buffer as a value, as Redis converts it.
-pub fn read_reply(vm: &mut Vm, buffer: &[u8]) -> Result<Value, Raise> {
-    Reader { rest: buffer }.value(vm, 0)
+pub fn read_reply(vm: &mut Vm, mut buffer: &[u8]) -> Result<Value, Raise> {
+    take_value(vm, &mut buffer, 0)
 }
 
-struct Reader<'b> {
-    rest: &'b [u8],
-}
-
-impl<'b> Reader<'b> {
-    fn line(&mut self) -> &'b [u8] {
-        let end = memchr::memchr(b'\n', self.rest).unwrap_or(self.rest.len());
-        let (line, rest) = self.rest.split_at_checked(end).unwrap_or_default();
-        self.rest = rest.get(1..).unwrap_or_default();
-        line.strip_suffix(b"\r").unwrap_or(line)
-    }
-
-    fn bytes(&mut self, len: usize) -> &'b [u8] {
-        let (bytes, rest) = self.rest.split_at_checked(len).unwrap_or_default();
-        self.rest = rest.get(2..).unwrap_or_default();
-        bytes
-    }
-
-    fn value(&mut self, vm: &mut Vm, depth: usize) -> Result<Value, Raise> {
-        let line = self.line();
-        let Some((&kind, text)) = line.split_first() else { return Ok(Value::Nil) };
-        let number = parse_i64(text).unwrap_or_default();
-        let len = usize::try_from(number);
-        match (kind, len) {
-            (b':', _) => Ok(Value::Number(from_i64(number))),
-            (b'$', Ok(len)) => {
-                let bytes = self.bytes(len);
-                vm.heap.string(bytes)
-            }
-            (b'$' | b'*', Err(_)) => Ok(Value::Bool(false)),
-            (b'+', _) => {
-                let text = vm.heap.string(text)?;
-                single(vm, Field::Ok, text)
-            }
-            (b'-', _) => error_table(vm, text, true),
-            (b'*', Ok(len)) if depth < REPLY_DEPTH_MAX => self.array(vm, len, depth),
-            (b'%', Ok(len)) if depth < REPLY_DEPTH_MAX => {
-                // As in Redis it grows, which decides on the order of `pairs`.
-                let table = vm.heap.table(Table::default())?;
-                for _ in 0..len {
-                    let key = self.value(vm, depth + 1)?;
-                    let value = self.value(vm, depth + 1)?;
-                    vm.heap.put(table, key, value)?;
-                }
-                single(vm, Field::Map, Value::Table(table))
-            }
-            (b'~', Ok(len)) if depth < REPLY_DEPTH_MAX => {
-                let table = vm.heap.table(Table::default())?;
-                for _ in 0..len {
-                    let key = self.value(vm, depth + 1)?;
-                    vm.heap.put(table, key, Value::Bool(true))?;
-                }
-                single(vm, Field::Set, Value::Table(table))
-            }
-            (b'|', Ok(len)) if depth < REPLY_DEPTH_MAX => {
-                // An attribute is no part of the reply that follows.
-                for _ in 0..len.saturating_mul(2) {
-                    self.value(vm, depth + 1)?;
-                }
-                self.value(vm, depth + 1)
-            }
-            (b'#', _) => Ok(Value::Bool(text == b"t")),
-            (b',', _) => {
-                let value = number::parse(text).unwrap_or(f64::NAN);
-                single(vm, Field::Double, Value::Number(value))
-            }
-            (b'(', _) => {
-                let text = vm.heap.string(text)?;
-                single(vm, Field::BigNumber, text)
-            }
-            (b'=', Ok(len)) => self.verbatim(vm, len),
-            _ => Ok(Value::Nil),
+/// Converts the next value of `input`. A command that wrote no reply gives nil.
+fn take_value(vm: &mut Vm, input: &mut &[u8], depth: usize) -> Result<Value, Raise> {
+    let Ok(token) = token::take(input) else { return Ok(Value::Nil) };
+    match token {
+        Token::Line(b':', text) => Ok(Value::Number(from_i64(parse_i64(text).unwrap_or_default()))),
+        Token::String(b'$', bytes) => vm.heap.string(bytes),
+        Token::Line(b'$' | b'*', _) => Ok(Value::Bool(false)),
+        Token::Line(b'+', text) => {
+            let text = vm.heap.string(text)?;
+            single(vm, Field::Ok, text)
         }
-    }
-
-    fn array(&mut self, vm: &mut Vm, len: usize, depth: usize) -> Result<Value, Raise> {
-        // Each element takes three bytes at least, so a length that lies reserves little.
-        let table = vm.heap.table(Table::with_sizes(len.min(self.rest.len()), 0))?;
-        for index in 1..=len {
-            let value = self.value(vm, depth + 1)?;
-            vm.heap.put(table, Value::Number(count(index)), value)?;
+        Token::Line(b'-', text) => error_table(vm, text, true),
+        Token::Aggregate(..) if depth >= REPLY_DEPTH_MAX => Ok(Value::Nil),
+        Token::Aggregate(b'*', len) => {
+            // Each element takes three bytes at least, so a length that lies reserves little.
+            let len = usize::try_from(len).unwrap_or(usize::MAX);
+            let table = vm.heap.table(Table::with_sizes(len.min(input.len()), 0))?;
+            for index in 1..=len {
+                let value = take_value(vm, input, depth + 1)?;
+                vm.heap.put(table, Value::Number(count(index)), value)?;
+            }
+            Ok(Value::Table(table))
         }
-        Ok(Value::Table(table))
-    }
-
-    fn verbatim(&mut self, vm: &mut Vm, len: usize) -> Result<Value, Raise> {
-        let bytes = self.bytes(len);
-        let table = vm.heap.table(Table::default())?;
-        let format = vm.heap.string(bytes.get(..3).unwrap_or_default())?;
-        let text = vm.heap.string(bytes.get(4..).unwrap_or_default())?;
-        vm.heap.put(table, vm.session.fields.name(Field::Format), format)?;
-        vm.heap.put(table, vm.session.fields.name(Field::Text), text)?;
-        single(vm, Field::Verbatim, Value::Table(table))
+        Token::Aggregate(kind @ (b'%' | b'~'), len) => {
+            // As in Redis it grows, which decides on the order of `pairs`.
+            let (table, is_map) = (vm.heap.table(Table::default())?, kind == b'%');
+            for _ in 0..len {
+                let key = take_value(vm, input, depth + 1)?;
+                let value =
+                    if is_map { take_value(vm, input, depth + 1)? } else { Value::Bool(true) };
+                vm.heap.put(table, key, value)?;
+            }
+            single(vm, if is_map { Field::Map } else { Field::Set }, Value::Table(table))
+        }
+        Token::Aggregate(b'|', pairs) => {
+            // An attribute is no part of the reply that follows.
+            for _ in 0..pairs * 2 {
+                take_value(vm, input, depth + 1)?;
+            }
+            take_value(vm, input, depth + 1)
+        }
+        Token::Line(b'#', text) => Ok(Value::Bool(text == b"t")),
+        Token::Line(b',', text) => {
+            let value = number::parse(text).unwrap_or(f64::NAN);
+            single(vm, Field::Double, Value::Number(value))
+        }
+        Token::Line(b'(', text) => {
+            let text = vm.heap.string(text)?;
+            single(vm, Field::BigNumber, text)
+        }
+        Token::String(b'=', bytes) => {
+            let table = vm.heap.table(Table::default())?;
+            let format = vm.heap.string(bytes.get(..3).unwrap_or_default())?;
+            let text = vm.heap.string(bytes.get(4..).unwrap_or_default())?;
+            vm.heap.put(table, vm.session.fields.name(Field::Format), format)?;
+            vm.heap.put(table, vm.session.fields.name(Field::Text), text)?;
+            single(vm, Field::Verbatim, Value::Table(table))
+        }
+        _ => Ok(Value::Nil),
     }
 }
 
