@@ -8,8 +8,8 @@ use larder_cluster::bus::flags;
 use larder_cluster::layout::{Address, Health, Layout, Node, OpenMove, Role};
 use larder_cluster::nodes_conf::{NodeLine, NodesConf};
 use larder_cluster::{NodeId, SlotSet};
+use larder_remote::{Cause, Connection, Error};
 
-use crate::connection::{Cause, Connection, Error};
 use crate::info::Info;
 use crate::pool::Pool;
 use crate::replies::{self, Migration};

@@ -8,7 +8,6 @@
 //! - [`regions`]: the commands that join servers and clusters into active-active regions.
 
 pub mod backup;
-mod connection;
 mod discovery;
 mod info;
 pub mod operation;
@@ -21,9 +20,9 @@ pub mod restore;
 mod standalone;
 mod survey;
 
-pub use connection::{Access, Cause, Connection, Error};
 pub use info::Info;
 pub use larder_cluster::layout::Address;
 pub use larder_protocol::response::Value;
+pub use larder_remote::{Access, Cause, Connection, Error};
 pub use pool::Pool;
 pub use survey::{NodeState, Survey};

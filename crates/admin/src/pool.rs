@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use larder_cluster::layout::Address;
 use larder_protocol::response::Value;
-
-use crate::connection::{Access, Cause, Connection, Error};
+use larder_remote::{Access, Cause, Connection, Error};
 
 /// At most so many nodes are asked at the same time.
 const THREADS_MAX: usize = 32;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use larder_base::Rng;
 use larder_cluster::layout::{Address, Health, Layout, Node, Role};
 use larder_cluster::{NodeId, SlotSet};
+use larder_remote::Cause;
 
-use crate::connection::Cause;
 use crate::info::Info;
 use crate::pool::Pool;
 use crate::survey::{NodeState, Survey};

@@ -15,6 +15,9 @@ use crate::outcome::{ReadOutcome, WriteOutcome};
 use crate::socket;
 use crate::tls::{CertificateField, TlsConfig, TlsState};
 
+/// How often a blocked write is tried again: a socket has room before it is reported as writable.
+const RETRY: Duration = Duration::from_millis(100);
+
 /// The address of the other end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerAddr {
@@ -62,7 +65,7 @@ pub enum Until {
     Writable,
 }
 
-/// See the head of this file.
+/// A TCP or unix connection, with or without TLS. Only the methods that take a time limit block.
 pub struct Stream {
     fd: OwnedFd,
     peer: PeerAddr,
@@ -302,6 +305,25 @@ impl Stream {
             Err(Errno::AGAIN | Errno::INTR) => WriteOutcome::Bytes(0),
             Err(error) => WriteOutcome::Failed(error.into()),
         }
+    }
+
+    /// Writes all of `bytes`, and waits for room in the calling thread.
+    ///
+    /// # Errors
+    /// The system's, or `TimedOut` if the peer has not taken them within `at_most`.
+    pub fn write_all(&self, mut bytes: &[u8], at_most: Duration) -> io::Result<()> {
+        let begun = Instant::now();
+        while !bytes.is_empty() {
+            match self.write(bytes) {
+                WriteOutcome::Bytes(0) => {
+                    let left = at_most.checked_sub(begun.elapsed());
+                    self.wait(Until::Writable, left.ok_or(io::ErrorKind::TimedOut)?.min(RETRY));
+                }
+                WriteOutcome::Bytes(count) => bytes = bytes.get(count..).unwrap_or_default(),
+                WriteOutcome::Failed(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 }
 

@@ -19,8 +19,8 @@ use std::time::{Duration, Instant, SystemTime};
 use larder_base::Millis;
 use larder_cluster::layout::{Address, Health, Node};
 use larder_config::folder::sync_folder;
+use larder_remote::{Access, Cause, Connection, Error};
 
-use crate::connection::{Access, Cause, Connection, Error};
 use crate::info::Info;
 use crate::operation::{Failure, Outcome, Plan, Session, Task};
 use crate::survey::Survey;

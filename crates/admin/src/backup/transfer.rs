@@ -2,7 +2,8 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 
-use crate::connection::{Cause, Connection, Error};
+use larder_remote::{Cause, Connection, Error};
+
 use crate::info::Info;
 
 /// Longer than any line that precedes a snapshot.

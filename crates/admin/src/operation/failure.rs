@@ -1,6 +1,7 @@
 //! Why a command stops, and what the operator can do about it. It must never hold a secret.
 
-use crate::connection::{Cause, Error};
+use larder_remote::{Cause, Error};
+
 use crate::plan::Refusal;
 
 /// A command that was refused or could not be completed.

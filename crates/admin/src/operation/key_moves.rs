@@ -6,11 +6,11 @@ use std::time::Duration;
 use larder_base::Slot;
 use larder_cluster::layout::Address;
 use larder_cluster::{NodeId, SlotSet};
+use larder_remote::{Connection, Error};
 
 use super::failure::Failure;
 use super::measure::{in_each_database, key_counts};
 use super::session::Session;
-use crate::connection::{Connection, Error};
 use crate::replies;
 
 /// The keys per MIGRATE. Redis serves nobody else while it sends them.

@@ -6,10 +6,10 @@ use std::time::Duration;
 use larder_base::Slot;
 use larder_cluster::{NodeId, SlotSet};
 use larder_protocol::response::Value;
+use larder_remote::{Connection, Error};
 
 use super::failure::Failure;
 use super::session::Session;
-use crate::connection::{Connection, Error};
 use crate::replies;
 
 /// The keys per slot whose size is asked for.

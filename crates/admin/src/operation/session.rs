@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Health, Layout, Node};
 use larder_protocol::response::Value;
+use larder_remote::Error;
 
 use super::failure::Failure;
 use super::{conditions, lock};
-use crate::connection::Error;
 use crate::pool::Pool;
 use crate::replies;
 use crate::survey::Survey;

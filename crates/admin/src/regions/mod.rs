@@ -8,10 +8,10 @@ use std::str::FromStr;
 
 use larder_cluster::layout::Health;
 use larder_regions::Settings;
+use larder_remote::{Cause, Connection, Error};
 
 pub use self::changes::{Operation, found_group};
 pub use self::status::{LinkStatus, RegionStatus, Status, links_of};
-use crate::connection::{Cause, Connection, Error};
 use crate::operation::{Failure, Remedy};
 use crate::{Address, Info, Pool, Value, replies};
 

@@ -2,12 +2,12 @@
 
 use larder_cluster::layout::Node;
 use larder_persist::rdb;
+use larder_remote::Connection;
 use larder_store::Thresholds;
 
 use super::source::Source;
 use super::{in_batches, primaries, values};
 use crate::backup::{counted, total};
-use crate::connection::Connection;
 use crate::info::Info;
 use crate::operation::{Failure, Session};
 use crate::replies;

@@ -15,9 +15,9 @@ use larder_base::Slot;
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Health};
 use larder_persist::rdb::Entry;
+use larder_remote::{Connection, Error};
 
 use crate::backup::{counted, now, stamp, total};
-use crate::connection::{Connection, Error};
 use crate::info::Info;
 use crate::operation::{Failure, Outcome, Plan, Session, Task};
 use crate::survey::Survey;

@@ -6,12 +6,12 @@ use std::time::Duration;
 use larder_cluster::layout::Node;
 use larder_persist::rdb::Entry;
 use larder_regions::{Mode, Settings};
+use larder_remote::{Connection, Error};
 use larder_store::ValueRef;
 
 use super::source::Source;
 use super::{Existing, values};
 use crate::backup::{counted, now};
-use crate::connection::{Connection, Error};
 use crate::info::Info;
 use crate::operation::{Failure, Session, in_each_database};
 use crate::regions::{links_of, scan, settings_at};

@@ -557,10 +557,8 @@ impl Link {
     }
 
     fn send(&mut self, words: &[&str]) {
-        let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            bytes.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
-        }
+        let mut bytes = Vec::new();
+        larder_protocol::encode_command(&mut bytes, words);
         match self.outputs.back_mut() {
             Some(Output::Send(before)) => before.extend_from_slice(&bytes),
             _ => self.outputs.push_back(Output::Send(bytes)),

@@ -350,21 +350,6 @@ impl<R: BufRead> LogReader<R> {
     }
 }
 
-/// Appends a command.
-pub fn encode_command(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
-    out.push(b'*');
-    number::write_u64(out, args.len() as u64);
-    out.extend_from_slice(b"\r\n");
-    for arg in args {
-        let arg = arg.as_ref();
-        out.push(b'$');
-        number::write_u64(out, arg.len() as u64);
-        out.extend_from_slice(b"\r\n");
-        out.extend_from_slice(arg);
-        out.extend_from_slice(b"\r\n");
-    }
-}
-
 /// The note that what follows is written at this second (`aof-timestamp-enabled`; Redis reads it from 7.0 on).
 pub fn timestamp_line(seconds: i64) -> Vec<u8> {
     let mut line = b"#TS:".to_vec();

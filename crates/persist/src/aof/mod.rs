@@ -12,8 +12,7 @@ mod tests;
 pub mod trial;
 
 pub use log::{
-    Item, LogError, LogReader, LogReason, Place, checksum_line, encode_command, place_line,
-    timestamp_line,
+    Item, LogError, LogReader, LogReason, Place, checksum_line, place_line, timestamp_line,
 };
 pub use manifest::{FileKind, LogFile, Manifest, ManifestError};
 pub use scan::{Scan, scan};

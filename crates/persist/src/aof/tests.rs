@@ -1,5 +1,6 @@
 //! The AOF's reader, the manifest and `check` against what was written, cut and damaged.
 
+use larder_protocol::encode_command;
 use proptest::prelude::*;
 
 use super::*;

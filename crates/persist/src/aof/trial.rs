@@ -6,10 +6,11 @@
 use std::io::{self, BufRead, Write};
 
 use larder_base::Rng;
+use larder_protocol::encode_command;
 use larder_store::{Payload, Thresholds};
 
 use super::load::{LoadError, Loaded, Repeat, load};
-use super::log::{LogError, LogReason, encode_command};
+use super::log::{LogError, LogReason};
 use super::set::{LogSet, SetError, TEMPORARY};
 use crate::disk::simulated::{DiskFault, SimulatedDisk};
 use crate::disk::{Disk, DiskWriter};

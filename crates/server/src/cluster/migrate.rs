@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use larder_cluster::layout::Address;
 use larder_commands::{Args, dump_record};
 use larder_engine::reporting::Ready;
 use larder_persist::rdb::NoteOptions;
@@ -20,7 +21,7 @@ use parking_lot::MutexGuard;
 use super::connections::{Connections, KEPT};
 use super::host::ClusterHost;
 use super::in_flight::Claim;
-use super::peer::{Peer, PeerError};
+use super::peer::{Auth, Peer, PeerError};
 use super::slots;
 use crate::by_slot;
 use crate::execution::{Caller, Execution, Origin};
@@ -46,28 +47,28 @@ pub struct Wanted {
     /// Keys that are there already are replaced.
     pub replace: bool,
     /// User and password for the target.
-    pub auth: Option<(Option<Vec<u8>>, Vec<u8>)>,
+    pub auth: Option<Auth>,
     /// The keys.
     pub keys: Vec<Vec<u8>>,
 }
 
 impl Connections {
     fn take(&self, server: &dyn ClusterHost, wanted: &Wanted) -> Result<Peer, PeerError> {
+        let (address, auth) = (Address::new(&wanted.host, wanted.port), wanted.auth.as_ref());
         let kept = {
             let mut idle = self.idle.lock();
             idle.retain(|(_, since)| since.elapsed() < KEPT);
-            let fits =
-                |(peer, _): &(Peer, Instant)| peer.is_for(&wanted.host, wanted.port, &wanted.auth);
-            let at = idle.iter().position(fits);
+            let at = idle.iter().position(|(peer, _)| peer.is_for(&address, auth));
             at.map(|at| idle.swap_remove(at).0)
         };
-        if let Some(peer) = kept.filter(Peer::is_open) {
+        if let Some(mut peer) = kept
+            && peer.is_open()
+        {
             return Ok(peer);
         }
         // Servers of a cluster move keys as they speak on its bus.
         let tls = server.certificates.current().filter(|_| server.config().tls_cluster);
-        let Wanted { host, port, auth, timeout, .. } = wanted;
-        Peer::connect(host, *port, auth.clone(), tls.as_ref(), *timeout)
+        Peer::connect(&address, auth.cloned(), tls.as_ref(), wanted.timeout)
     }
 }
 

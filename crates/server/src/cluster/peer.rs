@@ -2,18 +2,26 @@
 //! keys of its own.
 
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use larder_cluster::layout::Address;
 use larder_cluster::routing::RoutingNode;
-use larder_net::{ReadOutcome, Stream, TlsConfig, Until, WriteOutcome};
+use larder_net::{Stream, TlsConfig};
 use larder_protocol::encode::encode_command;
-use larder_protocol::response::{self, Value};
+use larder_protocol::response::Value;
+use larder_remote::Connection;
 
 use crate::node::Node;
 use crate::system::log::warning;
 
-/// User and password.
-pub type Auth = Option<(Option<Vec<u8>>, Vec<u8>)>;
+/// The arguments of AUTH.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Auth {
+    /// `None`: the default user.
+    pub user: Option<Vec<u8>>,
+    /// The password.
+    pub password: Vec<u8>,
+}
 
 /// Why keys did not move, in Redis's words.
 #[derive(Debug, thiserror::Error)]
@@ -29,16 +37,13 @@ pub enum PeerError {
     Refused(String),
 }
 
-/// See the head of this file.
+/// A connection on which this server sends keys or asks questions, and reports failures as MIGRATE does.
 pub struct Peer {
-    stream: Stream,
-    host: String,
-    port: u16,
-    auth: Auth,
+    connection: Connection,
+    auth: Option<Auth>,
     /// The database that is selected there.
     selected: Option<String>,
     timeout: Duration,
-    input: Vec<u8>,
 }
 
 impl Peer {
@@ -47,28 +52,24 @@ impl Peer {
     /// # Errors
     /// `Connect`.
     pub fn connect(
-        host: &str,
-        port: u16,
-        auth: Auth,
+        address: &Address,
+        auth: Option<Auth>,
         tls: Option<&TlsConfig>,
         timeout: Duration,
     ) -> Result<Peer, PeerError> {
-        let stream = Stream::connect(host, port, None, timeout).map_err(|error| {
+        let connection = Connection::connect(address, timeout).map_err(|error| {
             // Redis notices a refusal when it writes.
             match error.kind() {
                 io::ErrorKind::ConnectionRefused => PeerError::Exchange("writing"),
                 _ => PeerError::Connect,
             }
         })?;
-        let stream = match tls {
-            Some(tls) => stream.connect_tls(tls, timeout).map_err(|error| {
-                warning(&format!("No encrypted connection to {host}:{port}: {error}"));
-                PeerError::Connect
-            })?,
-            None => stream,
-        };
-        let (host, input) = (host.to_owned(), Vec::new());
-        Ok(Peer { stream, host, port, auth, selected: None, timeout, input })
+        let connection = connection.encrypt(tls).map_err(|error| {
+            let Address { host, port } = address;
+            warning(&format!("No encrypted connection to {host}:{port}: {error}"));
+            PeerError::Connect
+        })?;
+        Ok(Peer { connection, auth, selected: None, timeout })
     }
 
     /// Connects to another node of the cluster as a replica would: with `masteruser`, `masterauth` and `tls-replication`.
@@ -82,22 +83,23 @@ impl Peer {
     ) -> Result<Peer, PeerError> {
         let config = server.config();
         let password = config.primaryauth.reveal();
-        let auth = (!password.is_empty()).then(|| {
-            (config.primaryuser.clone().map(String::into_bytes), password.as_bytes().to_vec())
+        let auth = (!password.is_empty()).then(|| Auth {
+            user: config.primaryuser.clone().map(String::into_bytes),
+            password: password.into(),
         });
         let tls = server.certificates.current().filter(|_| config.tls_replication);
         let port = node.ports.choose(config.tls_replication);
-        Peer::connect(&node.host, port, auth, tls.as_ref(), timeout)
+        Peer::connect(&Address::new(&node.host, port), auth, tls.as_ref(), timeout)
     }
 
     /// Whether it goes there, with this password.
-    pub fn is_for(&self, host: &str, port: u16, auth: &Auth) -> bool {
-        self.host == host && self.port == port && self.auth == *auth
+    pub fn is_for(&self, address: &Address, auth: Option<&Auth>) -> bool {
+        self.connection.address() == address && self.auth.as_ref() == auth
     }
 
     /// Whether an idle connection is still open: the other side may have timed it out, or been restarted.
-    pub fn is_open(&self) -> bool {
-        matches!(self.stream.read(&mut [0]), ReadOutcome::WouldBlock)
+    pub fn is_open(&mut self) -> bool {
+        !self.connection.is_stale()
     }
 
     /// Sends requests of one reply each (ASKING before one does not count); which of them succeeded, and the first refusal.
@@ -112,7 +114,7 @@ impl Peer {
         let mut out = Vec::new();
         let mut before = 0;
         // Each time: the password may have changed since this connection was used.
-        if let Some((user, password)) = &self.auth {
+        if let Some(Auth { user, password }) = &self.auth {
             let words = [Some(&b"AUTH"[..]), user.as_deref(), Some(password)];
             encode_command(&mut out, &words.into_iter().flatten().collect::<Vec<_>>());
             before += 1;
@@ -180,21 +182,12 @@ impl Peer {
 
     /// The connection as it is, for whoever speaks otherwise on it from now on.
     pub fn into_stream(self) -> Stream {
-        self.stream
+        self.connection.into_stream()
     }
 
     fn send(&self, bytes: &[u8]) -> Result<(), PeerError> {
-        const FAILED: PeerError = PeerError::Exchange("writing");
-        let (mut rest, begun) = (bytes, Instant::now());
-        while !rest.is_empty() {
-            match self.stream.write(rest) {
-                WriteOutcome::Bytes(0) if begun.elapsed() > self.timeout => return Err(FAILED),
-                WriteOutcome::Bytes(0) => self.stream.wait(Until::Writable, self.timeout),
-                WriteOutcome::Bytes(count) => rest = rest.get(count..).unwrap_or(&[]),
-                WriteOutcome::Failed(_) => return Err(FAILED),
-            }
-        }
-        Ok(())
+        let sent = self.connection.stream().write_all(bytes, self.timeout);
+        sent.map_err(|_| PeerError::Exchange("writing"))
     }
 
     /// The next reply, if it is an error.
@@ -206,28 +199,7 @@ impl Peer {
     }
 
     fn reply(&mut self, timeout: Duration) -> Result<Value, PeerError> {
-        const FAILED: PeerError = PeerError::Exchange("reading");
-        let begun = Instant::now();
-        let mut buffer = [0; 4096];
-        loop {
-            match response::parse(&self.input) {
-                Ok(Some((value, used))) => {
-                    self.input.drain(..used);
-                    return Ok(value);
-                }
-                Ok(None) => {}
-                Err(_) => return Err(FAILED),
-            }
-            if begun.elapsed() > timeout {
-                return Err(FAILED);
-            }
-            match self.stream.read(&mut buffer) {
-                ReadOutcome::Bytes(count) => {
-                    self.input.extend_from_slice(buffer.get(..count).unwrap_or(&[]));
-                }
-                ReadOutcome::WouldBlock => self.stream.wait(Until::Readable, timeout),
-                ReadOutcome::Closed | ReadOutcome::Failed(_) => return Err(FAILED),
-            }
-        }
+        let reply = self.connection.receive_within(timeout, usize::MAX);
+        reply.ok().flatten().ok_or(PeerError::Exchange("reading"))
     }
 }

@@ -16,7 +16,7 @@ use larder_cluster::routing::Role;
 use larder_cluster::{NodeId, SlotImport};
 use larder_commands::{Args, Flags, Run};
 use larder_engine::restrictions::Restriction;
-use larder_net::{ReadOutcome, Until, WriteOutcome};
+use larder_net::{ReadOutcome, Until};
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::encode::encode_command;
 use larder_protocol::reply::{Reply, Version};
@@ -432,16 +432,11 @@ impl<'s> Import<'s> {
     }
 
     fn send(&mut self, bytes: &[u8]) -> Result<(), End> {
-        let (mut rest, begun) = (bytes, Instant::now());
-        while !rest.is_empty() {
-            match self.client.stream().write(rest) {
-                WriteOutcome::Bytes(0) if begun.elapsed() > Duration::from_secs(5) => {
-                    return End::because("The source node does not listen");
-                }
-                WriteOutcome::Bytes(0) => self.client.stream().wait(Until::Writable, LOOK),
-                WriteOutcome::Bytes(count) => rest = rest.get(count..).unwrap_or(&[]),
-                WriteOutcome::Failed(_) => return End::because("Connection lost to source"),
-            }
+        if let Err(error) = self.client.stream().write_all(bytes, Duration::from_secs(5)) {
+            return End::because(match error.kind() {
+                std::io::ErrorKind::TimedOut => "The source node does not listen",
+                _ => "Connection lost to source",
+            });
         }
         self.sent = Instant::now();
         Ok(())

@@ -8,6 +8,7 @@ use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 
 use super::transactions::{self, Part};
 use crate::cluster::migrate::{self, Wanted};
+use crate::cluster::peer::Auth;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::node::worker_messages::WorkerMessage;
 use crate::request::Request;
@@ -96,10 +97,11 @@ fn read(args: Args<'_>) -> Result<Wanted, CommandError> {
         } else if args.is(at, "REPLACE") {
             wanted.replace = true;
         } else if args.is(at, "AUTH") && more >= 1 {
-            wanted.auth = Some((None, args.at(at + 1).to_vec()));
+            wanted.auth = Some(Auth { user: None, password: args.at(at + 1).to_vec() });
             at += 1;
         } else if args.is(at, "AUTH2") && more >= 2 {
-            wanted.auth = Some((Some(args.at(at + 1).to_vec()), args.at(at + 2).to_vec()));
+            let user = Some(args.at(at + 1).to_vec());
+            wanted.auth = Some(Auth { user, password: args.at(at + 2).to_vec() });
             at += 2;
         } else if args.is(at, "KEYS") {
             if !args.at(3).is_empty() {

@@ -133,7 +133,7 @@ pub const PEERS: Table<PeerStatus> = Table {
                 "region_sent_bytes",
                 Bytes,
                 "Bytes sent to a region, after compression.",
-                |p| Count(p.traffic[0]),
+                |p| Count(p.sent_bytes),
             ),
         ),
         (
@@ -142,7 +142,7 @@ pub const PEERS: Table<PeerStatus> = Table {
                 "region_received_bytes",
                 Bytes,
                 "Bytes received from a region, before decompression.",
-                |p| Count(p.traffic[1]),
+                |p| Count(p.received_bytes),
             ),
         ),
         (

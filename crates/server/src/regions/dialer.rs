@@ -2,22 +2,23 @@
 //! a link to each. On a replica it only keeps the list of that region's servers fresh, for the time after a failover.
 
 use std::collections::BTreeMap;
-use std::net::ToSocketAddrs;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use larder_cluster::layout::Address;
-use larder_net::{ReadOutcome, Stream, Until};
+use larder_net::Stream;
 use larder_protocol::encode::encode_command;
-use larder_protocol::response::{self, Value};
+use larder_protocol::response::Value;
 use larder_regions::link::{Hello, LinkError, Message, NodeAddress, PROTOCOL, Welcome};
 use larder_regions::{Announcement, Rules, Slots};
+use larder_remote::Connection;
 
 use super::host::{Peer, RegionHost};
 use super::outgoing::{self, Session};
-use super::wire::{HANDSHAKE, Wire};
+use super::wire::{HANDSHAKE, Wire, lost};
 use super::{rules, time};
 use crate::system::clock::uptime_ms;
 
@@ -125,13 +126,12 @@ impl Dialer<'_> {
     /// Dials the servers behind an address until no link is missing. A host name may stand for several, such as a primary and
     /// its replicas.
     fn dial(&mut self, address: &str) -> Result<(), LinkError> {
-        let Address { host, port } = parse(address)?;
         let (mut has_answered, mut refusal, mut unreachable) = (false, None, None);
-        for socket in (host.as_str(), port).to_socket_addrs().map_err(failed)? {
-            match Stream::connect_to_any([socket], None, HANDSHAKE) {
+        for connection in Connection::connect_each(&parse(address)?, HANDSHAKE).map_err(failed)? {
+            match connection {
                 Err(error) => unreachable = Some(failed(error)),
-                Ok(stream) => {
-                    match self.secure(stream, &host).and_then(|it| self.link(address, it)) {
+                Ok(connection) => {
+                    match self.secure(connection).and_then(|it| self.link(address, it)) {
                         Ok(()) if self.unlinked().is_empty() => return Ok(()),
                         Ok(()) => has_answered = true,
                         Err(error) => _ = refusal.get_or_insert(error),
@@ -145,11 +145,9 @@ impl Dialer<'_> {
 
     /// The announcement of the servers behind an address: none if one of them makes none, and else a ready one's if possible.
     fn inquire(&self, address: &str) -> Result<Option<Announcement>, LinkError> {
-        let Address { host, port } = parse(address)?;
         let mut best = Err(LinkError::new("the host has no address"));
-        for socket in (host.as_str(), port).to_socket_addrs().map_err(failed)? {
-            let stream = Stream::connect_to_any([socket], None, HANDSHAKE).map_err(failed);
-            match stream.and_then(|it| self.log_in(&self.secure(it, &host)?)) {
+        for connection in Connection::connect_each(&parse(address)?, HANDSHAKE).map_err(failed)? {
+            match connection.map_err(failed).and_then(|it| self.log_in(&mut self.secure(it)?)) {
                 Ok(None) => return Ok(None),
                 Ok(Some(answer)) if answer.is_ready || best.is_err() => best = Ok(Some(answer)),
                 Ok(Some(_)) => {}
@@ -160,8 +158,8 @@ impl Dialer<'_> {
     }
 
     /// Greets one server, and starts a link if it owns slots that have none.
-    fn link(&mut self, address: &str, stream: Stream) -> Result<(), LinkError> {
-        self.open(&stream)?;
+    fn link(&mut self, address: &str, connection: Connection) -> Result<(), LinkError> {
+        let stream = self.open(connection)?;
         let incarnation = self.server.links().ledger.lock().incarnation();
         let welcome = self.greet(&stream, incarnation)?;
         self.remember(address, &welcome);
@@ -192,25 +190,26 @@ impl Dialer<'_> {
         Ok(())
     }
 
-    /// Adds TLS to a connection to this host, if links use it.
-    fn secure(&self, stream: Stream, host: &str) -> Result<Stream, LinkError> {
+    /// Adds TLS to a new connection, if links use it.
+    fn secure(&self, connection: Connection) -> Result<Connection, LinkError> {
         if !self.server.config().tls_regions {
-            return Ok(stream);
+            return Ok(connection);
         }
         let tls = self.server.certificates.current();
         let tls = tls.ok_or_else(|| LinkError::new("'tls-regions' needs certificates"))?;
-        let stream = stream.connect_tls(&tls, HANDSHAKE).map_err(failed)?;
+        let connection = connection.encrypt(Some(&tls)).map_err(failed)?;
+        let host = &connection.address().host;
         // The nodes of a cluster often share a certificate for the region's name, and announce IP addresses.
         let configured = self.peer.member.addresses.iter().filter_map(|text| parse(text).ok());
-        let mut names = configured.map(|address| address.host).chain([host.to_owned()]);
-        match names.any(|name| stream.certificate_is_for(&name)) {
-            true => Ok(stream),
+        let mut names = configured.map(|address| address.host).chain([host.clone()]);
+        match names.any(|name| connection.stream().certificate_is_for(&name)) {
+            true => Ok(connection),
             false => Err(LinkError(format!("its certificate does not list the name {host}"))),
         }
     }
 
     /// Logs in, and returns the announcement of the server if it makes one.
-    fn log_in(&self, stream: &Stream) -> Result<Option<Announcement>, LinkError> {
+    fn log_in(&self, connection: &mut Connection) -> Result<Option<Announcement>, LinkError> {
         let config = self.server.config();
         let (user, password) = match config.region_auth.reveal() {
             "" => (&config.primaryuser, config.primaryauth.reveal()),
@@ -219,28 +218,28 @@ impl Dialer<'_> {
         if !password.is_empty() {
             let login = ["AUTH", user.as_deref().unwrap_or("default"), password];
             // A server without a password refuses AUTH and takes the link all the same.
-            let refusal = ask(stream, &login)?.filter(|text| text.starts_with("WRONGPASS"));
+            let refusal = ask(connection, &login)?.filter(|text| text.starts_with("WRONGPASS"));
             if let Some(text) = refusal {
                 return Err(LinkError(format!("check 'region-user' and 'region-auth': {text}")));
             }
         }
-        let answer = call(stream, &["REGION", "LINK", Announcement::QUESTION])?;
+        let answer = call(connection, &["REGION", "LINK", Announcement::QUESTION])?;
         let text = answer.as_bytes().filter(|_| !answer.is_error()).map(String::from_utf8_lossy);
         Ok(text.and_then(|text| text.parse().ok()))
     }
 
     /// Logs in, adopts newer rules of the other region, and turns the connection into a link.
-    fn open(&self, stream: &Stream) -> Result<(), LinkError> {
-        let (server, answer) = (&**self.server, self.log_in(stream)?);
+    fn open(&self, mut connection: Connection) -> Result<Stream, LinkError> {
+        let (server, answer) = (&**self.server, self.log_in(&mut connection)?);
         if let Some(answer) = answer.as_ref().filter(|it| rules::is_from(server, self.peer, it)) {
             rules::start(server, answer.in_force)?;
         }
-        let Some(text) = ask(stream, &["REGION", "LINK", PROTOCOL])? else {
+        let Some(text) = ask(&mut connection, &["REGION", "LINK", PROTOCOL])? else {
             let is_old = answer.is_none() && server.regions.settings.rules == Rules::Second;
             return if is_old {
                 Err(LinkError(format!("it {}", rules::lacking())))
             } else {
-                Ok(())
+                Ok(connection.into_stream())
             };
         };
         Err(LinkError(match text.split(' ').next() {
@@ -298,39 +297,28 @@ fn parse(address: &str) -> Result<Address, LinkError> {
     address.parse::<Address>().map_err(|error| LinkError(error.to_string()))
 }
 
-fn failed(error: std::io::Error) -> LinkError {
+fn failed(error: io::Error) -> LinkError {
     LinkError(error.to_string())
 }
 
 /// Sends a command, and returns the text of its error if it fails.
-fn ask(stream: &Stream, words: &[&str]) -> Result<Option<String>, LinkError> {
-    Ok(match call(stream, words)? {
+fn ask(connection: &mut Connection, words: &[&str]) -> Result<Option<String>, LinkError> {
+    Ok(match call(connection, words)? {
         Value::Error(text) => Some(String::from_utf8_lossy(&text).into()),
         _ => None,
     })
 }
 
 /// Sends a command, and returns its reply.
-fn call(stream: &Stream, words: &[&str]) -> Result<Value, LinkError> {
-    let foreign = || LinkError::new("it is not Larder, or 'tls-regions' does not fit its port");
-    let (mut bytes, mut buffer, begun) = (Vec::new(), [0; 512], Instant::now());
-    encode_command(&mut bytes, words);
-    Wire::new(stream, &[]).send_raw(&bytes)?;
-    bytes.clear();
-    while bytes.len() < REPLY_BYTES_MAX {
-        match response::parse(&bytes).map_err(|_| foreign())? {
-            Some((value, _)) => return Ok(value),
-            None if begun.elapsed() > HANDSHAKE => {
-                return Err(LinkError::new("it does not answer"));
-            }
-            None => stream.wait(Until::Readable, HANDSHAKE),
-        }
-        match stream.read(&mut buffer) {
-            ReadOutcome::Bytes(count) => bytes.extend(buffer.iter().take(count)),
-            ReadOutcome::WouldBlock => {}
-            ReadOutcome::Closed => return Err(LinkError::new("it closed the connection")),
-            ReadOutcome::Failed(error) => return Err(LinkError(error.to_string())),
-        }
-    }
-    Err(foreign())
+fn call(connection: &mut Connection, words: &[&str]) -> Result<Value, LinkError> {
+    let mut request = Vec::new();
+    encode_command(&mut request, words);
+    connection.stream().write_all(&request, HANDSHAKE).map_err(|error| lost(&error))?;
+    let reply = connection.receive_within(HANDSHAKE, REPLY_BYTES_MAX);
+    let reply = reply.map_err(|error| match (error.kind(), error.get_ref()) {
+        (io::ErrorKind::TimedOut, _) => LinkError::new("it does not answer"),
+        (io::ErrorKind::UnexpectedEof, None) => LinkError::new("it closed the connection"),
+        _ => failed(error),
+    })?;
+    reply.ok_or_else(|| LinkError::new("it is not Larder, or 'tls-regions' does not fit its port"))
 }

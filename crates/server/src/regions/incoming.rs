@@ -98,7 +98,7 @@ fn receive(
         while let Ok(frame) = wire.expect(SILENCE) {
             // A link can be older than the entry of its region, which the timekeeper adds.
             if let Some(peer) = links.peer(&from.name) {
-                let received = std::mem::take(&mut wire.traffic)[1];
+                let received = std::mem::take(&mut wire.received);
                 peer.received_bytes.fetch_add(received, Ordering::Relaxed);
             }
             let mut rest = &frame[..];

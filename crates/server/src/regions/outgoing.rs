@@ -183,7 +183,7 @@ impl Link {
         if let (Err(error), false) = (sent, self.must_stop()) {
             self.peer.note_failure(format!("{}: {error}", self.address));
         }
-        self.peer.sent_bytes.fetch_add(wire.traffic[0], Ordering::Relaxed);
+        self.peer.sent_bytes.fetch_add(wire.sent, Ordering::Relaxed);
         session.sender.stop(&mut self.server.links().ledger.lock());
         self.peer.state.lock().links.remove(&self.receiver);
         session
@@ -234,7 +234,7 @@ impl Link {
             }
             // A write counts when all of it has been sent.
             if !progress.is_mid_write {
-                let sent = std::mem::take(&mut wire.traffic)[0];
+                let sent = std::mem::take(&mut wire.sent);
                 self.peer.sent_bytes.fetch_add(sent, Ordering::Relaxed);
             }
             match () {

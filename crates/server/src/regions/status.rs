@@ -49,8 +49,10 @@ pub struct PeerStatus {
     pub slots_to_compare: usize,
     /// The keys that its comparisons have changed here.
     pub repaired_keys: u64,
-    /// The bytes sent to it and received from it.
-    pub traffic: [u64; 2],
+    /// The bytes sent to the region.
+    pub sent_bytes: u64,
+    /// The bytes received from it.
+    pub received_bytes: u64,
     /// Why a link is down.
     pub error: Option<String>,
 }
@@ -92,14 +94,16 @@ fn peer(server: &dyn RegionHost, number: usize, member: &Member, now: Millis) ->
         clock_offset_ms: None,
         slots_to_compare: 0,
         repaired_keys: progress.repaired_keys,
-        traffic: [0; 2],
+        sent_bytes: 0,
+        received_bytes: 0,
         error: None,
     };
     // The links to a former address last for a moment after a change of the settings.
     let peer = server.links().peer(&member.name).filter(|peer| peer.member == *member);
     let Some(peer) = peer else { return status };
+    status.sent_bytes = peer.sent_bytes.load(Ordering::Relaxed);
+    status.received_bytes = peer.received_bytes.load(Ordering::Relaxed);
     let state = peer.state.lock();
-    status.traffic = [&peer.sent_bytes, &peer.received_bytes].map(|it| it.load(Ordering::Relaxed));
     status.clock_offset_ms = state.clock_offset_ms;
     status.slots_to_compare = state.links.values().map(|(_, left)| left).sum();
     let unlinked = state.links.values().fold(owned.clone(), |left, (slots, _)| left.without(slots));

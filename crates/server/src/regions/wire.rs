@@ -28,8 +28,10 @@ pub struct Wire<'c> {
     output: Arc<Mutex<Output>>,
     /// When the peer last sent bytes, or took bytes that had to wait.
     heard: Instant,
-    /// The bytes sent and received since they were last counted.
-    pub traffic: [u64; 2],
+    /// The bytes sent since they were last counted.
+    pub sent: u64,
+    /// The bytes received since they were last counted.
+    pub received: u64,
 }
 
 /// The bytes that the socket has not taken yet.
@@ -76,7 +78,8 @@ impl<'c> Wire<'c> {
         frames.push(early);
         let heard = Instant::now();
         let output = Output { bytes: Vec::new(), taken: 0, moved: heard, failure: None };
-        Wire { stream, frames, input, output: Arc::new(Mutex::new(output)), heard, traffic: [0; 2] }
+        let output = Arc::new(Mutex::new(output));
+        Wire { stream, frames, input, output, heard, sent: 0, received: 0 }
     }
 
     /// Runs `work`, and meanwhile sends a frame with these encoded messages whenever nothing else is sent.
@@ -143,7 +146,7 @@ impl<'c> Wire<'c> {
         let mut output = output.lock();
         while !output.bytes.is_empty() {
             let count = output.write(self.stream)?;
-            self.traffic[0] += count as u64;
+            self.sent += count as u64;
             if count > 0 {
                 if blocked.take().is_some() {
                     self.heard = Instant::now();
@@ -202,7 +205,7 @@ impl<'c> Wire<'c> {
             ReadOutcome::Bytes(count) => {
                 self.frames.push(self.input.get(..count).unwrap_or_default());
                 self.heard = Instant::now();
-                self.traffic[1] += count as u64;
+                self.received += count as u64;
                 Ok(count)
             }
             ReadOutcome::WouldBlock => Ok(0),
@@ -212,6 +215,7 @@ impl<'c> Wire<'c> {
     }
 }
 
-fn lost(error: &std::io::Error) -> LinkError {
+/// The error for a read or write that failed.
+pub fn lost(error: &std::io::Error) -> LinkError {
     LinkError(format!("the connection was lost: {error}"))
 }

@@ -17,7 +17,7 @@ use larder_commands::Args;
 use larder_commands::rules::Replay;
 use larder_engine::request::may_write;
 use larder_engine::restrictions::Restriction;
-use larder_net::{ReadOutcome, Stream, Until, WriteOutcome};
+use larder_net::{ReadOutcome, Stream, Until};
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::request::{RequestLimits, RequestParser, Step};
 use larder_store::DbIndex;
@@ -217,23 +217,6 @@ struct Wire {
     buffer: Vec<u8>,
     /// The primary counts only what this replica has synced to disk.
     counts_synced: bool,
-}
-
-impl Wire {
-    fn send(&self, bytes: &[u8], timeout: Duration) -> Result<(), End> {
-        let (mut rest, begun) = (bytes, Instant::now());
-        while !rest.is_empty() {
-            match self.peer.connection.stream.write(rest) {
-                WriteOutcome::Bytes(0) if begun.elapsed() > timeout => {
-                    return Err(io::Error::from(io::ErrorKind::TimedOut).into());
-                }
-                WriteOutcome::Bytes(0) => self.peer.connection.stream.wait(Until::Writable, LOOK),
-                WriteOutcome::Bytes(count) => rest = rest.get(count..).unwrap_or(&[]),
-                WriteOutcome::Failed(error) => return Err(error.into()),
-            }
-        }
-        Ok(())
-    }
 }
 
 impl<'s, 'a> Call<'s, 'a> {
@@ -480,7 +463,9 @@ impl<'s, 'a> Call<'s, 'a> {
 
     fn obey(&mut self, wire: &mut Wire, output: Output) -> Result<(), End> {
         match output {
-            Output::Send(bytes) => wire.send(&bytes, self.timeout()),
+            Output::Send(bytes) => {
+                Ok(wire.peer.connection.stream.write_all(&bytes, self.timeout())?)
+            }
             Output::Source(source) => Ok(self.server.check_source(source)?),
             Output::FullSync(position) => {
                 self.server.check_full_sync()?;

@@ -78,7 +78,7 @@ impl Incoming<'_, '_, '_> {
                 Some(Output::Snapshot(bytes)) => (self.part, self.at) = (bytes, 0),
                 Some(Output::SnapshotEnd) => self.ended = true,
                 Some(Output::Send(bytes)) => {
-                    self.wire.send(&bytes, self.call.timeout())?;
+                    self.wire.peer.connection.stream.write_all(&bytes, self.call.timeout())?;
                 }
                 Some(_) => {}
                 None => {

@@ -1,6 +1,10 @@
-//! A blocking connection to a server, with login, TLS and a timeout. It must never know what is asked.
+//! A blocking connection to another server, with host names, TLS, login and timeouts. It must never know what is asked.
+//!
+//! The tools use [`Connection::open`] and [`Connection::call`], whose timeout bounds each silence. A server takes the steps one
+//! by one, because it reports each failure in its own words, and its time limits bound a whole request or reply.
 
 use std::io;
+use std::net::ToSocketAddrs;
 use std::time::{Duration, Instant};
 
 use larder_cluster::layout::Address;
@@ -112,21 +116,62 @@ impl Connection {
         access: &Access,
         timeout: Duration,
     ) -> Result<Connection, Error> {
-        let stream = Stream::connect(&address.host, address.port, None, timeout)
-            .and_then(|stream| match &access.tls {
-                Some(tls) => stream.connect_tls(tls, timeout),
-                None => Ok(stream),
-            })
+        let mut connection = Connection::connect(address, timeout)
+            .and_then(|connection| connection.encrypt(access.tls.as_ref()))
             .map_err(|error| Error { address: address.clone(), cause: error.into() })?;
-        stream.set_nodelay(true);
-        let (address, received) = (address.clone(), Vec::new());
-        let mut connection =
-            Connection { address, stream, timeout, received, consumed: 0, is_broken: false };
         if let Some(password) = &access.password {
             // In this form, a server without a password accepts any.
             connection.call(&["AUTH", access.user.as_deref().unwrap_or("default"), password])?;
         }
         Ok(connection)
+    }
+
+    /// Connects to the first of the host's addresses that accepts, without TLS or a login.
+    ///
+    /// # Errors
+    /// The name does not resolve, or no address accepts.
+    pub fn connect(address: &Address, timeout: Duration) -> io::Result<Connection> {
+        let stream = Stream::connect(&address.host, address.port, None, timeout)?;
+        Ok(Connection::over(stream, address, timeout))
+    }
+
+    /// Connects to each of the host's addresses as the iterator advances, for a name that stands for several servers.
+    ///
+    /// # Errors
+    /// The name does not resolve.
+    pub fn connect_each(
+        address: &Address,
+        timeout: Duration,
+    ) -> io::Result<impl Iterator<Item = io::Result<Connection>>> {
+        Ok((address.host.as_str(), address.port).to_socket_addrs()?.map(move |socket| {
+            Ok(Connection::over(Stream::connect_to_any([socket], None, timeout)?, address, timeout))
+        }))
+    }
+
+    fn over(stream: Stream, address: &Address, timeout: Duration) -> Connection {
+        let (address, received) = (address.clone(), Vec::new());
+        Connection { address, stream, timeout, received, consumed: 0, is_broken: false }
+    }
+
+    /// Starts TLS on a new connection, if certificates are given.
+    ///
+    /// # Errors
+    /// The handshake fails or times out.
+    pub fn encrypt(self, tls: Option<&TlsConfig>) -> io::Result<Connection> {
+        let Some(tls) = tls else { return Ok(self) };
+        Ok(Connection { stream: self.stream.connect_tls(tls, self.timeout)?, ..self })
+    }
+
+    /// The socket, for its certificate and for requests that are already encoded.
+    #[must_use]
+    pub fn stream(&self) -> &Stream {
+        &self.stream
+    }
+
+    /// Gives up the socket to another protocol. Bytes that arrived after the last reply are dropped.
+    #[must_use]
+    pub fn into_stream(self) -> Stream {
+        self.stream
     }
 
     /// The address that it was opened with.
@@ -225,12 +270,9 @@ impl Connection {
     /// The connection fails, or nothing arrives in time.
     pub fn receive(&mut self) -> Result<Value, Error> {
         loop {
-            let cause = match response::parse(self.unread()) {
-                Ok(Some((value, length))) => {
-                    self.consumed += length;
-                    return Ok(value);
-                }
-                Ok(None) => match self.wait_for_input() {
+            let cause = match self.take_reply() {
+                Ok(Some(value)) => return Ok(value),
+                Ok(None) => match self.wait_for_input(self.timeout) {
                     Ok(()) => continue,
                     Err(error) => error.into(),
                 },
@@ -239,6 +281,32 @@ impl Connection {
             self.is_broken |= !matches!(cause, Cause::TimedOut);
             return Err(self.error(cause));
         }
+    }
+
+    /// Waits for the next reply, with limits that also stop a server that keeps sending. Returns `None` if the bytes are not
+    /// RESP, or if `bytes_max` of them are not a whole reply. Without a reply, the connection must be dropped.
+    ///
+    /// # Errors
+    /// The system's; `TimedOut` after `at_most`; `UnexpectedEof` without a text if the server has closed the connection.
+    pub fn receive_within(
+        &mut self,
+        at_most: Duration,
+        bytes_max: usize,
+    ) -> io::Result<Option<Value>> {
+        let begun = Instant::now();
+        loop {
+            match self.take_reply() {
+                Ok(None) if self.unread().len() < bytes_max => {}
+                reply => return Ok(reply.ok().flatten()),
+            }
+            self.wait_for_input(time_left(begun, at_most)?)?;
+        }
+    }
+
+    fn take_reply(&mut self) -> Result<Option<Value>, response::Error> {
+        let Some((value, length)) = response::parse(self.unread())? else { return Ok(None) };
+        self.consumed += length;
+        Ok(Some(value))
     }
 
     /// An error that names this server.
@@ -282,10 +350,10 @@ impl Connection {
         Ok(())
     }
 
-    fn wait_for_input(&mut self) -> io::Result<()> {
+    fn wait_for_input(&mut self, timeout: Duration) -> io::Result<()> {
         let begun = Instant::now();
         while self.read_available()? == 0 {
-            let left = self.timeout.checked_sub(begun.elapsed()).ok_or(io::ErrorKind::TimedOut)?;
+            let left = time_left(begun, timeout)?;
             self.stream.wait(Until::Readable, left.min(Duration::from_secs(60)));
         }
         Ok(())
@@ -311,14 +379,21 @@ impl Connection {
     }
 }
 
+fn time_left(begun: Instant, timeout: Duration) -> io::Result<Duration> {
+    Ok(timeout.checked_sub(begun.elapsed()).ok_or(io::ErrorKind::TimedOut)?)
+}
+
 /// The bytes that follow the last reply, such as the snapshot after SYNC. A closed connection is an error, not an end.
 impl io::Read for Connection {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.unread().is_empty() {
-            self.wait_for_input().inspect_err(|_| self.is_broken = true)?;
+            self.wait_for_input(self.timeout).inspect_err(|_| self.is_broken = true)?;
         }
         let count = self.unread().read(buffer)?;
         self.consumed += count;
         Ok(count)
     }
 }
+
+#[cfg(test)]
+mod tests;
