@@ -6,6 +6,7 @@
 use larder_base::limits::RESPONSE_DEPTH_MAX;
 use larder_base::number::parse_i64;
 
+pub use crate::token::Error;
 use crate::token::{self, Stop, Token};
 
 /// A reply. Text that is not the server's own is kept as bytes, doubles as the text they came as.
@@ -148,32 +149,6 @@ fn pair_sequence(out: &mut Vec<u8>, kind: u8, pairs: &[(Value, Value)]) {
         value.encode(out);
     }
 }
-
-/// Why bytes are no reply. The connection they came from is of no more use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Error {
-    /// A reply begins with a byte that names no kind.
-    UnknownKind(u8),
-    /// A length, an integer or a truth value is not one.
-    BadLine,
-    /// A string is not followed by the end of a line, or a verbatim text has no format.
-    BadString,
-    /// Aggregates nest deeper than [`RESPONSE_DEPTH_MAX`].
-    TooDeep,
-}
-
-impl std::fmt::Display for Error {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::UnknownKind(byte) => write!(f, "no reply begins with byte {byte:#04x}"),
-            Self::BadLine => f.write_str("malformed number or length in a reply"),
-            Self::BadString => f.write_str("malformed string in a reply"),
-            Self::TooDeep => f.write_str("reply nests too deep"),
-        }
-    }
-}
-
-impl std::error::Error for Error {}
 
 /// Reads the reply at the beginning of `buf`: the reply and the bytes it takes, or `None` if it is
 /// not whole yet.

@@ -1,9 +1,7 @@
 //! Splits RESP2 and RESP3 replies into tokens, without copying or allocating. Every reader of replies builds on it:
-//! [`response`](crate::response) makes values of them, [`Framer`] finds the end of a reply, and scripts make Lua tables.
+//! `response` makes values of them, [`Framer`] finds the end of a reply, and scripts make Lua tables.
 
 use larder_base::number::parse_i64;
-
-use crate::response::Error;
 
 /// One scalar, or the header of an aggregate. The first field is RESP's type byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +22,32 @@ pub enum Stop {
     /// No further bytes can make it a token.
     Broken(Error),
 }
+
+/// Why bytes are no reply. The connection they came from is of no more use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// A reply begins with a byte that names no kind.
+    UnknownKind(u8),
+    /// A length, an integer or a truth value is not one.
+    BadLine,
+    /// A string is not followed by the end of a line, or a verbatim text has no format.
+    BadString,
+    /// Aggregates nest deeper than [`larder_base::limits::RESPONSE_DEPTH_MAX`].
+    TooDeep,
+}
+
+impl std::fmt::Display for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::UnknownKind(byte) => write!(f, "no reply begins with byte {byte:#04x}"),
+            Self::BadLine => f.write_str("malformed number or length in a reply"),
+            Self::BadString => f.write_str("malformed string in a reply"),
+            Self::TooDeep => f.write_str("reply nests too deep"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
 
 /// Takes the first token from `input`.
 ///
