@@ -235,8 +235,8 @@ impl Data {
         if repeats {
             context.keys.set_expiry_mode(ExpiryMode::Keep);
         }
-        let outcome = handler(&mut context, view);
-        let changes = context.keys.tally.dirty - context.keys.tally.expired;
+        let outcome = context.run(handler, view);
+        let changes = context.keys.tally.changes();
         for gone in std::mem::take(&mut context.keys.events.gone) {
             let word = larder_commands::deletion(gone.lazily);
             larder_protocol::encode_command(journal, &[word, &gone.key]);

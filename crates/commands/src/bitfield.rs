@@ -1,6 +1,6 @@
 //! BITFIELD: integers of any width within a string, read, written and counted up.
 
-use larder_store::{EventClass, Text};
+use larder_store::{EventClass, Impact, Text};
 
 use crate::access::Access;
 use crate::args::Args;
@@ -250,7 +250,7 @@ fn fields(ctx: &mut Context<'_>, args: Args<'_>, read_only: bool) -> Result<Outc
     }
     expect_string(ctx, key)?;
     check_length(ctx, Some(end))?;
-    let (answers, grown, written) = ctx.keys.edit_string(key, |text| {
+    let (answers, grown, written) = ctx.keys.edit_string_with_impact(key, |text| {
         let grown = text.len() < end;
         if grown {
             text.resize(end, 0);
@@ -266,7 +266,8 @@ fn fields(ctx: &mut Context<'_>, args: Args<'_>, read_only: bool) -> Result<Outc
             }
             answers.push(value);
         }
-        (answers, grown, written)
+        let impact = if grown && !written { Impact::Quiet } else { Impact::changed_if(written) };
+        ((answers, grown, written), impact)
     })?;
     if written {
         ctx.keys.signal(key, EventClass::String, "setbit");

@@ -1,7 +1,7 @@
 //! Strings as arrays of bits: single bits, counts, searches, operations between strings. Bit 0 is the
 //! highest bit of the first byte. BITFIELD lies in its own file.
 
-use larder_store::{Deadline, EventClass, Kind, Text};
+use larder_store::{Deadline, EventClass, Impact, Kind, Text};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
@@ -122,7 +122,7 @@ fn setbit(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError
     };
     expect_string(ctx, key)?;
     check_length(ctx, byte_of(bit).checked_add(1))?;
-    let (old, grown) = ctx.keys.edit_string(key, |text| {
+    let (old, is_changed) = ctx.keys.edit_string_with_impact(key, |text| {
         let end = byte_of(bit) + 1;
         let grown = text.len() < end;
         if grown {
@@ -132,10 +132,10 @@ fn setbit(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError
         if let Some(byte) = text.get_mut(byte_of(bit)) {
             *byte = if on { *byte | mask(bit) } else { *byte & !mask(bit) };
         }
-        (old, grown)
+        let is_changed = grown || old != on;
+        ((old, is_changed), Impact::changed_if(is_changed))
     })?;
-    // What changes nothing is told to nobody.
-    if grown || old != on {
+    if is_changed {
         ctx.keys.signal(key, EventClass::String, "setbit");
     }
     ctx.reply.integer(i64::from(old));
@@ -354,9 +354,7 @@ fn bitop(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
         }
     }
     if result.is_empty() {
-        if ctx.keys.remove(target) {
-            ctx.keys.signal(target, EventClass::Generic, "del");
-        }
+        ctx.keys.delete(target);
     } else {
         ctx.keys.set_text(target, &result, Deadline::None, true);
         ctx.keys.signal(target, EventClass::String, "set");

@@ -2,8 +2,9 @@
 
 use larder_base::rng::Rng;
 use larder_protocol::reply::Reply;
-use larder_store::{Kind, Settings, View};
+use larder_store::{Impact, Kind, Settings, View};
 
+use crate::args::Args;
 use crate::effects::Effects;
 use crate::error::CommandError;
 
@@ -40,6 +41,35 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Runs a handler. A change that the store saw is counted, and so propagated, even if the handler did not count it. A debug
+    /// build checks that the two agree, which also finds a handler that wrongly calls a key changed or unchanged.
+    ///
+    /// # Errors
+    /// The handler's.
+    #[inline(always)]
+    pub fn run(
+        &mut self,
+        handler: impl FnOnce(&mut Self, Args<'_>) -> Result<Outcome, CommandError>,
+        args: Args<'_>,
+    ) -> Result<Outcome, CommandError> {
+        let before = self.keys.tally.changes();
+        self.keys.reset_impact();
+        let outcome = handler(self, args);
+        let (impact, counted) = (self.keys.impact(), self.keys.tally.changes() - before);
+        let name = || String::from_utf8_lossy(args.at(0));
+        debug_assert!(counted == 0 || impact >= Impact::Quiet, "{} counts no real change", name());
+        debug_assert!(
+            outcome.is_ok() || counted <= self.effects.aside(),
+            "{} failed after a change, which is not propagated",
+            name()
+        );
+        if impact == Impact::Changed && counted == 0 {
+            debug_assert!(false, "{} does not count its change", name());
+            self.keys.tally.dirty += 1;
+        }
+        outcome
+    }
+
     /// Whether so many draws with repetition (a negative count) may be made.
     ///
     /// # Errors

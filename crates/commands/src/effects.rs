@@ -92,6 +92,11 @@ impl Effects {
         self.count
     }
 
+    /// How many changes were made beside the command itself.
+    pub(crate) fn aside(&self) -> u64 {
+        self.aside
+    }
+
     /// Whether nothing was named: what was sent, if it changed something, says it all.
     #[inline]
     #[must_use]

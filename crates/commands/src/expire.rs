@@ -179,8 +179,7 @@ fn set_deadline(
     };
     let holds = conditions.hold(old, when);
     if holds && when <= ctx.keys.gone_by() {
-        ctx.keys.remove(key);
-        ctx.keys.signal(key, EventClass::Generic, "del");
+        ctx.keys.delete(key);
         ctx.effects.replicate_as(&[deletion(ctx.settings.lazily.expired), key]);
     } else if holds {
         ctx.keys.set_deadline(key, Some(when));

@@ -233,8 +233,7 @@ const OBJECT: &[Command] = &[
 fn del(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let mut count = 0usize;
     for key in args.from(1) {
-        if ctx.keys.remove(key) {
-            ctx.keys.signal(key, EventClass::Generic, "del");
+        if ctx.keys.delete(key) {
             count += 1;
         }
     }
@@ -273,7 +272,7 @@ fn carry(ctx: &mut Context<'_>, from: &[u8], to: &[u8]) -> Result<(), CommandErr
     let record = ctx.keys.take_record(from).ok_or(CommandError::NO_SUCH_KEY)?;
     ctx.keys.put_record(record.with_key(to));
     ctx.keys.signal(from, EventClass::Generic, "rename_from");
-    ctx.keys.signal_also(to, EventClass::Generic, "rename_to");
+    ctx.keys.notify(to, EventClass::Generic, "rename_to");
     Ok(())
 }
 
@@ -362,7 +361,7 @@ fn move_key(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErr
             ctx.keys.select(home);
             ctx.keys.signal(key, EventClass::Generic, "move_from");
             ctx.keys.select(target);
-            ctx.keys.signal_also(key, EventClass::Generic, "move_to");
+            ctx.keys.notify(key, EventClass::Generic, "move_to");
             ctx.keys.select(home);
             moved = true;
         }

@@ -67,6 +67,7 @@ fn expire_named<'a>(
             removed += 1;
         }
     }
+    hash.unchanged_if(removed == 0);
     drop(hash);
     if removed > 0 {
         ctx.keys.tally.expired_members += removed as u64;
@@ -225,10 +226,11 @@ fn hdel(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     let now = ctx.keys.gone_by();
     let key = args.at(1);
     expire_named(ctx, key, args.from(2).iter().copied())?;
-    let removed = match ctx.keys.write_hash(key)? {
-        Some(mut hash) => args.from(2).iter().filter(|field| hash.remove(field, now)).count(),
-        None => 0,
-    };
+    let mut removed = 0;
+    if let Some(mut hash) = ctx.keys.write_hash(key)? {
+        removed = args.from(2).iter().filter(|field| hash.remove(field, now)).count();
+        hash.unchanged_if(removed == 0);
+    }
     if removed > 0 {
         ctx.keys.signal_members(key, EventClass::Hash, "hdel", removed);
         ctx.keys.remove_if_empty(key);

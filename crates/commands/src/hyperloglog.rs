@@ -3,7 +3,7 @@
 //! runs of equal registers while most are zero. Any client may write any bytes into such a string, so
 //! everything is checked on every way in. Knows nothing of keys beyond its commands.
 
-use larder_store::{EventClass, Text};
+use larder_store::{EventClass, Impact, Text};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
@@ -424,14 +424,15 @@ fn pfadd(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
     let key = args.at(1);
     let created = find(ctx, key)?.is_none();
     let sparse_max = ctx.settings.hll_sparse_max;
-    let changed = ctx.keys.edit_string(key, |text| {
+    let changed = ctx.keys.edit_string_with_impact(key, |text| {
         if created {
             *text = header(SPARSE);
             push_run(text, REGISTERS, 0);
         }
-        add(text, args.from(2), sparse_max)
+        let changed = add(text, args.from(2), sparse_max).map(|changed| changed || created);
+        let impact = Impact::changed_if(changed == Ok(true));
+        (changed, impact)
     })??;
-    let changed = changed || created;
     if changed {
         ctx.keys.signal(key, EventClass::String, "pfadd");
     }
@@ -467,7 +468,7 @@ fn pfcount(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
                     cache.copy_from_slice(&count.to_le_bytes());
                 }
             })?;
-            ctx.keys.modified(key);
+            ctx.keys.tally.dirty += 1;
             count
         }
     };
@@ -521,7 +522,7 @@ fn to_dense(ctx: &mut Context<'_>, key: &[u8]) -> Result<bool, CommandError> {
     }
     registers.merge(bytes)?;
     ctx.keys.edit_string(key, |text| *text = registers.dense())?;
-    ctx.keys.modified(key);
+    ctx.keys.tally.dirty += 1;
     Ok(true)
 }
 

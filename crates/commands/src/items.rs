@@ -159,9 +159,8 @@ fn store(
 
 /// Deletes a key of any type, exactly as DEL does.
 fn remove(ctx: &mut Context<'_>, key: &[u8]) -> bool {
-    let is_removed = ctx.keys.remove(key);
+    let is_removed = ctx.keys.delete(key);
     if is_removed {
-        ctx.keys.signal(key, EventClass::Generic, "del");
         ctx.effects.replicate_as(&[b"DEL", key]);
     }
     is_removed

@@ -115,8 +115,7 @@ pub(crate) fn write_lease(
 
 /// Deletes an entry that holds nothing but a lease.
 pub(crate) fn remove_entry(ctx: &mut Context<'_>, key: &[u8]) {
-    ctx.keys.remove(key);
-    ctx.keys.signal(key, EventClass::Generic, "del");
+    ctx.keys.delete(key);
     ctx.effects.replicate_as(&[b"DEL", key]);
 }
 

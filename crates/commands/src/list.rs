@@ -3,7 +3,7 @@
 
 use larder_protocol::reply::Reply;
 use larder_store::value::{End, List, Thresholds};
-use larder_store::{EventClass, Kind};
+use larder_store::{Edit, EventClass, Impact, Kind};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
@@ -53,23 +53,23 @@ impl Ends for List {
     }
 
     fn take(
-        &mut self,
+        list: &mut Edit<'_, List>,
         reply: &mut Reply<'_>,
         end: End,
         count: usize,
         _: bool,
         limits: &Thresholds,
     ) {
-        let len = self.len();
+        let len = list.len();
         let count = count.min(len);
         match end {
             End::Front => {
-                self.iter().take(count).for_each(|text| bulk(reply, text));
-                self.trim(count, len - count, limits);
+                list.iter().take(count).for_each(|text| bulk(reply, text));
+                list.trim(count, len - count, limits);
             }
             End::Back => {
-                self.iter_back_from(len).take(count).for_each(|text| bulk(reply, text));
-                self.trim(0, len - count, limits);
+                list.iter_back_from(len).take(count).for_each(|text| bulk(reply, text));
+                list.trim(0, len - count, limits);
             }
         }
     }
@@ -85,7 +85,7 @@ fn push(
 ) -> Result<Outcome, CommandError> {
     let limits = &ctx.settings.thresholds;
     let key = args.at(1);
-    let list = if create {
+    let mut list = if create {
         ctx.keys.write_or_create::<List>(key)?
     } else {
         match ctx.keys.write::<List>(key)? {
@@ -130,11 +130,12 @@ fn linsert(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
         return Err(CommandError::SYNTAX);
     };
     let (key, pivot) = (args.at(1), args.at(3));
-    let Some(list) = ctx.keys.write::<List>(key)? else {
+    let Some(mut list) = ctx.keys.write::<List>(key)? else {
         ctx.reply.integer(0);
         return Ok(Outcome::Done);
     };
     if !list.insert_beside(pivot, args.at(4), after, limits) {
+        list.set_impact(Impact::Unchanged);
         ctx.reply.integer(-1);
         return Ok(Outcome::Done);
     }
@@ -146,7 +147,9 @@ fn linsert(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
 fn lset(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let limits = &ctx.settings.thresholds;
     let key = args.at(1);
-    let Some(list) = ctx.keys.write::<List>(key)? else { return Err(CommandError::NO_SUCH_KEY) };
+    let Some(mut list) = ctx.keys.write::<List>(key)? else {
+        return Err(CommandError::NO_SUCH_KEY);
+    };
     let at = index_in(args.i64(2)?, list.len()).ok_or(CommandError::OUT_OF_RANGE)?;
     list.set(at, args.at(3), limits);
     ctx.reply.ok();
@@ -284,7 +287,7 @@ fn pop(
     }
     let count = if args.len() == 3 { Some(positive(args, 2)?) } else { None };
     let key = args.at(1);
-    let Some(list) = ctx.keys.write::<List>(key)? else {
+    let Some(mut list) = ctx.keys.write::<List>(key)? else {
         match count {
             Some(_) => ctx.reply.null_array(),
             None => ctx.reply.null(),
@@ -298,7 +301,7 @@ fn pop(
         }
     }
     let before = list.len();
-    list.take(&mut ctx.reply, end, count.unwrap_or(1), false, limits);
+    List::take(&mut list, &mut ctx.reply, end, count.unwrap_or(1), false, limits);
     let gone = before - list.len();
     taken::<List>(ctx, key, end, gone);
     Ok(Outcome::Done)
@@ -317,7 +320,7 @@ fn lrem(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     // Older primaries accept every integer, and their replicas must follow.
     let count = if ctx.keys.repeats() { args.i64(2) } else { negatable(args, 2) }?;
     let key = args.at(1);
-    let Some(list) = ctx.keys.write::<List>(key)? else {
+    let Some(mut list) = ctx.keys.write::<List>(key)? else {
         ctx.reply.integer(0);
         return Ok(Outcome::Done);
     };
@@ -327,6 +330,7 @@ fn lrem(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     };
     let from = if count < 0 { End::Back } else { End::Front };
     let removed = list.remove(args.at(3), max, from, limits);
+    list.unchanged_if(removed == 0);
     ctx.reply.count(removed);
     if removed > 0 {
         if count == i64::MIN {
@@ -344,7 +348,7 @@ fn ltrim(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
     let limits = &ctx.settings.thresholds;
     let (start, stop) = (args.i64(2)?, args.i64(3)?);
     let key = args.at(1);
-    let Some(list) = ctx.keys.write::<List>(key)? else {
+    let Some(mut list) = ctx.keys.write::<List>(key)? else {
         ctx.reply.ok();
         return Ok(Outcome::Done);
     };
@@ -357,7 +361,8 @@ fn ltrim(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
         ctx.keys.signal_members(key, EventClass::List, "ltrim", before - kept);
     } else {
         // Nothing went: it is told, as Redis does, but there is nothing to repeat.
-        ctx.keys.signal_also(key, EventClass::List, "ltrim");
+        list.set_impact(Impact::Touched);
+        ctx.keys.notify(key, EventClass::List, "ltrim");
     }
     ctx.keys.remove_if_empty(key);
     Ok(Outcome::Done)
@@ -378,10 +383,10 @@ fn shift(
         return Ok(false);
     }
     ctx.keys.peek::<List>(destination)?;
-    let taken_out = ctx.keys.write::<List>(source)?.and_then(|list| list.pop(from, limits));
+    let taken_out = ctx.keys.write::<List>(source)?.and_then(|mut list| list.pop(from, limits));
     let Some(element) = taken_out else { return Ok(false) };
     ctx.keys.write_or_create::<List>(destination)?.push(&element, to, limits);
-    ctx.keys.signal_also(destination, EventClass::List, push_event(to));
+    ctx.keys.notify(destination, EventClass::List, push_event(to));
     taken::<List>(ctx, source, from, 1);
     ctx.reply.bulk(&element);
     Ok(true)

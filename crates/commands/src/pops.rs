@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use larder_protocol::reply::Reply;
-use larder_store::{EventClass, Thresholds, Typed};
+use larder_store::{Edit, EventClass, Thresholds, Typed};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
@@ -32,7 +32,7 @@ pub(crate) trait Ends: Typed {
     /// Writes so many elements, at most as many as there are, and removes them. `nested`: elements of
     /// several parts are arrays.
     fn take(
-        &mut self,
+        collection: &mut Edit<'_, Self>,
         reply: &mut Reply<'_>,
         end: Self::End,
         count: usize,
@@ -64,14 +64,14 @@ fn take_first<T: Ends>(
         if ctx.keys.peek::<T>(key)?.is_none_or(Typed::is_empty) || ctx.reserved.contains(key) {
             continue;
         }
-        let Some(found) = ctx.keys.write::<T>(key)? else { continue };
+        let Some(mut found) = ctx.keys.write::<T>(key)? else { continue };
         let wanted = count.map(|count| count.min(found.count()));
         ctx.reply.array(if wanted.is_some() { 2 } else { T::PARTS });
         ctx.reply.bulk(key);
         if let Some(wanted) = wanted {
             ctx.reply.array(wanted);
         }
-        found.take(&mut ctx.reply, end, wanted.unwrap_or(1), wanted.is_some(), limits);
+        T::take(&mut found, &mut ctx.reply, end, wanted.unwrap_or(1), wanted.is_some(), limits);
         taken::<T>(ctx, key, end, wanted.unwrap_or(1));
         repeat::<T>(ctx, key, end, wanted);
         return Ok(true);

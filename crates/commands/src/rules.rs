@@ -144,14 +144,10 @@ impl Rules {
         Rules::merge(Rule::Members { kind, names: (first, step), is_unconditional: false })
     }
 
-    /// Removes the members that the reply names.
+    /// Removes members by rank, by range or at random.
     pub const fn pop(kind: Kind) -> Rules {
-        Rules::merge(Rule::Pop { kind, names_key: false }).if_present()
+        Rules::merge(Rule::Pop(kind)).if_present()
     }
-
-    /// Removes the members of a sorted set that the reply names after the key.
-    pub const KEYED_POP: Rules =
-        Rules::merge(Rule::Pop { kind: Kind::SortedSet, names_key: true }).if_present();
 
     /// Writes scores as ZADD does, with `WIDTH` arguments for each member.
     pub const fn scores<const WIDTH: usize>() -> Rules {

@@ -21,7 +21,7 @@ fn sadd(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     let key = args.at(1);
     let limits = &ctx.settings.thresholds;
     let set = ctx.keys.write_or_create::<Set>(key)?;
-    let added = args.from(2).iter().filter(|member| set.insert(member, limits)).count();
+    let added = set.count_changes(args.from(2), |set, member| set.insert(member, limits));
     ctx.reply.count(added);
     if added > 0 {
         ctx.keys.signal_members(key, EventClass::Set, "sadd", added);
@@ -32,7 +32,7 @@ fn sadd(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
 fn srem(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let key = args.at(1);
     let removed = match ctx.keys.write::<Set>(key)? {
-        Some(set) => args.from(2).iter().filter(|member| set.remove(member)).count(),
+        Some(set) => set.count_changes(args.from(2), |set, member| set.remove(member)),
         None => 0,
     };
     ctx.reply.count(removed);
@@ -91,12 +91,13 @@ fn smove(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
     if !found || source == destination {
         return Ok(Outcome::Done);
     }
-    if let Some(set) = ctx.keys.write::<Set>(source)? {
+    if let Some(mut set) = ctx.keys.write::<Set>(source)? {
         set.remove(member);
     }
     ctx.keys.signal(source, EventClass::Set, "srem");
     ctx.keys.remove_if_empty(source);
-    if ctx.keys.write_or_create::<Set>(destination)?.insert(member, limits) {
+    let set = ctx.keys.write_or_create::<Set>(destination)?;
+    if set.count_changes([member], |set, member| set.insert(member, limits)) > 0 {
         ctx.keys.signal(destination, EventClass::Set, "sadd");
     }
     Ok(Outcome::Done)
@@ -108,7 +109,7 @@ fn spop(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     }
     let count = if args.len() == 3 { Some(positive(args, 2)?) } else { None };
     let key = args.at(1);
-    let Some(set) = ctx.keys.write::<Set>(key)? else {
+    let Some(mut set) = ctx.keys.write::<Set>(key)? else {
         match count {
             Some(_) => ctx.reply.set(0),
             None => ctx.reply.null(),

@@ -68,15 +68,8 @@ pub enum Rule {
     },
     /// A string is written if the key is absent. An integer becomes the initial value of a counter.
     Create,
-    /// The members that the reply names are removed.
-    Pop {
-        /// The type of the key.
-        kind: Kind,
-        /// The reply begins with the key.
-        names_key: bool,
-    },
-    /// The members that this read command lists for the same arguments are removed.
-    Range(&'static str),
+    /// Members are removed by rank, by range or at random. The store lists them.
+    Pop(Kind),
     /// An integer is incremented: the string, or the field at position 2.
     Count(Kind),
     /// The string is incremented, and its expiry time may change too: [`Rule::Count`], then [`Rule::Date`].

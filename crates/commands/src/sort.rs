@@ -331,9 +331,7 @@ fn sort_by(
 /// Stores the rows as a list; without rows the target goes.
 fn store(ctx: &mut Context<'_>, target: &[u8], rows: &[Option<Vec<u8>>]) {
     if rows.is_empty() {
-        if ctx.keys.remove(target) {
-            ctx.keys.signal(target, EventClass::Generic, "del");
-        }
+        ctx.keys.delete(target);
     } else {
         let mut list = List::fresh();
         for row in rows {
@@ -366,7 +364,7 @@ mod tests {
     fn sorting() {
         let mut harness = CommandHarness::new();
         let mut view = harness.keyspace.view_all(&harness.settings, DbIndex(0), harness.now);
-        let list = view.write_or_create::<List>(b"l").unwrap();
+        let mut list = view.write_or_create::<List>(b"l").unwrap();
         for element in ["3", "1", "2"] {
             list.push(element.as_bytes(), End::Back, &harness.settings.thresholds);
         }

@@ -5,7 +5,7 @@ use larder_base::number;
 use larder_base::rng::Rng;
 use larder_protocol::reply::Reply;
 use larder_store::value::{SortedSet, Thresholds};
-use larder_store::{EventClass, Text};
+use larder_store::{Edit, EventClass, Text};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
@@ -104,7 +104,7 @@ pub(crate) fn add(
         }
         return Ok(Outcome::Done);
     }
-    let sorted = ctx.keys.write_or_create::<SortedSet>(key)?;
+    let mut sorted = ctx.keys.write_or_create::<SortedSet>(key)?;
     let (mut added, mut updated, mut last) = (0, 0, None);
     for (score, member) in pairs {
         let mut no_number = false;
@@ -116,6 +116,7 @@ pub(crate) fn add(
             allowed.filter(|new| !new.is_nan() && old != Some(*new))
         });
         if no_number {
+            sorted.unchanged_if(added + updated == 0);
             return Err(CommandError::data("ERR resulting score is not a number (NaN)"));
         }
         last = allowed;
@@ -125,6 +126,7 @@ pub(crate) fn add(
             _ => {}
         }
     }
+    sorted.unchanged_if(added + updated == 0);
     if options.increment {
         match last {
             Some(score) => ctx.reply.double(score),
@@ -167,12 +169,9 @@ fn zincrby(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
 
 fn zrem(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let key = args.at(1);
-    let removed = match ctx.keys.write::<SortedSet>(key)? {
-        Some(sorted) => {
-            args.from(2).iter().filter(|member| sorted.remove(member).is_some()).count()
-        }
-        None => 0,
-    };
+    let removed = ctx.keys.write::<SortedSet>(key)?.map_or(0, |sorted| {
+        sorted.count_changes(args.from(2), |sorted, member| sorted.remove(member).is_some())
+    });
     ctx.reply.count(removed);
     if removed > 0 {
         ctx.keys.signal_members(key, EventClass::SortedSet, "zrem", removed);
@@ -278,23 +277,23 @@ impl Ends for SortedSet {
     }
 
     fn take(
-        &mut self,
+        sorted: &mut Edit<'_, SortedSet>,
         reply: &mut Reply<'_>,
         end: Least,
         count: usize,
         nested: bool,
         _: &Thresholds,
     ) {
-        let len = self.len();
+        let len = sorted.len();
         let count = count.min(len);
         let ranks = if end == Least::Min { 0..count } else { len - count..len };
-        let found = self.range(ranks.clone());
+        let found = sorted.range(ranks.clone());
         let show = |(member, score)| pair(reply, member, score, nested);
         match end {
             Least::Min => found.for_each(show),
             Least::Max => found.rev().for_each(show),
         }
-        self.remove_range(ranks);
+        sorted.remove_range(ranks);
     }
 }
 
@@ -304,7 +303,7 @@ fn pop(ctx: &mut Context<'_>, args: Args<'_>, end: Least) -> Result<Outcome, Com
     }
     let count = if args.len() == 3 { Some(positive(args, 2)?) } else { None };
     let key = args.at(1);
-    let Some(sorted) = ctx.keys.write::<SortedSet>(key)? else {
+    let Some(mut sorted) = ctx.keys.write::<SortedSet>(key)? else {
         ctx.reply.array(0);
         return Ok(Outcome::Done);
     };
@@ -312,7 +311,7 @@ fn pop(ctx: &mut Context<'_>, args: Args<'_>, end: Least) -> Result<Outcome, Com
     let nested = count.is_some() && ctx.reply.is_resp3();
     ctx.reply.array(if nested { wanted } else { wanted * 2 });
     if wanted > 0 {
-        sorted.take(&mut ctx.reply, end, wanted, nested, &ctx.settings.thresholds);
+        SortedSet::take(&mut sorted, &mut ctx.reply, end, wanted, nested, &ctx.settings.thresholds);
         taken::<SortedSet>(ctx, key, end, wanted);
     }
     Ok(Outcome::Done)

@@ -123,9 +123,9 @@ fn xadd(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     if fields.iter().map(|text| text.len()).sum::<usize>() > BLOCK_BYTES_MAX {
         return Err(CommandError::text("ERR Elements are too large to be stored"));
     }
-    let stream = ctx.keys.write_or_create::<Stream>(key)?;
+    let mut stream = ctx.keys.write_or_create::<Stream>(key)?;
     stream.add(id, fields, limits);
-    idempotence::prune(stream, id, now);
+    idempotence::prune(&mut stream, id, now);
     let text = ctx.effects.are_wanted().then(|| ids::text(id));
     let mut words = text.as_ref().map_or_else(Vec::new, |_| args.all().to_vec());
     if let (Some(place), Some(text)) = (words.get_mut(options.end), &text)
@@ -133,7 +133,7 @@ fn xadd(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     {
         *place = text;
     }
-    let trimmed = options.trim(stream, key, words, &mut ctx.effects);
+    let trimmed = options.trim(&mut stream, key, words, &mut ctx.effects);
     if let Some(message) = message {
         message.record(ctx, key, id)?;
     }
@@ -195,15 +195,14 @@ fn xdel(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     }
     let wanted = args.from(2).iter().map(|text| ids::parse(text, 0));
     let wanted = wanted.collect::<Result<Vec<StreamId>, CommandError>>()?;
-    let mut deleted = 0;
-    if let Some(stream) = ctx.keys.write::<Stream>(key)? {
-        for id in wanted {
-            if stream.delete(id) {
-                stream.note_deleted(id);
-                deleted += 1;
-            }
+    let stream = ctx.keys.write::<Stream>(key)?.ok_or(CommandError::NO_SUCH_KEY)?;
+    let deleted = stream.count_changes(wanted, |stream, id| {
+        let is_deleted = stream.delete(id);
+        if is_deleted {
+            stream.note_deleted(id);
         }
-    }
+        is_deleted
+    });
     ctx.reply.count(deleted);
     if deleted > 0 {
         ctx.keys.signal_members(key, CLASS, "xdel", deleted);
@@ -224,9 +223,10 @@ fn xtrim(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
         ctx.reply.integer(0);
         return Ok(Outcome::Done);
     }
-    let Some(stream) = ctx.keys.write::<Stream>(key)? else { return Ok(Outcome::Done) };
-    let trimmed = options.trim(stream, key, args.all().to_vec(), &mut ctx.effects);
+    let Some(mut stream) = ctx.keys.write::<Stream>(key)? else { return Ok(Outcome::Done) };
+    let trimmed = options.trim(&mut stream, key, args.all().to_vec(), &mut ctx.effects);
     let trimmed = usize::try_from(trimmed).unwrap_or(usize::MAX);
+    stream.unchanged_if(trimmed == 0);
     ctx.reply.count(trimmed);
     if trimmed > 0 {
         ctx.keys.signal_members(key, CLASS, "xtrim", trimmed);
@@ -274,7 +274,7 @@ fn xsetid(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }
-    if let Some(stream) = ctx.keys.write::<Stream>(key)? {
+    if let Some(stream) = ctx.keys.write_quietly::<Stream>(key)? {
         let mut counters = stream.counters();
         counters.last_id = last_id;
         counters.entries_added = added.unwrap_or(counters.entries_added);

@@ -257,8 +257,7 @@ fn getset(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError
 
 fn getdel(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let key = args.at(1);
-    if answer_old(ctx, key)? && ctx.keys.remove(key) {
-        ctx.keys.signal(key, EventClass::Generic, "del");
+    if answer_old(ctx, key)? && ctx.keys.delete(key) {
         ctx.effects.replicate_as(&[b"DEL", key]);
     }
     Ok(Outcome::Done)
@@ -292,8 +291,7 @@ fn getex(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
     if let Some((clock, at)) = expiry {
         let when = clock.positive(args, at, now, "getex")?;
         if when <= ctx.keys.gone_by() {
-            ctx.keys.remove(key);
-            ctx.keys.signal(key, EventClass::Generic, "del");
+            ctx.keys.delete(key);
             ctx.effects.replicate_as(&[deletion(ctx.settings.lazily.expired), key]);
         } else {
             ctx.keys.set_deadline(key, Some(when));

@@ -109,8 +109,8 @@ impl CommandHarness {
             write_refusal: None,
             cache_counts: crate::CacheCounts::default(),
         };
-        let result = handler(&mut context, view);
-        let changes = context.keys.tally.dirty - context.keys.tally.expired;
+        let result = context.run(handler, view);
+        let changes = context.keys.tally.changes();
         let writes = command.flags.has(Flags::WRITE) && matches!(result, Ok(Outcome::Done));
         context.effects.close(if writes { changes } else { 0 }, args);
         self.effects = shown(context.effects.bytes());

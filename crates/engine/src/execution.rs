@@ -145,10 +145,10 @@ impl<'e, 'a> Execution<'e, 'a> {
 
     /// Chooses the copies that get the effects of the following calls of a script.
     pub fn set_copies(&mut self, copies: Copies) {
-        debug_assert!(self.unit.is_some(), "{:?} cannot choose its copies", self.origin);
-        if let Some(unit) = &mut self.unit {
-            unit.copies = copies;
-        }
+        let Some(unit) = &mut self.unit else {
+            unreachable!("{:?} cannot choose its copies", self.origin)
+        };
+        unit.copies = copies;
     }
 
     /// Runs one data command and records what it did. An error is also written as the reply. Keys that can serve blocked
@@ -188,7 +188,7 @@ impl<'e, 'a> Execution<'e, 'a> {
         let Execution { engine, context, origin, unit, .. } = self;
         let command = request.entry.command;
         let Run::Data(handler) = command.run else { return Err(misplaced(request)) };
-        let before = record::changes(&context.keys);
+        let before = context.keys.tally.changes();
         let own = !matches!(origin, Origin::Import | Origin::Replay);
         context.keys.set_expiry_mode(match own {
             true => expiry_mode(engine, command),
@@ -201,16 +201,16 @@ impl<'e, 'a> Execution<'e, 'a> {
                 let travels = *origin != Origin::Server;
                 match travels {
                     true => region_writes::run(engine, context, unit.as_ref(), request, handler),
-                    false => handler(context, request.args),
+                    false => context.run(handler, request.args),
                 }
             }
-            _ => handler(context, request.args),
+            _ => context.run(handler, request.args),
         };
         let ok = matches!(outcome, Ok(Outcome::Done));
         if context.effects.are_wanted() {
             if let Some(unit) = unit {
                 unit.add_gone(&mut context.keys);
-                let changes = record::changes(&context.keys).saturating_sub(before);
+                let changes = context.keys.tally.changes() - before;
                 unit.add(request, &mut context.effects, changes, ok);
             } else {
                 record::record(engine.effect_log(), context, request, before, ok);

@@ -324,13 +324,7 @@ fn note_keys(log: EffectLog<'_>, end: Offset, request: &Request<'_>) {
     }
 }
 
-/// How many changes a view has made that are not expirations.
-#[must_use]
-pub fn changes(view: &View<'_>) -> u64 {
-    view.tally.dirty.saturating_sub(view.tally.expired)
-}
-
-/// Records one command that ran alone; `before` is what [`changes`] said before it.
+/// Records one command that ran alone; `before` is what `Tally::changes` said before it.
 pub fn record(
     log: EffectLog<'_>,
     context: &mut Context<'_>,
@@ -338,7 +332,7 @@ pub fn record(
     before: u64,
     ok: bool,
 ) {
-    let changes = changes(&context.keys).saturating_sub(before);
+    let changes = context.keys.tally.changes() - before;
     if context.keys.events.gone.is_empty() && context.effects.is_plain() {
         // Most writes: written once, where it is to lie.
         if ok && changes > 0 && repeats(request.entry.command) {

@@ -16,7 +16,7 @@ use larder_commands::rules::Special;
 use larder_commands::sharing::{Invalidates, Rule};
 use larder_commands::{Access, CommandError, Context, Handler, Outcome, regions};
 use larder_regions::{Kind, Malformed, Mode, Placeholder, State};
-use larder_store::{DbIndex, ExpiryMode, View};
+use larder_store::{DbIndex, ExpiryMode, Impact, View};
 use smallvec::SmallVec;
 
 use self::deltas::SharedWrite;
@@ -86,7 +86,7 @@ pub fn run(
         }
     }
     if shared.is_empty() && invalidated.is_empty() {
-        return handler(context, request.args);
+        return context.run(handler, request.args);
     }
     if !context.effects.are_wanted() {
         return Err(ON_REPLICA);
@@ -100,9 +100,9 @@ pub fn run(
     {
         return Err(NO_ROOM);
     }
-    let before = record::changes(&context.keys);
+    let before = context.keys.tally.changes();
     let outcome = if shared.is_empty() {
-        handler(context, request.args)?
+        context.run(handler, request.args)?
     } else {
         let rule = rules::rule_of(&mut context.keys, request)?;
         write_shared(engine, context, (request, handler), (rule, &shared), has_others)?
@@ -111,7 +111,7 @@ pub fn run(
         .retain(|key| invalidates == Invalidates::Always || !is_live(&mut context.keys, key));
     if shared.is_empty() && !invalidated.is_empty() {
         // The command's own effects come first.
-        let changes = record::changes(&context.keys).saturating_sub(before);
+        let changes = context.keys.tally.changes() - before;
         context.effects.close(changes, request.args.all());
         context.effects.replace();
     }
@@ -138,9 +138,9 @@ fn write_shared(
     has_others: bool,
 ) -> Result<Outcome, CommandError> {
     let run_handler = |context: &mut Context<'_>| {
-        let before = record::changes(&context.keys);
-        let outcome = handler(context, request.args)?;
-        let changes = record::changes(&context.keys).saturating_sub(before);
+        let before = context.keys.tally.changes();
+        let outcome = context.run(handler, request.args)?;
+        let changes = context.keys.tally.changes() - before;
         if has_others {
             // The command's own effects come first.
             context.effects.close(changes, request.args.all());
@@ -148,14 +148,18 @@ fn write_shared(
             context.effects.clear();
         }
         context.effects.replace();
-        Ok::<_, CommandError>((outcome, changes > 0))
+        Ok::<_, CommandError>((outcome, context.keys.impact() >= Impact::Quiet))
     };
     if let Rule::Replace = rule {
         let (outcome, has_changed) = run_handler(context)?;
+        let mut result = Ok(outcome);
+        // The handler has changed them all, so an error for one key does not excuse the others.
         for key in shared.iter().filter(|_| has_changed) {
-            deltas::record_replacement(engine, context, key).map_err(damaged)?;
+            if let Err(error) = deltas::record_replacement(engine, context, key) {
+                result = Err(damaged(error));
+            }
         }
-        Ok(outcome)
+        result
     } else if let (Rule::DatedCount, [key]) = (rule, shared) {
         let prepare = |context: &mut Context<'_>, rule| {
             SharedWrite::prepare(engine, context, request.args, rule, [*key]).map_err(damaged)

@@ -26,4 +26,6 @@ pub use larder_engine::{
 pub use server::Server;
 
 #[cfg(test)]
+mod change_tests;
+#[cfg(test)]
 mod execution_tests;

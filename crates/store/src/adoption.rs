@@ -5,6 +5,7 @@ use std::mem::take;
 use std::sync::atomic::Ordering;
 
 use crate::keyspace::Keyspace;
+use crate::keyspace::subscribers::BulkChange;
 
 impl Keyspace {
     /// An empty keyspace of the same form, whose keys this one can take over.
@@ -15,6 +16,9 @@ impl Keyspace {
     /// Takes over all that a keyspace beside this one holds; every database has been flushed before. Only in the exclusive
     /// section. Interests in keys stay: they are those of who is served here.
     pub fn adopt(&self, other: &Keyspace) {
+        let is_flushed = self.stored_databases().all(|db| self.is_empty(db));
+        assert!(is_flushed, "every database has been flushed");
+        self.raise(BulkChange::Filled(&|visit| other.visit_all(visit)));
         // No record is left here, so that the newcomers may say which bits are those of a saved one: no snapshot has to
         // save any of them. What was flushed keeps its own.
         self.snapshots().adopt(other.lanes());
@@ -25,9 +29,10 @@ impl Keyspace {
             }
             for slot in other.occupied_slots(db) {
                 let places = (self.slot_for_command(db, slot), other.lock(db, slot));
-                let (Some(ours), Some(mut theirs)) = places else { continue };
+                let (Some(ours), Some(mut theirs)) = places else {
+                    unreachable!("both keyspaces have the same databases")
+                };
                 let mut ours = ours.lock();
-                debug_assert!(ours.table.is_empty(), "every database has been flushed");
                 ours.table = take(&mut theirs.table);
                 ours.volatile = take(&mut theirs.volatile);
                 ours.calendar = theirs.calendar.take();

@@ -79,9 +79,9 @@ mod tests {
         view.set_string(&name, &name.repeat(1 + number % 40), Deadline::None);
         view.write_or_create::<List>(b"list").unwrap().push(&name, End::Back, limits);
         view.write_or_create::<Pages>(b"pages").unwrap().push(&name);
-        let sorted = view.write_or_create::<SortedSet>(b"sorted").unwrap();
+        let mut sorted = view.write_or_create::<SortedSet>(b"sorted").unwrap();
         sorted.insert(&name, (number % 7) as f64, limits);
-        let dated = view.write_or_create::<Hash>(b"dated").unwrap();
+        let mut dated = view.write_or_create::<Hash>(b"dated").unwrap();
         dated.set(&name, &name, NOW, limits);
         dated.set_deadline(
             &name,
@@ -110,12 +110,12 @@ mod tests {
         }
         assert!(view.read::<List>(b"list").unwrap().unwrap().iter().map(Text::to_vec).eq(names()));
         assert!(view.read::<Pages>(b"pages").unwrap().unwrap().iter().eq(names()));
-        let sorted = view.write::<SortedSet>(b"sorted").unwrap().unwrap();
+        let mut sorted = view.write::<SortedSet>(b"sorted").unwrap().unwrap();
         for number in (0..7).flat_map(|score| (score..ROUNDS).step_by(7)) {
             assert_eq!(sorted.rank(&name(number)), Some((0, (number % 7) as f64)));
             assert_eq!(sorted.pop_min().unwrap().0, name(number));
         }
-        let dated = view.write::<Hash>(b"dated").unwrap().unwrap();
+        let mut dated = view.write::<Hash>(b"dated").unwrap().unwrap();
         assert_eq!(dated.remove_expired(Millis(3000), usize::MAX, |_| {}), ROUNDS);
     }
 

@@ -5,16 +5,19 @@
 //! Lock order: slots ascending by (database, slot). Whoever runs in the server's exclusive section may
 //! take them in any order, since nobody else takes any.
 
-use std::sync::OnceLock;
+pub mod subscribers;
+
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use larder_base::hash::KeyHasher;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 use larder_base::time::Millis;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
+use self::subscribers::{BulkChange, Subscriber};
 use crate::eviction::bits::Moment;
 use crate::eviction::s3fifo::S3Fifo;
 use crate::eviction::sampling::Sampler;
@@ -35,7 +38,7 @@ impl DbIndex {
     pub const SHADOW: DbIndex = DbIndex(u8::MAX);
 }
 
-/// The kinds of clients that want to hear of changes in a slot (bits).
+/// The kinds of readers that want the changes in a slot, or in all slots (bits).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Interest(pub u8);
 
@@ -46,6 +49,20 @@ impl Interest {
     pub const TRACKED: Interest = Interest(2);
     /// A client waits for a key here.
     pub const BLOCKED: Interest = Interest(4);
+    /// Keyspace notifications or broadcast tracking are on.
+    pub(crate) const OBSERVED: Interest = Interest(8);
+    /// The keyspace has a [`Subscriber`].
+    pub(crate) const SUBSCRIBED: Interest = Interest(16);
+
+    #[inline]
+    pub(crate) fn is_any(self) -> bool {
+        self.0 != 0
+    }
+
+    #[inline]
+    pub(crate) fn has(self, other: Interest) -> bool {
+        self.0 & other.0 != 0
+    }
 }
 
 /// The contents of one slot of one database.
@@ -61,6 +78,14 @@ pub struct SlotData {
     pub(crate) calendar: Option<Box<Calendar>>,
     /// What snapshots still have to save of records that changed.
     pub(crate) aside: Option<Box<Aside>>,
+}
+
+impl SlotData {
+    /// Counts a record that has gained a deadline, or lost it. Returns the difference.
+    pub(crate) fn count_deadline(&mut self, is_gained: bool) -> i64 {
+        self.volatile = if is_gained { self.volatile + 1 } else { self.volatile - 1 };
+        if is_gained { 1 } else { -1 }
+    }
 }
 
 pub(crate) type SlotGuard<'k> = BriefGuard<'k, SlotData>;
@@ -132,8 +157,9 @@ pub struct Keyspace {
     databases: Vec<Database>,
     /// How many databases clients see. The shadow database lies behind them.
     visible: usize,
-    /// Every change is to be reported, whatever the slots' interests say.
-    observed: AtomicBool,
+    /// The [`Interest`] in all slots.
+    interest: AtomicU8,
+    pub(crate) subscribers: RwLock<Vec<Arc<dyn Subscriber>>>,
     /// Copies of the data are told what goes of itself.
     journaled: AtomicBool,
     /// Nothing expires by itself: see [`Keyspace::suspend_expiry`].
@@ -165,7 +191,8 @@ impl Keyspace {
             order: (0..=u8::MAX).map(physical).map(AtomicU8::new).collect(),
             databases: (0..=u8::MAX).take(visible + 1).map(|_| Database::default()).collect(),
             visible,
-            observed: AtomicBool::new(false),
+            interest: AtomicU8::new(0),
+            subscribers: RwLock::default(),
             journaled: AtomicBool::new(false),
             passive: AtomicBool::new(false),
             expiry_guard: OnceLock::new(),
@@ -234,7 +261,20 @@ impl Keyspace {
     /// Reports every change from now on (keyspace notifications, broadcast tracking), or only those in
     /// slots with an interest.
     pub fn observe_all(&self, on: bool) {
-        self.observed.store(on, Ordering::Release);
+        self.set_interest(Interest::OBSERVED, on);
+    }
+
+    pub(crate) fn set_interest(&self, interest: Interest, on: bool) {
+        match on {
+            true => self.interest.fetch_or(interest.0, Ordering::Release),
+            false => self.interest.fetch_and(!interest.0, Ordering::Release),
+        };
+    }
+
+    /// The readers that want the changes in a slot.
+    #[inline(always)]
+    pub(crate) fn interest_in(&self, slot: &SlotData) -> Interest {
+        Interest(slot.interest | self.interest.load(Ordering::Relaxed))
     }
 
     /// Views report the keys that go of themselves, or no longer. Only in the exclusive section.
@@ -269,17 +309,14 @@ impl Keyspace {
     /// Exchanges two databases. Only in the exclusive section. Who waits for keys or watches them means the
     /// database's number, so that stays where it is.
     pub fn swap(&self, a: DbIndex, b: DbIndex) {
-        if a != b {
-            self.swap_interest(a, b);
-        }
-        let (Some(a), Some(b)) =
-            (self.order.get(usize::from(a.0)), self.order.get(usize::from(b.0)))
-        else {
+        if a == b {
             return;
-        };
-        let was = a.load(Ordering::Acquire);
-        a.store(b.load(Ordering::Acquire), Ordering::Release);
-        b.store(was, Ordering::Release);
+        }
+        self.swap_interest(a, b);
+        let [one, other] = [a, b].map(|db| self.order.get(usize::from(db.0)));
+        let Some((one, other)) = one.zip(other) else { unreachable!("every number has an entry") };
+        one.store(other.swap(one.load(Ordering::Acquire), Ordering::AcqRel), Ordering::Release);
+        self.raise(BulkChange::Swapped(a, b));
     }
 
     fn swap_interest(&self, a: DbIndex, b: DbIndex) {
@@ -317,7 +354,10 @@ impl Keyspace {
             count.store(0, Ordering::Relaxed);
         }
         let slots = self.occupied_slots(db);
-        self.snapshots.flush(self.physical(db), || slots.into_iter().filter_map(take).collect())
+        let take_all = || slots.into_iter().filter_map(take).collect();
+        let trash = self.snapshots.flush(self.physical(db), take_all);
+        self.raise(BulkChange::Flushed(db));
+        trash
     }
 
     /// The slots of a database, to fetch from them what is needed soon.
@@ -465,7 +505,7 @@ impl Keyspace {
 
     #[inline]
     pub(crate) fn observed(&self) -> bool {
-        self.observed.load(Ordering::Relaxed)
+        Interest(self.interest.load(Ordering::Relaxed)).has(Interest::OBSERVED)
     }
 
     /// Counts keys that came or went, under the slot's lock. `empty`: the slot has none left.
@@ -560,9 +600,16 @@ impl Keyspace {
     /// Says which slots, a bit each, hold keys that are not this server's yet: no list, count or random choice of keys shows them,
     /// and none of them expires by itself or is evicted.
     pub fn hide(&self, slots: &[u64; Slot::COUNT / 64]) {
-        for (word, bits) in self.hidden.iter().zip(slots) {
-            word.store(*bits, Ordering::Relaxed);
+        if self.hidden_slots() != *slots {
+            for (word, bits) in self.hidden.iter().zip(slots) {
+                word.store(*bits, Ordering::Relaxed);
+            }
+            self.raise(BulkChange::Hidden(slots));
         }
+    }
+
+    pub(crate) fn hidden_slots(&self) -> [u64; Slot::COUNT / 64] {
+        self.hidden.each_ref().map(|word| word.load(Ordering::Relaxed))
     }
 
     /// Whether the keys of a slot are hidden.

@@ -187,18 +187,18 @@ fn fill(view: &mut View<'_>, key: &[u8], t: u8, n: u16) {
     let members = (0..n).step_by(1 + usize::from(n % 7));
     match t {
         0 => {
-            let Ok(list) = view.write_or_create::<List>(key) else { return };
+            let Ok(mut list) = view.write_or_create::<List>(key) else { return };
             members
                 .for_each(|m| list.push(&[number(m), vec![b'.'; 40]].concat(), End::Back, &limits));
         }
         1 => {
-            let Ok(set) = view.write_or_create::<Set>(key) else { return };
+            let Ok(mut set) = view.write_or_create::<Set>(key) else { return };
             members.for_each(|m| {
                 set.insert(&number(m), &limits);
             });
         }
         2 => {
-            let Ok(hash) = view.write_or_create::<Hash>(key) else { return };
+            let Ok(mut hash) = view.write_or_create::<Hash>(key) else { return };
             for m in members {
                 hash.set(&number(m), &number(m / 2), Millis(1), &limits);
                 if m % 3 == 0 {
@@ -212,15 +212,15 @@ fn fill(view: &mut View<'_>, key: &[u8], t: u8, n: u16) {
             }
         }
         3 => {
-            let Ok(stream) = view.write_or_create::<Stream>(key) else { return };
-            add_entries(stream, n, &limits);
+            let Ok(mut stream) = view.write_or_create::<Stream>(key) else { return };
+            add_entries(&mut stream, n, &limits);
         }
         5 => {
-            let Ok(pages) = view.write_or_create::<Pages>(key) else { return };
+            let Ok(mut pages) = view.write_or_create::<Pages>(key) else { return };
             members.for_each(|m| pages.push(&number(m)));
         }
         _ => {
-            let Ok(set) = view.write_or_create::<SortedSet>(key) else { return };
+            let Ok(mut set) = view.write_or_create::<SortedSet>(key) else { return };
             members.for_each(|m| {
                 set.insert(&number(m), f64::from(m % 50), &limits);
             });
@@ -232,22 +232,23 @@ fn fill(view: &mut View<'_>, key: &[u8], t: u8, n: u16) {
 /// Changes one member of whatever a key holds.
 fn change(view: &mut View<'_>, key: &[u8], n: u16) {
     let limits = view.settings().thresholds;
-    if let Ok(Some(list)) = view.write::<List>(key) {
-        list.set(usize::from(n) % list.len().max(1), &number(n), &limits);
-    } else if let Ok(Some(set)) = view.write::<Set>(key) {
+    if let Ok(Some(mut list)) = view.write::<List>(key) {
+        let at = usize::from(n) % list.len().max(1);
+        list.set(at, &number(n), &limits);
+    } else if let Ok(Some(mut set)) = view.write::<Set>(key) {
         set.remove(&number(n));
         set.insert(&number(n + 1), &limits);
-    } else if let Ok(Some(hash)) = view.write::<Hash>(key) {
+    } else if let Ok(Some(mut hash)) = view.write::<Hash>(key) {
         let long = if n.is_multiple_of(50) { 70_000 } else { 5000 };
         let value = if n.is_multiple_of(10) { vec![b'x'; long] } else { number(n ^ 1) };
         hash.set(&number(n), &value, Millis(1), &limits);
         hash.set_deadline(&number(n + 1), None, Millis(1), &limits);
-    } else if let Ok(Some(set)) = view.write::<SortedSet>(key) {
+    } else if let Ok(Some(mut set)) = view.write::<SortedSet>(key) {
         set.insert(&number(n), f64::from(n % 77), &limits);
-    } else if let Ok(Some(pages)) = view.write::<Pages>(key) {
+    } else if let Ok(Some(mut pages)) = view.write::<Pages>(key) {
         pages.push(&number(n));
-    } else if let Ok(Some(stream)) = view.write::<Stream>(key) {
-        add_entries(stream, 1, &limits);
+    } else if let Ok(Some(mut stream)) = view.write::<Stream>(key) {
+        add_entries(&mut stream, 1, &limits);
         let id = stream.range(StreamId { ms: n.into(), seq: 0 }, StreamId::MAX).next();
         if let Some(id) = id.map(|entry| entry.id) {
             stream.delete(id);
@@ -258,19 +259,20 @@ fn change(view: &mut View<'_>, key: &[u8], n: u16) {
 
 fn shrink(view: &mut View<'_>, key: &[u8], n: u16) {
     let limits = view.settings().thresholds;
-    if let Ok(Some(list)) = view.write::<List>(key) {
-        list.trim(usize::from(n) % list.len().max(1), 30, &limits);
-    } else if let Ok(Some(set)) = view.write::<Set>(key) {
+    if let Ok(Some(mut list)) = view.write::<List>(key) {
+        let first = usize::from(n) % list.len().max(1);
+        list.trim(first, 30, &limits);
+    } else if let Ok(Some(mut set)) = view.write::<Set>(key) {
         (n..900).for_each(|m| {
             set.remove(&number(m));
         });
-    } else if let Ok(Some(hash)) = view.write::<Hash>(key) {
+    } else if let Ok(Some(mut hash)) = view.write::<Hash>(key) {
         (n..900).for_each(|m| {
             hash.remove(&number(m), Millis(1));
         });
-    } else if let Ok(Some(set)) = view.write::<SortedSet>(key) {
+    } else if let Ok(Some(mut set)) = view.write::<SortedSet>(key) {
         set.remove_range(usize::from(n) / 4..usize::from(n));
-    } else if let Ok(Some(stream)) = view.write::<Stream>(key) {
+    } else if let Ok(Some(mut stream)) = view.write::<Stream>(key) {
         stream.trim(Bound::Len(n.into()), n.is_multiple_of(2), None);
     }
     view.remove_if_empty(key);
@@ -541,7 +543,8 @@ fn nobody_waits_for_a_long_value_to_be_written_down() {
     view.set_string(&name(0), &[b'x'; 100_000], Deadline::None);
     fill(&mut view, &name(1), 0, 896);
     let limits = settings.thresholds;
-    let list = view.write_or_create::<List>(&name(2)).expect("a list");
+    let key = name(2);
+    let mut list = view.write_or_create::<List>(&key).expect("a list");
     list.push(&[b'x'; 100_000], End::Back, &limits);
     drop(view);
     let expected = picture(&keyspace, &settings);
@@ -604,7 +607,8 @@ fn nobody_waits_for_long_members_to_be_written_down() {
     let limits = settings.thresholds;
     let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(1));
     for (key, others) in [(0, 3), (1, 3), (2, 400)] {
-        let hash = view.write_or_create::<Hash>(&name(key)).expect("a hash");
+        let key = name(key);
+        let mut hash = view.write_or_create::<Hash>(&key).expect("a hash");
         hash.set(b"long", &LONG, Millis(1), &limits);
         hash.set_deadline(b"long", Some(Millis(90_000)), Millis(1), &limits);
         for n in 0..others {
@@ -612,12 +616,14 @@ fn nobody_waits_for_long_members_to_be_written_down() {
         }
     }
     // Short ones that are long together, and a long one in the small form.
-    let set = view.write_or_create::<Set>(&name(3)).expect("a set");
+    let key = name(3);
+    let mut set = view.write_or_create::<Set>(&key).expect("a set");
     for n in 0..200 {
         set.insert(&[&number(n), &LONG[..1000]].concat(), &limits);
     }
     let wide = Thresholds { hash_value: LONG.len(), ..limits };
-    let hash = view.write_or_create::<Hash>(&name(4)).expect("a hash");
+    let key = name(4);
+    let mut hash = view.write_or_create::<Hash>(&key).expect("a hash");
     hash.set(b"long", &LONG, Millis(1), &wide);
     assert_eq!(hash.encoding_name(), "listpack");
     drop(view);
@@ -625,7 +631,8 @@ fn nobody_waits_for_long_members_to_be_written_down() {
     let mut snapshot = keyspace.begin_snapshot().expect("a free lane");
     // A change of a short member keeps no other.
     let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(1));
-    let hash = view.write::<Hash>(&name(0)).expect("a hash").expect("one");
+    let key = name(0);
+    let mut hash = view.write::<Hash>(&key).expect("a hash").expect("one");
     hash.set(&number(0), b"2", Millis(1), &limits);
     drop(view);
     assert!(keyspace.snapshot_bytes() < 1000, "{}", keyspace.snapshot_bytes());
@@ -713,12 +720,14 @@ fn the_last_long_element_of_a_list_is_weighed_once_it_was_taken() {
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
     let settings = settings();
     let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(1));
-    let list = view.write_or_create::<List>(&name(0)).expect("a list");
+    let key = name(0);
+    let mut list = view.write_or_create::<List>(&key).expect("a list");
     list.push(&LONG, End::Back, &settings.thresholds);
     drop(view);
     let mut snapshot = keyspace.begin_snapshot().expect("a free lane");
     let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(1));
-    let list = view.write::<List>(&name(0)).expect("a list").expect("one");
+    let key = name(0);
+    let mut list = view.write::<List>(&key).expect("a list").expect("one");
     list.pop(End::Back, &settings.thresholds);
     assert!(view.remove_if_empty(&name(0)));
     drop(view);

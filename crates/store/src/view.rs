@@ -4,9 +4,10 @@
 //!
 //! This file holds the view, reading, and the few functions that every change ends in; see `locking` for its locks,
 //! `writing` for the changes themselves, `walk` for many keys at once, `sweep` for what is due, `changes` for
-//! what it reports.
+//! what it reports, `edit` for collections that are changed in place.
 
 mod changes;
+mod edit;
 mod fast_get;
 mod hashes;
 mod items;
@@ -24,15 +25,18 @@ use larder_base::time::Millis;
 use smallvec::SmallVec;
 
 pub use self::changes::{
-    Change, Deadline, EventClass, Events, Gone, GoneMembers, Report, Tally, What, WrongType,
+    Change, Deadline, EventClass, Events, Gone, GoneMembers, Impact, Report, Tally, What, WrongType,
 };
+pub use self::edit::Edit;
 pub use self::fast_get::FastReads;
 pub use self::hashes::HashMut;
 pub use self::items::FastRead;
+use self::locking::locked;
 pub use self::sweep::{SWEPT_TOGETHER, Stop};
 pub use self::walk::SLOT_BITS;
 use crate::eviction::sampling::Access;
 use crate::expiry;
+use crate::keyspace::subscribers::KeyChange;
 use crate::keyspace::{DbIndex, Interest, Keyspace, Located, SlotData, SlotGuard};
 use crate::record::{Readable, Record, RecordMut, RecordRef};
 use crate::settings::{EvictionBits, Settings};
@@ -83,13 +87,16 @@ pub enum ExpiryMode {
     Keep,
 }
 
-/// See the head of this file.
+/// A locked slot: its database, its number and its contents.
+type Locked<'k> = (DbIndex, u16, SlotGuard<'k>);
+
+/// The locked slots of one command or transaction, through which it reads and changes records.
 pub struct View<'k> {
     keyspace: &'k Keyspace,
     settings: &'k Settings,
     db: DbIndex,
     now: Millis,
-    guards: SmallVec<[(DbIndex, u16, SlotGuard<'k>); 2]>,
+    guards: SmallVec<[Locked<'k>; 2]>,
     /// Slots may be locked on demand, in any order.
     exclusive: bool,
     /// Slots are locked on demand, upwards.
@@ -100,6 +107,10 @@ pub struct View<'k> {
     has_waited: bool,
     /// A key was touched whose slot is not locked.
     strayed: bool,
+    /// A record was not stored for that reason, and no caller has turned that into an error yet.
+    has_refused_write: bool,
+    /// The greatest impact of the command's writes.
+    impact: Impact,
     /// How long it waits for a slot; `None` = for as long as it takes.
     patience: Option<fn() -> Duration>,
     /// It has waited in vain.
@@ -195,6 +206,8 @@ impl<'k> View<'k> {
             ordered: !exclusive,
             has_waited: false,
             strayed: false,
+            has_refused_write: false,
+            impact: Impact::Unchanged,
             patience: None,
             gave_up: false,
             expiry_mode: if keyspace.is_passive() { ExpiryMode::Hide } else { ExpiryMode::Delete },
@@ -224,7 +237,9 @@ impl<'k> View<'k> {
     }
 
     /// Lets the slots go; what the view has to report stays.
+    #[inline]
     pub fn release(&mut self) {
+        self.deliver();
         self.guards.clear();
     }
 
@@ -232,7 +247,11 @@ impl<'k> View<'k> {
     /// stored under it.
     #[inline]
     pub fn take_strayed(&mut self) -> bool {
-        std::mem::take(&mut self.strayed)
+        if !self.strayed {
+            return false;
+        }
+        (self.strayed, self.has_refused_write) = (false, false);
+        true
     }
 
     /// The moment of the command.
@@ -472,9 +491,9 @@ impl<'k> View<'k> {
     }
 
     fn expire(&mut self, spot: Spot, key: &[u8]) {
-        if let Some(record) = self.take_at(spot) {
-            self.discard(record);
-        }
+        let impact = self.impact;
+        self.remove_at(spot);
+        self.impact = impact;
         self.tally.expired += 1;
         self.tell_gone(key, self.settings.lazily.expired);
         self.signal(key, EventClass::Expired, "expired");
@@ -486,22 +505,14 @@ impl<'k> View<'k> {
     }
 
     #[inline(always)]
-    fn at_mut(&mut self, spot: Spot) -> Option<RecordMut<'_>> {
-        self.guards.get_mut(spot.guard).map(|(_, _, data)| data.table.at_mut(spot.place))
+    fn at_mut(&mut self, spot: Spot) -> RecordMut<'_> {
+        locked(&mut self.guards, spot.guard).2.table.at_mut(spot.place)
     }
 
     #[inline]
     fn typed<T: Typed>(&self, spot: Spot) -> Result<Option<&T>, WrongType> {
         let collection = self.at(spot).and_then(RecordRef::readable_collection);
         collection.and_then(T::of).map(Some).ok_or(WrongType)
-    }
-
-    #[inline]
-    fn typed_mut<T: Typed>(&mut self, spot: Spot) -> Result<&mut T, WrongType> {
-        self.at_mut(spot)
-            .and_then(|record| record.into_value())
-            .and_then(T::of_mut)
-            .ok_or(WrongType)
     }
 
     #[inline]
@@ -515,8 +526,9 @@ impl<'k> View<'k> {
         self.plain_at(spot).and_then(Readable::text_value).ok_or(WrongType)
     }
 
-    fn replace(&mut self, spot: Spot, mut record: Record) {
+    fn replace(&mut self, spot: Spot, mut record: Record, impact: Impact) {
         self.preserve(spot);
+        self.raise(spot.guard, spot.place, KeyChange::Changed, impact);
         if let Some(compression) = self.settings.compression {
             record = compression.on_write(record, self.at(spot));
         }
@@ -526,7 +538,7 @@ impl<'k> View<'k> {
         if wake.is_some() {
             self.count_hash(record.as_ref(), 1);
         }
-        let Some((_, slot, data)) = self.guards.get_mut(spot.guard) else { return };
+        let (_, slot, data) = locked(&mut self.guards, spot.guard);
         let old = data.table.at(spot.place).eviction_bits();
         let (meaning, moment) = (settings.eviction_bits, keyspace.moment(now));
         let bits = meaning.replaced(old, moment, settings, &mut data.draws);
@@ -536,17 +548,20 @@ impl<'k> View<'k> {
             keyspace.note_due((db, *slot), data, spot.hash, wake, now);
         }
         let old = data.table.replace(spot.place, record, expiry::mark(wake, now));
-        let change = i32::from(when.is_some()) - i32::from(old.deadline().is_some());
-        if change != 0 {
-            data.volatile = data.volatile.saturating_add_signed(change);
-            keyspace.count(db, *slot, 0, i64::from(change), false);
+        if when.is_some() != old.deadline().is_some() {
+            keyspace.count(db, *slot, 0, data.count_deadline(when.is_some()), false);
         }
         self.count_hash(old.as_ref(), -1);
         self.discard(old);
     }
 
-    fn add(&mut self, mut record: Record) -> Option<Spot> {
+    /// Stores a record whose key is absent. `None` if its slot is not locked: see [`View::take_strayed`].
+    fn add(&mut self, mut record: Record, impact: Impact) -> Option<Spot> {
         let at = self.locate(record.key());
+        let Some(guard) = self.guard(at.slot) else {
+            (self.strayed, self.has_refused_write) = (true, true);
+            return None;
+        };
         if let Some(compression) = self.settings.compression {
             record = compression.on_write(record, None);
         }
@@ -554,7 +569,6 @@ impl<'k> View<'k> {
         let bits = self.fresh_bits(at, record.deadline().is_some());
         record.as_mut().set_eviction_bits(bits);
         record.as_mut().set_lanes(self.keyspace.lanes().saved());
-        let guard = self.guard(at.slot)?;
         if self.keyspace.observed() {
             let key = record.key().to_vec();
             self.notify(&key, EventClass::New, "new");
@@ -564,34 +578,41 @@ impl<'k> View<'k> {
         if wake.is_some() {
             self.count_hash(record.as_ref(), 1);
         }
-        let (_, slot, data) = self.guards.get_mut(guard)?;
+        let (_, slot, data) = locked(&mut self.guards, guard);
         if let Some(wake) = wake {
             keyspace.note_due((db, *slot), data, at.hash, wake, now);
         }
         let place = data.table.insert(at.hash, record, expiry::mark(wake, now), keyspace.hasher());
         let volatile = u32::from(when.is_some());
-        data.volatile = data.volatile.saturating_add(volatile);
+        data.volatile += volatile;
         keyspace.count(db, *slot, 1, i64::from(volatile), false);
+        self.raise(guard, place, KeyChange::Added, impact);
         Some(Spot { guard, place, hash: at.hash })
     }
 
-    fn take_at(&mut self, spot: Spot) -> Option<Record> {
+    fn remove_at(&mut self, spot: Spot) {
+        let record = self.take_at(spot);
+        self.discard(record);
+    }
+
+    fn take_at(&mut self, spot: Spot) -> Record {
         self.preserve(spot);
         self.take_preserved(spot)
     }
 
-    fn take_preserved(&mut self, spot: Spot) -> Option<Record> {
+    fn take_preserved(&mut self, spot: Spot) -> Record {
+        self.raise(spot.guard, spot.place, KeyChange::Removed, Impact::Changed);
         let (db, keyspace) = (self.db, self.keyspace);
-        let (_, slot, data) = self.guards.get_mut(spot.guard)?;
+        let (_, slot, data) = locked(&mut self.guards, spot.guard);
         let record = data.table.remove(spot.place);
         let volatile = u32::from(record.deadline().is_some());
-        data.volatile = data.volatile.saturating_sub(volatile);
+        data.volatile -= volatile;
         keyspace.count(db, *slot, -1, -i64::from(volatile), data.table.is_empty());
         if data.table.is_empty() {
             data.calendar = None;
         }
         self.count_hash(record.as_ref(), -1);
-        Some(record)
+        record
     }
 
     fn discard(&mut self, record: Record) {
@@ -641,7 +662,7 @@ impl<'k> View<'k> {
     #[cold]
     fn preserve_now(&mut self, spot: Spot, goes: bool) {
         let keyspace = self.keyspace;
-        let Some((db, slot, data)) = self.guards.get_mut(spot.guard) else { return };
+        let (db, slot, data) = locked(&mut self.guards, spot.guard);
         let SlotData { table, aside, .. } = &mut **data;
         let record = table.at_mut(spot.place);
         let at = Located { slot: *slot, hash: spot.hash };
@@ -668,14 +689,23 @@ impl<'k> View<'k> {
     /// Lets `write` change a preserved record where it lies, and touches the record if it does. Returns whether it did.
     #[inline(always)]
     fn overwrite(&mut self, spot: Spot, write: impl FnOnce(&mut RecordMut<'_>) -> bool) -> bool {
-        let Some((_, _, data)) = self.guards.get_mut(spot.guard) else { return false };
+        let (db, _, data) = locked(&mut self.guards, spot.guard);
+        let interest = self.keyspace.interest_in(data);
         let SlotData { table, draws, .. } = &mut **data;
         let mut record = table.at_mut(spot.place);
-        let is_written = write(&mut record);
-        if is_written && !self.no_touch {
+        if !write(&mut record) {
+            return false;
+        }
+        // As `raise`, without a second look-up of the slot: most SETs end here.
+        self.impact = Impact::Changed;
+        if interest.is_any() {
+            let key = record.as_ref().key();
+            self.events.raise(interest, *db, key, KeyChange::Changed, Impact::Changed);
+        }
+        if !self.no_touch {
             fast_get::touch(record, draws, self.now, self.keyspace, self.settings);
         }
-        is_written
+        true
     }
 
     #[inline]
@@ -699,12 +729,6 @@ impl<'k> View<'k> {
             dbs.map(|db| keyspace.len(DbIndex(db))).sum()
         };
         keyspace.s3fifo().born(keyspace.physical(self.db), at, self.now, keys)
-    }
-
-    #[inline(always)]
-    fn interest(&mut self, key: &[u8]) -> u8 {
-        let held = self.held(self.db, self.locate(key).slot);
-        held.and_then(|at| self.guards.get(at)).map_or(0, |(_, _, data)| data.interest)
     }
 }
 

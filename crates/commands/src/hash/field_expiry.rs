@@ -312,6 +312,7 @@ pub(super) fn hgetdel(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, 
             removed.push(field);
         }
     }
+    hash.iter_mut().for_each(|hash| hash.unchanged_if(removed.is_empty()));
     drop(hash);
     finish(ctx, key, None, (!removed.is_empty()).then_some("hdel"));
     repeat_removed(ctx, key, &removed);

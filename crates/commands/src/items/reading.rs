@@ -2,7 +2,7 @@
 
 use larder_base::time::Millis;
 use larder_memcached::{Facts, Operation, Options, Outcome, Status, Verb, deadline};
-use larder_store::{Note, Text};
+use larder_store::{Impact, Note, Text};
 
 use super::{Call, Found, answer, find, new_note, redate, store, ttl_s};
 use crate::context::Context;
@@ -26,7 +26,8 @@ pub(super) fn get(ctx: &mut Context<'_>, call: &Call<'_>) -> Result<(), Status> 
     if facts.has(Facts::WON) {
         // Copies are not told: after a failover, one more reader wins.
         let note = ctx.keys.record(key).and_then(|record| record.note()).unwrap_or_default();
-        ctx.keys.set_note(key, Note { marks: note.marks | Note::CLAIMED, ..note });
+        let claimed = Note { marks: note.marks | Note::CLAIMED, ..note };
+        ctx.keys.set_note_with_impact(key, claimed, Impact::Quiet);
     }
     let outcome = Outcome {
         status: Status::Done,

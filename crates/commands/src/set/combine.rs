@@ -120,9 +120,7 @@ fn store(
     let key = args.at(1);
     ctx.reply.count(result.len());
     if result.is_empty() {
-        if ctx.keys.remove(key) {
-            ctx.keys.signal(key, EventClass::Generic, "del");
-        }
+        ctx.keys.delete(key);
     } else {
         ctx.keys.put(key, Value::Set(result), Deadline::None);
         ctx.keys.signal(key, EventClass::Set, event);

@@ -252,9 +252,7 @@ pub(super) fn zrangestore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outco
 pub(crate) fn store(ctx: &mut Context<'_>, key: &[u8], result: SortedSet, event: &'static str) {
     ctx.reply.count(result.len());
     if result.is_empty() {
-        if ctx.keys.remove(key) {
-            ctx.keys.signal(key, EventClass::Generic, "del");
-        }
+        ctx.keys.delete(key);
     } else {
         ctx.keys.put(key, Value::SortedSet(result), Deadline::None);
         ctx.keys.signal(key, EventClass::SortedSet, event);
@@ -285,8 +283,8 @@ fn remove(
     let span = Span::parse(args, by, 2, 3)?;
     let key = args.at(1);
     let removed = match ctx.keys.write::<SortedSet>(key)? {
-        Some(sorted) => {
-            let ranks = span.ranks(sorted, false);
+        Some(mut sorted) => {
+            let ranks = span.ranks(&sorted, false);
             sorted.remove_range(ranks)
         }
         None => 0,

@@ -35,7 +35,7 @@ const SORTED_SET: Family = Family(Group::SortedSet);
 
 /// The rows of this family.
 pub const COMMANDS: &[Command] = &[
-    SORTED_SET.with(Rules::KEYED_POP.undo(Undo::Members)).row(
+    SORTED_SET.with(Rules::pop(Kind::SortedSet).undo(Undo::Members)).row(
         "bzmpop",
         -5,
         WAIT.or(MOVES),
@@ -48,7 +48,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         pops::blocking_pop_many::<SortedSet>,
     ),
-    SORTED_SET.with(Rules::KEYED_POP.undo(Undo::Member)).row(
+    SORTED_SET.with(Rules::pop(Kind::SortedSet).undo(Undo::Member)).row(
         "bzpopmax",
         -3,
         WAIT.or(FAST),
@@ -61,7 +61,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::bzpopmax,
     ),
-    SORTED_SET.with(Rules::KEYED_POP.undo(Undo::Member)).row(
+    SORTED_SET.with(Rules::pop(Kind::SortedSet).undo(Undo::Member)).row(
         "bzpopmin",
         -3,
         WAIT.or(FAST),
@@ -189,7 +189,7 @@ pub const COMMANDS: &[Command] = &[
         ("key min max", "Counts the members between two texts."),
         ranges::zlexcount,
     ),
-    SORTED_SET.with(Rules::KEYED_POP).row(
+    SORTED_SET.with(Rules::pop(Kind::SortedSet)).row(
         "zmpop",
         -4,
         WRITE.or(MOVES),
@@ -312,7 +312,7 @@ pub const COMMANDS: &[Command] = &[
         ("key member [member ...]", "Removes members, and the sorted set if none is left."),
         super::zrem,
     ),
-    SORTED_SET.with(Rules::merge(Rule::Range("zrangebylex")).if_present()).row(
+    SORTED_SET.with(Rules::pop(Kind::SortedSet)).row(
         "zremrangebylex",
         4,
         WRITE,
@@ -322,7 +322,7 @@ pub const COMMANDS: &[Command] = &[
         ("key min max", "Removes the members between two texts."),
         ranges::zremrangebylex,
     ),
-    SORTED_SET.with(Rules::merge(Rule::Range("zrange")).if_present()).row(
+    SORTED_SET.with(Rules::pop(Kind::SortedSet)).row(
         "zremrangebyrank",
         4,
         WRITE,
@@ -332,7 +332,7 @@ pub const COMMANDS: &[Command] = &[
         ("key start stop", "Removes the members of a range of ranks."),
         ranges::zremrangebyrank,
     ),
-    SORTED_SET.with(Rules::merge(Rule::Range("zrangebyscore")).if_present()).row(
+    SORTED_SET.with(Rules::pop(Kind::SortedSet)).row(
         "zremrangebyscore",
         4,
         WRITE,

@@ -115,7 +115,8 @@ impl Claim<'_> {
     /// consumer from a dead one by this, also while there is nothing to deliver.
     pub fn note_attempt(&self, ctx: &mut Context<'_>) -> Result<(), CommandError> {
         let (Claim { key, group: name, consumer }, now) = (*self, ctx.keys.now());
-        let group = ctx.keys.write::<Stream>(key)?.and_then(|stream| stream.group_mut(name));
+        let group =
+            ctx.keys.write_quietly::<Stream>(key)?.and_then(|stream| stream.group_mut(name));
         let group = group.ok_or_else(|| self.no_group())?;
         if group.hear(consumer, now).is_none() {
             group.add_consumer(consumer, now);
@@ -313,7 +314,7 @@ pub(super) fn xclaim(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
     let wanted = args.from(5).iter().map_while(|text| Some((ids::parse(text, 0).ok()?, *text)));
     let wanted: Vec<(StreamId, &[u8])> = wanted.collect();
     let last_id = claim_options(args, 5 + wanted.len(), &mut claiming)?;
-    let stream = ctx.keys.write::<Stream>(claim.key)?.ok_or_else(|| claim.no_group())?;
+    let stream = ctx.keys.write_quietly::<Stream>(claim.key)?.ok_or_else(|| claim.no_group())?;
     let mut moved = None;
     if let Some(group) = stream.group_mut(claim.group)
         && let Some(last_id) = last_id.filter(|id| *id > group.last_id)
@@ -364,7 +365,7 @@ pub(super) fn xautoclaim(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcom
         at += 1;
     }
     check_group(ctx, claim)?;
-    let stream = ctx.keys.write::<Stream>(claim.key)?.ok_or_else(|| claim.no_group())?;
+    let stream = ctx.keys.write_quietly::<Stream>(claim.key)?.ok_or_else(|| claim.no_group())?;
     let next = |stream: &Stream, from: Option<StreamId>| {
         stream.group(claim.group)?.pending_from(from?).next().map(|pending| pending.id)
     };
@@ -468,7 +469,7 @@ pub(super) fn xnack(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Co
     let claim = Claim { key: args.at(1), group: args.at(2), consumer: RELEASED };
     check_group(ctx, claim)?;
     let (options, now) = (Releasing::parse(args)?, ctx.keys.now());
-    let stream = ctx.keys.write::<Stream>(claim.key)?.ok_or(CommandError::NO_SUCH_KEY)?;
+    let stream = ctx.keys.write_quietly::<Stream>(claim.key)?.ok_or(CommandError::NO_SUCH_KEY)?;
     let mut released = 0;
     for id in options.ids {
         let is_forced = options.force && stream.get(id).is_some();

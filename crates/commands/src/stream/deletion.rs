@@ -1,6 +1,7 @@
 //! XDELEX and XACKDEL: deleting entries with regard to the consumer groups that refer to them. Replicas and the append-only
 //! file get XACK and XDEL, which older servers know.
 
+use larder_store::Impact;
 use larder_store::value::stream::{Name, Stream, StreamId};
 
 use super::{CLASS, ids};
@@ -83,7 +84,7 @@ fn delete(
     }
     let wanted = named.iter().map(|text| ids::parse(text, 0));
     let wanted = wanted.collect::<Result<Vec<StreamId>, CommandError>>()?;
-    let stream = ctx.keys.write::<Stream>(key)?.ok_or(CommandError::NO_SUCH_KEY)?;
+    let mut stream = ctx.keys.write::<Stream>(key)?.ok_or(CommandError::NO_SUCH_KEY)?;
     let (mut handled, mut deleted) = (Vec::new(), Vec::new());
     for id in wanted {
         if let Some(name) = group
@@ -109,9 +110,10 @@ fn delete(
         acknowledged += handled.len();
     }
     if references == References::Delete {
-        acknowledged += drop_references(stream, key, &handled, &mut ctx.effects);
+        acknowledged += drop_references(&mut stream, key, &handled, &mut ctx.effects);
     }
     replicate_for_ids(&mut ctx.effects, &[b"XDEL", key], &deleted);
+    stream.set_impact(if deleted.is_empty() { Impact::Quiet } else { Impact::Changed });
     ctx.keys.tally.dirty += acknowledged as u64;
     if !deleted.is_empty() {
         ctx.keys.signal_members(key, CLASS, "xdel", deleted.len());

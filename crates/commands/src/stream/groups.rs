@@ -112,7 +112,7 @@ pub(super) fn create(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
     let is_new = stream.is_none();
     let id = group_id(args.at(4), stream)?;
     let group = Group::new(name, id, position.entries_read);
-    if !ctx.keys.write_or_create::<Stream>(key)?.add_group(group) {
+    if !ctx.keys.write_or_create::<Stream>(key)?.quietly().add_group(group) {
         return Err(CommandError::data("BUSYGROUP Consumer Group name already exists"));
     }
     ctx.effects.replicate_as(args.all());
@@ -139,7 +139,9 @@ pub(super) fn set_id(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
         b"+" => StreamId::MAX,
         text => group_id(text, Some(stream))?,
     };
-    if let Some(group) = ctx.keys.write::<Stream>(key)?.and_then(|stream| stream.group_mut(name)) {
+    if let Some(group) =
+        ctx.keys.write_quietly::<Stream>(key)?.and_then(|stream| stream.group_mut(name))
+    {
         (group.last_id, group.entries_read) = (id, position.entries_read);
     }
     ctx.effects.replicate_as(args.all());
@@ -154,7 +156,9 @@ pub(super) fn destroy(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, 
         ctx.reply.integer(0);
         return Ok(Outcome::Done);
     }
-    if let Some(gone) = ctx.keys.write::<Stream>(key)?.and_then(|stream| stream.take_group(name)) {
+    if let Some(gone) =
+        ctx.keys.write_quietly::<Stream>(key)?.and_then(|stream| stream.take_group(name))
+    {
         ctx.keys.discard_part(larder_store::Value::Stream(gone));
     }
     ctx.effects.replicate_as(args.all());
@@ -176,7 +180,9 @@ pub(super) fn create_consumer(
         ctx.reply.integer(0);
         return Ok(Outcome::Done);
     }
-    if let Some(group) = ctx.keys.write::<Stream>(key)?.and_then(|stream| stream.group_mut(name)) {
+    if let Some(group) =
+        ctx.keys.write_quietly::<Stream>(key)?.and_then(|stream| stream.group_mut(name))
+    {
         group.add_consumer(args.at(4), now);
     }
     ctx.effects.replicate_as(args.all());
@@ -196,7 +202,7 @@ pub(super) fn delete_consumer(
         ctx.reply.integer(0);
         return Ok(Outcome::Done);
     }
-    let group = ctx.keys.write::<Stream>(key)?.and_then(|stream| stream.group_mut(name));
+    let group = ctx.keys.write_quietly::<Stream>(key)?.and_then(|stream| stream.group_mut(name));
     let pending = group.and_then(|group| group.remove_consumer(args.at(4))).unwrap_or(0);
     ctx.effects.replicate_as(args.all());
     ctx.reply.count(pending);
@@ -243,7 +249,7 @@ pub(super) fn xack(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Com
     }
     let ids = args.from(3).iter().map(|text| ids::parse(text, 0));
     let ids = ids.collect::<Result<SmallVec<[StreamId; 4]>, CommandError>>()?;
-    let group = ctx.keys.write::<Stream>(key)?.and_then(|stream| stream.group_mut(name));
+    let group = ctx.keys.write_quietly::<Stream>(key)?.and_then(|stream| stream.group_mut(name));
     let done = group.map_or(0, |group| ids.iter().filter(|id| group.acknowledge(**id)).count());
     ctx.reply.count(done);
     ctx.keys.tally.dirty += done as u64;

@@ -125,7 +125,7 @@ fn totals_of(ctx: &mut Context<'_>, key: &[u8]) -> Result<ProducerTotals, Comman
 
 /// Every change of a stream's producers goes through here.
 fn update(ctx: &mut Context<'_>, key: &[u8], update: ProducerUpdate) -> Result<(), CommandError> {
-    let stream = ctx.keys.write::<Stream>(key)?.ok_or(CommandError::NO_SUCH_KEY)?;
+    let stream = ctx.keys.write_quietly::<Stream>(key)?.ok_or(CommandError::NO_SUCH_KEY)?;
     if ctx.effects.are_wanted() {
         update.with_command(key, |words| ctx.effects.replicate_as(words));
     }

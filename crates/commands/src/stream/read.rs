@@ -275,7 +275,7 @@ fn deliver(
     reading: &Reading<'_>,
 ) -> Result<(), CommandError> {
     let now = ctx.keys.now();
-    let stream = ctx.keys.write::<Stream>(key)?.ok_or(WrongType)?;
+    let stream = ctx.keys.write_quietly::<Stream>(key)?.ok_or(WrongType)?;
     let (last, place) =
         stream.group(name).map_or((StreamId::MAX, None), |group| (group.last_id, group.place));
     let (mark, mut delivered) = (ctx.reply.defer(), SmallVec::<[StreamId; 4]>::new());
@@ -331,7 +331,7 @@ fn history(
 ) -> Result<(), CommandError> {
     Claim { key, group: name, consumer }.note_attempt(ctx)?;
     let now = ctx.keys.now();
-    let stream = ctx.keys.write::<Stream>(key)?.ok_or(WrongType)?;
+    let stream = ctx.keys.write_quietly::<Stream>(key)?.ok_or(WrongType)?;
     let Some(group) = stream.group(name) else { return Ok(()) };
     let count = reading.count.unwrap_or(usize::MAX);
     let pending: Vec<StreamId> = match (group.consumer(consumer), behind.next()) {

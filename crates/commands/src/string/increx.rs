@@ -225,8 +225,7 @@ fn increment<N: Number>(
 
 fn write<N: Number>(ctx: &mut Context<'_>, key: &[u8], value: N, deadline: Deadline) {
     if matches!(deadline, Deadline::At(when) if when <= ctx.keys.gone_by()) {
-        if ctx.keys.remove(key) {
-            ctx.keys.signal(key, EventClass::Generic, "del");
+        if ctx.keys.delete(key) {
             ctx.effects.replicate_as(&[deletion(ctx.settings.lazily.expired), key]);
         }
         return;

@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering;
 
 use larder_base::Slot;
 use larder_base::number::{parse_f64, parse_i64};
-use larder_commands::{Args, Context, Run, hyperloglog};
-use larder_protocol::response::{self, Value};
+use larder_commands::{Args, Context, hyperloglog};
 use larder_regions::{Cell, Cells, Head, Kind, Malformed, Mode, Role, Stamp, State, Writer};
+use larder_store::view::GoneMembers;
 use larder_store::{Deadline, Text, View};
 use smallvec::SmallVec;
 
@@ -19,8 +19,6 @@ pub struct SharedWrite<'r> {
     rule: Rule,
     args: Args<'r>,
     keys: SmallVec<[(&'r [u8], Before); 1]>,
-    /// Where the command's reply begins.
-    reply_start: usize,
 }
 
 /// What the handler overwrites and the delta needs.
@@ -29,7 +27,7 @@ struct Before {
     existed: bool,
     /// The cell that is counted in.
     cell: Cell,
-    /// The values of the named members, the names in a range, or the string of a HyperLogLog.
+    /// The values of the named members, or the string of a HyperLogLog.
     values: Vec<Option<Vec<u8>>>,
     /// The cells of the members that are written under a condition.
     cells: Cells,
@@ -56,15 +54,13 @@ impl<'r> SharedWrite<'r> {
             // Removals of absent members are not refused when memory is full, so they must add nothing then.
             *is_unconditional &= !engine.regions.refuses_tombstones.load(Ordering::Relaxed);
         }
-        let mut write = SharedWrite { rule, args, keys: SmallVec::new(), reply_start: 0 };
+        let mut write = SharedWrite { rule, args, keys: SmallVec::new() };
         for key in shared {
-            let before = write.note(engine, context, key)?;
+            let before = write.note(context, key)?;
             write.keys.push((key, before));
         }
-        write.reply_start = context.reply.len();
-        if let Rule::Pop { .. } = rule {
-            // The reply names what was removed, so it must be complete.
-            context.reply_max = usize::MAX;
+        if let Rule::Pop(_) = rule {
+            context.keys.events.removed_members = Some(Vec::new());
         }
         Ok(write)
     }
@@ -76,6 +72,14 @@ impl<'r> SharedWrite<'r> {
         context: &mut Context<'_>,
         has_changed: bool,
     ) -> Result<(), Malformed> {
+        let removed = match self.rule {
+            Rule::Pop(_) => {
+                let removed = context.keys.events.removed_members.take().unwrap_or_default();
+                assert!(!has_changed || !removed.is_empty(), "the store lists what was removed");
+                removed
+            }
+            _ => Vec::new(),
+        };
         let is_unconditional =
             matches!(self.rule, Rule::Delete | Rule::Members { is_unconditional: true, .. });
         if !has_changed && !is_unconditional {
@@ -83,10 +87,6 @@ impl<'r> SharedWrite<'r> {
         }
         // A stamp is a change that save points wait for.
         context.keys.tally.dirty += u64::from(!has_changed);
-        let popped = match self.rule {
-            Rule::Pop { .. } => strings_of(context.reply.written_since(self.reply_start)),
-            _ => Vec::new(),
-        };
         let now = context.keys.now();
         for (key, mut before) in std::mem::take(&mut self.keys) {
             let mut state = KeyState::lock(&mut context.keys, key, Mode::Shared);
@@ -116,7 +116,7 @@ impl<'r> SharedWrite<'r> {
             let (existed, mark) = (before.existed, engine.regions.mark(Slot::of_key(key).get()));
             let occasion =
                 Occasion { stamp, head: &known.head, writer: engine.regions.writer(mark) };
-            let Some(mut delta) = self.delta(state.keys(), key, occasion, before, &popped) else {
+            let Some(mut delta) = self.delta(state.keys(), key, occasion, before, &removed) else {
                 continue;
             };
             if existed {
@@ -146,12 +146,7 @@ impl<'r> SharedWrite<'r> {
         self.args.from(first).iter().step_by(step).copied()
     }
 
-    fn note(
-        &self,
-        engine: &Engine,
-        context: &mut Context<'_>,
-        key: &[u8],
-    ) -> Result<Before, Malformed> {
+    fn note(&self, context: &mut Context<'_>, key: &[u8]) -> Result<Before, Malformed> {
         let keys = &mut context.keys;
         let existed = matches!(self.rule, Rule::Delete) || keys.contains(key);
         let mut before = Before { existed, ..Before::default() };
@@ -169,9 +164,6 @@ impl<'r> SharedWrite<'r> {
             }
             // The handler leaves an existing key alone, so its value need not be read.
             (Rule::Create, _) if existed => {}
-            (Rule::Range(reader), _) if before.existed => {
-                before.values = list_range(engine, context, reader, self.args);
-            }
             (Rule::Raise, _) => before.values.push(values::one(keys, key, Kind::String, b"")),
             (_, Some((kind, name))) => {
                 let mut state = KeyState::lock(keys, key, Mode::Shared);
@@ -192,13 +184,15 @@ impl<'r> SharedWrite<'r> {
         key: &[u8],
         Occasion { stamp, head, writer }: Occasion<'_>,
         before: Before,
-        popped: &[Vec<u8>],
+        removed: &[GoneMembers],
     ) -> Option<State> {
         let now = keys.now();
         let record = keys.record(key);
         let written = |kind: Kind, name: &[u8]| {
             (name.to_vec(), record.and_then(|record| values::of(record, kind, name, now)))
         };
+        let removed = removed.iter().filter(|it| *it.key == *key).flat_map(|it| &it.members);
+        let removals = removed.map(|name| (name.to_vec(), None));
         let delta = match (self.rule, self.counted()) {
             (Rule::Members { kind, names, is_unconditional }, _) => {
                 let mut old = before.values.into_iter();
@@ -234,16 +228,7 @@ impl<'r> SharedWrite<'r> {
                     None => replacement(keys, key, stamp),
                 }
             }
-            (Rule::Pop { kind, names_key }, _) => {
-                let (named, members) = popped.split_at_checked(usize::from(names_key))?;
-                let members = members.iter().step_by(if kind == Kind::Set { 1 } else { 2 });
-                let members = members.filter(|_| named.iter().all(|named| named == key));
-                State::writing(stamp, kind, members.map(|name| (name.clone(), None)))
-            }
-            (Rule::Range(_), _) => {
-                let names = before.values.into_iter().flatten();
-                State::writing(stamp, Kind::SortedSet, names.map(|name| (name, None)))
-            }
+            (Rule::Pop(kind), _) => State::writing(stamp, kind, removals),
             (Rule::Count(_), Some((kind, name))) => {
                 let number = |text: Option<&[u8]>| text.and_then(parse_i64).unwrap_or(0);
                 let old = number(before.cell.visible(kind).as_deref());
@@ -293,17 +278,18 @@ pub fn record_replacement(
         return Ok(());
     }
     let head = state.head()?;
+    let is_mergeable = state.keys().record(key).is_none_or(|it| values::kind_of(it).is_some());
     let delta = replacement(state.keys(), key, engine.regions.stamp(now, &head));
     Effect::Own(&delta).requests(key, |words| context.effects.replicate_as(words));
     state.record_own(State { head, ..State::default() }, delta);
-    Ok(())
+    // The rules refuse such a command. If they miss one, its key is deleted everywhere, and the client must not get OK.
+    if is_mergeable { Ok(()) } else { Err(Malformed) }
 }
 
 /// The delta that replaces a key with what it holds now.
 fn replacement(keys: &mut View<'_>, key: &[u8], stamp: Stamp) -> State {
     let Some(record) = keys.record(key) else { return State::deletion(stamp) };
     let Some(kind) = values::kind_of(record) else {
-        debug_assert!(false, "the rules refuse what cannot be merged");
         keys.remove(key);
         return State::deletion(stamp);
     };
@@ -324,35 +310,4 @@ fn raised_registers(old: Option<&[u8]>, new: Option<&[u8]>) -> Option<Vec<(u16, 
     let old = old.iter().copied().chain(std::iter::repeat(0));
     let pairs = (0..).zip(new.iter().copied()).zip(old);
     Some(pairs.filter_map(|((index, new), old)| (new > old).then_some((index, new))).collect())
-}
-
-/// The members that a read command lists for the arguments of a removal. Wrong arguments are left for the removal to report.
-fn list_range(
-    engine: &Engine,
-    context: &mut Context<'_>,
-    reader: &str,
-    args: Args<'_>,
-) -> Vec<Option<Vec<u8>>> {
-    let entry = engine.registry.find_recorded(reader.as_bytes());
-    let Some(Run::Data(handler)) = entry.map(|entry| entry.command.run) else { return Vec::new() };
-    let (start, tally) = (context.reply.len(), context.keys.tally);
-    let reply_max = std::mem::replace(&mut context.reply_max, usize::MAX);
-    let names = handler(context, args).map(|_| strings_of(context.reply.written_since(start)));
-    context.reply.truncate(start);
-    (context.keys.tally, context.reply_max) = (tally, reply_max);
-    names.into_iter().flatten().map(Some).collect()
-}
-
-/// The leaves of a reply in their order, in either version of the protocol. Those that are no strings are empty.
-fn strings_of(reply: &[u8]) -> Vec<Vec<u8>> {
-    fn collect(value: &Value, strings: &mut Vec<Vec<u8>>) {
-        match value.as_array() {
-            Some(items) => items.iter().for_each(|item| collect(item, strings)),
-            None => strings.push(value.as_bytes().unwrap_or_default().to_vec()),
-        }
-    }
-    let (parsed, mut strings) = (response::parse(reply).ok().flatten(), Vec::new());
-    debug_assert!(parsed.is_some(), "a handler writes one whole reply");
-    parsed.iter().for_each(|(value, _)| collect(value, &mut strings));
-    strings
 }

@@ -71,7 +71,7 @@ fn replay(context: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandE
     }
     apply(&mut context.keys, args.at(1), args.at(2), args.at(3)).map_err(malformed)?;
     // A slot import journals only the commands that count as changes.
-    context.keys.tally.dirty += 1;
+    context.keys.count_outside();
     context.reply.ok();
     Ok(Outcome::Done)
 }

@@ -292,9 +292,7 @@ impl<'v, 'k> KeyState<'v, 'k> {
     /// Deletes whatever the key holds, since even a newer value may come from a database that lags.
     fn invalidate(&mut self, invalidation: &State) {
         let (keys, key) = (&mut *self.keys, self.key);
-        if keys.remove(key) {
-            keys.signal(key, EventClass::Generic, "del");
-        }
+        keys.delete(key);
         if let Some(placeholder) = invalidation.placeholder() {
             keys.set_string(key, placeholder.value, Deadline::At(placeholder.deadline));
             keys.signal(key, EventClass::String, "set");

@@ -151,20 +151,23 @@ pub(crate) fn put_member(keys: &mut View<'_>, key: &[u8], kind: Kind, name: &[u8
         Kind::Hash => keys.write_or_create_hash(key).map(|mut hash| {
             hash.set(name, &cell.visible(kind).unwrap_or_default(), now, limits);
         }),
-        Kind::Set => keys.write_or_create::<Set>(key).map(|set| _ = set.insert(name, limits)),
+        Kind::Set => keys.write_or_create::<Set>(key).map(|mut set| _ = set.insert(name, limits)),
         _ => keys
             .write_or_create::<SortedSet>(key)
-            .map(|it| _ = it.insert(name, cell.score(), limits)),
+            .map(|mut it| _ = it.insert(name, cell.score(), limits)),
     };
     debug_assert!(written.is_ok(), "a change of the type replaces the key");
 }
 
 fn remove_member(keys: &mut View<'_>, key: &[u8], kind: Kind, name: &[u8]) -> bool {
+    if one(keys, key, kind, name).is_none() {
+        return false;
+    }
     let now = keys.now();
     let removed = match kind {
         Kind::Hash => keys.write_hash(key).map(|it| it.map(|mut hash| hash.remove(name, now))),
-        Kind::Set => keys.write::<Set>(key).map(|it| it.map(|set| set.remove(name))),
-        _ => keys.write::<SortedSet>(key).map(|it| it.map(|set| set.remove(name).is_some())),
+        Kind::Set => keys.write::<Set>(key).map(|it| it.map(|mut set| set.remove(name))),
+        _ => keys.write::<SortedSet>(key).map(|it| it.map(|mut set| set.remove(name).is_some())),
     };
     removed == Ok(Some(true))
 }

@@ -206,7 +206,7 @@ fn a_slot_reports_no_more_than_somebody_there_wants_to_know() {
     let reports = |key: &[u8]| {
         let at = server.keyspace.locate(key);
         let mut view = server.keyspace.view(&server.settings, DbIndex(0), &[at], now());
-        view.modified(key);
+        view.set_string(key, b"1", larder_store::Deadline::None);
         !view.events.changes.is_empty()
     };
     let [mut watches, mut waits, mut leaves] = [0; 3].map(|_| new_session(now()));

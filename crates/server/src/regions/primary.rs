@@ -15,7 +15,7 @@ use larder_engine::restrictions::Restriction;
 use larder_protocol::encode::encode_command;
 use larder_regions::link::{Arrival, Ledger, LinkError, Node};
 use larder_regions::{Malformed, Mark, Marks, Mode, Received, SlotMap, Slots, Stamp, State};
-use larder_store::{DbIndex, EventClass, ExpiryMode, View};
+use larder_store::{DbIndex, ExpiryMode, View};
 use parking_lot::MutexGuard;
 
 use super::host::{RegionHost, Situation};
@@ -184,9 +184,7 @@ impl<'s> Primary<'s> {
             encode_command(&mut self.effects, &[&b"UNLINK"[..], &key]);
             self.change(&key, |keys, _| {
                 keys.set_expiry_mode(ExpiryMode::Keep);
-                if keys.remove(&key) {
-                    keys.signal(&key, EventClass::Generic, "del");
-                }
+                keys.delete(&key);
                 Ok(())
             })?;
         }

@@ -55,7 +55,7 @@ impl Replay<'_> {
                 let mut view = server.keyspace.view(&server.settings, db, &[at], now());
                 view.set_expiry_mode(ExpiryMode::Keep);
                 match view.write::<Stream>(&key) {
-                    Ok(Some(stream)) => _ = stream.trim(Bound::Len(0), false, None),
+                    Ok(Some(mut stream)) => _ = stream.trim(Bound::Len(0), false, None),
                     Ok(None) | Err(_) => _ = view.remove(&key),
                 }
             }

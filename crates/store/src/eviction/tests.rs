@@ -213,7 +213,7 @@ fn a_rare_key_with_a_deadline_is_found_among_hashes_whose_fields_have_some() {
     let (now, limits) = (cache.now, cache.settings.thresholds);
     for number in 0..3000 {
         let (mut view, key) = (cache.view(), format!("{{tag}}{number}"));
-        let hash = view.write_or_create::<Hash>(key.as_bytes()).expect("a hash");
+        let mut hash = view.write_or_create::<Hash>(key.as_bytes()).expect("a hash");
         hash.set(b"field", b"v", now, &limits);
         hash.set_deadline(b"field", Some(Millis(now.0 + 100_000)), now, &limits);
         view.note_members(key.as_bytes());

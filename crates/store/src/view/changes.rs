@@ -1,12 +1,21 @@
-//! What a view tells about its work, and how: what happened to keys, and counts. It knows no value.
+//! What a view reports about its work: changes of keys, keyspace notifications and counts. It knows no value.
+//!
+//! The functions that add, replace, edit and remove records raise each change themselves, through [`Events::raise`]. From
+//! there it reaches the clients that watch, cache or wait for the key, and the keyspace's subscribers. A command adds only
+//! what the store cannot know: the name of the notification, and how many changes it counts for save points.
 
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 
+use larder_base::slot::Slot;
 use larder_base::time::Millis;
 
-use super::View;
-use crate::keyspace::{DbIndex, Interest};
+use super::{ExpiryMode, View, locked};
+use crate::keyspace::subscribers::{BulkChange, KeyChange, Subscriber, Visitor};
+use crate::keyspace::{DbIndex, Interest, Keyspace};
 use crate::record::Record;
+use crate::settings::Settings;
+use crate::table::Place;
 
 /// The key holds another type than the command wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +57,26 @@ pub enum EventClass {
     New,
     /// `t`
     Stream,
+}
+
+/// Which readers learn of a write. The two in the middle exist because Redis treats some commands that way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Impact {
+    /// None: the key is as it was.
+    Unchanged,
+    /// Only clients, although the key is as it was, as after an LTRIM that removes nothing.
+    Touched,
+    /// Only subscribers: the key changed, but not for WATCH and caches, as when a consumer group reads a stream.
+    Quiet,
+    /// All of them.
+    Changed,
+}
+
+impl Impact {
+    /// [`Changed`](Self::Changed), or else [`Unchanged`](Self::Unchanged).
+    pub fn changed_if(is_changed: bool) -> Impact {
+        if is_changed { Impact::Changed } else { Impact::Unchanged }
+    }
 }
 
 /// What happened to a key.
@@ -100,17 +129,29 @@ pub struct Tally {
     pub dirty: u64,
 }
 
+impl Tally {
+    /// The modifications that are not the expiry of a key.
+    #[inline]
+    pub fn changes(&self) -> u64 {
+        self.dirty - self.expired
+    }
+}
+
 /// What a view leaves behind for others to do.
 #[derive(Debug, Default)]
 pub struct Report {
     /// What happened, in order; only what somebody wants to hear.
     pub changes: Vec<Change>,
+    /// The changes that subscribers have not received yet.
+    undelivered: Vec<(DbIndex, Box<[u8]>, KeyChange)>,
+    /// Members that were removed by rank or at random, which no argument names. A reader that wants them sets this to `Some`.
+    pub removed_members: Option<Vec<GoneMembers>>,
     /// Values to be freed off the hot path.
     pub trash: Vec<Record>,
     /// Keys that went of themselves (expired), in order, while the keyspace is journaled: copies of the data
     /// wait to be told.
     pub gone: Vec<Gone>,
-    /// The same of members of collections.
+    /// The same of members of collections, unless a command has propagated their removal.
     pub gone_members: Vec<GoneMembers>,
     /// Collections with more due members than a visit takes: whoever sweeps goes on with them.
     pub unfinished: Vec<Box<[u8]>>,
@@ -118,6 +159,8 @@ pub struct Report {
 
 static NOTHING: Report = Report {
     changes: Vec::new(),
+    undelivered: Vec::new(),
+    removed_members: None,
     trash: Vec::new(),
     gone: Vec::new(),
     gone_members: Vec::new(),
@@ -135,6 +178,46 @@ impl Events {
     pub fn is_nothing(&self) -> bool {
         self.0.is_none()
     }
+
+    /// Hands the change of a key to each kind of reader that wants it.
+    #[cold]
+    pub(super) fn raise(
+        &mut self,
+        interest: Interest,
+        db: DbIndex,
+        key: &[u8],
+        change: KeyChange,
+        impact: Impact,
+    ) {
+        for what in for_clients(interest, impact) {
+            self.changes.push(Change { db, key: key.into(), what });
+        }
+        if is_for_subscribers(interest, impact) {
+            self.undelivered.push((db, key.into(), change));
+        }
+    }
+
+    /// Takes back the last [`raise`](Self::raise), which had these arguments.
+    #[cold]
+    pub(super) fn retract(&mut self, interest: Interest, impact: Impact) {
+        for _ in for_clients(interest, impact) {
+            self.changes.pop();
+        }
+        if is_for_subscribers(interest, impact) {
+            self.undelivered.pop();
+        }
+    }
+}
+
+fn for_clients(interest: Interest, impact: Impact) -> impl Iterator<Item = What> {
+    let watching = Interest(Interest::WATCHED.0 | Interest::TRACKED.0 | Interest::OBSERVED.0);
+    let is_visible = matches!(impact, Impact::Touched | Impact::Changed);
+    let readers = [(watching, What::Modified), (Interest::BLOCKED, What::Ready)].into_iter();
+    readers.filter_map(move |(kind, what)| (is_visible && interest.has(kind)).then_some(what))
+}
+
+fn is_for_subscribers(interest: Interest, impact: Impact) -> bool {
+    impact >= Impact::Quiet && interest.has(Interest::SUBSCRIBED)
 }
 
 impl Deref for Events {
@@ -152,7 +235,7 @@ impl DerefMut for Events {
     }
 }
 
-/// Members of a collection that expired and that no command has told of.
+/// Members that were removed from a collection.
 #[derive(Clone, Debug)]
 pub struct GoneMembers {
     /// The database.
@@ -163,15 +246,92 @@ pub struct GoneMembers {
     pub members: Vec<Box<[u8]>>,
 }
 
-impl View<'_> {
-    /// A key was modified, and this notification is due: every mutation ends with one of these per key.
-    #[inline]
-    pub fn signal(&mut self, key: &[u8], class: EventClass, event: &'static str) {
-        self.modified(key);
-        self.notify(key, class, event);
+impl Keyspace {
+    /// Adds a subscriber, which first receives the present keys and hidden slots. Only in the exclusive section.
+    pub fn subscribe(&self, subscriber: Arc<dyn Subscriber>) {
+        subscriber.bulk_changed(BulkChange::Filled(&|visit| self.visit_all(visit)));
+        subscriber.bulk_changed(BulkChange::Hidden(&self.hidden_slots()));
+        self.subscribers.write().push(subscriber);
+        self.set_interest(Interest::SUBSCRIBED, true);
     }
 
-    /// As `signal`, for a change of so many members: each is one of the changes that a save point waits for.
+    /// Visits every record, even one that is due or hidden.
+    pub(crate) fn visit_all(&self, visit: &mut Visitor<'_>) {
+        let settings = Settings::default();
+        for db in self.stored_databases() {
+            for slot in self.occupied_slots(db).into_iter().filter_map(Slot::new) {
+                let keys = self.keys_in_slot(db, slot, usize::MAX);
+                let mut view = self.view_slots(&settings, db, &[slot.get()], Millis(0));
+                view.set_expiry_mode(ExpiryMode::Keep);
+                for key in keys {
+                    view.record(&key).into_iter().for_each(|record| visit(db, record));
+                }
+            }
+        }
+    }
+}
+
+impl View<'_> {
+    /// Reports a change of the record at a place. It costs one branch while no reader wants it.
+    #[inline(always)]
+    pub(super) fn raise(&mut self, guard: usize, place: Place, change: KeyChange, impact: Impact) {
+        self.impact = self.impact.max(impact);
+        let (db, _, data) = locked(&mut self.guards, guard);
+        let interest = self.keyspace.interest_in(data);
+        if interest.is_any() {
+            self.events.raise(interest, *db, data.table.at(place).key(), change, impact);
+        }
+    }
+
+    /// Hands the changes so far to the keyspace's subscribers. The view calls this before it unlocks its slots.
+    #[inline]
+    pub(super) fn deliver(&mut self) {
+        if !self.events.is_nothing() {
+            self.deliver_now();
+        }
+    }
+
+    #[cold]
+    fn deliver_now(&mut self) {
+        if self.events.undelivered.is_empty() {
+            return;
+        }
+        let (home, expiry_mode) = (self.db, self.expiry_mode);
+        self.expiry_mode = ExpiryMode::Keep;
+        let subscribers = self.keyspace.subscribers.read();
+        for (db, key, change) in std::mem::take(&mut self.events.undelivered) {
+            self.select(db);
+            let record = self.record(&key);
+            subscribers.iter().for_each(|it| it.key_changed(db, &key, change, record));
+        }
+        (self.db, self.expiry_mode) = (home, expiry_mode);
+    }
+
+    /// Begins a command: [`impact`](Self::impact) starts over.
+    #[inline]
+    pub fn reset_impact(&mut self) {
+        self.impact = Impact::Unchanged;
+    }
+
+    /// The greatest impact of the command's writes. The expiry of a key is not the command's write.
+    #[inline]
+    pub fn impact(&self) -> Impact {
+        self.impact
+    }
+
+    /// Counts a change that the command made through another view, such as that of the shadow database.
+    pub fn count_outside(&mut self) {
+        self.tally.dirty += 1;
+        self.impact = self.impact.max(Impact::Quiet);
+    }
+
+    /// Publishes the keyspace notification of a change, and counts the change for save points.
+    #[inline]
+    pub fn signal(&mut self, key: &[u8], class: EventClass, event: &'static str) {
+        self.signal_members(key, class, event, 1);
+    }
+
+    /// The same for a change of so many members, each of which counts.
     #[inline]
     pub fn signal_members(
         &mut self,
@@ -181,49 +341,23 @@ impl View<'_> {
         members: usize,
     ) {
         if self.strayed && !self.holds(key) {
+            // Nothing was stored there, so nothing may be propagated.
             return;
         }
         self.tally.dirty += members as u64;
-        self.tell_modified(key);
         self.notify(key, class, event);
-    }
-
-    /// As `signal`, for the other key of one change (an element that moved): it counts once.
-    pub fn signal_also(&mut self, key: &[u8], class: EventClass, event: &'static str) {
-        self.tell_modified(key);
-        self.notify(key, class, event);
-    }
-
-    /// A key was modified.
-    #[inline]
-    pub fn modified(&mut self, key: &[u8]) {
-        if self.strayed && !self.holds(key) {
-            // Nothing was stored there: no copy may repeat it.
-            return;
-        }
-        self.tally.dirty += 1;
-        self.tell_modified(key);
-    }
-
-    #[inline(always)]
-    fn tell_modified(&mut self, key: &[u8]) {
-        let interest = self.interest(key);
-        if interest & (Interest::WATCHED.0 | Interest::TRACKED.0) != 0 || self.keyspace.observed() {
-            self.report(key, What::Modified);
-        }
-        if interest & Interest::BLOCKED.0 != 0 {
-            self.report(key, What::Ready);
-        }
     }
 
     /// Those who wait for a key are to look at it again, though nothing was modified that watchers see.
     pub fn wake(&mut self, key: &[u8]) {
-        if self.interest(key) & Interest::BLOCKED.0 != 0 {
+        if let Some(guard) = self.held(self.db, self.locate(key).slot)
+            && Interest(locked(&mut self.guards, guard).2.interest).has(Interest::BLOCKED)
+        {
             self.report(key, What::Ready);
         }
     }
 
-    /// A notification without a modification.
+    /// Publishes a keyspace notification, and counts nothing.
     #[inline]
     pub fn notify(&mut self, key: &[u8], class: EventClass, event: &'static str) {
         if self.keyspace.observed() {
@@ -232,7 +366,7 @@ impl View<'_> {
     }
 
     #[cold]
-    pub(super) fn report(&mut self, key: &[u8], what: What) {
+    fn report(&mut self, key: &[u8], what: What) {
         self.events.changes.push(Change { db: self.db, key: key.into(), what });
     }
 }

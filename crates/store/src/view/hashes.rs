@@ -3,21 +3,27 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use super::{View, WrongType};
+use super::{Edit, View, WrongType};
 use crate::record::RecordRef;
 use crate::value::Hash;
 
 /// A hash that is being changed. Dropping it updates the database's count.
 pub struct HashMut<'v> {
-    hash: &'v mut Hash,
+    hash: Edit<'v, Hash>,
     had_deadlines: bool,
     count: Option<&'v AtomicI64>,
 }
 
 impl<'v> HashMut<'v> {
     #[inline]
-    pub(super) fn new(hash: &'v mut Hash, count: Option<&'v AtomicI64>) -> HashMut<'v> {
+    pub(super) fn new(hash: Edit<'v, Hash>, count: Option<&'v AtomicI64>) -> HashMut<'v> {
         HashMut { had_deadlines: hash.earliest_expiry().is_some(), hash, count }
+    }
+
+    /// As [`Edit::unchanged_if`].
+    #[inline]
+    pub fn unchanged_if(&mut self, is_unchanged: bool) {
+        self.hash.unchanged_if(is_unchanged);
     }
 }
 
@@ -26,14 +32,14 @@ impl Deref for HashMut<'_> {
 
     #[inline]
     fn deref(&self) -> &Hash {
-        self.hash
+        &self.hash
     }
 }
 
 impl DerefMut for HashMut<'_> {
     #[inline]
     fn deref_mut(&mut self) -> &mut Hash {
-        self.hash
+        &mut self.hash
     }
 }
 
@@ -53,7 +59,7 @@ impl View<'_> {
     /// # Errors
     /// `WrongType` if the key holds another type.
     #[inline]
-    pub fn write_hash(&mut self, key: &[u8]) -> Result<Option<HashMut<'_>>, WrongType> {
+    pub fn write_hash<'v>(&'v mut self, key: &'v [u8]) -> Result<Option<HashMut<'v>>, WrongType> {
         let count = self.keyspace.expiring_hashes_counter(self.db);
         Ok(self.write(key)?.map(|hash| HashMut::new(hash, count)))
     }
@@ -63,7 +69,7 @@ impl View<'_> {
     /// # Errors
     /// `WrongType` if the key holds another type.
     #[inline]
-    pub fn write_or_create_hash(&mut self, key: &[u8]) -> Result<HashMut<'_>, WrongType> {
+    pub fn write_or_create_hash<'v>(&'v mut self, key: &'v [u8]) -> Result<HashMut<'v>, WrongType> {
         let count = self.keyspace.expiring_hashes_counter(self.db);
         Ok(HashMut::new(self.write_or_create(key)?, count))
     }

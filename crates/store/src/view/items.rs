@@ -1,11 +1,12 @@
-//! Strings together with their notes, as memcached clients read and write them. What is reported is the caller's business.
+//! Strings together with their notes, as memcached clients read and write them. The keyspace notification is the caller's business.
 
 use larder_base::number;
 use larder_base::time::Millis;
 
 use super::fast_get::touch;
-use super::{INLINE_TEXT_MAX, View, is_due};
+use super::{INLINE_TEXT_MAX, Impact, View, is_due, locked};
 use crate::eviction::sampling::Access;
+use crate::keyspace::subscribers::KeyChange;
 use crate::keyspace::{DbIndex, Keyspace, Located, SlotData};
 use crate::note::Note;
 use crate::record::{Readable, Record, RecordMut, RecordRef};
@@ -68,10 +69,11 @@ impl View<'_> {
             self.preserve(spot);
             if !self.may_compress(text)
                 && self.redate_in_place(spot, when)
-                && let Some(mut record) = self.at_mut(spot)
-                && record.overwrite_noted(integer.map_or(Text::Bytes(text), Text::Int), note)
+                && self.overwrite(spot, |record| {
+                    record.overwrite_noted(integer.map_or(Text::Bytes(text), Text::Int), note)
+                })
             {
-                return self.touch(spot);
+                return;
             }
         }
         let record = match integer {
@@ -82,21 +84,26 @@ impl View<'_> {
             None => Record::noted_boxed(key, self.text_value(text), when, Some(note)),
         };
         match spot {
-            Some(spot) => self.replace(spot, record),
-            None => drop(self.add(record)),
+            Some(spot) => self.replace(spot, record, Impact::Changed),
+            None => drop(self.add(record, Impact::Changed)),
         }
     }
 
     /// Gives the string at a key this note. Does nothing to a key of another type.
     pub fn set_note(&mut self, key: &[u8], note: Note) {
+        self.set_note_with_impact(key, note, Impact::Changed);
+    }
+
+    /// The same for a note whose change not all readers learn of.
+    pub fn set_note_with_impact(&mut self, key: &[u8], note: Note, impact: Impact) {
         let Some(spot) = self.live(key) else { return };
         if self.at(spot).map(RecordRef::kind) != Some(Kind::String) {
             return;
         }
         self.preserve_shared(spot);
-        if !self.at_mut(spot).is_some_and(|mut record| record.overwrite_note(note))
-            && let Some((_, _, data)) = self.guards.get_mut(spot.guard)
-        {
+        self.raise(spot.guard, spot.place, KeyChange::Changed, impact);
+        if !self.at_mut(spot).overwrite_note(note) {
+            let (_, _, data) = locked(&mut self.guards, spot.guard);
             data.table.update(spot.place, |record| record.with_note(note));
         }
     }
@@ -105,9 +112,8 @@ impl View<'_> {
     pub fn fetch(&mut self, key: &[u8]) {
         if let Some(spot) = self.live_read(key)
             && !self.no_touch
-            && let Some(record) = self.at_mut(spot)
         {
-            add_marks(record, Note::FETCHED);
+            add_marks(self.at_mut(spot), Note::FETCHED);
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use larder_base::time::Millis;
 use smallvec::SmallVec;
 
-use super::{Events, Hint, Tally, View};
+use super::{Events, Hint, Locked, Tally, View};
 use crate::keyspace::{DbIndex, Located, SlotData, SlotGuard};
 use crate::lock::Brief;
 use crate::table::Table;
@@ -281,5 +281,39 @@ impl<'k> View<'k> {
         let guard = if self.gave_up { None } else { place.try_lock_for(patience()) };
         self.gave_up |= guard.is_none();
         guard
+    }
+}
+
+impl Drop for View<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.deliver();
+        assert!(
+            !self.has_refused_write || std::thread::panicking(),
+            "a write was lost: its slot was not locked"
+        );
+    }
+}
+
+/// The slot in which a record was found. It stays locked for as long as the record's place is used.
+#[inline(always)]
+pub(super) fn locked<'g, 'k>(guards: &'g mut [Locked<'k>], guard: usize) -> &'g mut Locked<'k> {
+    let Some(locked) = guards.get_mut(guard) else { unreachable!("the slot is locked") };
+    locked
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_base::hash::KeyHasher;
+
+    use super::*;
+    use crate::{Deadline, Keyspace, Settings};
+
+    #[test]
+    #[should_panic(expected = "a write was lost")]
+    fn a_write_to_a_slot_that_is_not_locked_is_loud() {
+        let (keyspace, settings) = (Keyspace::new(KeyHasher::new(1, 2), 1), Settings::default());
+        let view = || keyspace.view_none(&settings, DbIndex(0), Millis(1000));
+        view().set_string(b"key", b"value", Deadline::None);
     }
 }

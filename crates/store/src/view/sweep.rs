@@ -4,9 +4,10 @@
 
 use smallvec::SmallVec;
 
-use super::{EventClass, ExpiryMode, GoneMembers, Spot, View, is_due, wake};
+use super::{EventClass, ExpiryMode, GoneMembers, Impact, Spot, View, is_due, locked, wake};
 use crate::expiry::{self, Calendar, Due, Tick};
 use crate::keyspace::SlotData;
+use crate::keyspace::subscribers::KeyChange;
 use crate::table::{Place, Table};
 use crate::value::Hash;
 
@@ -131,7 +132,7 @@ impl View<'_> {
     /// Looks at a record whose mark is due. True if it was deleted as a whole.
     fn judge(&mut self, guard: usize, place: Place, cut: Tick) -> bool {
         let now = self.now;
-        let Some((_, _, data)) = self.guards.get_mut(guard) else { return false };
+        let (_, _, data) = locked(&mut self.guards, guard);
         let record = data.table.at(place);
         match wake(record) {
             Some(when) if when > now => {
@@ -190,18 +191,12 @@ impl View<'_> {
             let hash = self.keyspace.hasher().hash(data.table.at(place).key());
             self.preserve(Spot { guard, place, hash });
         }
-        let keyspace = self.keyspace;
-        let Some((_, _, data)) = self.guards.get_mut(guard) else { return };
-        let record = data.table.remove(place);
-        let heard = data.interest != 0 || keyspace.observed();
+        self.raise(guard, place, KeyChange::Removed, Impact::Changed);
+        let record = locked(&mut self.guards, guard).2.table.remove(place);
         self.count_hash(record.as_ref(), -1);
         self.tally.expired += 1;
         self.tell_gone(record.key(), self.settings.lazily.expired);
-        if heard {
-            self.signal(record.key(), EventClass::Expired, "expired");
-        } else {
-            self.tally.dirty += 1;
-        }
+        self.signal(record.key(), EventClass::Expired, "expired");
         self.discard(record);
     }
 
@@ -236,7 +231,7 @@ impl View<'_> {
         self.preserve(spot);
         let mut members: Vec<Box<[u8]>> = Vec::new();
         let count = self.keyspace.expiring_hashes_counter(self.db);
-        let Ok(hash) = self.typed_mut::<Hash>(spot) else { return };
+        let Ok(hash) = self.edit::<Hash>(spot, key, false) else { return };
         let mut hash = super::HashMut::new(hash, count);
         let removed = hash.remove_expired(now, MAX, |field| {
             if journaled {
@@ -244,6 +239,7 @@ impl View<'_> {
             }
         });
         let left = hash.earliest_expiry().is_some_and(|when| when <= now);
+        hash.unchanged_if(removed == 0);
         drop(hash);
         if removed > 0 {
             self.tally.expired_members += removed as u64;
@@ -275,9 +271,9 @@ impl View<'_> {
         stop: Option<Stop>,
     ) -> Option<Stop> {
         let (db, keyspace) = (self.db, self.keyspace);
-        let (_, slot, data) = self.guards.get_mut(guard)?;
+        let (_, slot, data) = locked(&mut self.guards, guard);
         if deleted > 0 {
-            data.volatile = data.volatile.saturating_sub(deleted);
+            data.volatile -= deleted;
             let (gone, empty) = (-i64::from(deleted), data.table.is_empty());
             keyspace.count(db, *slot, gone, gone, empty);
         }
@@ -527,7 +523,7 @@ mod tests {
         bench.keyspace.set_journaled(true);
         bench.edit(1_000_000, |view| {
             for key in [b"all".as_slice(), b"some"] {
-                let hash = view.write_or_create::<Hash>(key).unwrap();
+                let mut hash = view.write_or_create::<Hash>(key).unwrap();
                 for number in 0..30 {
                     let (field, now) = (format!("f{number}"), Millis(1_000_000));
                     hash.set(field.as_bytes(), b"v", now, &limits);
@@ -562,7 +558,7 @@ mod tests {
         bench.keyspace.observe_all(true);
         bench.edit(1_000_000, |view| {
             for (key, every) in [(b"all".as_slice(), 1), (b"half", 2)] {
-                let hash = view.write_or_create::<Hash>(key).unwrap();
+                let mut hash = view.write_or_create::<Hash>(key).unwrap();
                 for number in 0..5000 {
                     let (field, now) = (format!("f{number}"), Millis(1_000_000));
                     hash.set(field.as_bytes(), b"v", now, &limits);

@@ -123,7 +123,7 @@ impl View<'_> {
         due.map(|(record, _)| record.key().to_vec()).collect()
     }
 
-    /// Removes the keys of a locked slot that are unwanted, alive or due; reports nothing. Returns how many.
+    /// Removes the keys of a locked slot that are unwanted, alive or due, without notifications. Returns how many.
     pub fn remove_where(&mut self, slot: u16, unwanted: impl Fn(&[u8]) -> bool) -> usize {
         let data = self.guard(slot).and_then(|index| self.guards.get(index));
         let records = data.into_iter().flat_map(|(_, _, data)| data.table.iter());

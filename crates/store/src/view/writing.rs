@@ -1,15 +1,18 @@
 //! The ways in which a view changes values: collections in place, strings, whole records, deadlines. Each
-//! ends in `add`, `replace`, `take_at` or a change in place behind `preserve`; what is reported is the
-//! caller's business.
+//! ends in `add`, `replace`, `take_preserved` or a change in place behind `preserve`, and each of those raises the change.
+//! The keyspace notification is the caller's business.
 
 use std::sync::Arc;
 
 use larder_base::number;
 use larder_base::time::Millis;
 
-use super::{Deadline, EventClass, Gone, INLINE_TEXT_MAX, Spot, View, WrongType, wake};
+use super::{
+    Deadline, Edit, EventClass, Gone, INLINE_TEXT_MAX, Impact, Spot, View, WrongType, locked, wake,
+};
 use crate::eviction::sampling::Access;
 use crate::expiry;
+use crate::keyspace::subscribers::KeyChange;
 use crate::note::Note;
 use crate::record::{Record, RecordRef};
 use crate::value::{Kind, Text, Typed, Value, ValueMut};
@@ -20,11 +23,25 @@ impl View<'_> {
     /// # Errors
     /// `WrongType` if the key holds another type.
     #[inline]
-    pub fn write<T: Typed>(&mut self, key: &[u8]) -> Result<Option<&mut T>, WrongType> {
+    pub fn write<'v, T: Typed>(
+        &'v mut self,
+        key: &'v [u8],
+    ) -> Result<Option<Edit<'v, T>>, WrongType> {
         let Some(spot) = self.live(key) else { return Ok(None) };
         self.touch(spot);
         self.preserve_changed(spot);
-        self.typed_mut(spot).map(Some)
+        self.edit(spot, key, false).map(Some)
+    }
+
+    /// The collection at a key, for a change that is [`Impact::Quiet`].
+    ///
+    /// # Errors
+    /// `WrongType` if the key holds another type.
+    pub fn write_quietly<'v, T: Typed>(
+        &'v mut self,
+        key: &'v [u8],
+    ) -> Result<Option<&'v mut T>, WrongType> {
+        Ok(self.write(key)?.map(Edit::quietly))
     }
 
     /// The collection at a key to change in place, created empty if need be: put something into it, or
@@ -33,24 +50,30 @@ impl View<'_> {
     /// # Errors
     /// `WrongType` if the key holds another type.
     #[inline]
-    pub fn write_or_create<T: Typed>(&mut self, key: &[u8]) -> Result<&mut T, WrongType> {
-        let spot = match self.live(key) {
+    pub fn write_or_create<'v, T: Typed>(
+        &'v mut self,
+        key: &'v [u8],
+    ) -> Result<Edit<'v, T>, WrongType> {
+        let found = self.live(key);
+        let spot = match found {
             Some(spot) => {
                 self.touch(spot);
                 self.preserve_changed(spot);
                 spot
             }
-            None => self.add(Record::boxed(key, T::fresh().wrap(), None)).ok_or(WrongType)?,
+            None => self
+                .add(Record::boxed(key, T::fresh().wrap(), None), Impact::Changed)
+                .ok_or(WrongType)?,
         };
-        self.typed_mut(spot)
+        self.edit(spot, key, found.is_none())
     }
 
     /// Removes the key if its collection is empty, and reports `del`. True if it did.
     pub fn remove_if_empty(&mut self, key: &[u8]) -> bool {
         let Some(spot) = self.live(key) else { return false };
         let empty = self.at(spot).and_then(RecordRef::value).is_some_and(|value| value.is_empty());
-        if empty && let Some(record) = self.take_at(spot) {
-            self.discard(record);
+        if empty {
+            self.remove_at(spot);
             self.notify(key, EventClass::Generic, "del");
         }
         empty
@@ -88,10 +111,10 @@ impl View<'_> {
             {
                 return;
             }
-            return self.replace(spot, Record::integer(key, value, when));
+            return self.replace(spot, Record::integer(key, value, when), Impact::Changed);
         }
         let when = deadline_of_new(deadline);
-        self.add(Record::integer(key, value, when));
+        self.add(Record::integer(key, value, when), Impact::Changed);
     }
 
     /// Writes the integer that `change` makes of the string at a key, or of `None` if the key is absent. The deadline stays, and
@@ -107,7 +130,7 @@ impl View<'_> {
     ) -> Result<i64, E> {
         let Some(spot) = self.live(key) else {
             let value = change(None)?;
-            self.add(Record::integer(key, value, None));
+            self.add(Record::integer(key, value, None), Impact::Changed);
             return Ok(value);
         };
         let value = change(Some(self.text_at(spot)?))?;
@@ -120,7 +143,7 @@ impl View<'_> {
             Some(note) => Record::noted_text(key, Text::Int(value), when, note.edited()),
             None => Record::integer(key, value, when),
         };
-        self.replace(spot, record);
+        self.replace(spot, record, Impact::Changed);
         Ok(value)
     }
 
@@ -134,11 +157,24 @@ impl View<'_> {
         key: &[u8],
         edit: impl FnOnce(&mut Vec<u8>) -> R,
     ) -> Result<R, WrongType> {
+        self.edit_string_with_impact(key, |text| (edit(text), Impact::Changed))
+    }
+
+    /// The same for an edit that may leave the text as it is, and that therefore returns its impact too.
+    ///
+    /// # Errors
+    /// `WrongType` if the key holds another type.
+    pub fn edit_string_with_impact<R>(
+        &mut self,
+        key: &[u8],
+        edit: impl FnOnce(&mut Vec<u8>) -> (R, Impact),
+    ) -> Result<R, WrongType> {
         let Some(spot) = self.live(key) else {
             let mut text = Vec::new();
-            let result = edit(&mut text);
+            let (result, impact) = edit(&mut text);
             if !text.is_empty() {
-                self.set_text(key, &text, Deadline::None, true);
+                assert!(impact >= Impact::Quiet, "a new key is a change");
+                self.add(self.new_text(key, &text, None, true), impact);
             }
             return Ok(result);
         };
@@ -148,24 +184,23 @@ impl View<'_> {
         }
         self.preserve(spot);
         let note = self.at(spot).and_then(RecordRef::note).map(Note::edited);
-        if let Some((mut record, note)) = self.at_mut(spot).zip(note) {
-            record.overwrite_note(note);
+        if let Some(note) = note {
+            self.at_mut(spot).overwrite_note(note);
         }
-        if let Some(ValueMut::Text(text)) = self.at_mut(spot).and_then(|record| record.into_value())
-        {
-            return Ok(edit(Arc::make_mut(text)));
+        if let Some(ValueMut::Text(text)) = self.at_mut(spot).into_value() {
+            let (result, impact) = edit(Arc::make_mut(text));
+            self.raise(spot.guard, spot.place, KeyChange::Changed, impact);
+            return Ok(result);
         }
         let mut text = self.text_at(spot)?.to_vec();
-        let result = edit(&mut text);
+        let (result, impact) = edit(&mut text);
         let when = self.resolve(spot, Deadline::Keep);
         let record = text_record(key, text, when, true);
-        self.replace(
-            spot,
-            match note {
-                Some(note) => record.with_note(note),
-                None => record,
-            },
-        );
+        let record = match note {
+            Some(note) => record.with_note(note),
+            None => record,
+        };
+        self.replace(spot, record, impact);
         Ok(result)
     }
 
@@ -180,10 +215,10 @@ impl View<'_> {
         match self.live(key) {
             Some(spot) => {
                 let when = self.resolve(spot, deadline);
-                self.replace(spot, Record::boxed(key, value, when));
+                self.replace(spot, Record::boxed(key, value, when), Impact::Changed);
             }
             None => {
-                self.add(Record::boxed(key, value, deadline_of_new(deadline)));
+                self.add(Record::boxed(key, value, deadline_of_new(deadline)), Impact::Changed);
             }
         }
     }
@@ -203,7 +238,7 @@ impl View<'_> {
             }
             other => Record::boxed(key, other, when),
         };
-        self.add(record);
+        self.add(record, Impact::Changed);
         true
     }
 
@@ -221,31 +256,38 @@ impl View<'_> {
         }
         match self.live(&key) {
             Some(spot) => {
-                self.replace(spot, record);
+                self.replace(spot, record, Impact::Changed);
                 self.notify(&key, EventClass::New, "new");
             }
             None => {
-                self.add(record);
+                self.add(record, Impact::Changed);
             }
         }
     }
 
-    /// Takes a live key's record out, to live on elsewhere; reports nothing.
+    /// Takes a live key's record out, to live on elsewhere.
     pub fn take_record(&mut self, key: &[u8]) -> Option<Record> {
         let spot = self.live(key)?;
         self.preserve_shared(spot);
-        self.take_preserved(spot)
+        Some(self.take_preserved(spot))
     }
 
-    /// Removes a live key; big values are freed by the background. Reports nothing.
+    /// Removes a live key; big values are freed by the background.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         // With more memory, a key that is not here might be.
         self.sample(self.locate(key).hash, || Some(Access::Delete));
         let Some(spot) = self.live(key) else { return false };
-        if let Some(record) = self.take_at(spot) {
-            self.discard(record);
-        }
+        self.remove_at(spot);
         true
+    }
+
+    /// Removes a live key as DEL does, with the notification `del`.
+    pub fn delete(&mut self, key: &[u8]) -> bool {
+        let is_removed = self.remove(key);
+        if is_removed {
+            self.signal(key, EventClass::Generic, "del");
+        }
+        is_removed
     }
 
     /// Frees what was taken out of a value, in the background if it is big.
@@ -255,10 +297,8 @@ impl View<'_> {
 
     /// Tells the eviction policy what it knew of a key elsewhere.
     pub fn set_eviction_bits(&mut self, key: &[u8], bits: u32) {
-        if let Some(spot) = self.live(key)
-            && let Some(mut record) = self.at_mut(spot)
-        {
-            record.set_eviction_bits(bits);
+        if let Some(spot) = self.live(key) {
+            self.at_mut(spot).set_eviction_bits(bits);
         }
     }
 
@@ -275,11 +315,9 @@ impl View<'_> {
         {
             return None;
         }
-        let mut bytes = 0;
-        if let Some(record) = self.take_at(spot) {
-            bytes = record.as_ref().memory_usage();
-            self.discard(record);
-        }
+        let record = self.take_at(spot);
+        let bytes = record.as_ref().memory_usage();
+        self.discard(record);
         self.tally.evicted += 1;
         self.tell_gone(key, self.settings.lazily.evicted);
         self.signal(key, EventClass::Evicted, "evicted");
@@ -297,11 +335,12 @@ impl View<'_> {
     pub fn set_deadline(&mut self, key: &[u8], when: Option<Millis>) -> bool {
         let Some(spot) = self.live(key) else { return false };
         self.preserve_shared(spot);
+        self.raise(spot.guard, spot.place, KeyChange::Changed, Impact::Changed);
         if self.redate_in_place(spot, when) {
             return true;
         }
         let (db, now, keyspace) = (self.db, self.now, self.keyspace);
-        let Some((_, slot, data)) = self.guards.get_mut(spot.guard) else { return false };
+        let (_, slot, data) = locked(&mut self.guards, spot.guard);
         data.table.update(spot.place, |record| record.with_deadline(when));
         let wake = wake(data.table.at(spot.place));
         data.table.set_mark(spot.place, expiry::mark(wake, now));
@@ -309,9 +348,7 @@ impl View<'_> {
             keyspace.note_due((db, *slot), data, spot.hash, wake, now);
         }
         // In place was not possible, so the deadline appeared or went.
-        let change = if when.is_some() { 1 } else { -1 };
-        data.volatile = data.volatile.saturating_add_signed(change);
-        keyspace.count(db, *slot, 0, i64::from(change), false);
+        keyspace.count(db, *slot, 0, data.count_deadline(when.is_some()), false);
         true
     }
 
@@ -319,7 +356,7 @@ impl View<'_> {
     pub fn note_members(&mut self, key: &[u8]) {
         let Some(spot) = self.live(key) else { return };
         let (now, keyspace) = (self.now, self.keyspace);
-        let Some((db, slot, data)) = self.guards.get_mut(spot.guard) else { return };
+        let (db, slot, data) = locked(&mut self.guards, spot.guard);
         if let Some(wake) = wake(data.table.at(spot.place)) {
             data.table.set_mark(spot.place, expiry::mark(Some(wake), now));
             keyspace.note_due((*db, *slot), data, spot.hash, wake, now);
@@ -330,13 +367,7 @@ impl View<'_> {
     /// however short it is.
     pub fn set_text(&mut self, key: &[u8], text: &[u8], deadline: Deadline, raw: bool) {
         let Some(spot) = self.live(key) else {
-            let when = deadline_of_new(deadline);
-            let record = if text.len() <= INLINE_TEXT_MAX {
-                Record::text(key, text, when, raw)
-            } else {
-                Record::boxed(key, self.text_value(text), when)
-            };
-            self.add(record);
+            self.add(self.new_text(key, text, deadline_of_new(deadline), raw), Impact::Changed);
             return;
         };
         let when = self.resolve(spot, deadline);
@@ -348,10 +379,15 @@ impl View<'_> {
         {
             return;
         }
+        self.replace(spot, self.new_text(key, text, when, raw), Impact::Changed);
+    }
+
+    #[inline(always)]
+    fn new_text(&self, key: &[u8], text: &[u8], when: Option<Millis>, raw: bool) -> Record {
         if text.len() <= INLINE_TEXT_MAX {
-            self.replace(spot, Record::text(key, text, when, raw));
+            Record::text(key, text, when, raw)
         } else {
-            self.replace(spot, Record::boxed(key, self.text_value(text), when));
+            Record::boxed(key, self.text_value(text), when)
         }
     }
 
@@ -388,7 +424,7 @@ impl View<'_> {
 
     fn move_deadline(&mut self, spot: Spot, when: Option<Millis>) -> bool {
         let (now, keyspace) = (self.now, self.keyspace);
-        let Some((db, slot, data)) = self.guards.get_mut(spot.guard) else { return false };
+        let (db, slot, data) = locked(&mut self.guards, spot.guard);
         match (data.table.at(spot.place).deadline(), when) {
             (None, None) => true,
             (Some(old), Some(new)) => {

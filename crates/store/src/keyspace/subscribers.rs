@@ -1,0 +1,53 @@
+//! The stream of changes, for a feature that keeps its own account of the keys, such as an index. A subscriber learns of
+//! every key that is added, changed or removed, whatever the cause, and of every change of whole databases or slots.
+//!
+//! A view collects the changes of keys where it makes them (`view::changes`), and delivers them before it unlocks their
+//! slots. The changes of one key therefore arrive in order, on whichever thread made them.
+
+use larder_base::slot::Slot;
+
+use super::{DbIndex, Keyspace};
+use crate::record::Readable;
+
+/// What happened to one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyChange {
+    /// The key was absent, and is stored.
+    Added,
+    /// Its value, type or expiry time was written. The new one may equal the old one.
+    Changed,
+    /// The key is no longer stored. A key that is due is reported when it is deleted.
+    Removed,
+}
+
+/// Receives records, each with its database.
+pub type Visitor<'a> = dyn FnMut(DbIndex, Readable<'_>) + 'a;
+
+/// A change of many keys at once, which are not reported one by one.
+#[derive(Clone, Copy)]
+pub enum BulkChange<'a> {
+    /// All keys of a database were removed.
+    Flushed(DbIndex),
+    /// Two databases exchanged their keys.
+    Swapped(DbIndex, DbIndex),
+    /// All databases were empty, and get the records that this function visits.
+    Filled(&'a dyn Fn(&mut Visitor<'_>)),
+    /// Exactly these slots, a bit each, are hidden from clients. Their keys stay, and their changes are reported.
+    Hidden(&'a [u64; Slot::COUNT / 64]),
+}
+
+/// A reader of the stream of changes. The stream includes [`DbIndex::SHADOW`].
+pub trait Subscriber: Send + Sync {
+    /// A key changed, and its slot is still locked. `record` is what the key holds after all changes that are delivered
+    /// together, even if it is due.
+    fn key_changed(&self, db: DbIndex, key: &[u8], change: KeyChange, record: Option<Readable<'_>>);
+
+    /// Whole databases or slots changed. The caller is in the exclusive section and holds no slot.
+    fn bulk_changed(&self, change: BulkChange<'_>);
+}
+
+impl Keyspace {
+    pub(crate) fn raise(&self, change: BulkChange<'_>) {
+        self.subscribers.read().iter().for_each(|subscriber| subscriber.bulk_changed(change));
+    }
+}
