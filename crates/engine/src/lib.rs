@@ -60,6 +60,8 @@ pub struct Engine {
     pub own_deadlines: OwnDeadlines,
     /// Watched keys.
     pub watch: Mutex<WatchTable>,
+    /// The keys that MIGRATE is sending. They are in `watch` as well.
+    pub migrating: Mutex<WatchTable>,
     /// Clients that wait for keys.
     pub blocked: Blocked,
     /// Channels and patterns.
@@ -95,6 +97,7 @@ impl Engine {
             changed: Changed::default(),
             own_deadlines: OwnDeadlines::default(),
             watch: Mutex::default(),
+            migrating: Mutex::default(),
             blocked: Blocked::default(),
             pubsub: RwLock::default(),
             tracking: Tracking::default(),

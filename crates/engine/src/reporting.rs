@@ -66,6 +66,7 @@ fn report_all(engine: &Engine, view: &mut View<'_>, by: u64, ready: &mut Vec<Rea
                         changed.push(change.key);
                     }
                 }
+                What::QuietlyModified => engine.touch_migrating(change.db, &change.key),
                 What::Ready => ready.push(Ready { db: change.db, key: change.key.into_vec() }),
                 What::Event(class, event) => {
                     engine.announce(events, change.db, class, event, &change.key);

@@ -21,4 +21,11 @@ impl Engine {
         }
         flags.is_some() || by_slot::has_slot_of(&watch, db, key)
     }
+
+    /// Tells the MIGRATE that is sending a key of a change that WATCH ignores.
+    pub fn touch_migrating(&self, db: DbIndex, key: &[u8]) {
+        for flag in self.migrating.lock().get(&by_slot::name(db, key)).into_iter().flatten() {
+            flag.store(true, Ordering::Release);
+        }
+    }
 }

@@ -59,6 +59,29 @@ fn a_key_that_is_deleted_on_its_way_is_neither_read_nor_overwritten_by_its_old_v
 }
 
 #[test]
+fn changes_that_watch_ignores_arrive_with_their_key() {
+    let folder = Folder::new("migrate-groups");
+    let (_nodes, source, target) = open_slot(&folder, &["{b}bits"]);
+    assert_eq!(ask(source, "CLUSTER SETSLOT 3300 STABLE"), "OK");
+    assert_eq!(ask(source, "XADD {b}jobs 1-1 job one"), "1-1");
+    assert_eq!(ask(source, "XGROUP CREATE {b}jobs workers 0"), "OK");
+    assert_eq!(ask(source, &format!("CLUSTER SETSLOT 3300 MIGRATING {}", id_of(target))), "OK");
+    let migration = begin_held(source, target, "{b}jobs {b}bits");
+    assert!(ask(source, "XREADGROUP GROUP workers first STREAMS {b}jobs >").contains("one"));
+    assert_eq!(ask(source, "BITFIELD {b}bits SET u8 #9 0"), "0");
+    assert_eq!(ask(target, "CLIENT UNPAUSE"), "OK");
+    assert_eq!(answer(migration), "OK");
+
+    let mut client = Client::to(target);
+    let mut there = |line: &str| {
+        client.ask("ASKING");
+        client.ask(line)
+    };
+    assert_eq!(there("XPENDING {b}jobs workers")[0], "1", "the job would be delivered twice");
+    assert_eq!(there("STRLEN {b}bits"), ["10"]);
+}
+
+#[test]
 fn a_key_that_two_commands_move_arrives() {
     let folder = Folder::new("migrate-twice");
     let (_nodes, source, target) = open_slot(&folder, &["{b}key"]);

@@ -336,24 +336,28 @@ fn deletion(server: &dyn ClusterHost, key: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// From now on it is known whether the key changes here, as for a client's WATCH.
+/// Watches a key for every change, also for those that a client's WATCH ignores, such as a read by a consumer group.
 fn watch<'w>(server: &dyn ClusterHost, db: DbIndex, key: &'w [u8]) -> Moving<'w> {
     let changed = Arc::new(AtomicBool::new(false));
     let at = server.keyspace.locate(key);
     let mut view = server.keyspace.view(&server.settings, db, &[at], now());
     view.set_expiry_mode(ExpiryMode::Hide);
     view.set_interest(key, Interest::WATCHED, true);
-    server.watch.lock().entry(by_slot::name(db, key)).or_default().push(Arc::clone(&changed));
+    for table in [&server.watch, &server.migrating] {
+        table.lock().entry(by_slot::name(db, key)).or_default().push(Arc::clone(&changed));
+    }
     Moving { key, changed }
 }
 
 fn forget(server: &dyn ClusterHost, db: DbIndex, one: &Moving<'_>) {
-    let mut watch = server.watch.lock();
     let name = by_slot::name(db, one.key);
-    if let Some(flags) = watch.get_mut(&name) {
-        flags.retain(|other| !Arc::ptr_eq(other, &one.changed));
-        if flags.is_empty() {
-            watch.remove(&name);
+    for table in [&server.watch, &server.migrating] {
+        let mut table = table.lock();
+        if let Some(flags) = table.get_mut(&name) {
+            flags.retain(|other| !Arc::ptr_eq(other, &one.changed));
+            if flags.is_empty() {
+                table.remove(&name);
+            }
         }
     }
 }

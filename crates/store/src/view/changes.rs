@@ -66,7 +66,7 @@ pub enum Impact {
     Unchanged,
     /// Only clients, although the key is as it was, as after an LTRIM that removes nothing.
     Touched,
-    /// Only subscribers: the key changed, but not for WATCH and caches, as when a consumer group reads a stream.
+    /// Only subscribers and MIGRATE: the key changed, but not for WATCH and caches, as when a consumer group reads a stream.
     Quiet,
     /// All of them.
     Changed,
@@ -84,6 +84,8 @@ impl Impact {
 pub enum What {
     /// Its value or deadline changed: watchers and caches must hear.
     Modified,
+    /// It changed in a slot with watched keys, in a way that WATCH ignores and MIGRATE must not.
+    QuietlyModified,
     /// A notification of this name.
     Event(EventClass, &'static str),
     /// It may serve clients that wait for it now.
@@ -212,8 +214,12 @@ impl Events {
 fn for_clients(interest: Interest, impact: Impact) -> impl Iterator<Item = What> {
     let watching = Interest(Interest::WATCHED.0 | Interest::TRACKED.0 | Interest::OBSERVED.0);
     let is_visible = matches!(impact, Impact::Touched | Impact::Changed);
-    let readers = [(watching, What::Modified), (Interest::BLOCKED, What::Ready)].into_iter();
-    readers.filter_map(move |(kind, what)| (is_visible && interest.has(kind)).then_some(what))
+    let readers = [
+        (is_visible && interest.has(watching), What::Modified),
+        (is_visible && interest.has(Interest::BLOCKED), What::Ready),
+        (impact == Impact::Quiet && interest.has(Interest::WATCHED), What::QuietlyModified),
+    ];
+    readers.into_iter().filter_map(|(wants, what)| wants.then_some(what))
 }
 
 fn is_for_subscribers(interest: Interest, impact: Impact) -> bool {
