@@ -4,7 +4,7 @@
 
 use larder_protocol::encode::encode_command;
 
-/// The effects of one command. See the head of this file.
+/// The effects of one command. They replace the request in the journal if it cannot be replayed as it was sent.
 #[derive(Debug, Default)]
 pub struct Effects {
     wanted: bool,

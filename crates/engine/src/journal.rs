@@ -239,7 +239,7 @@ struct Tail {
     generation: u64,
 }
 
-/// See the head of this file.
+/// The ordered log of all effects, which replicas and the AOF read.
 #[derive(Debug, Default)]
 pub struct Journal {
     mode: AtomicU8,

@@ -43,7 +43,7 @@ use tracking::Tracking;
 use versions::Versions;
 use watching::WatchTable;
 
-/// See the head of this file.
+/// The data, its journal, and the tables of the clients that watch, cache or wait for keys.
 pub struct Engine {
     /// The data.
     pub keyspace: Keyspace,

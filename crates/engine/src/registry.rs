@@ -50,7 +50,7 @@ impl RegisteredCommand {
     }
 }
 
-/// See the head of this file.
+/// Finds commands by their names.
 pub struct Registry {
     entries: Vec<Entry>,
     /// Those as well that the configuration gives no name.

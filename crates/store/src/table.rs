@@ -36,7 +36,7 @@ const SEGMENT: usize = 256;
 
 type Segment = larder_heap::Vec<Bucket>;
 
-/// A table of records. See the head of this file.
+/// A table of records. It grows and shrinks by one bucket at a time.
 pub struct Table {
     /// Buckets 0..256, in one allocation that grows by a sixteenth.
     first: Segment,

@@ -14,7 +14,7 @@ const PIECE: usize = 64;
 const SAMPLES: usize = 1024;
 const SAMPLES_EACH: usize = 8;
 
-/// See the head of this file. Dropping it frees the rest at one go.
+/// Removed records that are freed in small steps. Dropping it frees the rest at one go.
 #[derive(Default)]
 pub struct Trash {
     records: Vec<Record>,

@@ -129,7 +129,7 @@ const ACK_EVERY_MS: i64 = 1000;
 /// The least time between two acknowledgements that a Larder primary neither asks nor waits for. Each one wakes a thread there.
 pub const ACK_GAP_MS: i64 = 10;
 
-/// See the head of this file.
+/// The state machine of a replica's link to its primary.
 #[derive(Debug)]
 pub struct Link {
     config: LinkConfig,

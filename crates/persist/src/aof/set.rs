@@ -71,7 +71,7 @@ struct Current<W> {
     first: (u64, Vec<u8>),
 }
 
-/// See the head of this file.
+/// The files of one AOF and their manifest.
 pub struct LogSet<D: Disk> {
     disk: D,
     /// `appendfilename`.

@@ -98,7 +98,7 @@ struct Queue {
     raw: Vec<u8>,
 }
 
-/// See the head of this file.
+/// Replays the requests of an AOF or of a primary's stream.
 pub struct Applier<'s> {
     server: &'s dyn DurabilityHost,
     db: DbIndex,

@@ -11,7 +11,7 @@ const CHANGES: Flags = ASKS.or(Flags::NO_ASYNC_LOADING);
 const RESETS: Flags = ASKS.or(Flags::NOSCRIPT);
 const SETS: Flags = CHANGES.or(Flags::MAY_REPLICATE);
 
-/// See the head of this file.
+/// The rows of CLUSTER's subcommands.
 pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "addslots",

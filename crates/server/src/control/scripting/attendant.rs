@@ -38,7 +38,7 @@ const STANDSTILL_MS: i64 = 500;
 const READ_MAX: usize = 16 * KIB;
 const INPUT_MAX: usize = 1024 * KIB;
 
-/// See the head of this file.
+/// Answers the connections that a slow script holds up.
 pub(super) struct Attendant {
     next: Instant,
     /// Connections that came meanwhile.

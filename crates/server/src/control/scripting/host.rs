@@ -117,7 +117,7 @@ impl<'c> Locked<'c> {
     }
 }
 
-/// See the head of this file.
+/// Runs the commands that one script calls.
 pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
     call: &'h mut Call<'s, 'w, 'g>,
     /// Nothing in the exclusive section.
