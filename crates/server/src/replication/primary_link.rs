@@ -47,6 +47,8 @@ const AGAIN_SOON: Duration = Duration::from_millis(25);
 const SYNC_LOOK: Duration = Duration::from_micros(200);
 /// Room that is kept for the next bytes of the stream.
 const INPUT_KEPT_BYTES: usize = 1 << 20;
+/// How many reads an acknowledgement waits for the socket to run empty. So many buffers hold what a kernel keeps unsent.
+const ACK_DEFERRED_READS_MAX: u8 = 16;
 
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
@@ -217,6 +219,19 @@ struct Wire {
     buffer: Vec<u8>,
     /// The primary counts only what this replica has synced to disk.
     counts_synced: bool,
+    /// The primary's replies wait for this replica's acknowledgements.
+    is_awaited: bool,
+    deferred: Option<DeferredAck>,
+}
+
+/// An acknowledgement that is sent once the socket has been read empty.
+///
+/// The kernel of a crashed primary goes on sending what it holds, but resets the connection as soon as it receives a byte. A
+/// replica that was held up for a moment would lose those writes if it wrote before it read.
+#[derive(Default)]
+struct DeferredAck {
+    bytes: Vec<u8>,
+    reads: u8,
 }
 
 impl<'s, 'a> Call<'s, 'a> {
@@ -403,7 +418,9 @@ impl<'s, 'a> Call<'s, 'a> {
             now(),
         );
         let counts_synced = credentials.is_some_and(|own| own.is_lasting);
-        let mut wire = Wire { link, peer, buffer: vec![0; 256 * 1024], counts_synced };
+        let is_awaited = credentials.is_some();
+        let buffer = vec![0; 256 * 1024];
+        let mut wire = Wire { link, peer, buffer, counts_synced, is_awaited, deferred: None };
         wire.link.connected(now());
         Ok(wire)
     }
@@ -431,13 +448,23 @@ impl<'s, 'a> Call<'s, 'a> {
         let adds = wire.link.phase() == Phase::Streaming;
         let must_wait = is_full || (adds && server.durability().log_lags(&server.journal));
         if must_wait && !self.is_draining() {
+            self.send_deferred(wire)?;
             // The rest stays on its way: memory would have to keep it. That is no silence of the primary.
             std::thread::sleep(LOOK);
             return Ok(wire.link.received(now(), &[])?);
         }
         match wire.peer.connection.stream.read(&mut wire.buffer) {
-            ReadOutcome::Bytes(count) => self.take(wire, count)?,
+            ReadOutcome::Bytes(count) => {
+                self.take(wire, count)?;
+                if let Some(deferred) = &mut wire.deferred {
+                    deferred.reads += 1;
+                    if deferred.reads == ACK_DEFERRED_READS_MAX {
+                        self.send_deferred(wire)?;
+                    }
+                }
+            }
             ReadOutcome::WouldBlock => {
+                self.send_deferred(wire)?;
                 let at_most = if wire.counts_synced && wire.link.awaits_disk() {
                     SYNC_LOOK
                 } else if wire.link.owes_acknowledgement() {
@@ -453,6 +480,11 @@ impl<'s, 'a> Call<'s, 'a> {
         Ok(())
     }
 
+    fn send_deferred(&self, wire: &mut Wire) -> Result<(), End> {
+        let Some(deferred) = wire.deferred.take() else { return Ok(()) };
+        Ok(wire.peer.connection.stream.write_all(&deferred.bytes, self.timeout())?)
+    }
+
     /// Hands the first `count` bytes of the buffer to the link.
     fn take(&self, wire: &mut Wire, count: usize) -> Result<(), End> {
         let replication = self.server.replication();
@@ -463,6 +495,11 @@ impl<'s, 'a> Call<'s, 'a> {
 
     fn obey(&mut self, wire: &mut Wire, output: Output) -> Result<(), End> {
         match output {
+            Output::Send(bytes) if wire.link.phase() == Phase::Streaming && !wire.is_awaited => {
+                let deferred = wire.deferred.get_or_insert_default();
+                deferred.bytes.extend_from_slice(&bytes);
+                Ok(())
+            }
             Output::Send(bytes) => {
                 Ok(wire.peer.connection.stream.write_all(&bytes, self.timeout())?)
             }
