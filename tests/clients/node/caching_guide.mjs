@@ -4,22 +4,35 @@ import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import Redis from "ioredis";
 import { createClient } from "redis";
+import { createClient as createClient6 } from "redis-client-6";
 
 const [page, port, mode, ...numbers] = process.argv.slice(2);
 const [, source] = /```js\n(.*?)```/s.exec(readFileSync(page, "utf8"));
-const { getOrLoad } = await import(`data:text/javascript,${encodeURIComponent(source)}`);
+const compile = async (text) => (await import(`data:text/javascript,${encodeURIComponent(text)}`)).getOrLoad;
+const getOrLoad = await compile(source);
+const forNodeRedis = await compile(source.replaceAll(/client\.call\((.*)\);/g, "client.sendCommand([$1]);"));
 
-async function tryFunction(client, key) {
+async function tryFunction(getOrLoad, client, key) {
   const fail = () => Promise.reject(new RangeError());
   await assert.rejects(getOrLoad(client, key, fail), RangeError);
   assert.equal(await getOrLoad(client, key, () => undefined), null);
   assert.equal(await getOrLoad(client, key, fail), null);
-  await client.call("DEL", key);
-  assert.equal(await getOrLoad(client, key, () => client.call("DEL", key).then(() => "old")), "old");
+  assert.equal(await client.del(key), 1);
+  assert.equal(await getOrLoad(client, key, () => client.del(key).then(() => "old")), "old");
   let loads = 0;
   const load = () => sleep(30, { loads: ++loads });
   const values = await Promise.all(Array.from({ length: 20 }, () => getOrLoad(client, key, load)));
   assert.deepEqual(values, Array(20).fill({ loads: 1 }));
+  assert.equal(await client.del(key), 1);
+  assert.equal(await getOrLoad(client, key, () => "new"), "new");
+}
+
+/** The keys and tags of a Rust cache named `app:user`, as a client with the prefix `app:` reaches them. */
+async function tryNames(plain, prefixed) {
+  await getOrLoad(prefixed, "user:7", () => "shared");
+  assert.equal(await getOrLoad(plain, "app:user:7", () => "other"), "shared");
+  await plain.set("app:user\0tag:admins", "1");
+  assert.equal(await prefixed.del("user\0tag:admins"), 1);
 }
 
 async function crowd(client, [ttl, stale, loads]) {
@@ -45,16 +58,30 @@ async function crowd(client, [ttl, stale, loads]) {
   await sleep(0);
 }
 
-const client = mode === "cluster" ? new Redis.Cluster([{ host: "127.0.0.1", port }]) : new Redis({ port });
+const connect = (options) =>
+  mode === "cluster" ? new Redis.Cluster([{ host: "127.0.0.1", port }], options) : new Redis({ port, ...options });
+const client = connect({});
 if (mode === "crowd") {
   await crowd(client, numbers.map(Number));
 } else {
-  for (let n = 0; n < 5; n++) await tryFunction(client, `ioredis:${n}`);
+  const prefixed = connect({ keyPrefix: "app:" });
+  const autoPipeliningIgnoredCommands = mode === "cluster" ? ["CACHE.GET", "CACHE.SET", "CACHE.RELEASE"] : [];
+  const others = [connect({ keyPrefix: "piped:", enableAutoPipelining: true, autoPipeliningIgnoredCommands })];
+  if (mode === "cluster") others.push(connect({ redisOptions: { keyPrefix: "nested:" } }));
+  for (const each of [client, prefixed, ...others]) {
+    const keys = ["ioredis:0", "ioredis:1", "ioredis:2", 7, Buffer.from([0xfe])];
+    await Promise.all(keys.map((key) => tryFunction(getOrLoad, each, key)));
+  }
+  await tryNames(client, prefixed);
+  await Promise.all([prefixed, ...others].map((each) => each.quit()));
 }
 await client.quit();
 if (mode === "alone") {
-  const other = await createClient({ url: `redis://127.0.0.1:${port}` }).connect();
-  await tryFunction({ call: (...words) => other.sendCommand(words) }, "node-redis");
-  await other.close();
+  const url = `redis://127.0.0.1:${port}`;
+  const prefixed = ["app:", Buffer.from([0xff, 0x3a])].map((keyPrefix) => createClient6({ url, keyPrefix }));
+  for (const other of [createClient({ url }), ...prefixed]) {
+    await tryFunction(forNodeRedis, await other.connect(), "node-redis");
+    await other.close();
+  }
 }
 console.log("the guide's getOrLoad works");

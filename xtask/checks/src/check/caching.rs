@@ -1,5 +1,5 @@
-//! `cargo xtask caching`: the code of docs/caching.md as printed, alone, in a cluster, and in a crowd of 200 callers in
-//! Python, Node and Rust that share one key.
+//! `cargo xtask caching`: the code of docs/caching.md as printed, alone and in a cluster, with and without key prefixes, and
+//! in a crowd of 200 callers in Python, Node and Rust that share one key.
 
 use std::process::Command;
 
