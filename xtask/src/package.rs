@@ -215,7 +215,7 @@ fn configure(program: &Program, staged: &Path, lines: &[&str]) -> Result<()> {
 /// All that `packaging/Containerfile` copies.
 fn image(program: &Program, staged: &Path) -> Result<()> {
     program.put(staged, "usr/bin/larder")?;
-    for name in ["redis-server", "valkey-server", "keydb-server"] {
+    for name in ["redis-server", "valkey-server", "keydb-server", "memcached"] {
         std::os::unix::fs::symlink("larder", staged.join("usr/bin").join(name))?;
     }
     // A container is reached from outside only. Protected mode still refuses clients until there is a password.

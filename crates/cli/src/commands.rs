@@ -68,6 +68,9 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
             Err(reason) => return Some(finish(Err(reason))),
         }
     }
+    if name == "memcached" {
+        rest = memcached::split_flags(&rest);
+    }
     let words = ["larder", name].map(OsString::from).into_iter().chain(rest);
     let parsed = tree.try_get_matches_from(words);
     let command = match parsed.and_then(|found| clap::FromArgMatches::from_arg_matches(&found)) {

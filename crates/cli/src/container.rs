@@ -1,5 +1,6 @@
-//! Command lines that were written for the container images of Redis, Valkey and KeyDB. Larder's image passes its own configuration
-//! file first, and the container's command after it: `larder server larder.conf redis-server redis.conf --appendonly yes`.
+//! Command lines that were written for the container images of Redis, Valkey, KeyDB and memcached. Larder's image passes its own
+//! configuration file first, and the container's command after it:
+//! `larder server larder.conf redis-server redis.conf --appendonly yes`.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -23,6 +24,17 @@ pub fn take_base_file(program: &OsStr, args: &mut Vec<OsString>) -> Option<PathB
         _ => return None,
     }
     std::env::var_os(BASE_CONFIG).filter(|file| !file.is_empty()).map(PathBuf::from)
+}
+
+/// Drops the image's entry point if the container's command is `memcached`, which takes no redis.conf.
+pub fn skip_to_memcached(args: &mut Vec<OsString>) {
+    if let [server, base, name, ..] = args.as_slice()
+        && server == "server"
+        && !base.as_encoded_bytes().starts_with(b"-")
+        && name == "memcached"
+    {
+        args.drain(..2);
+    }
 }
 
 fn is_server(word: &OsStr) -> bool {

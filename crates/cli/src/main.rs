@@ -30,6 +30,7 @@ use std::process::ExitCode;
 
 use larder_server::MemoryProbe;
 use larder_server::config::{RawConfig, reference};
+use larder_server::startup::memcached::AsMemcached;
 
 #[global_allocator]
 static ALLOCATOR: alloc::Counting = alloc::Counting;
@@ -48,6 +49,7 @@ fn main() -> ExitCode {
     if Path::new(&program).file_name().is_some_and(|name| name == "memcached") {
         args.insert(0, "memcached".into());
     }
+    container::skip_to_memcached(&mut args);
     if is_called("sentinel") || args.iter().any(|arg| arg == "--sentinel") {
         complain(&"Larder is no Sentinel: the redis-sentinel of Redis or Valkey watches it");
         return ExitCode::from(1);
@@ -70,11 +72,11 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    serve(base.as_deref(), args)
+    serve(base.as_deref(), args, None)
 }
 
 /// Runs the server with a file and options as redis-server takes them, after the lines of `base`.
-fn serve(base: Option<&Path>, args: Vec<OsString>) -> ExitCode {
+fn serve(base: Option<&Path>, args: Vec<OsString>, memcached: Option<AsMemcached>) -> ExitCode {
     let args: Result<Vec<String>, _> = args.into_iter().map(OsString::into_string).collect();
     let Ok(args) = args else {
         // It is not shown: it may be a password.
@@ -96,7 +98,7 @@ fn serve(base: Option<&Path>, args: Vec<OsString>) -> ExitCode {
     #[cfg(target_os = "linux")]
     pieces::install();
     alloc::purge_beside();
-    finish(larder_server::startup::serve(&raw, memory_probe()))
+    finish(larder_server::startup::serve(&raw, memory_probe(), memcached))
 }
 
 fn memory_probe() -> MemoryProbe {

@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{ArgAction, Args, FromArgMatches};
+use larder_server::config::text;
+use larder_server::startup::memcached::AsMemcached;
 
 #[derive(clap::Args, Clone, Debug)]
-#[command(args_override_self = true)]
+#[command(args_override_self = true, infer_long_args = true)]
 #[command(
     after_help = "Flags that tune memcached's slabs and LRU queues are accepted, and reported as having no effect."
 )]
@@ -33,7 +35,7 @@ pub struct Arguments {
     #[arg(short = 'a', long, default_value = "700", value_name = "MODE")]
     unix_mask: String,
     /// The memory for items, in MiB
-    #[arg(short, long, default_value_t = 64, value_name = "MIB")]
+    #[arg(short, long, default_value_t = 64, value_name = "MIB", value_parser = mebibytes)]
     memory_limit: u64,
     /// Refuse new items when memory is full, instead of evicting
     #[arg(short = 'M', long)]
@@ -68,7 +70,7 @@ pub struct Arguments {
     /// Log more; may be repeated
     #[arg(short, long, action = ArgAction::Count)]
     verbose: u8,
-    /// Require a login by one of the user:password lines of this file
+    /// Require a login by one of the user:password lines of this file, which SIGHUP reloads
     #[arg(short = 'Y', long, value_name = "PATH")]
     auth_file: Option<PathBuf>,
     /// Require a SASL login by one of the users of -Y, or of the file that MEMCACHED_SASL_PWDB names
@@ -135,16 +137,19 @@ pub fn run(arguments: Arguments, given: &[OsString]) -> ExitCode {
         );
     }
     let prepared = with_file(arguments, given).and_then(|arguments| {
-        let (options, notices) = options::translate(&arguments)?;
-        if let Some(name) = &arguments.user {
-            user::become_if_root(name, arguments.logfile.as_deref())?;
-        }
-        Ok((options, notices))
+        let translation = options::translate(&arguments)?;
+        let change_user = match &arguments.user {
+            Some(name) => user::prepare(name, arguments.logfile.as_deref())?,
+            None => None,
+        };
+        Ok((translation, change_user, arguments.server.is_empty()))
     });
     match prepared {
-        Ok((options, notices)) => {
-            notices.iter().for_each(|notice| crate::complain(notice));
-            crate::serve(None, options.into_iter().map(OsString::from).collect())
+        Ok((translation, change_user, is_pure_cache)) => {
+            translation.notices.iter().for_each(|notice| crate::complain(notice));
+            let words = translation.words.into_iter().map(OsString::from).collect();
+            let memcached = AsMemcached::new(change_user, translation.password_file, is_pure_cache);
+            crate::serve(None, words, Some(memcached))
         }
         Err(reason) => {
             crate::complain(&reason);
@@ -153,16 +158,44 @@ pub fn run(arguments: Arguments, given: &[OsString]) -> ExitCode {
     }
 }
 
+/// Splits each argument that holds a flag and its value, such as `"-m 8192"` in a Helm chart. The server's options stay as they are.
+pub fn split_flags(given: &[OsString]) -> Vec<OsString> {
+    let (flags, for_server) =
+        given.split_at(given.iter().position(|word| word == "--").unwrap_or(given.len()));
+    let mut words = Vec::new();
+    for word in flags {
+        let flag = word.to_str().filter(|word| word.starts_with('-')).map(str::trim_end);
+        // A blank further on belongs to a value that is attached to its flag, as in `-P/run/a b.pid`.
+        let is_name = |name: &str| name.len() == 2 || name.starts_with("--") && !name.contains('=');
+        match flag.and_then(|flag| flag.split_once(char::is_whitespace)) {
+            Some((name, value)) if is_name(name) => {
+                words.extend([name, value.trim_start()].map(OsString::from));
+            }
+            _ => words.push(word.clone()),
+        }
+    }
+    words.extend_from_slice(for_server);
+    words
+}
+
+/// memcached ignores what follows the digits, so `-m 64m` is common. Other units would not mean what they say, and are refused.
+fn mebibytes(word: &str) -> Result<u64, String> {
+    let word = word.trim().to_ascii_lowercase();
+    let digits = ["mib", "mb", "mi", "m"].iter().find_map(|unit| word.strip_suffix(unit));
+    digits.unwrap_or(&word).parse().map_err(|_| "give a number of MiB".to_owned())
+}
+
 /// Parses the flags again, behind those of the file.
 fn with_file(arguments: Arguments, given: &[OsString]) -> Result<Arguments, String> {
     let Some(path) = &arguments.file else { return Ok(arguments) };
     let text =
         std::fs::read(path).map_err(|error| format!("Can't read {}: {error}", path.display()))?;
+    let text = text::decode(&text).map_err(|reason| format!("{}: {reason}", path.display()))?;
     // systemd watches the process that it started, and keeps its output.
     let is_service =
         std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == std::process::id().to_string());
     let in_file = flags_in(&String::from_utf8_lossy(&text), is_service);
-    parse(path, in_file.into_iter().map(OsString::from).chain(given.iter().cloned()))
+    parse(path, in_file.into_iter().map(OsString::from).chain(split_flags(given)))
 }
 
 fn parse(source: &Path, words: impl Iterator<Item = OsString>) -> Result<Arguments, String> {
@@ -176,8 +209,10 @@ fn parse(source: &Path, words: impl Iterator<Item = OsString>) -> Result<Argumen
 /// The flags in a file of Debian's format: flags with their values, `logfile PATH`, and comments.
 fn flags_in(text: &str, is_service: bool) -> Vec<String> {
     let mut flags = Vec::new();
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+    for line in text.lines().map(str::trim) {
         let words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
+        // Debian's scripts pass the lines through a shell.
+        let words = words.map(|word| word.trim_matches(['"', '\'']));
         match line.split_once(char::is_whitespace) {
             Some(("logfile", _)) if is_service => {}
             Some(("logfile", path)) => {
@@ -197,17 +232,27 @@ mod tests {
 
     fn options_of(line: &str) -> Result<String, String> {
         let arguments = parse(Path::new("test"), line.split_whitespace().map(OsString::from))?;
-        Ok(options::translate(&arguments)?.0.join(" "))
+        Ok(options::translate(&arguments)?.words.join(" "))
     }
 
     #[test]
     fn debians_file_is_read() {
-        let text = "# Run as a daemon.\r\n-d\r\n\r\nlogfile /var/log/a b.log\n-m 64 # MiB\n# -v\n-l 127.0.0.1\n";
+        let text = "# Run as a daemon.\r\n-d\r\n\r\nlogfile /var/log/a b.log\n-m 64 # MiB\n# -v\n-l '127.0.0.1'\n";
         assert_eq!(
             flags_in(text, false),
             ["-d", "--logfile", "/var/log/a b.log", "-m", "64", "-l", "127.0.0.1"]
         );
         assert_eq!(flags_in(text, true), ["-m", "64", "-l", "127.0.0.1"]);
+    }
+
+    #[test]
+    fn a_flag_and_its_value_may_be_one_argument() {
+        let given =
+            ["-m  64 ", "--port 1", "-P/a b", "--pidfile=/a b", "-s /a b", "a b", "--", "--dir /x"];
+        assert_eq!(
+            split_flags(&given.map(OsString::from)).join("|".as_ref()),
+            "-m|64|--port|1|-P/a b|--pidfile=/a b|-s|/a b|a b|--|--dir /x"
+        );
     }
 
     #[test]
@@ -227,6 +272,12 @@ mod tests {
                 "--bind ::1 127.0.0.1 --protected-mode no --memcached-port 7",
             ),
             ("-s /run/m.sock", "--memcached-unixsocket /run/m.sock --unixsocketperm 700"),
+            ("-m 512M --conn 7", "--maxmemory 512mb"),
+            ("-Z -o ssl_chain_cert=/c.pem,ssl_verify_mode=1", "--tls-auth-clients no"),
+            (
+                "-Z -o ssl_chain_cert=/c,ssl_verify_mode=1,ssl_ca_cert=/a",
+                "--tls-auth-clients optional",
+            ),
             ("-Z -o ssl_chain_cert=/c.pem,ssl_verify_mode=2", "--tls-auth-clients yes"),
             ("-F -X", "--user default on nopass ~* &* +@all -flushdb -scan"),
         ] {
@@ -243,6 +294,7 @@ mod tests {
             ("-U 11211", "UDP"),
             ("-e /dev/shm/m", "--appendonly"),
             ("-o ext_path=/mnt/x:1G", "ext_path"),
+            ("-m 1g", "MiB"),
             ("-o nonsense", "nonsense"),
             ("-Z", "ssl_chain_cert"),
             ("-l 10.0.0.1:1,10.0.0.2:2", "same ports"),

@@ -67,6 +67,10 @@ pub struct RoutingNode {
     pub endpoint: Option<String>,
     /// The same for clients that come over IPv6.
     pub endpoint_ipv6: Option<String>,
+    /// The IP address that clients get where a reply has one beside the endpoint. It is empty while it is unknown.
+    pub client_ip: String,
+    /// The same for clients that come over IPv6.
+    pub client_ipv6: String,
     /// Its address on the bus, for connections among nodes (replication, MIGRATE).
     pub host: String,
     /// Its client ports as other nodes reach them.

@@ -95,6 +95,10 @@ config! {
     memcached_port: u16 = "memcached-port",
     /// The same with TLS.
     memcached_tls_port: u16 = "memcached-tls-port",
+    /// The port that auto discovery shows; 0 = the one that is listened on.
+    memcached_announce_port: u16 = "memcached-announce-port",
+    /// The same for TLS.
+    memcached_announce_tls_port: u16 = "memcached-announce-tls-port",
     /// Path of the Unix socket for them.
     memcached_unixsocket: Option<String> = "memcached-unixsocket",
     /// Bytes of the largest item.

@@ -6,7 +6,7 @@ use crate::packet::{
 };
 use crate::progress::{Decoded, LOGIN_BYTES_MAX, Limits, Progress};
 use crate::reply::Form;
-use crate::request::{Action, Report, Request};
+use crate::request::{Action, DISCOVERY_KEY, Report, Request};
 use crate::{KEY_BYTES_MAX, VERSION};
 
 const HEADER_BYTES: usize = 24;
@@ -17,7 +17,9 @@ impl Command {
     /// Whether a request may have parts of these lengths.
     fn takes(self, extras: usize, key: usize, value: usize) -> bool {
         match self {
-            Command::Get { .. } | Command::Delete => extras == 0 && key > 0 && value == 0,
+            Command::Get { .. } | Command::Delete | Command::GetConfig => {
+                extras == 0 && key > 0 && value == 0
+            }
             Command::GetAndTouch { .. } | Command::Touch => extras == 4 && key > 0 && value == 0,
             Command::Store(_) => extras == 8 && key > 0,
             Command::Append(_) => extras == 0 && key > 0,
@@ -95,7 +97,7 @@ pub fn decode<'a>(progress: &mut Progress, input: &'a [u8], limits: &Limits) -> 
     let packet = Packet { echo, cas: u64::from_be_bytes(cas), extras, key, value };
     let request = match operation_of(command, &packet, limits) {
         Some(operation) => Request::item(operation, key, value, Form::binary(echo, key, SUCCESS)),
-        None => control(command, &packet),
+        None => control(command, &packet, limits),
     };
     Some((request, HEADER_BYTES + body_len))
 }
@@ -107,7 +109,7 @@ fn operation_of(command: Command, packet: &Packet<'_>, limits: &Limits) -> Optio
     let compare = Some(packet.cas).filter(|cas| *cas != 0);
     let read = Options::VALUE.with(Options::CAS, true);
     Some(match command {
-        Command::Get { .. } => Operation::new(Verb::Get, read),
+        Command::Get { .. } if packet.key != DISCOVERY_KEY => Operation::new(Verb::Get, read),
         Command::GetAndTouch { .. } => {
             Operation { exptime: word(0).map(i64::from), ..Operation::new(Verb::GetAndTouch, read) }
         }
@@ -139,8 +141,13 @@ fn operation_of(command: Command, packet: &Packet<'_>, limits: &Limits) -> Optio
     })
 }
 
-fn control<'a>(command: Command, packet: &Packet<'a>) -> Request<'a> {
+fn control<'a>(command: Command, packet: &Packet<'a>, limits: &Limits) -> Request<'a> {
     let (action, verdict) = match (command, packet.key) {
+        (Command::Get { .. }, DISCOVERY_KEY) | (Command::GetConfig, b"cluster") => {
+            let form = Form::binary(packet.echo, packet.key, SUCCESS);
+            return Request { action: Action::Discover, form };
+        }
+        (Command::GetConfig, _) => (Action::Answer, NOT_FOUND),
         (Command::Quit, _) => (Action::Close, SUCCESS),
         (Command::Flush, _) => {
             let time = packet.extras.first_chunk().map_or(0, |time| u32::from_be_bytes(*time));
@@ -155,6 +162,9 @@ fn control<'a>(command: Command, packet: &Packet<'a>) -> Request<'a> {
                 (b"PLAIN", Some(user), Some(password)) => {
                     (Action::Login { user, password }, (0, "Authenticated"))
                 }
+                (b"PLAIN", ..) => (Action::Answer, DENIED),
+                // This is memcached's answer without SASL. It tells a client that needs no login to carry on.
+                _ if limits.is_authenticated => (Action::Answer, UNKNOWN),
                 _ => (Action::Answer, DENIED),
             }
         }

@@ -26,8 +26,12 @@ pub const INTERNAL_ERROR: u16 = 0x84;
 /// What an opcode does, quiet or not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
-    Get { with_key: bool },
-    GetAndTouch { with_key: bool },
+    Get {
+        with_key: bool,
+    },
+    GetAndTouch {
+        with_key: bool,
+    },
     Touch,
     Store(Options),
     Append(Options),
@@ -40,6 +44,8 @@ pub enum Command {
     Stats,
     Mechanisms,
     Login,
+    /// ElastiCache's `config get`.
+    GetConfig,
 }
 
 /// The command of an opcode, and whether it is quiet.
@@ -65,6 +71,7 @@ pub fn command_of(opcode: u8) -> Option<(Command, bool)> {
         0x10 => Command::Stats,
         0x20 => Command::Mechanisms,
         0x21 | 0x22 => Command::Login,
+        0x60 => Command::GetConfig,
         _ => return None,
     };
     Some((command, matches!(opcode, 0x09 | 0x0d | 0x11..=0x1a | 0x1e | 0x24)))
@@ -94,6 +101,9 @@ impl Echo {
                     (false, true) => return self.write(NOT_FOUND.0, 0, [b"", key, b""], out),
                     (false, false) => NOT_FOUND,
                 }
+            }
+            (Command::GetConfig, Status::Done) => {
+                return self.write(0, outcome.cas, [&flags, b"", outcome.value], out);
             }
             (_, Status::Done | Status::Created) if is_quiet => return,
             (Command::Touch, Status::Done) => {

@@ -44,6 +44,10 @@ enum Style {
         done: &'static str,
         noreply: bool,
     },
+    /// A `get` or `gets` that asks for the list of nodes.
+    Nodes {
+        with_cas: bool,
+    },
     Version,
     /// The meta command with this second letter.
     Meta(u8),
@@ -60,6 +64,10 @@ impl<'a> Form<'a> {
     #[inline]
     pub(crate) fn line(done: &'static str, noreply: bool) -> Form<'a> {
         Form { style: Style::Line { done, noreply }, echo: Cow::Borrowed(b"") }
+    }
+
+    pub(crate) fn nodes(key: &'a [u8], with_cas: bool) -> Form<'a> {
+        Form { style: Style::Nodes { with_cas }, echo: key.into() }
     }
 
     pub(crate) fn version() -> Form<'a> {
@@ -116,7 +124,7 @@ impl<'a> Form<'a> {
             }
             Style::Meta(kind) => meta_reply::write(kind, &self.echo, outcome, out),
             Style::Binary(echo, _) => echo.write_outcome(&self.echo, outcome, out),
-            Style::Version => self.write_done(out),
+            Style::Version | Style::Nodes { .. } => self.write_done(out),
         }
     }
 
@@ -126,7 +134,9 @@ impl<'a> Form<'a> {
             Style::Line { done, .. } => self.write_line(&[done.as_bytes()], out),
             Style::Version => self.write_line(&[b"VERSION ", VERSION.as_bytes()], out),
             Style::Binary(echo, (status, text)) => echo.write_verdict(status, text.as_bytes(), out),
-            Style::Value { .. } | Style::Meta(_) => self.write_line(&[b"END"], out),
+            Style::Value { .. } | Style::Nodes { .. } | Style::Meta(_) => {
+                self.write_line(&[b"END"], out)
+            }
         }
     }
 
@@ -167,14 +177,14 @@ impl<'a> Form<'a> {
     /// Writes the answer of auto discovery. `nodes` are words of the form `host|ip|port`.
     pub fn write_nodes(&self, version: i64, nodes: &str, out: &mut Vec<u8>) {
         let body = format!("{version}\n{nodes}\n");
+        let item = Outcome {
+            value: body.as_bytes(),
+            cas: version.unsigned_abs(),
+            ..Outcome::of(Status::Done)
+        };
         match self.style {
-            Style::Value { .. } => {
-                self.write_value(
-                    &Outcome { value: body.as_bytes(), ..Outcome::default() },
-                    false,
-                    out,
-                );
-            }
+            Style::Binary(echo, _) => return echo.write_outcome(&self.echo, &item, out),
+            Style::Nodes { with_cas } => self.write_value(&item, with_cas, out),
             _ => out.extend_from_slice(
                 format!("CONFIG cluster 0 {}\r\n{body}\r\n", body.len()).as_bytes(),
             ),

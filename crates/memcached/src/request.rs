@@ -6,6 +6,9 @@ use crate::dump::DumpFormat;
 use crate::operation::Operation;
 use crate::reply::Form;
 
+/// The key under which older clients ask ElastiCache for its nodes.
+pub const DISCOVERY_KEY: &[u8] = b"AmazonElastiCache:cluster";
+
 /// One step of work. A `get` of several keys is one request for each key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request<'a> {
@@ -52,6 +55,8 @@ pub enum Action<'a> {
     Discover,
     /// Sets the memory limit, in MiB.
     LimitMemory(u64),
+    /// Sets how much is logged, as that many flags `-v` do.
+    SetVerbosity(u64),
     /// Reads the files of TLS again.
     ReloadCertificates,
     /// Ends the server.

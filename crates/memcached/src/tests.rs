@@ -130,9 +130,11 @@ fn lines() -> impl Strategy<Value = Vec<u8>> {
 fn packets() -> impl Strategy<Value = Vec<u8>> {
     let extras = prop::sample::select(vec![0, 4, 8, 20]);
     let value = prop::sample::select(vec![0, 0, 3, 80]);
-    let one = (0..0x26u8, extras, 0..3usize, value).prop_map(|(opcode, extras, key, value)| {
-        packet(opcode, &vec![1; extras], &vec![b'k'; key], &vec![0; value])
-    });
+    let one = (prop_oneof![9 => 0..0x26u8, 1 => Just(0x60)], extras, 0..3usize, value).prop_map(
+        |(opcode, extras, key, value)| {
+            packet(opcode, &vec![1; extras], &vec![b'k'; key], &vec![0; value])
+        },
+    );
     prop::collection::vec(one, 0..5).prop_map(|packets| packets.concat())
 }
 

@@ -8,14 +8,12 @@ use crate::number::{parse_exptime, parse_flags, parse_length, parse_unsigned};
 use crate::operation::{Operation, Options, Verb};
 use crate::progress::{Decoded, LOGIN_BYTES_MAX, Limits, Progress, State};
 use crate::reply::Form;
-use crate::request::{Action, Report, Request};
+use crate::request::{Action, DISCOVERY_KEY, Report, Request};
 use crate::words::{BAD_FORMAT, UNKNOWN, words};
 use crate::{KEY_BYTES_MAX, meta};
 
 const BAD_EXPTIME: &str = "CLIENT_ERROR invalid exptime argument";
 const NO_SLABS: &str = "SERVER_ERROR Larder has no slabs, LRU queues or crawler to tune";
-/// The key under which older clients ask ElastiCache for its nodes.
-const DISCOVERY_KEY: &[u8] = b"AmazonElastiCache:cluster";
 /// No command but the reads takes this many words.
 const WORDS_MAX: usize = 8;
 
@@ -107,8 +105,8 @@ fn read<'a>(
         return line.request(Request::line(BAD_FORMAT));
     }
     if keys.get(1..) == Some(DISCOVERY_KEY) {
-        return line
-            .request(Request { action: Action::Discover, form: Form::value(DISCOVERY_KEY, true) });
+        let form = Form::nodes(DISCOVERY_KEY, with_cas);
+        return line.request(Request { action: Action::Discover, form });
     }
     progress.state = State::Keys { with_cas, exptime };
     let (request, used) = next_key(progress, line.whole.get(start..)?, with_cas, exptime)?;
@@ -200,9 +198,10 @@ fn control<'a>(command: &[u8], arguments: &[&[u8]], noreply: bool) -> Option<Req
             Some(time) => ok(Action::Flush(time.max(0))),
             None => answer(BAD_EXPTIME, noreply),
         },
-        (b"verbosity", [level] | [level, _]) => {
-            answer(parse_unsigned(level).map_or(BAD_FORMAT, |_| "OK"), noreply)
-        }
+        (b"verbosity", [level] | [level, _]) => match parse_unsigned(level) {
+            Some(level) => ok(Action::SetVerbosity(level)),
+            None => answer(BAD_FORMAT, noreply),
+        },
         (b"cache_memlimit", [limit] | [limit, _]) => match parse_unsigned(limit) {
             Some(limit @ LIMIT_MIB_MIN..) => ok(Action::LimitMemory(limit)),
             Some(_) => answer("MEMLIMIT_TOO_SMALL cannot set maxbytes to less than 8m", noreply),

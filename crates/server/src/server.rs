@@ -8,6 +8,7 @@ pub mod delayed_flush;
 pub mod eviction;
 mod hosts;
 pub mod leaving;
+pub mod password_file;
 pub mod shutdown;
 pub mod shutdown_state;
 pub mod users;

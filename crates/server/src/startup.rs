@@ -2,6 +2,7 @@
 //! the workers, says what it does, and waits for the end.
 
 pub mod launcher;
+pub mod memcached;
 pub mod registry;
 pub mod rehearsal;
 
@@ -14,8 +15,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use larder_engine::restrictions::Restriction;
-use larder_net::{Mailbox, Reactor};
+use larder_net::{Mailbox, Reactor, TlsConfig};
 
+use self::memcached::AsMemcached;
 use crate::cluster;
 use crate::config::{Config, RawConfig, Supervision};
 use crate::control::table;
@@ -34,11 +36,15 @@ use crate::system::supervisor::Supervisor;
 use crate::system::{arguments, daemon, memory_limit};
 use crate::worker::Worker;
 
-/// Runs a server until it is told to end.
+/// Runs a server until it is told to end. Only `larder memcached` passes `memcached`.
 ///
 /// # Errors
 /// A text that says what could not be opened.
-pub fn serve(raw: &RawConfig, memory: MemoryProbe) -> Result<(), String> {
+pub fn serve(
+    raw: &RawConfig,
+    memory: MemoryProbe,
+    mut memcached: Option<AsMemcached>,
+) -> Result<(), String> {
     let config = raw.parse().map_err(|error| error.to_string())?;
     registry::check(&config.renamed_commands)?;
     acl_file::check_lines(table::catalog(), raw, &config)?;
@@ -61,6 +67,9 @@ pub fn serve(raw: &RawConfig, memory: MemoryProbe) -> Result<(), String> {
         Some(dir) => config.with_dir(dir),
         None => config,
     };
+    if let Some(memcached) = &mut memcached {
+        memcached.give_up_root(&config)?;
+    }
     begin_log(raw, &config)?;
     if let Err(error) = hidden {
         warning(&format!(
@@ -68,7 +77,8 @@ pub fn serve(raw: &RawConfig, memory: MemoryProbe) -> Result<(), String> {
         ));
     }
     // The log is all that is read of a server in the background.
-    run(raw, config, memory, supervisor, background).inspect_err(|reason| warning(reason))
+    run(raw, config, memory, supervisor, background, memcached)
+        .inspect_err(|reason| warning(reason))
 }
 
 /// The same from the moment on when there is a log.
@@ -78,13 +88,17 @@ fn run(
     memory: MemoryProbe,
     supervisor: Supervisor,
     background: bool,
+    mut memcached: Option<AsMemcached>,
 ) -> Result<(), String> {
-    let (server, reactors) = open(raw, config, memory)?;
+    let tls = memcached.as_mut().and_then(AsMemcached::take_certificates);
+    let (server, reactors) = open(raw, config, memory, tls)?;
     acl_file::load_at_start(&server, raw)?;
     let pid_file = PidFile::write(server.config().pidfile.clone(), background);
     settle(&server, supervisor);
-    leftovers::remove(Path::new("."), &server.config().dbfilename);
-    warn_unless_writable(&server.config().dir);
+    if !memcached.as_ref().is_some_and(AsMemcached::is_pure_cache) {
+        leftovers::remove(Path::new("."), &server.config().dbfilename);
+        warn_unless_writable(&server.config().dir);
+    }
     if let Some(advice) = memory_limit::advice(server.config().maxmemory) {
         warning(&advice);
     }
@@ -97,6 +111,9 @@ fn run(
     server.restrictions.set(Restriction::Loading, true);
     lifecycle::prepare(&*server);
     let signalled = watch_signals()?;
+    if let Some(memcached) = &memcached {
+        memcached.watch_signals(&signalled)?;
+    }
     crate::http::start(&server)?;
     notice(&format!("PID: {} - Server initialized", std::process::id()));
     if background {
@@ -119,7 +136,7 @@ fn run(
         announce(&server);
         supervisor.ready();
         crate::startup::launcher::start_reports(&server)?;
-        keep_running(&server, &signalled);
+        keep_running(&server, &signalled, memcached);
     }
     supervisor.stopping();
     workers.join()?;
@@ -154,18 +171,21 @@ fn begin_log(raw: &RawConfig, config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-/// The server with its listeners, and the event loops that its workers are to run.
+/// The server with its listeners, and the event loops that its workers are to run. `tls` has certificates that are read
+/// already.
 fn open(
     raw: &RawConfig,
     mut config: Config,
     memory: MemoryProbe,
+    tls: Option<TlsConfig>,
 ) -> Result<(Arc<Server>, Vec<Reactor>), String> {
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let count = if config.workers == 0 { cores } else { config.workers };
+    let count = worker_count(&config);
     lower_maxclients(&mut config, count);
     let stamps = certificates::stamps(&config);
-    let tls = certificates::read(&config);
-    let tls = tls.map_err(|reason| format!("TLS cannot be offered: {reason}"))?;
+    let tls = match tls {
+        Some(tls) => Some(tls),
+        None => certificates::read(&config).map_err(|reason| without_tls(&reason))?,
+    };
     let listeners = BoundListeners::open(&config, tls.as_ref())?;
     let (mut reactors, mut workers) = (Vec::new(), Vec::new());
     for _ in 0..count {
@@ -178,6 +198,15 @@ fn open(
     let server = Server::new(config, raw.path.clone(), commands, listeners, workers, memory, seed);
     server.certificates.set(&mut server.certificates.hold(), stamps, tls);
     Ok((server.share(), reactors))
+}
+
+fn worker_count(config: &Config) -> usize {
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    if config.workers == 0 { cores } else { config.workers }
+}
+
+fn without_tls(reason: &str) -> String {
+    format!("TLS cannot be offered: {reason}")
 }
 
 fn start_chores(server: &Arc<Server>) -> std::io::Result<()> {
@@ -252,7 +281,7 @@ fn keep_data(server: &Arc<Server>) {
 }
 
 /// What is due from time to time, until the end.
-fn keep_running(server: &Arc<Server>, signalled: &AtomicUsize) {
+fn keep_running(server: &Arc<Server>, signalled: &AtomicUsize, mut memcached: Option<AsMemcached>) {
     /// Each round costs an idle server a waking.
     const ROUND: Duration = Duration::from_millis(100);
     let mut rounds = 0u32;
@@ -265,6 +294,9 @@ fn keep_running(server: &Arc<Server>, signalled: &AtomicUsize) {
         }
         lifecycle::tick(&**server);
         crate::server::delayed_flush::tick(server);
+        if let Some(memcached) = &mut memcached {
+            memcached.tick(server);
+        }
         regions::tick(&(Arc::clone(server) as _));
         server.sample_applier_rates();
         std::thread::sleep(ROUND);

@@ -5,7 +5,8 @@ import memjs from "memjs";
 const [open, closed] = process.argv.slice(2);
 const options = { timeout: 60, conntimeout: 60, retries: 1 };
 const login = { username: "app", password: "secret" };
-for (const client of [memjs.Client.create(`127.0.0.1:${open}`, options), memjs.Client.create(`127.0.0.1:${closed}`, { ...options, ...login })]) {
+for (const [port, credentials] of [[open, {}], [closed, login], [open, login]]) {
+  const client = memjs.Client.create(`127.0.0.1:${port}`, { ...options, ...credentials });
   const text = async (key) => (await client.get(key)).value?.toString();
   await client.flush();
   assert.equal(await client.set("a", "one", { expires: 100 }), true);
@@ -27,4 +28,4 @@ for (const client of [memjs.Client.create(`127.0.0.1:${open}`, options), memjs.C
   assert.equal(stats.curr_items, "201");
   client.close();
 }
-console.log("memjs: without a login, and with SASL");
+console.log("memjs: without a login, with SASL, and with a password that the server does not need");

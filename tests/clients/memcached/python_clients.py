@@ -68,6 +68,7 @@ common(plain)
 assert plain.stats()[b"curr_items"] == len(VALUES) - 1 and plain.stats("settings")[b"maxconns"] == 1024
 for binary in (False, True):
     common(pylibmc.Client([OPEN], binary=binary, behaviors={"cas": True}))
-common(pylibmc.Client([CLOSED], binary=True, username="app", password="secret", behaviors={"cas": True}))
+for server in (CLOSED, OPEN):
+    common(pylibmc.Client([server], binary=True, username="app", password="secret", behaviors={"cas": True}))
 with_django()
 print("pymemcache, pylibmc (text, binary, SASL), Django (both backends, sessions)")

@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use larder_server::observe::memcached::log_level_of;
+use larder_server::server::password_file::PasswordFile;
+
 use super::{Arguments, Other};
 
 /// The options of `-o` that tune what Larder does not have, by their beginnings and without `no_`.
@@ -38,8 +41,18 @@ struct Options {
     notices: Vec<String>,
 }
 
-/// The arguments for the server, and what to tell the user.
-pub fn translate(arguments: &Arguments) -> Result<(Vec<String>, Vec<String>), String> {
+/// What memcached's flags mean to the server.
+pub struct Translation {
+    /// The server's arguments.
+    pub words: Vec<String>,
+    /// What to tell the user.
+    pub notices: Vec<String>,
+    /// The file that the users come from.
+    pub password_file: Option<PasswordFile>,
+}
+
+/// Translates the flags, or says why they cannot be followed.
+pub fn translate(arguments: &Arguments) -> Result<Translation, String> {
     if arguments.udp_port != 0 {
         return Err("-U: Larder has no UDP. A forged sender address turns such a port into an amplifier for attacks, and \
                     memcached has had it off by default since 1.5.6. Remove the flag, or give -U 0."
@@ -51,10 +64,23 @@ pub fn translate(arguments: &Arguments) -> Result<(Vec<String>, Vec<String>), St
     options.add_process(arguments)?;
     options.add_listeners(arguments)?;
     options.add_extended(arguments)?;
-    options.add_users(arguments)?;
+    let password_file = options.add_users(arguments)?;
     options.words.extend(arguments.server.iter().cloned());
     let notice = |flag: &String| format!("{flag} has no effect in Larder.");
-    Ok((options.words, options.unused.iter().map(notice).chain(options.notices).collect()))
+    let notices = options.unused.iter().map(notice).chain(options.notices).collect();
+    Ok(Translation { words: options.words, notices, password_file })
+}
+
+/// Whether the options after `--` have one whose name begins like this.
+fn has_server_option(arguments: &Arguments, start: &str) -> bool {
+    arguments.server.iter().any(|word| word.starts_with(start))
+}
+
+/// The server must have a working directory, but a container may have no temporary folder.
+fn scratch_folder() -> PathBuf {
+    let folders = [std::env::temp_dir(), std::env::current_dir().unwrap_or_default()];
+    let may_enter = |folder: &PathBuf| folder.is_absolute() && folder.join(".").is_dir();
+    folders.into_iter().find(may_enter).unwrap_or_else(|| "/".into())
 }
 
 impl Options {
@@ -129,25 +155,22 @@ impl Options {
             "larder-memcached-{:016x}",
             getrandom::u64().map_err(|error| error.to_string())?
         );
+        let folder = scratch_folder();
         // A pure cache starts empty, whatever snapshot lies in the folder.
-        if !arguments.server.iter().any(|word| word == "--dir") {
-            self.add("dir", std::env::temp_dir().display());
+        if !has_server_option(arguments, "--dir") {
+            self.add("dir", folder.display());
             self.add("dbfilename", format!("{name}.rdb"));
             self.add("appenddirname", &name);
         }
         if arguments.daemon {
             self.add("daemonize", "yes");
             // Otherwise the server would write the file of a Redis on this machine.
-            self.add_path("pidfile", &std::env::temp_dir().join(format!("{name}.pid")))?;
+            self.add_path("pidfile", &folder.join(format!("{name}.pid")))?;
         }
         for (option, path) in [("pidfile", &arguments.pidfile), ("logfile", &arguments.logfile)] {
             path.as_deref().map_or(Ok(()), |path| self.add_path(option, path))?;
         }
-        match arguments.verbose {
-            0 => {}
-            1 => self.add("loglevel", "verbose"),
-            _ => self.add("loglevel", "debug"),
-        }
+        self.add("loglevel", log_level_of(arguments.verbose.into()).name());
         Ok(())
     }
 
@@ -211,6 +234,8 @@ impl Options {
             )?;
             self.add("tls-auth-clients", "no");
         }
+        let has_ca = given.iter().any(|(name, _)| *name == "ssl_ca_cert")
+            || has_server_option(arguments, "--tls-ca-cert-");
         for (name, value) in given {
             match (name, value) {
                 ("idle_timeout", _) => self.add("timeout", value),
@@ -219,7 +244,9 @@ impl Options {
                 ("ssl_ca_cert", _) => self.add_path("tls-ca-cert-file", Path::new(value))?,
                 ("ssl_ciphers", _) => self.add("tls-ciphers", value),
                 ("ssl_verify_mode", "0") => self.add("tls-auth-clients", "no"),
-                ("ssl_verify_mode", "1") => self.add("tls-auth-clients", "optional"),
+                ("ssl_verify_mode", "1") if has_ca => self.add("tls-auth-clients", "optional"),
+                // Without a CA no certificate could be verified, so none is asked for.
+                ("ssl_verify_mode", "1") => self.add("tls-auth-clients", "no"),
                 ("ssl_verify_mode", "2" | "3") => self.add("tls-auth-clients", "yes"),
                 ("ssl_min_version", "3" | "tlsv1.3") => self.add("tls-protocols", "TLSv1.3"),
                 ("ssl_session_cache", _) => self.add("tls-session-caching", "yes"),
@@ -240,7 +267,7 @@ impl Options {
         Ok(())
     }
 
-    fn add_users(&mut self, arguments: &Arguments) -> Result<(), String> {
+    fn add_users(&mut self, arguments: &Arguments) -> Result<Option<PasswordFile>, String> {
         let mut rights = vec!["~*", "&*", "+@all"];
         rights.extend(arguments.disable_flush_all.then_some("-flushdb"));
         rights.extend(arguments.disable_dumping.then_some("-scan"));
@@ -260,30 +287,16 @@ impl Options {
             if arguments.disable_flush_all || arguments.disable_dumping {
                 add(&["default", "on", "nopass"]);
             }
-            return Ok(());
+            return Ok(None);
         };
-        let text = std::fs::read_to_string(&path)
-            .map_err(|error| format!("Can't read {}: {error}", path.display()))?;
-        let lines = text
-            .trim_start_matches('\u{feff}')
-            .lines()
-            .enumerate()
-            .filter(|(_, line)| !line.trim().is_empty());
-        let mut names = Vec::new();
-        for (number, line) in lines {
-            let (name, password) = line.split_once(':').ok_or_else(|| {
-                format!("Line {} of {} is not user:password", number + 1, path.display())
-            })?;
-            add(&[name, "on", &format!(">{password}")]);
-            names.push(name);
+        let file = PasswordFile::open(&path, rights.clone())?;
+        for (name, rules) in file.users() {
+            add(&[name].into_iter().chain(rules.iter().map(String::as_str)).collect::<Vec<_>>());
         }
-        if names.is_empty() {
-            return Err(format!("{} names no user", path.display()));
-        }
-        if !names.contains(&"default") {
+        if file.users().all(|(name, _)| name != "default") {
             add(&["default", "off"]);
         }
-        Ok(())
+        Ok(Some(file))
     }
 }
 

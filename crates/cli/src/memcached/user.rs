@@ -1,22 +1,25 @@
-//! `-u`: when root starts the program, it runs itself again as another user.
+//! `-u`: when root starts the program, the process becomes another user's once it has read its key.
+#![allow(unsafe_code)]
 
 use std::fs::{self, OpenOptions};
+use std::io;
 use std::os::unix::fs::{OpenOptionsExt, fchown};
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
 
-/// Returns only if this process is not root's, or is to stay so. The user gets the log file, which may be in root's folder.
-pub fn become_if_root(name: &str, logfile: Option<&Path>) -> Result<(), String> {
+use larder_server::startup::memcached::ChangeUser;
+
+/// The step that changes the user; `None` if this process is not root's, or is to stay so. The user gets the log file, which may be
+/// in root's folder.
+pub fn prepare(name: &str, logfile: Option<&Path>) -> Result<Option<ChangeUser>, String> {
     if !rustix::process::geteuid().is_root() {
-        return Ok(());
+        return Ok(None);
     }
     let users = fs::read_to_string("/etc/passwd")
         .map_err(|error| format!("Can't read /etc/passwd: {error}"))?;
     let (uid, gid) = find(&users, name)
         .ok_or_else(|| format!("-u {name}: there is no such user in /etc/passwd"))?;
     if uid == 0 {
-        return Ok(());
+        return Ok(None);
     }
     // A device such as /dev/stdout keeps its owner, and so does the target of a link.
     if let Some(path) =
@@ -28,13 +31,26 @@ pub fn become_if_root(name: &str, logfile: Option<&Path>) -> Result<(), String> 
             format!("Can't give the log file {} to {name}: {error}", path.display())
         })?;
     }
-    let failed = |error| {
-        format!("Can't run as {name}, who must be allowed to execute this program: {error}")
-    };
-    let mut command = Command::new(std::env::current_exe().map_err(failed)?);
-    let mut arguments = std::env::args_os();
-    command.arg0(arguments.next().unwrap_or_default()).args(arguments);
-    Err(failed(command.uid(uid).gid(gid).exec()))
+    let name = name.to_owned();
+    Ok(Some(Box::new(move || {
+        change(uid, gid).map_err(|error| format!("Can't run as {name}: {error}"))
+    })))
+}
+
+/// Uses the C library's functions, which change every thread. The system calls change only the caller, and the allocator has
+/// threads already.
+fn change(uid: u32, gid: u32) -> io::Result<()> {
+    let check = |status| if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) };
+    // SAFETY: an empty list is not read.
+    match check(unsafe { libc::setgroups(0, std::ptr::null()) }) {
+        // A user namespace may forbid this call. memcached goes on there too.
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => {}
+        cleared => cleared?,
+    }
+    // SAFETY: the call takes only a number.
+    check(unsafe { libc::setgid(gid) })?;
+    // SAFETY: the call takes only a number.
+    check(unsafe { libc::setuid(uid) })
 }
 
 /// A line is `name:password:uid:gid:...`.

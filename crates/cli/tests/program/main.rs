@@ -28,6 +28,7 @@ mod http;
 mod manual;
 mod memcached;
 mod memcached_copies;
+mod memcached_deployed;
 mod metrics;
 mod migrate;
 mod mixed;

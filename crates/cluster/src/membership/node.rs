@@ -272,6 +272,8 @@ impl Node {
             id: self.id,
             endpoint: self.endpoint(settings, false).map(str::to_owned),
             endpoint_ipv6: self.endpoint(settings, true).map(str::to_owned),
+            client_ip: self.client_host(false).to_owned(),
+            client_ipv6: self.client_host(true).to_owned(),
             host: self.host.as_str().to_owned(),
             ports: self.ports(settings),
             client_ports: self.client_ports(settings),

@@ -11,6 +11,18 @@ pub(super) static ROWS: &[Row] = &[
     ),
     Row::new("memcached-tls-port", Kind::Integer(0, 65535), "0", "The same with TLS; 0 = none."),
     Row::new(
+        "memcached-announce-port",
+        Kind::Integer(0, 65535),
+        "0",
+        "Port that auto discovery shows to clients; 0 = memcached-port.",
+    ),
+    Row::new(
+        "memcached-announce-tls-port",
+        Kind::Integer(0, 65535),
+        "0",
+        "The same for TLS; 0 = memcached-tls-port.",
+    ),
+    Row::new(
         "memcached-unixsocket",
         Kind::Text,
         "",

@@ -9,9 +9,12 @@ use larder_commands::rules::{Merge, Rules};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_memcached::Report;
 use larder_protocol::reply::{Reply, Version};
+use parking_lot::MutexGuard;
 
 use crate::cluster::peer::Peer;
+use crate::config::EndpointType;
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::node::memcached::{Announced, AnnouncedHost, Discovered};
 use crate::node::worker_messages::WorkerMessage;
 use crate::observe;
 use crate::regions::setup::refuse_in_region;
@@ -24,7 +27,7 @@ pub const FLUSH: &str = "mc.flush";
 pub const STATS: &str = "mc.stats";
 /// Answers the version of the list of nodes, and that list.
 pub const NODES: &str = "mc.nodes";
-/// Answers this node's two memcached ports, for another node.
+/// Answers the two memcached ports that this node announces, for another node.
 const PORTS: &str = "mc.ports";
 
 /// The longest wait for one node's ports.
@@ -88,17 +91,17 @@ fn stats(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
 }
 
 fn ports(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let config = call.runner.server.config();
+    let server = call.runner.server;
     let mut reply = call.reply();
     reply.array(2);
-    reply.count(config.memcached_port.into());
-    reply.count(config.memcached_tls_port.into());
+    reply.count(own_port(server, false).into());
+    reply.count(own_port(server, true).into());
     Ok(())
 }
 
 /// The cluster bus does not carry memcached ports, so a thread asks the other nodes while the client waits.
 fn nodes(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let (server, is_tls) = (call.runner.server, call.session.remote.is_tls);
+    let (server, remote) = (call.runner.server, &call.session.remote);
     let local = call
         .runner
         .connection
@@ -107,10 +110,13 @@ fn nodes(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     let own_ip = local
         .map(|(ip, _)| ip.trim_matches(['[', ']']))
         .filter(|ip| ip.parse::<std::net::IpAddr>().is_ok());
-    let own_ip = own_ip.unwrap_or("127.0.0.1").to_owned();
+    let asker = Asker {
+        is_tls: remote.is_tls,
+        is_ipv6: remote.address.is_ipv6(),
+        own_ip: own_ip.unwrap_or("127.0.0.1").to_owned(),
+    };
     if !server.cluster.is_on() {
-        let port = own_port(server, is_tls);
-        call.reply().bulk(format!("1 {own_ip}|{own_ip}|{port}").as_bytes());
+        call.reply().bulk(describe_alone(server, &asker).as_bytes());
         return Ok(());
     }
     let (Some(entry), Some(shared)) = (server.registry.find(args.at(0)), server.myself()) else {
@@ -119,7 +125,7 @@ fn nodes(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     let waiter = super::waiter(call, entry, args, None);
     let started = std::thread::Builder::new().name("discovery".to_owned()).spawn(move || {
         let mut reply = Vec::new();
-        Reply::new(&mut reply, Version::Resp2).bulk(discover(&shared, is_tls, &own_ip).as_bytes());
+        Reply::new(&mut reply, Version::Resp2).bulk(discover(&shared, &asker).as_bytes());
         if waiter.end() {
             shared.post(
                 waiter.address.worker,
@@ -134,38 +140,95 @@ fn nodes(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     })
 }
 
+/// The client of auto discovery. It gets the addresses and ports that suit its own connection.
+struct Asker {
+    is_tls: bool,
+    is_ipv6: bool,
+    /// The address of this node that the client has connected to.
+    own_ip: String,
+}
+
+impl Asker {
+    fn known<'s>(&self, server: &'s Server) -> MutexGuard<'s, Discovered> {
+        let state = &server.memcached;
+        if self.is_tls { state.discovered_tls.lock() } else { state.discovered.lock() }
+    }
+
+    /// The version, and then a word `host|ip|port` for each node.
+    fn describe(&self, known: &Discovered) -> String {
+        let word = |node: &Announced| {
+            let host = if self.is_ipv6 { &node.ipv6 } else { &node.ipv4 };
+            let ip = if host.ip.is_empty() { &self.own_ip } else { &host.ip };
+            let name = if host.name.is_empty() { ip } else { &host.name };
+            format!("{name}|{ip}|{}", node.port)
+        };
+        format!("{} {}", known.version, known.nodes.iter().map(word).collect::<Vec<_>>().join(" "))
+    }
+}
+
+/// A lone server lists itself. It may be behind NAT too, so the options that announce a cluster node apply.
+fn describe_alone(server: &Server, asker: &Asker) -> String {
+    let config = server.config();
+    let host = |client_ip: &String| AnnouncedHost {
+        name: match config.cluster_preferred_endpoint_type {
+            EndpointType::Hostname => config.cluster_announce_hostname.clone(),
+            EndpointType::Ip | EndpointType::Unknown => String::new(),
+        },
+        ip: if client_ip.is_empty() { &config.cluster_announce_ip } else { client_ip }.clone(),
+    };
+    let nodes = vec![Announced {
+        ipv4: host(&config.cluster_announce_client_ipv4),
+        ipv6: host(&config.cluster_announce_client_ipv6),
+        port: own_port(server, asker.is_tls),
+    }];
+    let mut known = asker.known(server);
+    if nodes != known.nodes {
+        (known.nodes, known.version) = (nodes, known.version + 1);
+    }
+    asker.describe(&known)
+}
+
 /// Lists every working node that has such a port. Replicas forward too, so they are as good as primaries.
-fn discover(server: &Arc<Server>, is_tls: bool, own_ip: &str) -> String {
-    let [plain, tls] = &server.memcached.discovered;
-    let mut known = if is_tls { tls.lock() } else { plain.lock() };
+fn discover(server: &Arc<Server>, asker: &Asker) -> String {
+    let mut known = asker.known(server);
     let table = server.cluster.table();
     if !known
         .asked
         .is_some_and(|(when, version)| when.elapsed() < FRESH && version == table.version)
     {
-        let describe = |node: &Arc<RoutingNode>| {
-            let is_own = table.myself().is_some_and(|myself| myself.id == node.id);
-            let port =
-                if is_own { own_port(server, is_tls) } else { port_of(server, node, is_tls)? };
-            let ip = if node.host.is_empty() { own_ip } else { &node.host };
-            let host =
-                node.endpoint.as_deref().filter(|host| !matches!(*host, "" | "?")).unwrap_or(ip);
-            (port != 0).then(|| format!("{host}|{ip}|{port}"))
+        let host = |endpoint: &Option<String>, ip: &String| AnnouncedHost {
+            name: endpoint.clone().filter(|name| name != "?").unwrap_or_default(),
+            ip: ip.clone(),
         };
-        let nodes: Vec<String> =
-            table.nodes.iter().filter(|node| !node.is_failed).filter_map(describe).collect();
-        let nodes = nodes.join(" ");
+        let announced = |node: &Arc<RoutingNode>| {
+            let port = match table.myself().is_some_and(|myself| myself.id == node.id) {
+                true => own_port(server, asker.is_tls),
+                false => port_of(server, node, asker.is_tls)?,
+            };
+            (port != 0).then(|| Announced {
+                ipv4: host(&node.endpoint, &node.client_ip),
+                ipv6: host(&node.endpoint_ipv6, &node.client_ipv6),
+                port,
+            })
+        };
+        let nodes: Vec<Announced> =
+            table.nodes.iter().filter(|node| !node.is_failed).filter_map(announced).collect();
         if nodes != known.nodes {
             (known.nodes, known.version) = (nodes, (now().get() / 1000).max(known.version + 1));
         }
         known.asked = Some((Instant::now(), table.version));
     }
-    format!("{} {}", known.version, known.nodes)
+    asker.describe(&known)
 }
 
+/// The port that clients are told; 0 if this node does not listen.
 fn own_port(server: &Server, is_tls: bool) -> u16 {
     let config = server.config();
-    if is_tls { config.memcached_tls_port } else { config.memcached_port }
+    let (port, announced) = match is_tls {
+        true => (config.memcached_tls_port, config.memcached_announce_tls_port),
+        false => (config.memcached_port, config.memcached_announce_port),
+    };
+    if port == 0 || announced == 0 { port } else { announced }
 }
 
 fn port_of(server: &Server, node: &RoutingNode, is_tls: bool) -> Option<u16> {

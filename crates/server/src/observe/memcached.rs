@@ -5,7 +5,7 @@ use std::fmt::Write;
 use larder_acl::{Call, Databases};
 use larder_memcached::{Counters, Report, VERSION};
 
-use crate::config::MemcachedProtocol;
+use crate::config::{Config, LogLevel, MemcachedProtocol, TlsAuthClients};
 use crate::observe::metric::Metric;
 use crate::observe::metric::Unit::Number;
 use crate::observe::metric::Value::{Absent, Count};
@@ -106,9 +106,86 @@ fn general(s: &Snapshot<'_>) -> Vec<(&'static str, String)> {
     figures
 }
 
+/// The log level for that many flags `-v`, or for the argument of `verbosity`.
+pub fn log_level_of(verbosity: u64) -> LogLevel {
+    match verbosity {
+        0 => LogLevel::Notice,
+        1 => LogLevel::Verbose,
+        _ => LogLevel::Debug,
+    }
+}
+
+/// The settings for parts of memcached that Larder lacks. Tools look them up by name, so each switch is reported as off and each
+/// number with memcached's default. Only the crawler is on, because its listings work.
+const FIXED_SETTINGS: &[(&str, &str)] = &[
+    ("oldest", "0"),
+    ("growth_factor", "1.25"),
+    ("chunk_size", "48"),
+    ("num_threads_per_udp", "0"),
+    ("stat_key_prefix", ":"),
+    ("detail_enabled", "no"),
+    ("reqs_per_event", "20"),
+    ("maxconns_fast", "yes"),
+    ("hashpower_init", "0"),
+    ("hash_algorithm", "murmur3"),
+    ("slab_reassign", "no"),
+    ("slab_automove", "0"),
+    ("slab_automove_ratio", "0.80"),
+    ("slab_automove_window", "30"),
+    ("slab_chunk_max", "524288"),
+    ("lru_crawler", "yes"),
+    ("lru_crawler_sleep", "100"),
+    ("lru_crawler_tocrawl", "0"),
+    ("tail_repair_time", "0"),
+    ("lru_maintainer_thread", "no"),
+    ("lru_segmented", "no"),
+    ("hot_lru_pct", "20"),
+    ("warm_lru_pct", "40"),
+    ("hot_max_factor", "0.20"),
+    ("warm_max_factor", "2.00"),
+    ("temp_lru", "no"),
+    ("temporary_ttl", "61"),
+    ("watcher_logbuf_size", "262144"),
+    ("worker_logbuf_size", "65536"),
+    ("read_buf_mem_limit", "0"),
+    ("track_sizes", "no"),
+    ("inline_ascii_response", "no"),
+    ("ssl_keyformat", "1"),
+    ("ssl_wbuf_size", "16384"),
+    ("ssl_kernel_tls", "no"),
+    ("num_napi_ids", "0"),
+    ("memory_file", "NULL"),
+];
+
+fn yes(is_on: bool) -> String {
+    if is_on { "yes" } else { "no" }.to_owned()
+}
+
+fn tls_settings(options: &Config) -> Vec<(&'static str, String)> {
+    let is_on = options.memcached_tls_port != 0;
+    let text = |value: &str| if is_on && !value.is_empty() { value } else { "NULL" }.to_owned();
+    let verify_mode = match options.tls_auth_clients {
+        TlsAuthClients::Optional if is_on => 1,
+        TlsAuthClients::Yes if is_on => 2,
+        _ => 0,
+    };
+    let mut versions = options.tls_protocols.split_whitespace();
+    let has_older = options.tls_protocols.is_empty()
+        || versions.any(|version| version.eq_ignore_ascii_case("TLSv1.2"));
+    vec![
+        ("ssl_enabled", yes(is_on)),
+        ("ssl_chain_cert", text(&options.tls_cert_file)),
+        ("ssl_key", text(&options.tls_key_file)),
+        ("ssl_verify_mode", verify_mode.to_string()),
+        ("ssl_ciphers", text(&options.tls_ciphers)),
+        ("ssl_ca_cert", text(options.tls_ca_cert_file.as_deref().unwrap_or_default())),
+        ("ssl_session_cache", yes(is_on && options.tls_session_caching)),
+        ("ssl_min_version", if has_older { "tlsv1.2" } else { "tlsv1.3" }.to_owned()),
+    ]
+}
+
 fn settings(s: &Snapshot<'_>) -> Vec<(&'static str, String)> {
     let options = &s.options;
-    let yes = |is_on: bool| if is_on { "yes" } else { "no" }.to_owned();
     let needs_login = s.server.protected.load(std::sync::atomic::Ordering::Relaxed);
     let port = if options.memcached_port == 0 {
         options.memcached_tls_port
@@ -134,12 +211,14 @@ fn settings(s: &Snapshot<'_>) -> Vec<(&'static str, String)> {
         let command = s.server.users.catalog.find(command.as_bytes());
         yes(command.is_some_and(|command| default_user.judge(&call(command)).is_ok()))
     };
-    vec![
+    let verbosity = (1..=2).find(|count| log_level_of(*count) == options.loglevel).unwrap_or(0);
+    let mut figures = vec![
         ("maxbytes", options.maxmemory.to_string()),
         ("maxconns", options.maxclients.to_string()),
         ("tcpport", port.to_string()),
         ("udpport", "0".to_owned()),
         ("inter", addresses.join(",")),
+        ("verbosity", verbosity.to_string()),
         ("evictions", if s.server.settings.eviction.is_some() { "on" } else { "off" }.to_owned()),
         (
             "domain_socket",
@@ -157,7 +236,9 @@ fn settings(s: &Snapshot<'_>) -> Vec<(&'static str, String)> {
         ("flush_enabled", allows("flushdb")),
         ("dump_enabled", allows("scan")),
         ("idle_timeout", options.timeout.to_string()),
-        ("ssl_enabled", yes(options.memcached_tls_port != 0)),
         ("client_flags_size", "4".to_owned()),
-    ]
+    ];
+    figures.extend(tls_settings(options));
+    figures.extend(FIXED_SETTINGS.iter().map(|(name, value)| (*name, (*value).to_owned())));
+    figures
 }

@@ -50,6 +50,12 @@ impl Accounts {
         self.users.read().find(name).filter(|user| user.admits(&digest)).cloned()
     }
 
+    /// Whether a login under this name has nothing to be checked against: there is no such user, and no user has a password.
+    pub fn ignores_login(&self, name: &[u8]) -> bool {
+        let users = self.users.read();
+        users.find(name).is_none() && users.iter().all(|user| user.passwords().is_empty())
+    }
+
     /// The first user with one of these names who may log in.
     pub fn first_enabled(&self, names: &[String]) -> Option<Arc<User>> {
         let users = self.users.read();

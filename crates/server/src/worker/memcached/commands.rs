@@ -11,6 +11,7 @@ use crate::client::connection::Client;
 use crate::client::memcached::{Expected, content_of, translate};
 use crate::control::memcached::{FLUSH, NODES, STATS};
 use crate::node::client_slots::WorkerState;
+use crate::observe::memcached::log_level_of;
 use crate::worker::Worker;
 use crate::worker::batch::{Batch, Parsed};
 use crate::worker::execution::Ran;
@@ -119,6 +120,14 @@ impl Worker {
             Action::Dump(format, most) => {
                 return self.run_listing(lent, client, form, (*format, *most));
             }
+            // memcached serves a client that is configured with a password although none is set.
+            Action::Login { user, .. }
+                if client.session.login.authenticated && self.server.users.ignores_login(user) =>
+            {
+                lent.state.stats.memcached.auth_cmds += 1;
+                form.write_done(&mut client.session.out);
+                return Some((client, Progress::Done));
+            }
             Action::Login { user, password } => (&[b"auth", user, password], Expected::Login),
             Action::Flush(exptime) => {
                 text = exptime.to_string();
@@ -132,6 +141,10 @@ impl Worker {
             Action::LimitMemory(mib) => {
                 text = format!("{mib}mb");
                 (&[b"config", b"set", b"maxmemory", text.as_bytes()], Expected::Done)
+            }
+            Action::SetVerbosity(count) => {
+                text = log_level_of(*count).name().to_owned();
+                (&[b"config", b"set", b"loglevel", text.as_bytes()], Expected::Done)
             }
             Action::ReloadCertificates => {
                 text = self.server.config().tls_cert_file.clone();

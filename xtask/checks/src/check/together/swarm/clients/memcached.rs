@@ -8,6 +8,7 @@ use super::super::ledger::{Entries, Outcome, Promise};
 use super::super::stage::{HOME, Port, Stage, TAGS};
 use super::super::wire::Wire;
 use super::Client;
+use crate::check::memcached::generator::packet;
 
 /// Stores numbered items, each with its number plus one as its flags.
 #[derive(Default)]
@@ -68,6 +69,20 @@ impl Items {
         wire.write(format!("{}\r\n", app.pick(&LISTINGS)).as_bytes())?;
         wire.line().map(drop)
     }
+
+    /// Logs in by SASL, as a client that is configured with a password does even if the server has none.
+    fn log_in_needlessly(app: &mut App<'_>) -> Result<()> {
+        let mut wire = app.stage.open(app.entry(HOME), Port::Memcached)?;
+        wire.write(&packet(0x21, 0, 0, [b"", b"PLAIN", b"\0app\0unset"]))?;
+        // The opcode of noop is a line feed, so its response ends the line that holds the login's response.
+        wire.write(&packet(b'\n', 0, 0, [b""; 3]))?;
+        let response = wire.line()?;
+        // A node that refuses the connection answers in text.
+        if !response.contains("Authenticated") && !response.contains("ERROR") {
+            app.stage.report("unexpected-error", format!("memcached's login: {response:?}"));
+        }
+        Ok(())
+    }
 }
 
 impl Client for Items {
@@ -91,6 +106,9 @@ impl Client for Items {
         if app.rng.below(40) == 0 {
             // A node may be down. One that a listing ends is found by its exit.
             let _ = Items::list(app);
+            if !app.stage.has_users {
+                let _ = Items::log_in_needlessly(app);
+            }
         }
     }
 
