@@ -3,6 +3,7 @@
 //! or the server's state.
 
 mod access;
+pub mod algebra;
 pub mod args;
 pub mod bitfield;
 pub mod bitmap;

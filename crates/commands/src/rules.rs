@@ -144,6 +144,11 @@ impl Rules {
         Rules::merge(Rule::Members { kind, names: (first, step), is_unconditional: false })
     }
 
+    /// Combines its keys and stores nothing.
+    pub const fn combine(algebra: Algebra) -> Rules {
+        Rules::READ.forwarding(Forwarding::Combine(algebra))
+    }
+
     /// Removes members by rank, by range or at random.
     pub const fn pop(kind: Kind) -> Rules {
         Rules::merge(Rule::Pop(kind)).if_present()
@@ -174,6 +179,8 @@ pub enum Route {
         /// Whether nodes without slots get it.
         replicas: bool,
     },
+    /// On every node that can be reached, because each knows only its own clients.
+    Nodes(Merge),
     /// On the owner of the slot in its cursor.
     Scan,
 }
@@ -193,6 +200,12 @@ pub enum Merge {
     OneSucceeded,
     /// A random one of the replies that are not null.
     AnyValue,
+    /// The elements of all arrays, each once.
+    Distinct,
+    /// The number of different elements of all arrays. A node that answers only its own number adds that.
+    CountDistinct,
+    /// Arrays of the same names, each followed by a number. The numbers are summed.
+    SumByName,
 }
 
 /// What the forwarding port does for a command besides routing it.
@@ -207,12 +220,45 @@ pub enum Forwarding {
         /// Whether an existing destination is overwritten.
         replaces: bool,
     },
+    /// Across slots, the entry node reads copies of the keys and combines them.
+    Combine(Algebra),
+    /// A link sends it in place of the named command when the owner lacks the script, so it has that command's rights there.
+    SuppliesSourceFor(&'static str),
     /// The entry node answers alone if it knows all the scripts that are named. Read from the subcommand's row.
     KnownScripts,
     /// The keyspace section of the reply becomes the sum of all shards.
     SumKeyspace,
     /// A new setting for keyspace notifications is sent to the other nodes.
     SpreadEvents,
+}
+
+/// A command that combines its keys and stores nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Algebra {
+    /// Its keys are sets.
+    Sets(Operation),
+    /// Its keys are sorted sets or sets.
+    SortedSets(Operation),
+}
+
+/// What such a command answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// The members of the result.
+    List(How),
+    /// The number of members of the intersection.
+    Count,
+}
+
+/// How sets or sorted sets are combined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum How {
+    /// The union.
+    Union,
+    /// The intersection.
+    Inter,
+    /// The first operand without the members of the others.
+    Diff,
 }
 
 /// What a request uses besides the keys that its row declares.
@@ -375,8 +421,10 @@ pub enum Special {
     Probe,
     /// Clients test the server's health with it: it fails while the disk refuses writes, and never waits for other nodes.
     HealthCheck,
-    /// Announces a request that follows an ASK redirect. A link may send it for a user who lacks the right.
+    /// Announces a request that follows an ASK redirect.
     Asks,
+    /// A link sends it to carry out another request, whose rights the entry node has checked. It needs no right on a link.
+    Auxiliary,
     /// Does not use up a preceding CLIENT CACHING.
     KeepsCaching,
     /// With ON, it is answered although replies were off. Read from the subcommand's row.

@@ -12,7 +12,7 @@ use crate::effects::deletion;
 use crate::error::CommandError;
 use crate::support::{ScanOptions, bulk, positive, write_scan};
 
-mod combine;
+pub(crate) mod combine;
 mod rows;
 
 pub use rows::COMMANDS;

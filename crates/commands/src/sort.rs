@@ -274,7 +274,7 @@ fn sort_by(
     args: Args<'_>,
     mut options: Options<'_>,
 ) -> Result<Outcome, CommandError> {
-    if ctx.settings.in_cluster && !ctx.keys.repeats() {
+    if ctx.settings.in_cluster && !ctx.keys.takes_any_keys && !ctx.keys.repeats() {
         options.check_slots(args.at(1))?;
     }
     let kind = ctx.keys.read_kind(args.at(1));

@@ -14,7 +14,7 @@ use crate::error::CommandError;
 use crate::pops::{self, Ends, taken};
 use crate::support::{ScanOptions, bulk, positive, write_scan};
 
-mod combine;
+pub(crate) mod combine;
 pub(crate) mod ranges;
 mod rows;
 

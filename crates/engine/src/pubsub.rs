@@ -32,7 +32,32 @@ pub enum Space {
 /// The subscribers of each channel and pattern.
 #[derive(Default)]
 pub struct PubSub {
-    spaces: [HashMap<Vec<u8>, Vec<Address>>; 3],
+    spaces: [HashMap<Vec<u8>, Vec<Listener>>; 3],
+}
+
+/// One subscriber of a name.
+struct Listener {
+    address: Address,
+    /// It is a link that relays messages to a client of another node. That node counts the client.
+    is_relay: bool,
+}
+
+/// Which subscribers are counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Counted {
+    /// All connections of this node.
+    Connections,
+    /// Those that are not relays, so that a sum over all nodes counts each client once.
+    Clients,
+}
+
+impl Counted {
+    fn among(self, listeners: &[Listener]) -> usize {
+        match self {
+            Counted::Connections => listeners.len(),
+            Counted::Clients => listeners.iter().filter(|listener| !listener.is_relay).count(),
+        }
+    }
 }
 
 /// What a listener is sent.
@@ -146,8 +171,17 @@ impl Broadcast {
 impl PubSub {
     /// Adds a listener.
     pub fn subscribe(&mut self, space: Space, name: &[u8], who: Address) {
+        self.add(space, name, Listener { address: who, is_relay: false });
+    }
+
+    /// Adds a link that relays the messages to a client of another node.
+    pub fn subscribe_relay(&mut self, space: Space, name: &[u8], who: Address) {
+        self.add(space, name, Listener { address: who, is_relay: true });
+    }
+
+    fn add(&mut self, space: Space, name: &[u8], listener: Listener) {
         if let Some(names) = self.spaces.get_mut(space as usize) {
-            names.entry(name.to_vec()).or_default().push(who);
+            names.entry(name.to_vec()).or_default().push(listener);
         }
     }
 
@@ -155,7 +189,7 @@ impl PubSub {
     pub fn unsubscribe(&mut self, space: Space, name: &[u8], who: Address) {
         let Some(names) = self.spaces.get_mut(space as usize) else { return };
         if let Some(listeners) = names.get_mut(name) {
-            listeners.retain(|at| *at != who);
+            listeners.retain(|listener| listener.address != who);
             if listeners.is_empty() {
                 names.remove(name);
             }
@@ -166,7 +200,7 @@ impl PubSub {
     pub fn readdress(&mut self, space: Space, name: &[u8], old: Address, new: Address) {
         let names = self.spaces.get_mut(space as usize);
         let listeners = names.and_then(|names| names.get_mut(name)).into_iter().flatten();
-        listeners.filter(|at| **at == old).for_each(|at| *at = new);
+        listeners.filter(|one| one.address == old).for_each(|one| one.address = new);
     }
 
     /// Takes out the shard channels that are `unwanted`, with those who listened.
@@ -175,7 +209,11 @@ impl PubSub {
         unwanted: impl Fn(&[u8]) -> bool,
     ) -> Vec<(Vec<u8>, Vec<Address>)> {
         let [_, _, shards] = &mut self.spaces;
-        shards.extract_if(|name, _| unwanted(name)).collect()
+        let addresses = |all: Vec<Listener>| all.iter().map(|one| one.address).collect();
+        shards
+            .extract_if(|name, _| unwanted(name))
+            .map(|(name, all)| (name, addresses(all)))
+            .collect()
     }
 
     /// The names in a space, with their numbers of listeners.
@@ -189,8 +227,9 @@ impl PubSub {
     }
 
     /// Number of listeners of one name.
-    pub fn listeners(&self, space: Space, name: &[u8]) -> usize {
-        self.spaces.get(space as usize).and_then(|names| names.get(name)).map_or(0, Vec::len)
+    pub fn listeners(&self, space: Space, name: &[u8], counted: Counted) -> usize {
+        let listeners = self.spaces.get(space as usize).and_then(|names| names.get(name));
+        listeners.map_or(0, |listeners| counted.among(listeners))
     }
 }
 
@@ -201,9 +240,9 @@ impl Engine {
         let pubsub = self.pubsub.read();
         let mut count = 0;
         let [channels, patterns, _] = &pubsub.spaces;
-        let mut send = |listeners: &[Address], message: Message| {
+        let mut send = |listeners: &[Listener], message: Message| {
             let mut broadcast = Broadcast::new(message);
-            listeners.iter().for_each(|at| broadcast.send(self, *at));
+            listeners.iter().for_each(|one| broadcast.send(self, one.address));
             count += listeners.len();
         };
         if let Some(listeners) = channels.get(channel) {
@@ -224,7 +263,7 @@ impl Engine {
         let [_, _, shards] = &pubsub.spaces;
         let Some(listeners) = shards.get(channel) else { return 0 };
         let mut broadcast = Broadcast::new(Message::Shard(channel.to_vec(), payload.to_vec()));
-        listeners.iter().for_each(|at| broadcast.send(self, *at));
+        listeners.iter().for_each(|one| broadcast.send(self, one.address));
         listeners.len()
     }
 }

@@ -1,12 +1,15 @@
 //! Makes one reply of the replies to a request's parts.
 
+use std::collections::BTreeSet;
+
 use larder_base::Slot;
 use larder_cluster::NodeId;
 use larder_protocol::Version;
 use smallvec::SmallVec;
 
-use crate::frame::{array, elements, integer, is_error, unexpected};
-use crate::part::Part;
+use crate::combine::{self, Combine};
+use crate::frame::{array, elements, error, integer, is_error, unexpected};
+use crate::part::{Kind, Needs, Part};
 use crate::refusal::Refusal;
 use crate::rename::{Next, Rename};
 use crate::request::Merge;
@@ -27,6 +30,14 @@ impl Plan {
     /// A plan that runs alone.
     pub fn alone(parts: impl IntoIterator<Item = Part>, join: Join) -> Plan {
         Plan { parts: parts.into_iter().collect(), join, is_alone: true }
+    }
+
+    /// Keeps the parts that run scripts from nodes that would let a script see only their own shard.
+    pub fn require_whole_scripts(&mut self) {
+        for part in self.parts.iter_mut().filter(|part| part.kind == Kind::Script) {
+            part.needs =
+                Needs::Forwarding("to run a script that may call a command for all shards");
+        }
     }
 }
 
@@ -51,6 +62,8 @@ pub enum Join {
     Scan(Slot),
     /// One step of a RENAME across slots.
     Rename(Box<Rename>),
+    /// The operands of SINTER or a related command.
+    Combine(Box<Combine>),
     /// The keyspace sections of the other primaries.
     Info {
         /// The entry node's reply of INFO, into which they are summed.
@@ -91,6 +104,12 @@ impl Join {
                 Next::Reply(reply) => reply,
                 Next::Send(part) => {
                     return Joined::Then(Plan::alone([*part], Join::Rename(rename)));
+                }
+            },
+            Join::Combine(mut combine) => match combine.after(replies) {
+                combine::Next::Reply(reply) => reply,
+                combine::Next::Read(parts) => {
+                    return Joined::Then(Plan::alone(parts, Join::Combine(combine)));
                 }
             },
             Join::OrElse(split) if Refusal::of(first, false) == Some(Refusal::CrossSlot) => {
@@ -139,10 +158,15 @@ fn merged(merge: Merge, replies: &[&[u8]], random: u64) -> Vec<u8> {
         (Merge::AllSucceeded, None) => {
             Some(replies.first().copied().unwrap_or(b"+OK\r\n").to_vec())
         }
-        (Merge::Sum, None) => {
-            let add = |sum: i64, reply: &&[u8]| sum.checked_add(integer(reply)?);
-            replies.iter().try_fold(0, add).map(|sum| format!(":{sum}\r\n").into_bytes())
+        (_, None) if replies.is_empty() => Some(error("CLUSTERDOWN No node could be reached")),
+        (Merge::Sum, None) => sum(0, replies),
+        (Merge::Distinct, None) => distinct(replies).map(|names| array(&names)),
+        (Merge::CountDistinct, None) => {
+            let (counts, lists): (Vec<&[u8]>, Vec<&[u8]>) =
+                replies.iter().partition(|reply| integer(reply).is_some());
+            distinct(&lists).and_then(|names| sum(i64::try_from(names.len()).ok()?, &counts))
         }
+        (Merge::SumByName, None) => sum_by_name(replies),
         (Merge::Min, None) => {
             least(replies).map(<[u8]>::to_vec).or_else(|| least_of_arrays(replies))
         }
@@ -162,6 +186,29 @@ fn merged(merge: Merge, replies: &[&[u8]], random: u64) -> Vec<u8> {
 
 fn arrays<'r>(replies: &[&'r [u8]]) -> Option<Vec<Vec<&'r [u8]>>> {
     replies.iter().map(|reply| elements(reply)).collect()
+}
+
+fn sum(start: i64, replies: &[&[u8]]) -> Option<Vec<u8>> {
+    let add = |sum: i64, reply: &&[u8]| sum.checked_add(integer(reply)?);
+    replies.iter().try_fold(start, add).map(|sum| format!(":{sum}\r\n").into_bytes())
+}
+
+fn distinct<'r>(replies: &[&'r [u8]]) -> Option<Vec<&'r [u8]>> {
+    let names: BTreeSet<&[u8]> = arrays(replies)?.into_iter().flatten().collect();
+    Some(names.into_iter().collect())
+}
+
+fn sum_by_name(replies: &[&[u8]]) -> Option<Vec<u8>> {
+    let arrays = arrays(replies)?;
+    let element = |(at, first): (usize, &&[u8])| {
+        if at % 2 == 0 {
+            return Some(first.to_vec());
+        }
+        let counts: Option<Vec<_>> = arrays.iter().map(|array| array.get(at).copied()).collect();
+        sum(0, &counts?)
+    };
+    let all: Option<Vec<_>> = arrays.first()?.iter().enumerate().map(element).collect();
+    Some(array(&all?))
 }
 
 fn least<'r>(replies: &[&'r [u8]]) -> Option<&'r [u8]> {

@@ -6,6 +6,7 @@
 //!
 //! The crate knows no sockets, clock or keys. The server's workers feed it bytes and time.
 
+mod combine;
 pub mod frame;
 pub mod info;
 pub mod join;

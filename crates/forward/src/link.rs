@@ -323,8 +323,11 @@ impl Link {
         let flight = self.flights.front_mut().ok_or(LinkError::Protocol)?;
         flight.replies_left -= 1;
         if flight.replies_left > 0 {
-            if self.refusal.is_none() && Refusal::of(reply, false).is_some() {
-                self.refusal = Some(reply.to_vec());
+            if self.refusal.is_none() && reply.starts_with(b"-") {
+                self.refusal = Some(match Refusal::of(reply, false) {
+                    Some(_) => reply.to_vec(),
+                    None => crate::transaction::aborted_by(reply),
+                });
             }
             return Ok(());
         }

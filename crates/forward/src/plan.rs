@@ -1,10 +1,12 @@
 //! Turns a request that the entry node does not serve into parts for other nodes.
 
 use larder_base::Slot;
+use larder_commands::rules::Forwarding;
 use larder_commands::{CommandError, Flags};
 use larder_protocol::Version;
 use smallvec::smallvec;
 
+use crate::combine::Combine;
 use crate::join::{Join, Plan};
 use crate::part::{Kind, Lane, Needs, Part, Target};
 use crate::request::{Merge, Request, Route};
@@ -17,6 +19,12 @@ pub const CROSS_SLOT: CommandError = CommandError::text(
     "CROSSSLOT Keys in request don't hash to the same slot. Give keys that are used together the same hash tag, \
      as in {user:1}:name and {user:1}:cart",
 );
+
+/// The same for a request that this option would allow.
+pub(crate) fn cross_slot_without(option: &str) -> CommandError {
+    let text = String::from_utf8_lossy(CROSS_SLOT.as_bytes()).into_owned();
+    CommandError::new(format!("{text}, or set '{option} yes', which gives up atomicity"))
+}
 
 pub(crate) const NO_SHARD: CommandError = CommandError::text("CLUSTERDOWN Hash slot not served");
 
@@ -63,6 +71,10 @@ impl Planner<'_> {
             Route::Owner => self.of_keys(request, None)?,
             Route::Split(merge) => self.of_keys(request, Some(merge))?,
             Route::All { merge, replicas } => self.of_all(request, merge, replicas)?,
+            Route::Nodes(merge) => {
+                let ask = |node: &_| Part::of_words(Target::Node(*node), request.args.all());
+                Plan::alone(self.topology.nodes.iter().map(ask), Join::All(merge, self.random))
+            }
             Route::Scan => {
                 let (part, slot) =
                     scan::part(request).ok_or(CommandError::text("ERR invalid cursor"))?;
@@ -92,17 +104,24 @@ impl Planner<'_> {
             let is_alone = !request.is_pipelined();
             return Ok(Plan { parts: smallvec![whole(slot, request)], join: Join::Only, is_alone });
         }
-        let split = merge.map(|merge| split(request, merge)).transpose()?;
+        let split = match request.row.rules.forwarding {
+            Forwarding::Combine(algebra) => {
+                let (parts, combine) = Combine::begin(algebra, request, self.version, self.caching);
+                Some(Plan::alone(parts, Join::Combine(Box::new(combine))))
+            }
+            _ => merge.map(|merge| split(request, merge)).transpose()?,
+        };
         if self.topology.is_one_shard {
             let or_else = |split| Join::OrElse(Box::new(self.finish(split)));
             return Ok(Plan::alone([whole(slot, request)], split.map_or(Join::Only, or_else)));
         }
-        let renamed = || {
-            let (part, rename) =
-                rename::begin(request).filter(|_| self.options.renames_across_slots)?;
-            Some(Plan::alone([part], Join::Rename(Box::new(rename))))
-        };
-        split.or_else(renamed).ok_or(CROSS_SLOT)
+        match rename::begin(request) {
+            Some((part, rename)) if self.options.renames_across_slots => {
+                Ok(Plan::alone([part], Join::Rename(Box::new(rename))))
+            }
+            Some(_) => Err(cross_slot_without("forward-rename-across-slots")),
+            None => split.ok_or(CROSS_SLOT),
+        }
     }
 
     /// Each shard is addressed by one of its slots, so that a part finds the new primary after a failover.

@@ -1,7 +1,7 @@
 //! Reads from a command's row where a request runs, and how it is sent.
 
 use larder_base::Slot;
-use larder_commands::rules::{Forwarding, ScriptForm, Special};
+use larder_commands::rules::{Forwarding, Special};
 pub use larder_commands::rules::{Merge, Route};
 use larder_commands::{Args, Command, Flags};
 use smallvec::SmallVec;
@@ -61,11 +61,6 @@ impl<'a> Request<'a> {
     /// Whether it is EVAL, FCALL or one of their variants.
     pub fn runs_script(&self) -> bool {
         self.row.rules.script.is_some()
-    }
-
-    /// The source of the script, if the request is EVAL or EVAL_RO.
-    pub fn script_source(&self) -> Option<&'a [u8]> {
-        (self.row.rules.script == Some(ScriptForm::Source)).then(|| self.args.at(1))
     }
 
     /// Whether running the request twice may differ from running it once.

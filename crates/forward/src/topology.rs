@@ -3,6 +3,7 @@
 use larder_base::Slot;
 use larder_cluster::NodeId;
 use larder_cluster::routing::{Role, RoutingTable};
+use larder_commands::rules::Route;
 
 /// The shards of a cluster, as one node sees them.
 #[derive(Clone, Debug, Default)]
@@ -13,6 +14,8 @@ pub struct Topology {
     pub shards: Vec<(NodeId, Slot)>,
     /// The nodes without slots: replicas and spare primaries.
     pub others: Vec<NodeId>,
+    /// All nodes, this one included.
+    pub(crate) nodes: Vec<NodeId>,
     /// A slot of this node's own shard, or else of any shard.
     pub(crate) home: Option<Slot>,
     /// One shard owns all slots, and none of them is migrating.
@@ -41,15 +44,24 @@ impl Topology {
             Role::Replica { primary } => Some(primary),
         };
         let home = primary.and_then(shard_of).or(topology.shards.first()).map(|(_, slot)| *slot);
-        let ids = table.nodes.iter().map(|node| node.id);
-        let others = ids.filter(|id| shard_of(*id).is_none()).collect();
-        Topology { home, others, is_one_shard: is_one_shard(table), ..topology }
+        let nodes: Vec<NodeId> = table.nodes.iter().map(|node| node.id).collect();
+        let others = nodes.iter().copied().filter(|id| shard_of(*id).is_none()).collect();
+        Topology { home, others, nodes, is_one_shard: is_one_shard(table), ..topology }
     }
 
     /// The last slot up to which `node` owns all slots from `slot` on; `None` if it does not own `slot`.
     pub(crate) fn end_of_run(&self, slot: Slot, node: NodeId) -> Option<Slot> {
         let (last, owner) = self.runs.get(self.runs.partition_point(|(last, _)| *last < slot))?;
         (*owner == Some(node)).then_some(*last)
+    }
+}
+
+/// Whether a command with this route misses other nodes if it runs on one primary alone, as it does in a script.
+pub fn needs_several_nodes(route: Route, table: &RoutingTable) -> bool {
+    match route {
+        Route::All { .. } | Route::Scan => !is_one_shard(table),
+        Route::Nodes(_) => table.nodes.len() > 1,
+        Route::Entry | Route::Primary | Route::Owner | Route::Split(_) => false,
     }
 }
 

@@ -8,7 +8,7 @@ use larder_commands::{CommandError, Flags, Group};
 
 use crate::join::{Join, Plan, SplitCommand};
 use crate::part::{Part, Target, Watched};
-use crate::plan::{CROSS_SLOT, NO_SHARD, Planner, with_source};
+use crate::plan::{CROSS_SLOT, NO_SHARD, Planner, cross_slot_without, with_source};
 use crate::request::{Request, Route};
 use crate::split::Split;
 
@@ -19,6 +19,12 @@ pub struct Watch<'a> {
     pub slots: &'a [Slot],
     /// The link that watches all of them. `None` if it is lost, or if they were watched in several places.
     pub place: Option<Watched>,
+}
+
+/// The reply to EXEC after the owner refused a queued command with this error. The client got QUEUED for that command.
+pub(crate) fn aborted_by(error: &[u8]) -> Vec<u8> {
+    let cause = error.strip_prefix(b"-ERR ").or(error.get(1..)).unwrap_or_default();
+    [b"-EXECABORT Transaction discarded because of: ", cause].concat()
 }
 
 impl Planner<'_> {
@@ -35,10 +41,14 @@ impl Planner<'_> {
         let mut slots = requests.iter().flat_map(Request::slots).chain(watch.slots.iter().copied());
         let slot = slots.next().or(self.topology.home).ok_or(NO_SHARD)?;
         if !self.topology.is_one_shard && slots.any(|other| other != slot) {
-            if !self.options.splits_transactions || !watch.slots.is_empty() {
+            if !watch.slots.is_empty() {
                 return Err(CROSS_SLOT);
             }
-            return self.split(requests, slot).map(Some);
+            return match self.split(requests, slot) {
+                plan if self.options.splits_transactions => plan.map(Some),
+                Ok(_) => Err(cross_slot_without("forward-split-transactions")),
+                Err(_) => Err(CROSS_SLOT),
+            };
         }
         let (target, join) = match watch.place {
             _ if watch.slots.is_empty() => (Target::Slot(slot), Join::Only),
@@ -56,6 +66,7 @@ impl Planner<'_> {
         let is_allowed = match request.route() {
             Route::Owner | Route::Split(_) | Route::Primary => true,
             Route::All { .. } | Route::Scan => self.topology.is_one_shard,
+            Route::Nodes(_) => false,
             Route::Entry => {
                 let subscribes = request.has(Flags::PUBSUB.or(Flags::NOSCRIPT));
                 let is_of_connection =

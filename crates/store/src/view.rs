@@ -122,6 +122,8 @@ pub struct View<'k> {
     hinted: Cell<usize>,
     /// Reads leave the eviction bits alone (CLIENT NO-TOUCH).
     pub no_touch: bool,
+    /// This node of a cluster has all slots and the client sees one server, so a command may follow names into any slot.
+    pub takes_any_keys: bool,
     /// A text among the command's arguments that may become a value without being copied.
     offered: Option<Arc<Vec<u8>>>,
     /// The decompressed copy of the record that was lent last.
@@ -214,6 +216,7 @@ impl<'k> View<'k> {
             hints: SmallVec::new(),
             hinted: Cell::new(0),
             no_touch: false,
+            takes_any_keys: false,
             offered: None,
             decompressed: None,
             tally: Tally::default(),

@@ -1,5 +1,6 @@
 //! The forwarding port. Node 0 owns the keys `b` and `c`, and node 1 owns `a` and `d`.
 
+mod answers;
 mod commands;
 mod faults;
 mod listening;

@@ -1,30 +1,25 @@
 //! Unions, intersections and differences of sets. All operands are lent at once, so nothing is copied but
 //! what is stored.
 
+use larder_protocol::reply::Reply;
 use larder_store::value::Set;
-use larder_store::{Deadline, EventClass, Text, Thresholds, Typed, Value, View};
+use larder_store::{Deadline, EventClass, Text, Thresholds, Typed, Value};
 
 use super::show;
+use crate::algebra::Operands;
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
+use crate::rules::How;
 use crate::support::{at_least_one, bulk};
-
-/// How sets are combined.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum How {
-    Union,
-    Inter,
-    Diff,
-}
 
 /// The sets at the keys; all keys are checked for their type.
 fn operands<'r>(
-    view: &'r mut View<'_>,
+    source: &'r mut impl Operands,
     keys: &[&[u8]],
 ) -> Result<Vec<Option<&'r Set>>, CommandError> {
     let set = |value| Set::of(value).ok_or(CommandError::WRONG_TYPE);
-    view.read_all(keys)?.into_iter().map(|value| value.map(set).transpose()).collect()
+    source.values(keys)?.into_iter().map(|value| value.map(set).transpose()).collect()
 }
 
 /// Visits the members common to all sets until the visitor has enough.
@@ -64,20 +59,31 @@ fn differ(sets: &[Option<&Set>], limits: &Thresholds, mut visit: impl FnMut(Text
 }
 
 fn answer(ctx: &mut Context<'_>, args: Args<'_>, how: How) -> Result<Outcome, CommandError> {
-    let limits = &ctx.settings.thresholds;
-    let sets = operands(&mut ctx.keys, args.from(1))?;
+    list(&mut ctx.keys, args, how, &ctx.settings.thresholds, &mut ctx.reply)?;
+    Ok(Outcome::Done)
+}
+
+/// Answers SUNION, SINTER or SDIFF.
+pub(crate) fn list(
+    source: &mut impl Operands,
+    args: Args<'_>,
+    how: How,
+    limits: &Thresholds,
+    reply: &mut Reply<'_>,
+) -> Result<(), CommandError> {
+    let sets = operands(source, args.from(1))?;
     if how == How::Union {
         let mut result = Set::new();
         for set in sets.iter().flatten() {
             set.iter().for_each(|member| insert(&mut result, member, limits));
         }
-        show(&mut ctx.reply, &result);
-        return Ok(Outcome::Done);
+        show(reply, &result);
+        return Ok(());
     }
-    let mark = ctx.reply.defer();
+    let mark = reply.defer();
     let mut count = 0;
     let mut tell = |member: Text<'_>| {
-        bulk(&mut ctx.reply, member);
+        bulk(reply, member);
         count += 1;
     };
     if how == How::Inter {
@@ -88,8 +94,8 @@ fn answer(ctx: &mut Context<'_>, args: Args<'_>, how: How) -> Result<Outcome, Co
     } else {
         differ(&sets, limits, tell);
     }
-    ctx.reply.close_set(mark, count);
-    Ok(Outcome::Done)
+    reply.close_set(mark, count);
+    Ok(())
 }
 
 fn insert(set: &mut Set, member: Text<'_>, limits: &Thresholds) {
@@ -153,6 +159,16 @@ pub(super) fn sdiffstore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcom
 }
 
 pub(super) fn sintercard(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    count(&mut ctx.keys, args, &mut ctx.reply)?;
+    Ok(Outcome::Done)
+}
+
+/// Answers SINTERCARD.
+pub(crate) fn count(
+    source: &mut impl Operands,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), CommandError> {
     let keys = at_least_one(args, 1, "ERR numkeys should be greater than 0")?;
     if keys > args.len() - 2 {
         return Err(CommandError::text("ERR Number of keys can't be greater than number of args"));
@@ -168,12 +184,12 @@ pub(super) fn sintercard(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcom
         limit = usize::try_from(value).map_err(|_| NEGATIVE)?;
         at += 2;
     }
-    let sets = operands(&mut ctx.keys, args.span(2, keys))?;
+    let sets = operands(source, args.span(2, keys))?;
     let mut common = 0;
     meet(&sets, |_| {
         common += 1;
         common != limit
     });
-    ctx.reply.count(common);
-    Ok(Outcome::Done)
+    reply.count(common);
+    Ok(())
 }

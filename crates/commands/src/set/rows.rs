@@ -1,7 +1,7 @@
 //! The rows of the sets' commands.
 
 use super::combine;
-use crate::rules::Rules;
+use crate::rules::{Algebra, How, Operation, Rules};
 use crate::sharing::Kind;
 use crate::support::{Family, READ_ONE, UNORDERED, UNSTEADY};
 use crate::table::{Command, Flags, Group, KeySpec};
@@ -38,7 +38,7 @@ pub const COMMANDS: &[Command] = &[
         ("key", "Returns the number of members."),
         super::scard,
     ),
-    SET.with(Rules::READ)
+    SET.with(Rules::combine(Algebra::Sets(Operation::List(How::Diff))))
         .row(
             "sdiff",
             -2,
@@ -63,7 +63,7 @@ pub const COMMANDS: &[Command] = &[
         ("destination key [key ...]", "Stores what SDIFF returns."),
         combine::sdiffstore,
     ),
-    SET.with(Rules::READ)
+    SET.with(Rules::combine(Algebra::Sets(Operation::List(How::Inter))))
         .row(
             "sinter",
             -2,
@@ -75,7 +75,7 @@ pub const COMMANDS: &[Command] = &[
             combine::sinter,
         )
         .with_tips(UNORDERED),
-    SET.with(Rules::READ).row(
+    SET.with(Rules::combine(Algebra::Sets(Operation::Count))).row(
         "sintercard",
         -3,
         READ.or(Flags::MOVABLE_KEYS),
@@ -183,7 +183,7 @@ pub const COMMANDS: &[Command] = &[
             super::sscan,
         )
         .with_tips(UNSTEADY),
-    SET.with(Rules::READ)
+    SET.with(Rules::combine(Algebra::Sets(Operation::List(How::Union))))
         .row(
             "sunion",
             -2,

@@ -4,24 +4,19 @@
 use std::collections::HashMap;
 
 use larder_base::number;
+use larder_protocol::reply::Reply;
 use larder_store::value::{Set, SortedSet};
-use larder_store::{Text, Thresholds, Typed, ValueRef, View};
+use larder_store::{Text, Thresholds, Typed, ValueRef};
 
 use super::pair;
 use super::ranges::store;
+use crate::algebra::Operands;
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::effects::Effects;
 use crate::error::CommandError;
+use crate::rules::How;
 use crate::support::bulk;
-
-/// How operands are combined.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum How {
-    Union,
-    Inter,
-    Diff,
-}
 
 /// How the scores of one member are combined.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -126,11 +121,11 @@ fn keys_of<'a>(args: Args<'a>, at: usize, name: &str) -> Result<&'a [&'a [u8]], 
 
 /// The operands at the keys; `None` where there is no key.
 fn operands<'r>(
-    view: &'r mut View<'_>,
+    values: &'r mut impl Operands,
     keys: &[&[u8]],
 ) -> Result<Vec<Option<Source<'r>>>, CommandError> {
     let source = |value| Source::of(value).ok_or(CommandError::WRONG_TYPE);
-    view.read_all(keys)?.into_iter().map(|value| value.map(source).transpose()).collect()
+    values.values(keys)?.into_iter().map(|value| value.map(source).transpose()).collect()
 }
 
 /// What follows the keys.
@@ -299,30 +294,42 @@ fn combine(
     result
 }
 
-fn answer(
-    ctx: &mut Context<'_>,
+fn answer(ctx: &mut Context<'_>, args: Args<'_>, how: How) -> Result<Outcome, CommandError> {
+    list(&mut ctx.keys, args, how, &ctx.settings.thresholds, &mut ctx.reply)?;
+    Ok(Outcome::Done)
+}
+
+/// Answers ZUNION, ZINTER or ZDIFF.
+pub(crate) fn list(
+    values: &mut impl Operands,
     args: Args<'_>,
     how: How,
-    name: &str,
-) -> Result<Outcome, CommandError> {
+    limits: &Thresholds,
+    reply: &mut Reply<'_>,
+) -> Result<(), CommandError> {
+    let name = match how {
+        How::Union => "zunion",
+        How::Inter => "zinter",
+        How::Diff => "zdiff",
+    };
     let allowed = Allowed { weights: how != How::Diff, scores: true, limit: false };
     let keys = keys_of(args, 1, name)?;
-    let sources = operands(&mut ctx.keys, keys)?;
+    let sources = operands(values, keys)?;
     let options = Options::parse(args, 2 + keys.len(), keys.len(), allowed)?;
     // In the big form, which keeps negative zeros: so does Redis in what it does not store.
-    let limits = Thresholds { zset_entries: 0, ..ctx.settings.thresholds };
+    let limits = Thresholds { zset_entries: 0, ..*limits };
     let result = combine(sources, &options, how, &limits);
-    let nested = ctx.reply.is_resp3();
+    let nested = reply.is_resp3();
     let flat = options.with_scores && !nested;
-    ctx.reply.array(if flat { result.len() * 2 } else { result.len() });
+    reply.array(if flat { result.len() * 2 } else { result.len() });
     for (member, score) in result.iter() {
         if options.with_scores {
-            pair(&mut ctx.reply, member, score, nested);
+            pair(reply, member, score, nested);
         } else {
-            bulk(&mut ctx.reply, member);
+            bulk(reply, member);
         }
     }
-    Ok(Outcome::Done)
+    Ok(())
 }
 
 fn keep(
@@ -379,15 +386,15 @@ fn settled(big: SortedSet, limits: &Thresholds) -> SortedSet {
 }
 
 pub(super) fn zunion(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
-    answer(ctx, args, How::Union, "zunion")
+    answer(ctx, args, How::Union)
 }
 
 pub(super) fn zinter(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
-    answer(ctx, args, How::Inter, "zinter")
+    answer(ctx, args, How::Inter)
 }
 
 pub(super) fn zdiff(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
-    answer(ctx, args, How::Diff, "zdiff")
+    answer(ctx, args, How::Diff)
 }
 
 pub(super) fn zunionstore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
@@ -403,15 +410,25 @@ pub(super) fn zdiffstore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcom
 }
 
 pub(super) fn zintercard(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    count(&mut ctx.keys, args, &mut ctx.reply)?;
+    Ok(Outcome::Done)
+}
+
+/// Answers ZINTERCARD.
+pub(crate) fn count(
+    values: &mut impl Operands,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), CommandError> {
     let allowed = Allowed { weights: false, scores: false, limit: true };
     let keys = keys_of(args, 1, "zintercard")?;
-    let sources = operands(&mut ctx.keys, keys)?;
+    let sources = operands(values, keys)?;
     let options = Options::parse(args, 2 + keys.len(), keys.len(), allowed)?;
     let mut common = 0;
     meet(by_size(sources, &options.weights), options.aggregate, |_, _| {
         common += 1;
         common != options.limit
     });
-    ctx.reply.count(common);
-    Ok(Outcome::Done)
+    reply.count(common);
+    Ok(())
 }

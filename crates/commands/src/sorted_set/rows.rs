@@ -4,7 +4,7 @@ use larder_store::value::SortedSet;
 
 use super::{combine, ranges};
 use crate::pops;
-use crate::rules::{Rules, Undo};
+use crate::rules::{Algebra, How, Operation, Rules, Undo};
 use crate::sharing::{Kind, Rule};
 use crate::support::{Family, READ_ONE, UNSTEADY};
 use crate::table::{Command, Flags, Group, KeySpec};
@@ -107,7 +107,7 @@ pub const COMMANDS: &[Command] = &[
         ("key min max", "Counts the members with scores between two."),
         ranges::zcount,
     ),
-    SORTED_SET.with(Rules::READ).row(
+    SORTED_SET.with(Rules::combine(Algebra::SortedSets(Operation::List(How::Diff)))).row(
         "zdiff",
         -3,
         READ.or(MOVES),
@@ -140,7 +140,7 @@ pub const COMMANDS: &[Command] = &[
         ("key increment member", "Adds to the score of a member."),
         super::zincrby,
     ),
-    SORTED_SET.with(Rules::READ).row(
+    SORTED_SET.with(Rules::combine(Algebra::SortedSets(Operation::List(How::Inter)))).row(
         "zinter",
         -3,
         READ.or(MOVES),
@@ -153,7 +153,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         combine::zinter,
     ),
-    SORTED_SET.with(Rules::READ).row(
+    SORTED_SET.with(Rules::combine(Algebra::SortedSets(Operation::Count))).row(
         "zintercard",
         -3,
         READ.or(MOVES),
@@ -412,7 +412,7 @@ pub const COMMANDS: &[Command] = &[
         ("key member", "Returns the score of a member."),
         super::zscore,
     ),
-    SORTED_SET.with(Rules::READ).row(
+    SORTED_SET.with(Rules::combine(Algebra::SortedSets(Operation::List(How::Union)))).row(
         "zunion",
         -3,
         READ.or(MOVES),

@@ -76,8 +76,8 @@ impl Reach {
         })
     }
 
-    #[cfg(test)]
-    pub(crate) fn calls(&self) -> Option<&[CommandCall]> {
+    /// All commands that the code can run; `None` if that cannot be told.
+    pub fn calls(&self) -> Option<&[CommandCall]> {
         self.calls.as_deref()
     }
 }

@@ -44,7 +44,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "asking",
             summary: "Lets the next command use a slot that this node is taking over.",
-            ..OWN.with(Rules::LOCAL.and(Special::Asks))
+            ..OWN.with(Rules::LOCAL.and(Special::Asks).and(Special::Auxiliary))
         },
         |call, _| {
             if !call.sees_cluster() {

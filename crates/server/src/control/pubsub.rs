@@ -3,19 +3,20 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::glob;
-use larder_commands::rules::{Replay, Route, Rules, Special, Touches};
+use larder_commands::rules::{Merge, Replay, Route, Rules, Special, Touches};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec};
 use larder_engine::Engine;
 use larder_protocol::encode::encode_command;
 
 use super::bad_subcommand;
 use crate::client::names::Names;
+use crate::client::session::Via;
 use crate::cluster::outbox::Published;
 use crate::dispatch::gates;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::dispatch::subcommands::unknown_subcommand;
 use crate::durability::record;
-use crate::pubsub::{Address, Space};
+use crate::pubsub::{Address, Counted, Space};
 
 const BASE: Draft = Command {
     flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
@@ -186,7 +187,7 @@ const PUBSUB: &[Command] = &[
         since: "2.8.0",
         summary: "Channels with listeners.",
         usage: "[pattern]",
-        ..SUB.with(Rules::LOCAL)
+        ..SUB.with(Rules::at(Route::Nodes(Merge::Distinct)))
     },
     Command {
         name: "numsub",
@@ -194,14 +195,14 @@ const PUBSUB: &[Command] = &[
         since: "2.8.0",
         summary: "Listeners per channel.",
         usage: "[channel [channel ...]]",
-        ..SUB.with(Rules::LOCAL)
+        ..SUB.with(Rules::at(Route::Nodes(Merge::SumByName)))
     },
     Command {
         name: "numpat",
         arity: 2,
         since: "2.8.0",
         summary: "Number of patterns listened to.",
-        ..SUB.with(Rules::LOCAL)
+        ..SUB.with(Rules::at(Route::Nodes(Merge::CountDistinct)))
     },
     Command {
         name: "shardchannels",
@@ -209,7 +210,7 @@ const PUBSUB: &[Command] = &[
         since: "7.0.0",
         summary: "Shard channels with listeners.",
         usage: "[pattern]",
-        ..SUB.with(Rules::LOCAL)
+        ..SUB.with(Rules::at(Route::Nodes(Merge::Distinct)))
     },
     Command {
         name: "shardnumsub",
@@ -217,7 +218,7 @@ const PUBSUB: &[Command] = &[
         since: "7.0.0",
         summary: "Listeners per shard channel.",
         usage: "[shardchannel [shardchannel ...]]",
-        ..SUB.with(Rules::LOCAL)
+        ..SUB.with(Rules::at(Route::Nodes(Merge::SumByName)))
     },
 ];
 
@@ -244,7 +245,11 @@ fn subscribe(
             .get_mut(space as usize)
             .is_some_and(|names| names.insert(name));
         if fresh {
-            call.runner.server.pubsub.write().subscribe(space, name, who);
+            let mut registry = call.runner.server.pubsub.write();
+            match call.session.via {
+                Via::Link => registry.subscribe_relay(space, name, who),
+                Via::Direct | Via::Forwarding => registry.subscribe(space, name, who),
+            }
         }
         let count = told_count(call, space);
         let mut reply = call.reply();
@@ -341,6 +346,13 @@ fn publish(call: &mut Call<'_, '_, '_>, args: Args<'_>, sharded: bool) -> Result
     Ok(())
 }
 
+fn list<'n>(call: &mut Call<'_, '_, '_>, names: impl Iterator<Item = &'n [u8]>) {
+    let names: Vec<&[u8]> = names.collect();
+    let mut reply = call.reply();
+    reply.array(names.len());
+    names.into_iter().for_each(|name| reply.bulk(name));
+}
+
 fn pubsub(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let name = String::from_utf8_lossy(args.at(1)).to_ascii_lowercase();
     let Some(row) = PUBSUB.iter().find(|row| row.name == name) else {
@@ -354,30 +366,31 @@ fn pubsub(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
     }
     let server = call.runner.server;
     let registry = server.pubsub.read();
+    // The entry node joins this reply with those of the other nodes.
+    let is_joined = call.session.via == Via::Link && !call.in_exec;
+    let counted = if is_joined { Counted::Clients } else { Counted::Connections };
+    let has_listeners =
+        |space, name: &[u8]| !is_joined || registry.listeners(space, name, counted) > 0;
+    let names = |space| {
+        registry.names(space).map(|(name, _)| name).filter(move |name| has_listeners(space, name))
+    };
     match row.name {
         "channels" | "shardchannels" => {
             let space = if row.name == "channels" { Space::Channel } else { Space::Shard };
             let fits =
                 |name: &[u8]| args.get(2).is_none_or(|p| p == b"*" || glob::matches(p, name));
-            let names: Vec<&[u8]> =
-                registry.names(space).map(|(name, _)| name).filter(|name| fits(name)).collect();
-            let mut reply = call.reply();
-            reply.array(names.len());
-            for name in names {
-                reply.bulk(name);
-            }
+            list(call, names(space).filter(|name| fits(name)));
         }
-        "numpat" => {
-            let count = registry.names(Space::Pattern).count();
-            call.reply().count(count);
-        }
+        // A pattern counts once even if it has subscribers on several nodes, so the entry node needs the patterns themselves.
+        "numpat" if is_joined => list(call, names(Space::Pattern)),
+        "numpat" => call.reply().count(names(Space::Pattern).count()),
         _ => {
             let space = if row.name == "numsub" { Space::Channel } else { Space::Shard };
             let mut reply = call.reply();
             reply.array(2 * args.from(2).len());
             for name in args.from(2) {
                 reply.bulk(name);
-                reply.count(registry.listeners(space, name));
+                reply.count(registry.listeners(space, name, counted));
             }
         }
     }

@@ -34,6 +34,7 @@ use host::{Locked, ScriptHost};
 pub use interpreter::forget_old_libraries;
 use interpreter::interpret;
 use reach::extent_of;
+pub use reach::may_need_several_nodes;
 
 /// Room that a worker keeps for what commands say to scripts.
 const SAID_BYTES_KEPT: usize = 64 * KIB;
@@ -69,6 +70,8 @@ pub const EVAL_RO: Draft = Command {
     ..EVAL
 };
 
+const BY_SOURCE: Rules = Rules::at(Route::Owner).script(ScriptForm::Source);
+
 const BY_DIGEST: &str = "sha1 numkeys [key [key ...]] [arg [arg ...]]";
 
 /// The rows.
@@ -77,7 +80,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "eval",
             summary: "Runs a script in Lua.",
-            ..EVAL.with(Rules::at(Route::Owner).script(ScriptForm::Source))
+            ..EVAL.with(BY_SOURCE.forwarding(Forwarding::SuppliesSourceFor("evalsha")))
         },
         eval,
     ),
@@ -85,7 +88,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "eval_ro",
             summary: "Runs a script that may not write.",
-            ..EVAL_RO.with(Rules::at(Route::Owner).script(ScriptForm::Source))
+            ..EVAL_RO.with(BY_SOURCE.forwarding(Forwarding::SuppliesSourceFor("evalsha_ro")))
         },
         eval,
     ),
@@ -259,7 +262,8 @@ impl Code {
         }
     }
 
-    fn reach(&self) -> &Reach {
+    /// The commands that it can run.
+    pub fn reach(&self) -> &Reach {
         match self {
             Code::Script(script) => script.reach(),
             Code::Function(_, function) => &function.reach,

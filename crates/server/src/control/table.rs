@@ -62,6 +62,7 @@ pub fn registry(renamed: &[(String, String)]) -> Registry {
     for (command, stands_for) in larder_commands::items::COMMANDS {
         registry.add_internal(command, None, stands_for);
     }
+    registry.add_internal(&larder_commands::algebra::READ_OPERAND, None, "dump");
     for (at, (control, stands_for)) in (commands().count()..).zip(super::memcached::COMMANDS) {
         registry.add_internal(&control.command, Some(at), stands_for);
     }

@@ -19,7 +19,7 @@ use crate::control::persistence;
 use crate::dispatch::queue::{BROKEN, resolve, words_of};
 use crate::dispatch::recorder::CompletedCommand;
 use crate::dispatch::runner::{Call, ControlCommand};
-use crate::dispatch::{rights, running, subcommands};
+use crate::dispatch::{rights, routing, running, subcommands};
 use crate::durability::record::{Copies, Transaction};
 use crate::durability::save;
 use crate::execution::{self, Execution, Origin};
@@ -364,7 +364,8 @@ pub fn run_alone(call: &mut Call<'_, '_, '_>, request: &Request<'_>, part: Part)
     let (entry, start) = (request.entry, call.session.out.len());
     if let Run::Data(_) = entry.command.run {
         let session = &mut *call.session;
-        let view = execution::view_for(server, session.db, request, call.runner.now);
+        let mut view = execution::view_for(server, session.db, request, call.runner.now);
+        view.takes_any_keys = routing::takes_any_keys(server, session);
         let (origin, copies) = match part {
             Part::OfScript(copies) => (Origin::Script, copies),
             Part::OfTransaction | Part::Whole => (Origin::Transaction, Copies::All),

@@ -73,6 +73,7 @@ impl Here<'_> {
             Route::Owner => self.has_together(request.slots()),
             Route::Split(_) => request.slots().all(|slot| self.has_slot(slot)),
             Route::All { .. } => self.has_all_slots() || self.knows_scripts_of(request),
+            Route::Nodes(_) => self.server.cluster.table().nodes.len() <= 1,
             Route::Scan => self.has_all_slots() && !scan::is_tagged(request.args.at(1)),
             Route::Primary => {
                 let table = self.server.cluster.table();
@@ -94,7 +95,7 @@ impl Here<'_> {
         if session.watches.is_remote {
             return false;
         }
-        if self.has_all_slots() {
+        if self.has_all_slots() && !multi.asks_all_nodes {
             return true;
         }
         let words = queue::words_of(multi);

@@ -1,6 +1,6 @@
 //! The queue of an open transaction. `control::transactions` has the commands that begin and run it.
 
-use larder_commands::rules::Touches;
+use larder_commands::rules::{Route, Touches};
 use larder_commands::{Args, CommandError, Flags, Run};
 use larder_engine::registry::Entry;
 use larder_engine::request;
@@ -25,6 +25,7 @@ pub fn queue(server: &Server, session: &mut Session, entry: Entry, args: Args<'_
     multi.needs_loaded |= !flags.has(Flags::LOADING);
     multi.needs_settled |= flags.has(Flags::NO_ASYNC_LOADING);
     multi.needs_fresh |= !flags.has(Flags::STALE);
+    multi.asks_all_nodes |= matches!(entry.command.row(args).rules.route, Route::Nodes(_));
     if let Touches::NextDatabase = entry.command.rules.touches {
         let number = args.i64(1).ok().and_then(|number| u8::try_from(number).ok());
         // One that fails leaves the database as it is.

@@ -3,9 +3,10 @@
 use larder_acl::{Call, ChannelUse, CommandId, Databases, Denial, KeyUse, User};
 use larder_base::number;
 use larder_base::time::Millis;
-use larder_commands::rules::{Special, Touches};
+use larder_commands::rules::{Forwarding, Special, Touches};
 use larder_commands::{Access, Args, CommandError, Flags, sort};
 use larder_engine::registry::Entry;
+use larder_script::ScriptDigest;
 use larder_store::DbIndex;
 use smallvec::SmallVec;
 
@@ -87,13 +88,14 @@ pub fn check_request(
 ) -> Result<(), CommandError> {
     match &client.session.login.user {
         Some(user) if client.session.login.is_limited => {
-            // A link follows redirects on behalf of a user who knows nothing of them.
-            if client.session.via == Via::Link && request.entry.command.rules.has(Special::Asks) {
+            if client.session.via == Via::Link
+                && request.entry.command.rules.has(Special::Auxiliary)
+            {
                 return Ok(());
             }
             let queued = client.session.multi.as_ref();
             let db = queued.and_then(|multi| multi.selected).unwrap_or(client.session.db);
-            judge(user, request, db).map_err(|refusal| {
+            judge_sent(server, client, user, request, db).map_err(|refusal| {
                 let context = if queued.is_some() { MULTI } else { TOP_LEVEL };
                 note(server, client, user, &refusal, context, now);
                 refusal.fault(user)
@@ -116,7 +118,7 @@ pub fn check_queued(
 ) -> Result<(), CommandError> {
     match &client.session.login.user {
         Some(user) if client.session.login.is_limited => {
-            judge(user, request, client.session.db).map_err(|refusal| {
+            judge_sent(server, client, user, request, client.session.db).map_err(|refusal| {
                 note(server, client, user, &refusal, MULTI, now);
                 refusal.fault_in_exec()
             })?;
@@ -146,6 +148,32 @@ pub fn check_script_call(
         }
         _ => Ok(()),
     }
+}
+
+/// Like [`judge`], for a request that came over a connection. A link's EVAL may stand for its client's EVALSHA, so the rights to
+/// either command suffice. The entry node has checked the command that the client sent.
+fn judge_sent(
+    server: &Server,
+    client: ClientView<'_>,
+    user: &User,
+    request: &Request<'_>,
+    db: DbIndex,
+) -> Result<(), Refusal> {
+    judge(user, request, db).or_else(|refusal| {
+        let by_digest = match request.entry.command.rules.forwarding {
+            Forwarding::SuppliesSourceFor(name) if client.session.via == Via::Link => {
+                server.registry.find_recorded(name.as_bytes())
+            }
+            _ => None,
+        };
+        let Some(entry) = by_digest else { return Err(refusal) };
+        // A rule such as `+evalsha|<digest>` allows single scripts.
+        let digest = ScriptDigest::of(request.args.at(1));
+        let words =
+            [&[entry.command.name.as_bytes(), digest.as_bytes()], request.args.from(2)].concat();
+        let original = Request::resolve(&server.keyspace, entry, Args::new(&words), None);
+        judge(user, &original, db).map_err(|_| refusal)
+    })
 }
 
 /// Whether a user may run a request in a database.
@@ -307,7 +335,7 @@ pub fn note_wrong_password(
 }
 
 /// `config|get` or `get`: the name of a request's command as ACL rules and error messages give it.
-pub(super) fn full_name(entry: Entry, args: Args<'_>) -> String {
+pub fn full_name(entry: Entry, args: Args<'_>) -> String {
     match entry.command.subcommand(args) {
         Some((_, sub)) => format!("{}|{}", entry.command.name, sub.name),
         None => entry.command.name.to_owned(),

@@ -222,7 +222,8 @@ fn look_closer(
     let acts = table.role == Role::Primary || reads_copy;
     let leaves = table.migrating_to(slot).filter(|_| own || (reads_copy && table.is_copied(slot)));
     let comes = table.importing_from(slot).filter(|_| acts);
-    if wanted.migrates && (leaves.is_some() || comes.is_some()) {
+    // A tool that moves the slot names this node's keys. A forwarding client names a key wherever it is.
+    if wanted.migrates && session.via == Via::Direct && (leaves.is_some() || comes.is_some()) {
         return Ok(Verdict::Served);
     }
     let is_moving = leaves.is_some() || (comes.is_some() && wanted.asks);

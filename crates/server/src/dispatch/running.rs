@@ -269,12 +269,14 @@ impl CommandRunner<'_> {
         // Looked up before the view is made: in between, it would have to be moved.
         let settings: &Settings = &server.settings;
         let (db, now_before) = (session.db, self.now);
+        let takes_any_keys = exclusive && routing::takes_any_keys(server, session);
         let reply = Reply::new(&mut session.out, session.version);
         let view = || keyspace.view_none(settings, db, now_before);
         let mut execution = Execution::begin(server, Origin::Client, caller, reply, self.rng, view);
         let keys = execution.keys();
         if exclusive && request.entry.command.flags.has(Flags::WHOLE_KEYSPACE) {
             *keys = keyspace.view_all(settings, db, self.now);
+            keys.takes_any_keys = takes_any_keys;
         } else {
             if !exclusive {
                 keys.limit_wait(patience);

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::Slot;
+use larder_commands::rules::ScriptForm;
 use larder_commands::{Args, CommandError, Flags};
 use larder_engine::registry::Entry;
 use larder_forward::join::Plan;
@@ -11,12 +12,14 @@ use larder_forward::queue::Queue;
 use larder_forward::request::Request;
 use larder_forward::transaction::Watch;
 use larder_protocol::Reply;
+use larder_script::ScriptDigest;
 use larder_store::keyspace::Located;
 
 use super::view::Known;
 use super::{Forwarder, Turn};
 use crate::client::codec;
 use crate::client::connection::Client;
+use crate::control::scripting::{Code, may_need_several_nodes};
 use crate::dispatch::forwarding::requests_of;
 use crate::dispatch::queue::{self, words_of};
 use crate::server::Server;
@@ -127,8 +130,10 @@ fn plan_request(
     client: &mut Client,
     request: &Request<'_>,
 ) -> Result<Option<Plan>, CommandError> {
-    let plan = planner.request(request)?;
-    learn_script(server, request);
+    let mut plan = planner.request(request)?;
+    if learn_script(server, request) {
+        plan.require_whole_scripts();
+    }
     if request.watches() {
         let slots = &mut client.connection.forwarding.watch.get_or_insert_default().slots;
         slots.extend(request.slots());
@@ -163,14 +168,30 @@ fn plan_transaction(
     }
     let words = words_of(&multi);
     let requests = requests_of(server, &words);
-    requests.iter().for_each(|request| learn_script(server, request));
-    planner.transaction(&requests, Watch { slots: &slots, place })
+    let wide_scripts = requests.iter().filter(|request| learn_script(server, request)).count();
+    let mut plan = planner.transaction(&requests, Watch { slots: &slots, place })?;
+    if let Some(plan) = plan.as_mut().filter(|_| wide_scripts > 0) {
+        plan.require_whole_scripts();
+    }
+    Ok(plan)
 }
 
-/// After EVAL, a client may send EVALSHA for the keys of any node. This node can then supply the source.
-fn learn_script(server: &Server, request: &Request<'_>) {
-    if let Some(source) = request.script_source() {
+/// Returns whether the request runs a script that may call a command for several nodes. A Larder node refuses such a call. Other
+/// members would answer it for their own shard alone, so they must not get the script.
+///
+/// The script of EVAL is kept. A client may then send EVALSHA for the keys of any node, and this node can supply the source.
+fn learn_script(server: &Server, request: &Request<'_>) -> bool {
+    let Some(form) = request.row.rules.script else { return false };
+    let (known, name) = (&server.scripts.known, request.args.at(1));
+    let code = match form {
         // The owner reports a script that does not compile.
-        let _ = server.scripts.known.eval(source);
-    }
+        ScriptForm::Source => known.eval(name).ok().map(Code::Script),
+        ScriptForm::Digest => {
+            ScriptDigest::parse(name).and_then(|it| known.find(&it)).map(Code::Script)
+        }
+        ScriptForm::Function => {
+            server.functions.find(name).map(|(library, function)| Code::Function(library, function))
+        }
+    };
+    code.is_some_and(|code| may_need_several_nodes(server, code.reach()))
 }

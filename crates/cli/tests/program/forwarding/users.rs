@@ -84,6 +84,13 @@ fn valkey_serves_forwarded_requests_but_no_scripts_of_limited_users() {
     let mut client = Plain::to(first + 2);
     client.expect("MSET a 1 b 2; DBSIZE; EVAL \"return 1\" 1 a", "OK; 2; 1");
     client.expect("SCAN 0; SCAN 8192", "[8192 [b]]; [0 [a]]");
+    // Valkey would answer these for its own shard alone, and cannot bound the size of an operand.
+    let scan = "EVAL \"return redis.call('SCAN', 0)\" 1 a";
+    client.expect_in_last(scan, "a script that may call a command for all shards");
+    client.expect_in_last("SUNION c d", "to combine sets of several slots");
+    let mut listener = Plain::to(first + 1);
+    listener.expect("SUBSCRIBE news; PSUBSCRIBE n*", "[subscribe news 1]; [psubscribe n* 2]");
+    client.expect("PUBSUB NUMSUB news; PUBSUB NUMPAT", "[news 1]; 1");
     client.expect("AUTH app pw; GET a; GET d", "OK; 1; NOPERM No permissions to access a key");
     client.expect_in_last("EVAL \"return 1\" 1 a", "does not accept CLIENT FORWARDING");
 }

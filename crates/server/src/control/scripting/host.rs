@@ -11,6 +11,7 @@ use larder_commands::rules::Special;
 use larder_commands::{Args, CommandError, Flags, Run};
 use larder_engine::execution::{Execution, Origin};
 use larder_engine::request::{self, may_write};
+use larder_forward::topology::needs_several_nodes;
 use larder_protocol::Reply;
 use larder_script::{Host, Interruption, LogLevel, ReplicationTargets, ScriptFlags, refusal};
 
@@ -19,6 +20,7 @@ use super::attendant::Attendant;
 use super::memory::MemoryBudget;
 use crate::client::codec;
 use crate::client::rejection::{Rejection, Unserved};
+use crate::client::session::Via;
 use crate::client::view::ClientView;
 use crate::control::transactions;
 use crate::dispatch::gates::{self, OUT_OF_MEMORY};
@@ -63,6 +65,16 @@ fn cluster_refusal(rejection: &Rejection, request: &Request<'_>) -> CommandError
         | Rejection::Elsewhere(_)
         | Rejection::Error(_) => NOT_LOCAL,
     }
+}
+
+/// What a forwarding client's script is told about a command that would miss the other nodes.
+#[cold]
+fn partial_refusal(request: &Request<'_>) -> CommandError {
+    CommandError::new(format!(
+        "ERR Command '{}' in a script would cover only one node of the cluster. \
+         Send it as a request of its own, and pass its result as arguments.",
+        rights::full_name(request.entry, request.args)
+    ))
 }
 
 /// The slots of a script's declared keys, locked, and what it has done to them.
@@ -285,6 +297,12 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let (server, session) = (self.call.runner.server, &*self.call.session);
         if !server.cluster.is_on() {
             return Ok(());
+        }
+        if session.via != Via::Direct && request.keys.is_empty() {
+            let route = request.entry.command.row(request.args).rules.route;
+            if needs_several_nodes(route, &server.cluster.table()) {
+                return Err(partial_refusal(request));
+            }
         }
         let judged = routing::of_request(server, session, request, self.call.runner.now, true);
         judged.map_err(|rejection| cluster_refusal(&rejection, request))?;

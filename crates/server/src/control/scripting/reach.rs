@@ -9,7 +9,10 @@
 use larder_commands::rules::Special;
 use larder_commands::{Args, Begin, Command, Find, Flags, KeySpec, Run};
 use larder_engine::registry::Registry;
-use larder_script::{Argument, CommandCall, Extent};
+use larder_forward::topology::{is_one_shard, needs_several_nodes};
+use larder_script::{Argument, CommandCall, Extent, Reach};
+
+use crate::server::Server;
 
 /// Values that stand for those of which the number is not known.
 const REST: usize = 4;
@@ -27,6 +30,24 @@ pub fn extent_of(registry: &Registry, call: &CommandCall) -> Extent {
         }
         Run::Control | Run::Data(_) => Extent::Everything,
     }
+}
+
+/// Whether code may call a command that one node cannot answer for the whole cluster.
+pub fn may_need_several_nodes(server: &Server, reach: &Reach) -> bool {
+    if reach.extent(|call| extent_of(&server.registry, call)) != Extent::Everything {
+        return false;
+    }
+    let table = &server.cluster.table();
+    let is_wide = |row: &Command| needs_several_nodes(row.rules.route, table);
+    let is_wide = |command: &Command| is_wide(command) || command.subcommands.iter().any(is_wide);
+    let may_be_wide = |call: &CommandCall| match call.args.first() {
+        Some(Argument::Text(name)) => {
+            server.registry.find(name).is_some_and(|it| is_wide(it.command))
+        }
+        // With one shard, the few commands for all nodes are no reason to refuse every script that computes a name.
+        _ => !is_one_shard(table),
+    };
+    reach.calls().map_or_else(|| !is_one_shard(table), |calls| calls.iter().any(may_be_wide))
 }
 
 /// Whether a call names nothing but declared keys.
