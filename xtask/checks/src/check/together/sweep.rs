@@ -1,12 +1,14 @@
 //! The sweep: every command and every memcached request goes to every port of a node in every role, as the default user
 //! and as a limited one. The reply and the effect must be those of a lone server, or the request must get one of the
-//! role's refusals and have no effect. No server may exit.
+//! role's refusals and have no effect. No server may exit. On the forwarding port, the differences from a lone server must be
+//! exactly those in the table of docs/forwarding.md.
 //!
 //! `--role TEXT` plays only the roles whose names contain the text. `--rebuild` builds a role again after each accepted
 //! command that can end it, such as CLUSTER RESET. Otherwise those commands follow each other at the end.
 
 mod calibration;
 mod case;
+mod differences;
 mod judge;
 mod layouts;
 mod memcached;
@@ -43,10 +45,21 @@ pub fn run(args: &[String], expected: &Expected) -> Result<()> {
     println!("{} requests are valid ({:.0?})", references.len(), began.elapsed());
     let rebuilds = args.iter().any(|arg| arg == "--rebuild");
     let sweep = Sweep { launcher: &launcher, references: &references, rebuilds };
-    let (reports, failures) = play_roles(&sweep, &roles, expected)?;
+    // Only a role whose keys span slots shows all the refusals that the table lists.
+    let is_complete = roles.iter().any(|role| role.spans_slots);
+    let (played, probed) = std::thread::scope(|scope| {
+        let probes =
+            is_complete.then(|| scope.spawn(|| differences::probe(&launcher, &references)));
+        (play_roles(&sweep, &roles, expected), probes.and_then(|thread| thread.join().ok()))
+    });
+    let (reports, failures) = played?;
     let sent: usize = reports.iter().map(|report| report.served + report.refused).sum();
     println!("{sent} requests to {} roles in {:.0?}", roles.len(), began.elapsed());
     ensure!(failures == 0, "the sweep found {failures} faults");
+    let mut seen =
+        probed.transpose().context("the probes of the forwarding port")?.unwrap_or_default();
+    seen.extend(reports.iter().flat_map(|report| report.differences.iter().cloned()));
+    differences::compare(&seen, is_complete)?;
     // A lone server refuses the commands of a cluster, so only the roles can show that their arguments are valid.
     let unproven: BTreeSet<&String> = (references.iter())
         .filter(|reference| reference.case.check == Check::InCluster)

@@ -6,6 +6,7 @@ use anyhow::{Result, bail, ensure};
 
 use super::calibration::Reference;
 use super::case::{Batch, Case, Check, Port, USERS};
+use super::differences::Difference;
 use super::layouts::Launcher;
 use super::play::{Caller, Observation, Stage, batches};
 use super::roles::Role;
@@ -40,6 +41,8 @@ pub struct Report {
     pub findings: Vec<Finding>,
     /// The commands that got a reply without an error.
     pub accepted: BTreeSet<String>,
+    /// How the forwarding port differed from a lone server.
+    pub differences: BTreeSet<Difference>,
 }
 
 /// The two right outcomes of a request.
@@ -123,6 +126,10 @@ impl Run<'_> {
                 Err(fault) => self.add_finding(case, caller, &fault.to_string(), false),
             }
             verdicts.push(verdict.ok());
+            if caller.port == Port::Forwarding {
+                let error = seen.answer.error.as_deref();
+                self.report.differences.extend(Difference::of_case(self.role, case, error));
+            }
             self.report.accepted.extend(is_accepted.then(|| case.command.clone()));
             if is_accepted && case.check == Check::Disrupts && self.sweep.rebuilds {
                 self.rebuild()?;

@@ -14,6 +14,8 @@ pub struct Role {
     pub node: usize,
     /// The prefix of a request's first key, and that of its other keys. All prefixes have the same length.
     pub prefixes: [&'static str; 2],
+    /// Whether those keys are in several slots of a cluster with several shards.
+    pub spans_slots: bool,
     /// Whether keys can be stored and inspected on the layout's first node.
     pub has_data: bool,
     /// The command that precedes each request on the usual port.
@@ -50,6 +52,7 @@ pub const LONE: Role = Role {
     layout: Launcher::lone,
     node: 0,
     prefixes: ["l:{b}"; 2],
+    spans_slots: false,
     has_data: true,
     prelude: None,
     switches: None,
@@ -72,7 +75,7 @@ pub const ROLES: &[Role] = &[
         refusals: &[IN_CLUSTER, SHARDED, IN_CLUSTER_REPLICA], ..LONE
     },
     Role {
-        name: "other-shard", layout: Launcher::two_shards, node: 1, prefixes: ["l:{b}", "l:{c}"],
+        name: "other-shard", layout: Launcher::two_shards, node: 1, prefixes: ["l:{b}", "l:{c}"], spans_slots: true,
         refusals: &[IN_CLUSTER, SHARDED, ELSEWHERE, CROSS_SLOT], ..LONE
     },
     Role { name: "without-slots", layout: Launcher::one_shard, node: 1, refusals: &[IN_CLUSTER, ELSEWHERE], ..LONE },
