@@ -35,7 +35,9 @@ pub enum Expected {
     TooLarge,
     /// It says whether the command succeeded.
     Done,
-    /// The same for a flush.
+    /// It does not matter: memcached lets every client set the verbosity, so one without that right must not fail.
+    Wish,
+    /// It says whether a flush succeeded.
     Flush,
     /// The same for a login.
     Login,
@@ -128,6 +130,10 @@ pub fn translate(
     counters.cmd_flush += u64::from(matches!(expected, Expected::Flush));
     let failure = match (expected, reply) {
         (Expected::TooLarge, _) => Failure::TooLarge,
+        (Expected::Wish, _) => {
+            form.write_done(out);
+            return true;
+        }
         (_, [b'-', error @ ..]) => failure_of(expected, error.trim_ascii_end()),
         _ if write_success(form, expected, reply, counters, out).is_some() => return true,
         _ => Failure::Unavailable(b"the owner of the key sent a reply that this node cannot read"),
@@ -171,9 +177,11 @@ fn write_success(
             let (version, nodes) = str::from_utf8(content_of(reply)?).ok()?.split_once(' ')?;
             form.write_nodes(version.parse().ok()?, nodes, out);
         }
-        Expected::TooLarge | Expected::Done | Expected::Flush | Expected::Login => {
-            form.write_done(out)
-        }
+        Expected::TooLarge
+        | Expected::Done
+        | Expected::Wish
+        | Expected::Flush
+        | Expected::Login => form.write_done(out),
     }
     Some(())
 }

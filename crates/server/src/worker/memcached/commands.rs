@@ -144,7 +144,7 @@ impl Worker {
             }
             Action::SetVerbosity(count) => {
                 text = log_level_of(*count).name().to_owned();
-                (&[b"config", b"set", b"loglevel", text.as_bytes()], Expected::Done)
+                (&[b"config", b"set", b"loglevel", text.as_bytes()], Expected::Wish)
             }
             Action::ReloadCertificates => {
                 text = self.server.config().tls_cert_file.clone();
