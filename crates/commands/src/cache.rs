@@ -17,7 +17,7 @@ use crate::cache_entry::{ABSENT, CHUNKED, HEAD, Head, LOADING, NEVER, TOMBSTONE,
 use crate::context::{Context, Outcome, Wait};
 use crate::error::CommandError;
 use crate::lease::{ENTRY, remove_entry, write_lease};
-use crate::rules::{Rules, Special};
+use crate::rules::{Rules, Special, TimeoutForm};
 use crate::sharing::Invalidates;
 use crate::string::store;
 use crate::table::{Command, Flags, Group};
@@ -33,7 +33,11 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Returns a cached value with its state, and gives one caller the token to load it.",
         usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds]",
-        ..Command::data(Group::String, get, Rules::LEASE.and(Special::FastPath))
+        ..Command::data(
+            Group::String,
+            get,
+            Rules::LEASE.and(Special::FastPath).waits(TimeoutForm::Wait),
+        )
     },
     Command {
         name: "cache.release",

@@ -11,6 +11,7 @@ use crate::error::CommandError;
 use crate::pops::{self, Ends, taken};
 use crate::support::{bulk, index_in, positive, rank_range, timeout, wait};
 
+pub mod across_slots;
 mod rows;
 
 pub use rows::COMMANDS;

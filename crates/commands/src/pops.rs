@@ -49,7 +49,7 @@ pub(crate) fn taken<T: Ends>(ctx: &mut Context<'_>, key: &[u8], end: T::End, cou
 
 /// Takes from the first key that has anything: one element beside the key's name (`count` = `None`), or
 /// up to so many in an array. False if no key has.
-fn take_first<T: Ends>(
+pub(crate) fn take_first<T: Ends>(
     ctx: &mut Context<'_>,
     keys: &[&[u8]],
     end: T::End,

@@ -98,6 +98,12 @@ impl Rules {
         self.ignores_absent(|_| true)
     }
 
+    /// The same rules for a command that may block.
+    #[must_use]
+    pub const fn waits(self, form: TimeoutForm) -> Rules {
+        self.forwarding(Forwarding::Waits(form))
+    }
+
     /// The same rules for a command that runs a script.
     #[must_use]
     pub const fn script(self, script: ScriptForm) -> Rules {
@@ -215,6 +221,10 @@ pub enum Forwarding {
     Plain,
     /// The client gets a link of its own, which watches the keys.
     Watch,
+    /// The request may block, and its timeout goes on if it follows its slot to another node.
+    Waits(TimeoutForm),
+    /// The same with [`TimeoutForm::Last`]. Across slots, it pops from the first list that has an element.
+    PopsFirst,
     /// Across slots, the key may be dumped, restored under its new name and deleted.
     Rename {
         /// Whether an existing destination is overwritten.
@@ -259,6 +269,19 @@ pub enum How {
     Inter,
     /// The first operand without the members of the others.
     Diff,
+}
+
+/// Where a blocking command has its timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeoutForm {
+    /// Seconds in the first argument.
+    First,
+    /// Seconds in the last argument.
+    Last,
+    /// Milliseconds after the option BLOCK. Without it, the request does not block.
+    Block,
+    /// The option WAIT or WAITUNTIL. Without them, the request does not block.
+    Wait,
 }
 
 /// What a request uses besides the keys that its row declares.

@@ -84,7 +84,7 @@ impl Combine {
             let share = decimal((size + spare) as u64);
             let words = [READ_OPERAND.name.as_bytes(), key, share.as_bytes()];
             Part {
-                needs: Needs::Forwarding("to combine sets of several slots"),
+                needs: Needs::Streams("combine sets of several slots"),
                 caching: self.caching,
                 ..Part::of_words(Target::Slot(Slot::of_key(key)), &words)
             }

@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 use crate::combine::{self, Combine};
 use crate::frame::{array, elements, error, integer, is_error, unexpected};
 use crate::part::{Kind, Needs, Part};
+use crate::pops::Pop;
 use crate::refusal::Refusal;
 use crate::rename::{Next, Rename};
 use crate::request::Merge;
@@ -64,6 +65,8 @@ pub enum Join {
     Rename(Box<Rename>),
     /// The operands of SINTER or a related command.
     Combine(Box<Combine>),
+    /// One step of a BLPOP or BRPOP across slots.
+    Pop(Box<Pop>),
     /// The keyspace sections of the other primaries.
     Info {
         /// The entry node's reply of INFO, into which they are summed.
@@ -85,6 +88,7 @@ pub struct SplitCommand {
 }
 
 /// The result of a join.
+#[expect(clippy::large_enum_variant, reason = "it is only returned, never stored")]
 pub(crate) enum Joined {
     /// The client's reply.
     Reply(Vec<u8>),
@@ -100,6 +104,7 @@ impl Join {
         let first = replies.first().copied().unwrap_or_default();
         Joined::Reply(match self {
             Join::Nothing => return Joined::Nothing,
+            Join::Pop(pop) => return pop.after(replies),
             Join::Rename(mut rename) => match rename.after(first) {
                 Next::Reply(reply) => reply,
                 Next::Send(part) => {

@@ -2,10 +2,12 @@
 //!
 //! [`request`] reads from a command's row where the command runs. [`plan`] turns a request into [`part`]s, one for each slot or
 //! node, and [`join`] makes one reply of their replies. A client's [`queue`] keeps the replies in order, and decides when a part
-//! is sent, repeated or given up. A [`link`] is the state of one connection to another node.
+//! is sent, repeated or given up. A [`link`] is the state of one session on another node. Between Larder nodes, links are
+//! the streams of a [`trunk`].
 //!
 //! The crate knows no sockets, clock or keys. The server's workers feed it bytes and time.
 
+pub mod buffer;
 mod combine;
 pub mod frame;
 pub mod info;
@@ -13,6 +15,7 @@ pub mod join;
 pub mod link;
 pub mod part;
 pub mod plan;
+mod pops;
 pub mod queue;
 mod refusal;
 mod rename;
@@ -22,6 +25,8 @@ mod split;
 pub mod subscriptions;
 pub mod topology;
 pub mod transaction;
+pub mod trunk;
+pub mod waiting;
 
 #[cfg(test)]
 mod tests;

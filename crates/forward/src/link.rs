@@ -1,5 +1,5 @@
-//! The state of one connection to another node: its handshake, the bytes that wait to leave, and which reply belongs to which
-//! part. It knows no socket.
+//! The state of one session on another node: its handshake, the bytes that wait to leave, and which reply belongs to which
+//! part. It knows neither the socket nor the stream of a trunk that carries it.
 
 use std::collections::VecDeque;
 
@@ -8,16 +8,18 @@ use larder_cluster::NodeId;
 use larder_protocol::token::Framer;
 use larder_protocol::{Value, encode_command};
 
+use crate::buffer::Buffer;
 use crate::frame::{self, is_error};
 use crate::part::{Kind, Needs, Part};
 use crate::queue::Ticket;
 use crate::refusal::Refusal;
 use crate::scan;
 use crate::subscriptions::Subscriptions;
+use crate::trunk::{BLOCKED_AS, FINAL, STREAM_KEPT_BYTES};
 
 /// A link with more unsent bytes takes no further parts.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
-/// An empty buffer keeps this much room.
+/// An empty buffer of a connection keeps this much room.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// The state that a link's session must have on the other node. Clients with equal profiles can share a link.
@@ -53,6 +55,9 @@ pub enum LinkError {
     /// The node refused the handshake. The text is an error for clients.
     #[error("{0}")]
     Refused(String),
+    /// The node does not make the connection a trunk. A plain link may work, or finds out what is wrong.
+    #[error("the node accepts no trunk")]
+    NoTrunk,
 }
 
 /// What arrived on a link.
@@ -62,6 +67,10 @@ pub enum Event<'b> {
     Ready,
     /// The reply to a part of the client with this token.
     Reply(u64, Ticket, &'b [u8]),
+    /// The reply to this part, which follows, is no refusal whatever it says.
+    Final(u64, Ticket),
+    /// This part has blocked. If it is sent again, it must be as this encoded request.
+    Blocked(u64, Ticket, &'b [u8]),
     /// A push.
     Push(&'b [u8]),
 }
@@ -75,6 +84,10 @@ enum Step {
     Forwarding {
         is_own_user: bool,
     },
+    /// CLIENT FORWARDING with STREAMS.
+    Streams,
+    /// No command: a stream waits until its trunk is ready.
+    Trunk,
     /// In RESP2, only a node that knows CLIENT FORWARDING pushes invalidations.
     Tracking {
         is_resp3: bool,
@@ -90,15 +103,16 @@ struct Flight {
     blocks: bool,
 }
 
-/// One connection to another node.
+/// One session on another node.
 pub struct Link {
     node: NodeId,
     handshake: VecDeque<Step>,
     /// The node has accepted CLIENT FORWARDING.
     forwards: bool,
     has_slot_cursors: bool,
-    output: Vec<u8>,
-    sent: usize,
+    /// It is a stream of a trunk.
+    is_stream: bool,
+    output: Buffer,
     /// The beginning of a reply.
     input: Vec<u8>,
     framer: Framer,
@@ -111,41 +125,44 @@ pub struct Link {
 }
 
 impl Link {
-    /// A new link, whose handshake waits to be sent.
+    /// A link over a connection of its own, whose handshake waits to be sent.
     pub fn new(node: NodeId, login: &Login, profile: &Profile, now: Millis) -> Link {
-        let (mut output, mut handshake) = (Vec::new(), VecDeque::new());
-        let mut add = |step, words: &[&[u8]]| {
-            handshake.push_back(step);
-            encode_command(&mut output, words);
-        };
-        if !login.password.is_empty() {
-            add(Step::Auth, &[b"AUTH", &login.user, &login.password]);
-        }
-        add(Step::Hello, &[b"HELLO", if profile.is_resp3 { b"3" } else { b"2" }]);
+        let mut link = Link::empty(node, now);
+        link.log_in(login, profile);
         if let Some(user) = &profile.user {
-            add(
-                Step::Forwarding { is_own_user: *user == login.user },
-                &[b"CLIENT", b"FORWARDING", user],
-            );
+            let step = Step::Forwarding { is_own_user: *user == login.user };
+            link.add_step(step, &[b"CLIENT", b"FORWARDING", user]);
         }
-        if profile.db != 0 {
-            add(Step::Other, &[b"SELECT", profile.db.to_string().as_bytes()]);
-        }
-        if profile.no_touch {
-            add(Step::Other, &[b"CLIENT", b"NO-TOUCH", b"ON"]);
-        }
-        if let Some(options) = &profile.tracking {
-            let mut words: Vec<&[u8]> = vec![b"CLIENT", b"TRACKING", b"ON"];
-            words.extend(options.iter().map(Vec::as_slice));
-            add(Step::Tracking { is_resp3: profile.is_resp3 }, &words);
-        }
+        link.set_up(profile);
+        link
+    }
+
+    /// The handshake of a trunk. Its streams begin with the user and the protocol version of `profile`.
+    pub fn trunk(node: NodeId, login: &Login, profile: &Profile, now: Millis) -> Link {
+        let mut link = Link::empty(node, now);
+        link.log_in(login, profile);
+        let user = profile.user.as_ref().unwrap_or(&login.user);
+        link.add_step(Step::Streams, &[b"CLIENT", b"FORWARDING", user, b"STREAMS"]);
+        link
+    }
+
+    /// A link over a stream. It sends nothing before [`Link::attach`].
+    pub fn stream(node: NodeId, profile: &Profile, now: Millis) -> Link {
+        let mut link = Link::empty(node, now);
+        (link.is_stream, link.forwards, link.has_slot_cursors) = (true, true, true);
+        link.handshake.push_back(Step::Trunk);
+        link.set_up(profile);
+        link
+    }
+
+    fn empty(node: NodeId, now: Millis) -> Link {
         Link {
             node,
-            handshake,
+            handshake: VecDeque::new(),
             forwards: false,
             has_slot_cursors: false,
-            output,
-            sent: 0,
+            is_stream: false,
+            output: Buffer::default(),
             input: Vec::new(),
             framer: Framer::default(),
             flights: VecDeque::new(),
@@ -153,6 +170,78 @@ impl Link {
             active: now,
             subscriptions: Subscriptions::default(),
         }
+    }
+
+    fn add_step(&mut self, step: Step, words: &[&[u8]]) {
+        self.handshake.push_back(step);
+        encode_command(self.output.end(), words);
+    }
+
+    fn log_in(&mut self, login: &Login, profile: &Profile) {
+        if !login.password.is_empty() {
+            self.add_step(Step::Auth, &[b"AUTH", &login.user, &login.password]);
+        }
+        self.add_step(Step::Hello, &[b"HELLO", if profile.is_resp3 { b"3" } else { b"2" }]);
+    }
+
+    fn set_up(&mut self, profile: &Profile) {
+        if profile.db != 0 {
+            self.add_step(Step::Other, &[b"SELECT", profile.db.to_string().as_bytes()]);
+        }
+        if profile.no_touch {
+            self.add_step(Step::Other, &[b"CLIENT", b"NO-TOUCH", b"ON"]);
+        }
+        if let Some(options) = &profile.tracking {
+            let mut words: Vec<&[u8]> = vec![b"CLIENT", b"TRACKING", b"ON"];
+            words.extend(options.iter().map(Vec::as_slice));
+            self.add_step(Step::Tracking { is_resp3: profile.is_resp3 }, &words);
+        }
+    }
+
+    /// The trunk of a stream is ready.
+    pub fn attach(&mut self) {
+        assert!(matches!(self.handshake.pop_front(), Some(Step::Trunk)), "a stream has one trunk");
+        self.begin_if_ready();
+    }
+
+    fn begin_if_ready(&mut self) {
+        if self.is_ready() {
+            Subscriptions::default().change_to(&self.subscriptions, self.output.end());
+        }
+    }
+
+    /// Replaces a stream that was never attached by `plain`, which gets its subscriptions.
+    pub fn replace_by(&mut self, plain: Link) {
+        self.subscriptions = std::mem::replace(self, plain).subscriptions;
+    }
+
+    /// Whether it is a stream of a trunk.
+    pub fn is_stream(&self) -> bool {
+        self.is_stream
+    }
+
+    /// Whether replies are under way.
+    pub fn is_busy(&self) -> bool {
+        !self.flights.is_empty()
+    }
+
+    /// Whether the next reply may take any time.
+    pub fn blocks(&self) -> bool {
+        self.flights.front().is_some_and(|flight| flight.blocks)
+    }
+
+    /// The bytes of the reply that has begun to arrive.
+    pub fn partial_bytes(&self) -> usize {
+        self.input.len()
+    }
+
+    /// The node could send nothing until now, so its silence so far does not count.
+    pub fn excuse_silence(&mut self, now: Millis) {
+        self.active = now;
+    }
+
+    fn kept_bytes(&self) -> usize {
+        if self.is_stream { STREAM_KEPT_BYTES } else { KEPT_BYTES_MAX }
     }
 
     /// Whether the handshake is complete. No part is sent before, so a failed connection attempt leaves nothing in doubt.
@@ -176,7 +265,14 @@ impl Link {
                 "ERR SCAN cannot be forwarded to node {}, which is older than Redis 7.4. Scan each primary on its usual port",
                 self.node
             )),
-            Needs::Nothing | Needs::Forwarding(_) | Needs::SlotCursors => Ok(()),
+            Needs::Streams(purpose) if !self.is_stream => Err(format!(
+                "CROSSSLOT Node {} must run Larder 0.2 and accept CLIENT FORWARDING to {purpose}. Upgrade it, or give the keys \
+                 the same hash tag",
+                self.node
+            )),
+            Needs::Nothing | Needs::Forwarding(_) | Needs::Streams(_) | Needs::SlotCursors => {
+                Ok(())
+            }
         }
     }
 
@@ -187,27 +283,27 @@ impl Link {
         )
     }
 
-    /// Queues a part of the client with this token; `asks` puts ASKING before it.
-    pub fn send(&mut self, ticket: (u64, Ticket), part: &Part, asks: bool, now: Millis) {
+    /// Queues a part of the client with this token; `asks` puts ASKING before it. The node's silence counts from `since`.
+    pub fn send(&mut self, ticket: (u64, Ticket), part: &Part, asks: bool, since: Millis) {
         if let Some(caches) = part.caching {
             let answer = if caches { "YES" } else { "NO" };
-            encode_command(&mut self.output, &["CLIENT", "CACHING", answer]);
+            encode_command(self.output.end(), &["CLIENT", "CACHING", answer]);
         }
         if asks {
-            encode_command(&mut self.output, &["ASKING"]);
+            encode_command(self.output.end(), &["ASKING"]);
         }
-        self.output.extend_from_slice(match &part.kind {
+        self.output.end().extend_from_slice(match &part.kind {
             Kind::Scan { tag, restart } if *tag != scan::tag_of(self.node) => restart,
             _ => &part.bytes,
         });
         let replies_left = usize::from(part.caching.is_some()) + usize::from(asks) + part.commands;
         let blocks = part.kind == Kind::Blocking;
-        self.expect(Flight { ticket: Some(ticket), replies_left, blocks }, now);
+        self.expect(Flight { ticket: Some(ticket), replies_left, blocks }, since);
     }
 
     /// Queues UNWATCH, and drops its reply.
     pub fn unwatch(&mut self, now: Millis) {
-        encode_command(&mut self.output, &["UNWATCH"]);
+        encode_command(self.output.end(), &["UNWATCH"]);
         self.expect(Flight { ticket: None, replies_left: 1, blocks: false }, now);
     }
 
@@ -221,31 +317,24 @@ impl Link {
     /// Changes the subscriptions of a RESP3 link, now or after its handshake. Returns whether they differed.
     pub fn subscribe(&mut self, wanted: Subscriptions) -> bool {
         if self.is_ready() {
-            self.subscriptions.change_to(&wanted, &mut self.output);
+            self.subscriptions.change_to(&wanted, self.output.end());
         }
         std::mem::replace(&mut self.subscriptions, wanted) != self.subscriptions
     }
 
     /// The bytes that wait to be sent.
     pub fn unsent(&self) -> &[u8] {
-        self.output.get(self.sent..).unwrap_or_default()
+        self.output.bytes()
     }
 
     /// So many of them have been sent.
     pub fn note_sent(&mut self, count: usize) {
-        self.sent += count;
-        // The rest moves up only when that costs less than what was sent.
-        if self.sent > self.output.len() / 2 {
-            self.output.drain(..std::mem::take(&mut self.sent));
-        }
-        if self.output.is_empty() {
-            self.output.shrink_to(KEPT_BYTES_MAX);
-        }
+        self.output.consume(count, self.kept_bytes());
     }
 
     /// For how many milliseconds the node has owed a reply without sending anything.
     pub fn silent_for(&self, now: Millis) -> i64 {
-        let owes = !self.is_ready() || self.flights.front().is_some_and(|flight| !flight.blocks);
+        let owes = !self.is_ready() || self.is_busy() && !self.blocks();
         if owes { now.since(self.active) } else { 0 }
     }
 
@@ -283,7 +372,7 @@ impl Link {
             let used = self.take_replies(&input, report)?;
             if used > 0 {
                 input.drain(..used);
-                input.shrink_to(KEPT_BYTES_MAX);
+                input.shrink_to(self.kept_bytes());
             }
         }
         self.input = input;
@@ -301,11 +390,11 @@ impl Link {
             let reply;
             (reply, rest) = rest.split_at(len);
             if reply.first() == Some(&b'>') {
-                report(Event::Push(reply));
+                report(self.notice(reply).unwrap_or(Event::Push(reply)));
             } else if let Some(step) = self.handshake.pop_front() {
                 self.shake(step, reply).inspect_err(|_| self.handshake.push_front(step))?;
                 if self.is_ready() {
-                    Subscriptions::default().change_to(&self.subscriptions, &mut self.output);
+                    self.begin_if_ready();
                     report(Event::Ready);
                 }
             } else {
@@ -313,6 +402,15 @@ impl Link {
             }
         }
         Ok(input.len() - rest.len())
+    }
+
+    /// What a push of a stream says about the part that is answered next.
+    fn notice<'b>(&self, push: &'b [u8]) -> Option<Event<'b>> {
+        let (token, ticket) = self.flights.front().filter(|_| self.is_stream)?.ticket?;
+        if push == FINAL {
+            return Some(Event::Final(token, ticket));
+        }
+        Some(Event::Blocked(token, ticket, push.strip_prefix(BLOCKED_AS)?))
     }
 
     fn take_reply(
@@ -344,6 +442,7 @@ impl Link {
             Step::Tracking { is_resp3: false } if !self.forwards => {
                 return Err(LinkError::Refused(self.lacks_forwarding("to track keys in RESP2")));
             }
+            Step::Trunk => return Err(LinkError::Protocol),
             _ if !is_error(reply) => {
                 self.forwards |= matches!(step, Step::Forwarding { .. });
                 self.has_slot_cursors |= matches!(step, Step::Hello) && has_slot_cursors(reply);
@@ -351,6 +450,7 @@ impl Link {
             }
             // As on a lone server, the client learns of the script and can kill it.
             _ if reply.starts_with(b"-BUSY ") => return Err(LinkError::Refused(text_of(reply))),
+            Step::Streams => return Err(LinkError::NoTrunk),
             // Redis, Valkey and older versions lack the command. The link then keeps its own user.
             Step::Forwarding { .. } if reply.starts_with(b"-ERR ") => return Ok(()),
             Step::Forwarding { is_own_user: true } => return Ok(()),

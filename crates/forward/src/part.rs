@@ -6,12 +6,13 @@ use larder_protocol::encode_command;
 use smallvec::SmallVec;
 
 use crate::request::Request;
+use crate::waiting::Timeout;
 
 /// A larger request gets a private link. It would delay other clients, and its owner may close the connection because of it.
 const SHARED_BYTES_MAX: usize = 512 * 1024;
 
 /// The number of a link in its worker. It is never used again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
 /// Where a part goes.
@@ -37,7 +38,7 @@ pub struct Watched {
 /// The kind of link that a part needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// The link that the worker's clients share.
+    /// The client's stream for ordinary requests. To a node without trunks, the connection that the worker's clients share.
     Shared,
     /// A link of the client's own.
     Private,
@@ -45,6 +46,10 @@ pub enum Lane {
     Urgent,
     /// The private link that carries the client's subscriptions.
     Subscriptions,
+    /// One of the private links on which a client waits for several keys at once.
+    Waiting(u16),
+    /// The connection that becomes a trunk. It carries no part itself.
+    Trunk,
 }
 
 /// What a node must support to run a part.
@@ -54,6 +59,8 @@ pub enum Needs {
     Nothing,
     /// CLIENT FORWARDING, for this reason.
     Forwarding(&'static str),
+    /// A trunk and the internal commands of 0.2, to do this.
+    Streams(&'static str),
     /// SCAN cursors that contain their slot.
     SlotCursors,
 }
@@ -93,6 +100,8 @@ pub struct Part {
     pub(crate) caching: Option<bool>,
     /// The part must not run twice.
     pub(crate) writes: bool,
+    /// The timeout among its arguments.
+    pub(crate) timeout: Option<Timeout>,
     /// Hashes of its keys.
     pub(crate) keys: SmallVec<[u32; 4]>,
 }
@@ -109,6 +118,7 @@ impl Part {
             commands: 0,
             caching: None,
             writes: false,
+            timeout: None,
             keys: SmallVec::new(),
         }
     }

@@ -12,7 +12,7 @@ use crate::part::{Kind, Lane, Needs, Part, Target};
 use crate::request::{Merge, Request, Route};
 use crate::split::Split;
 use crate::topology::Topology;
-use crate::{rename, scan};
+use crate::{pops, rename, scan};
 
 /// The keys of an atomic request are in several slots.
 pub const CROSS_SLOT: CommandError = CommandError::text(
@@ -109,6 +109,9 @@ impl Planner<'_> {
                 let (parts, combine) = Combine::begin(algebra, request, self.version, self.caching);
                 Some(Plan::alone(parts, Join::Combine(Box::new(combine))))
             }
+            // The only shard takes any number of keys.
+            Forwarding::PopsFirst if self.topology.is_one_shard => pops::begin(request).ok(),
+            Forwarding::PopsFirst => Some(pops::begin(request)?),
             _ => merge.map(|merge| split(request, merge)).transpose()?,
         };
         if self.topology.is_one_shard {
@@ -153,7 +156,7 @@ impl Planner<'_> {
 fn whole(slot: Slot, request: &Request<'_>) -> Part {
     let part = Part::of_request(Target::Slot(slot), request);
     if request.blocks() {
-        Part { kind: Kind::Blocking, lane: Lane::Private, ..part }
+        Part { kind: Kind::Blocking, lane: Lane::Private, timeout: request.timeout(), ..part }
     } else if request.watches() {
         Part { kind: Kind::Watch, lane: Lane::Private, ..part }
     } else if request.has(Flags::ALLOW_BUSY) {

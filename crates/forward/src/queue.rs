@@ -8,6 +8,8 @@
 //! Commands and messages write into the client's output as they always do. [`Queue::hold_back`] moves what they wrote behind the
 //! last pending reply, so the owner of the queue must call it before it sends any output.
 
+mod blocking;
+
 use std::collections::VecDeque;
 
 use larder_base::Slot;
@@ -16,12 +18,14 @@ use larder_cluster::NodeId;
 use larder_protocol::{Value, encode_command};
 use smallvec::SmallVec;
 
+use self::blocking::Interrupt;
 use crate::frame::{error, is_error};
 use crate::join::{Join, Joined, Plan};
 use crate::part::{Kind, LinkId, Part, Target, Watched};
 use crate::plan::{Scripts, with_source};
 use crate::refusal::Refusal;
 use crate::topology::Topology;
+use crate::trunk::Unblock;
 
 /// A client that holds this many bytes here runs no further requests. The number of its requests under way is also chosen so that
 /// their replies take about this much.
@@ -61,8 +65,27 @@ pub trait Network {
     /// Finds the link for a part, to `redirect` or else to its target, and begins to open it if necessary.
     fn choose(&mut self, part: &Part, redirect: Option<NodeId>) -> Choice;
 
-    /// Queues the part on a link that was just chosen; `asks` puts ASKING before it.
-    fn send(&mut self, link: LinkId, ticket: Ticket, part: &Part, asks: bool);
+    /// Queues a part on a link that was just chosen. Returns whether the link is a stream.
+    fn send(&mut self, link: LinkId, sending: Sending<'_>) -> bool;
+
+    /// Asks the owner to end the wait of the part that is under way on this stream.
+    fn unblock(&mut self, link: LinkId, how: Unblock);
+
+    /// Whether a slot has had no working owner for so long that no request should wait for one.
+    fn is_hopeless(&self, slot: Slot) -> bool;
+}
+
+/// A part on its way to a link.
+#[derive(Clone, Copy)]
+pub struct Sending<'p> {
+    /// Its place in the queue.
+    pub ticket: Ticket,
+    /// The part.
+    pub part: &'p Part,
+    /// ASKING goes before it.
+    pub asks: bool,
+    /// When its request has taken too long.
+    pub deadline: Millis,
 }
 
 /// What the entry node knows, for refusals that name a node or a script.
@@ -101,6 +124,14 @@ struct Progress {
     deadline: Millis,
     /// How often it was refused or its link was lost.
     failures: u32,
+    /// It has failed, or found no node. Until then it only waits for other parts, which have their own deadlines.
+    is_delayed: bool,
+    /// It is unsent although its node can be reached, so it may be waiting for later parts.
+    is_queued: bool,
+    /// The link that it was last sent on is a stream.
+    is_on_stream: bool,
+    /// The owner has said that its next reply is no refusal.
+    is_final: bool,
     /// The node that it was redirected to, or else sent to.
     node: Option<NodeId>,
     is_redirected: bool,
@@ -120,6 +151,9 @@ struct Place {
     is_wanted: bool,
     /// The output that follows the reply.
     after: Vec<u8>,
+    /// When the timeout of a blocking request is over.
+    until: Option<Millis>,
+    interrupt: Option<Interrupt>,
 }
 
 /// The pending replies of one client.
@@ -138,6 +172,10 @@ pub struct Queue {
     window: usize,
     /// The outcome of a write is unknown: nothing from there on is sent.
     is_cut_off: bool,
+    /// The length of the largest reply so far.
+    largest: usize,
+    /// See [`Queue::take_abandoned`].
+    abandoned: Vec<LinkId>,
 }
 
 impl Queue {
@@ -158,10 +196,12 @@ impl Queue {
         if self.window == 0 { WINDOW_FIRST } else { self.window }
     }
 
-    /// Whether the client waits in a blocking command.
-    pub fn blocks(&self) -> bool {
-        let first = self.places.front().and_then(|place| place.parts.first());
-        first.is_some_and(|progress| progress.part.kind == Kind::Blocking)
+    /// Whether the first reply may depend on what arrives over this link. If not, the link can be held back.
+    pub fn awaits(&self, link: LinkId) -> bool {
+        let depends = |progress: &Progress| {
+            progress.link() == Some(link) || progress.is_unsent() && progress.is_queued
+        };
+        self.places.front().is_none_or(|place| place.parts.iter().any(depends))
     }
 
     /// Whether a request for this slot has yet to run elsewhere.
@@ -171,8 +211,10 @@ impl Queue {
 
     /// Whether [`Queue::advance`] has something to do as time passes.
     pub fn waits(&self) -> bool {
-        let last = self.places.front().and_then(|place| place.parts.last());
-        self.unsent > 0 || last.is_some_and(Progress::is_optional)
+        let is_timed = |place: &Place| {
+            place.interrupt.is_some() || place.parts.last().is_some_and(Progress::is_optional)
+        };
+        self.unsent > 0 || self.places.front().is_some_and(is_timed)
     }
 
     /// The bytes that the queue holds.
@@ -186,6 +228,11 @@ impl Queue {
             (1, Some(only)) => only.after.len(),
             _ => self.bytes,
         }
+    }
+
+    /// The length of the largest reply that the client has had.
+    pub fn largest_reply(&self) -> usize {
+        self.largest
     }
 
     /// Adds a pending reply behind all output so far. Its parts are given up at `deadline`.
@@ -215,13 +262,26 @@ impl Queue {
             state: State::Unsent(Millis(0)),
             deadline,
             failures: 0,
+            is_delayed: false,
+            is_queued: false,
+            is_on_stream: false,
+            is_final: false,
             node: None,
             is_redirected: false,
             refusal: None,
         };
         let open = parts.len();
         let parts = parts.into_iter().map(begin).collect();
-        Place { parts, open, join, is_alone, is_wanted, after: Vec::new() }
+        Place {
+            parts,
+            open,
+            join,
+            is_alone,
+            is_wanted,
+            after: Vec::new(),
+            until: None,
+            interrupt: None,
+        }
     }
 
     /// Moves the output that was written since the last pending reply was added behind that reply.
@@ -246,6 +306,7 @@ impl Queue {
         if !self.waits() {
             return given_up;
         }
+        self.pass_interrupt(network);
         for at in 0..self.places.len() {
             for part in 0..self.places.get(at).map_or(0, |place| place.parts.len()) {
                 let ticket = Ticket { place: self.first + at as u64, part };
@@ -267,7 +328,9 @@ impl Queue {
     ) -> Option<Vec<u8>> {
         let progress = self.progress(ticket)?;
         match progress.state {
-            State::Unsent(_) if now >= progress.deadline => return Some(progress.failure()),
+            State::Unsent(_) if progress.is_overdue(network, now) => {
+                return Some(progress.failure());
+            }
             // One of the dropped parts may have overtaken it.
             State::Unsent(_) if self.is_cut_off && progress.failures > 0 => {
                 return Some(progress.failure());
@@ -278,15 +341,22 @@ impl Queue {
             }
             State::Unsent(_) | State::Sent(..) | State::Done => return None,
         }
+        if progress.part.timeout.is_some() {
+            self.keep_timeout(ticket, now);
+        }
+        let progress = self.progress(ticket)?;
         let redirect = progress.node.filter(|_| progress.is_redirected);
         match network.choose(&progress.part, redirect) {
             Choice::Link(link, node) if self.is_in_turn(ticket, progress, link) => {
-                network.send(link, ticket, &progress.part, progress.asks);
+                let Progress { part, asks, deadline, .. } = progress;
+                let sending = Sending { ticket, part, asks: *asks, deadline: *deadline };
+                let is_on_stream = network.send(link, sending);
                 self.unsent -= 1;
                 let progress = self.progress_mut(ticket)?;
                 (progress.state, progress.node) = (State::Sent(link, now), Some(node));
+                progress.is_on_stream = is_on_stream;
             }
-            Choice::Link(..) | Choice::Later => {}
+            Choice::Link(..) | Choice::Later => self.progress_mut(ticket)?.is_queued = true,
             Choice::Refused(text) => return Some(error(&text)),
             Choice::Unreachable if progress.part.slot().is_none() => {
                 return Some(progress.failure());
@@ -294,6 +364,8 @@ impl Queue {
             Choice::Unreachable => {
                 let progress = self.progress_mut(ticket)?;
                 (progress.is_redirected, progress.asks) = (false, false);
+                (progress.is_delayed, progress.is_queued) = (true, false);
+                return progress.is_overdue(network, now).then(|| progress.failure());
             }
         }
         None
@@ -313,6 +385,13 @@ impl Queue {
             && later.filter_map(|place| place.unfinished(slot)).all(Progress::is_unsent)
     }
 
+    /// The next reply to this part is its result, even if it reads like a refusal.
+    pub fn note_final(&mut self, ticket: Ticket) {
+        if let Some(progress) = self.progress_mut(ticket) {
+            progress.is_final = true;
+        }
+    }
+
     /// Takes the reply to a part. A blocked command that is refused gets `patience_ms` again.
     pub fn answer(
         &mut self,
@@ -325,11 +404,16 @@ impl Queue {
         let State::Sent(link, since) = progress.state else { return Answered::Done };
         let (asks, request_len) = (progress.asks, progress.part.bytes.len());
         let refusal = Refusal::of(reply, progress.part.kind == Kind::Script);
+        let refusal = refusal.filter(|_| !progress.is_final);
         if refusal.is_some() && progress.is_optional() {
             self.finish(ticket, b"");
             return Answered::Done;
         }
         if refusal.is_some_and(|refusal| progress.follow(refusal, directory)) {
+            if let Some(failure) = progress.lost_position(since, now) {
+                self.finish(ticket, &failure);
+                return Answered::Done;
+            }
             progress.refusal = Some(reply.into());
             progress.repeat(since, now, patience_ms);
             let grown = progress.part.bytes.len();
@@ -346,6 +430,7 @@ impl Queue {
             self.give_up_overtaken(ticket);
         }
         let fitting = (BYTES_WANTED / reply.len().max(1)).clamp(1, WINDOW_MAX);
+        self.largest = self.largest.max(reply.len());
         self.window = fitting.min(self.window() + 1);
         self.finish(ticket, reply);
         answered
@@ -380,6 +465,10 @@ impl Queue {
     ) -> bool {
         let Some(progress) = self.progress_mut(ticket) else { return false };
         let State::Sent(_, since) = progress.state else { return false };
+        if let Some(failure) = progress.lost_position(since, now) {
+            self.finish(ticket, &failure);
+            return false;
+        }
         if !progress.part.writes {
             (progress.is_redirected, progress.asks) = (false, false);
             progress.repeat(since, now, patience_ms);
@@ -395,8 +484,33 @@ impl Queue {
         true
     }
 
-    /// Moves the replies that are due to the output, each through `write`. Returns true if a request has a further step, which is
-    /// given up at `deadline`.
+    /// The client can no longer read. Unless one of its pending requests writes, none needs to run, and their streams are closed.
+    pub fn abandon_reads(&mut self) {
+        let only_reads =
+            |place: &Place| !place.is_alone && place.parts.iter().all(|one| !one.part.writes);
+        if !self.places.iter().all(only_reads) {
+            return;
+        }
+        let mut unfinished = Vec::new();
+        for (place, number) in self.places.iter().zip(self.first..) {
+            let parts = place.parts.iter().enumerate();
+            for (part, progress) in parts.filter(|(_, one)| one.state != State::Done) {
+                self.abandoned.extend(progress.link().filter(|_| progress.is_on_stream));
+                unfinished.push(Ticket { place: number, part });
+            }
+        }
+        for ticket in unfinished {
+            self.finish(ticket, &error("ERR The client has left"));
+        }
+    }
+
+    /// The next link whose parts were given up. Closing it cancels them.
+    pub fn take_abandoned(&mut self) -> Option<LinkId> {
+        self.abandoned.pop()
+    }
+
+    /// Moves the replies that are due to the output, each through `write`. Returns true if a request has a further step. That keeps
+    /// the request's deadline, unless the request blocks: it then gets `deadline`.
     pub fn release(
         &mut self,
         out: &mut Vec<u8>,
@@ -408,7 +522,11 @@ impl Queue {
         while let Some(place) = self.places.pop_front_if(|place| place.open == 0) {
             self.first += 1;
             self.bytes -= place.bytes();
-            let Place { mut parts, join, is_wanted, after, .. } = place;
+            let deadline = match place.parts.first() {
+                Some(first) if first.part.timeout.is_none() => first.deadline,
+                _ => deadline,
+            };
+            let Place { mut parts, join, is_wanted, after, until, interrupt, .. } = place;
             let joined = match (join, parts.as_mut_slice()) {
                 (Join::Only, [only]) => Joined::Reply(std::mem::take(&mut only.part.bytes)),
                 (join, parts) => {
@@ -422,8 +540,8 @@ impl Queue {
                 Joined::Then(plan) => {
                     assert!(self.is_empty(), "a request with several steps runs alone");
                     self.bytes += after.len();
-                    let place = Place { after, ..self.place_of(plan, is_wanted, deadline) };
-                    self.places.push_back(place);
+                    let next = self.place_of(plan, is_wanted, deadline);
+                    self.places.push_back(Place { after, until, interrupt, ..next });
                     self.ordered = out.len();
                     return true;
                 }
@@ -451,6 +569,9 @@ impl Queue {
         progress.part.bytes.extend_from_slice(reply);
         progress.state = State::Done;
         *open -= 1;
+        if self.places.front().is_some_and(Place::is_race) {
+            self.end_race();
+        }
     }
 
     fn position(&self, ticket: Ticket) -> Option<usize> {
@@ -490,6 +611,21 @@ impl Progress {
 
     fn is_optional(&self) -> bool {
         matches!(self.part.target, Target::Node(_))
+    }
+
+    /// The link that it is under way on.
+    fn link(&self) -> Option<LinkId> {
+        match self.state {
+            State::Sent(link, _) => Some(link),
+            State::Unsent(_) | State::Done => None,
+        }
+    }
+
+    /// Whether an unsent part is given up.
+    fn is_overdue(&self, network: &dyn Network, now: Millis) -> bool {
+        let Some(slot) = self.part.slot() else { return now >= self.deadline };
+        self.is_delayed
+            && (now >= self.deadline || !self.is_redirected && network.is_hopeless(slot))
     }
 
     /// The reply of a part that is given up. It did not run, or it only reads.
@@ -547,6 +683,7 @@ impl Progress {
         }
         let pause = ((1 << self.failures.min(8)) - 1).min(PAUSE_MS_MAX);
         self.failures = self.failures.saturating_add(1);
+        (self.is_delayed, self.is_queued, self.is_final) = (true, false, false);
         self.state = State::Unsent(now.saturating_add(pause));
     }
 }

@@ -1,10 +1,12 @@
 //! Reads from a command's row where a request runs, and how it is sent.
 
 use larder_base::Slot;
-use larder_commands::rules::{Forwarding, Special};
+use larder_commands::rules::{Forwarding, Special, TimeoutForm};
 pub use larder_commands::rules::{Merge, Route};
 use larder_commands::{Args, Command, Flags};
 use smallvec::SmallVec;
+
+use crate::waiting::Timeout;
 
 /// A request with its row and the slots of its keys.
 pub struct Request<'a> {
@@ -45,12 +47,24 @@ impl<'a> Request<'a> {
 
     /// Whether the request may be under way together with others of its client.
     pub fn is_pipelined(&self) -> bool {
-        !self.keys.is_empty() && !self.blocks() && !self.watches()
+        // A cache read nearly always hits, and applications send many at once.
+        let seldom_blocks = self.row.rules.forwarding == Forwarding::Waits(TimeoutForm::Wait);
+        !self.keys.is_empty() && (seldom_blocks || !self.blocks()) && !self.watches()
     }
 
     /// Whether the request may wait for a long time, which would hold up a shared link.
     pub(crate) fn blocks(&self) -> bool {
-        self.has(Flags::BLOCKING) || self.row.rules.has(Special::Migrates) && !self.keys.is_empty()
+        match self.row.rules.forwarding {
+            Forwarding::Waits(_) => self.timeout().is_some(),
+            _ => {
+                self.has(Flags::BLOCKING)
+                    || self.row.rules.has(Special::Migrates) && !self.keys.is_empty()
+            }
+        }
+    }
+
+    pub(crate) fn timeout(&self) -> Option<Timeout> {
+        Timeout::of(self.row.rules.forwarding, self.args)
     }
 
     /// Whether it is WATCH.

@@ -21,9 +21,10 @@ use crate::join::{Join, Joined, Plan};
 use crate::link::{Event, Link, LinkError, Login, Profile};
 use crate::part::{LinkId, Part};
 use crate::plan::{Options, Planner, Scripts};
-use crate::queue::{Choice, Directory, Network, Queue, Ticket};
+use crate::queue::{Choice, Directory, Network, Queue, Sending};
 use crate::request::Request;
 use crate::topology::Topology;
+use crate::trunk::Unblock;
 
 const KEYS: [&str; 5] = ["{a}1", "{a}2", "{a}3", "b", "c"];
 const PATIENCE_MS: i64 = 1_000_000;
@@ -106,9 +107,18 @@ impl Network for World {
         }
     }
 
-    fn send(&mut self, link: LinkId, ticket: Ticket, part: &Part, asks: bool) {
+    fn send(&mut self, link: LinkId, Sending { ticket, part, asks, .. }: Sending<'_>) -> bool {
         let wire = self.wires.iter_mut().find(|wire| wire.id == link).unwrap();
         wire.link.send((0, ticket), part, asks, self.now);
+        false
+    }
+
+    fn unblock(&mut self, _: LinkId, _: Unblock) {
+        unreachable!("no request blocks");
+    }
+
+    fn is_hopeless(&self, _: Slot) -> bool {
+        false
     }
 }
 

@@ -49,6 +49,11 @@ impl Topology {
         Topology { home, others, nodes, is_one_shard: is_one_shard(table), ..topology }
     }
 
+    /// Whether some slot has no owner.
+    pub fn has_unassigned_slots(&self) -> bool {
+        self.runs.iter().any(|(_, owner)| owner.is_none())
+    }
+
     /// The last slot up to which `node` owns all slots from `slot` on; `None` if it does not own `slot`.
     pub(crate) fn end_of_run(&self, slot: Slot, node: NodeId) -> Option<Slot> {
         let (last, owner) = self.runs.get(self.runs.partition_point(|(last, _)| *last < slot))?;

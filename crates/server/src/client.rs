@@ -11,4 +11,5 @@ pub mod names;
 pub mod rejection;
 pub mod reply_budget;
 pub mod session;
+pub mod trunk;
 pub mod view;

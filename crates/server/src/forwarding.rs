@@ -3,7 +3,7 @@
 //!
 //! - `view`: the routing table and the options, as planning needs them;
 //! - `requests`: turns a request into a pending reply;
-//! - `links`: the sockets to other nodes;
+//! - `links`, `trunks`, `socket`: the connections to other nodes, and the streams on them;
 //! - `network`: chooses the link for a part;
 //! - `mirroring`: keeps a client's watches, tracking and subscriptions on other nodes in step with its session.
 
@@ -11,6 +11,8 @@ mod links;
 mod mirroring;
 mod network;
 mod requests;
+mod socket;
+mod trunks;
 mod view;
 
 use std::collections::BTreeSet;
@@ -25,11 +27,11 @@ use larder_forward::subscriptions::Push;
 use larder_net::{Event, Reactor};
 
 pub use self::links::TOKENS;
-use self::links::{Channel, Links};
+use self::links::{Arrival, Channel, Links};
 use self::network::ClientNetwork;
 pub use self::requests::{Taken, must_wait};
 use self::view::{Known, View};
-use crate::client::connection::Client;
+use crate::client::connection::{Client, Connection};
 use crate::node::client_slots::{self, WorkerState};
 use crate::pubsub::Message;
 use crate::server::Server;
@@ -70,7 +72,7 @@ impl Forwarder {
     /// A forwarder without links.
     pub fn new(server: &Server, reactor: &Reactor) -> Forwarder {
         Forwarder {
-            view: View::of(server),
+            view: View::of(server, crate::system::clock::now()),
             links: Links::new(reactor),
             touched: Vec::new(),
             waiting: BTreeSet::new(),
@@ -93,7 +95,7 @@ impl Forwarder {
     /// How long the worker may sleep.
     #[inline]
     pub fn rest(&self) -> Duration {
-        match (self.touched.is_empty(), self.waiting.is_empty()) {
+        match (self.touched.is_empty() && !self.links.are_due(), self.waiting.is_empty()) {
             (false, _) => Duration::ZERO,
             (true, false) => Duration::from_millis(RETRY_MS.unsigned_abs()),
             (true, true) => Duration::MAX,
@@ -112,43 +114,64 @@ impl Forwarder {
         let (known, clock) = (Known { server: turn.server, view }, (turn.now, view.patience_ms));
         let WorkerState { clients, stats, .. } = state;
         let mut watches = Vec::new();
-        let (mut pushes, mut is_nudged) = (Vec::new(), event.writable);
-        links.on_event(turn, id, event, &mut |event| match event {
-            LinkEvent::Ready => is_nudged = true,
-            LinkEvent::Push(bytes) => pushes.extend(Push::of(bytes)),
-            LinkEvent::Reply(token, ticket, reply) => {
+        let (mut pushes, mut nudged) = (Vec::new(), Vec::new());
+        links.on_event(turn, id, event, &mut |arrival| match arrival {
+            Arrival::Link(id, LinkEvent::Ready) => nudged.push(id),
+            Arrival::Link(id, LinkEvent::Push(bytes)) => {
+                pushes.extend(Push::of(bytes).map(|push| (id, push)));
+            }
+            Arrival::Link(id, LinkEvent::Reply(token, ticket, reply)) => {
                 let Some(client) = client_slots::find(clients, token) else { return };
                 touch(touched, token);
                 match client.connection.replies.answer(ticket, reply, &known, clock) {
                     Answered::Done => {}
                     Answered::Repeats => stats.forward_retries += 1,
-                    Answered::Untracked => pushes.push(Push::Invalidate(None)),
+                    Answered::Untracked => pushes.push((id, Push::Invalidate(None))),
                     Answered::Watches(place) => watches.push((token, place)),
                 }
             }
+            Arrival::Link(_, LinkEvent::Final(token, ticket)) => {
+                if let Some(client) = client_slots::find(clients, token) {
+                    client.connection.replies.note_final(ticket);
+                }
+            }
+            Arrival::Link(_, LinkEvent::Blocked(token, ticket, request)) => {
+                if let Some(client) = client_slots::find(clients, token) {
+                    client.connection.replies.note_blocked(ticket, request);
+                }
+            }
+            Arrival::Owed(id, token) => {
+                if let Some(client) = client_slots::find(clients, token) {
+                    client.connection.forwarding.owed.push(id);
+                    touch(touched, token);
+                }
+            }
         });
-        if is_nudged {
+        for id in nudged {
             match links.get(id).and_then(|channel| channel.key.client) {
                 Some(token) => touch(touched, token),
                 None => touched.extend(std::mem::take(waiting)),
             }
         }
-        let Some(channel) = links.get(id) else { return };
         for (token, place) in watches {
-            if let Some(client) = client_slots::find(clients, token) {
+            if let Some((client, channel)) =
+                client_slots::find(clients, token).zip(links.get(place.link))
+            {
                 mirroring::note_watch(client, channel, place);
             }
         }
-        for push in pushes {
-            relay(turn.server, state, channel, push)
-                .into_iter()
-                .for_each(|token| touch(touched, token));
+        for (id, push) in pushes {
+            if let Some(token) =
+                links.get(id).and_then(|channel| relay(turn.server, state, channel, push))
+            {
+                touch(touched, token);
+            }
         }
     }
 
     /// Does what is due by the clock, closes broken links, and returns the clients that [`Forwarder::serve`] must see.
     pub fn begin_round(&mut self, turn: Turn<'_>, state: &mut WorkerState) -> Vec<u64> {
-        self.refresh(turn.server);
+        self.refresh(turn);
         // The system's clock can jump in both directions.
         let is_due = |last: &mut Millis, period: i64| {
             let is_due = turn.now.since(*last).abs() >= period;
@@ -173,6 +196,9 @@ impl Forwarder {
     pub fn serve(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) -> u64 {
         let Client { connection, session } = client;
         let mut given_up = 0;
+        if connection.is_peer_gone() {
+            connection.replies.abandon_reads();
+        }
         while !connection.replies.is_empty() {
             let mut network = ClientNetwork {
                 turn,
@@ -183,6 +209,9 @@ impl Forwarder {
                 tracker: session.tracker.as_ref(),
             };
             given_up += connection.replies.advance(&mut network, turn.now);
+            while let Some(id) = connection.replies.take_abandoned() {
+                self.links.remove(id);
+            }
             let deadline = self.view.deadline(turn.now);
             let write =
                 &mut |reply: &[u8], out: &mut Vec<u8>| connection.codec.write_forwarded(reply, out);
@@ -193,7 +222,32 @@ impl Forwarder {
         if connection.replies.waits() {
             self.waiting.insert(token);
         }
+        connection.forwarding.held.shrink(connection.replies.memory());
+        if !connection.forwarding.owed.is_empty() {
+            self.grant_credit(turn, client, token);
+        }
         given_up
+    }
+
+    /// Lets the owners send more replies if the client has room for them. Replies that must wait behind a pending one take room
+    /// from the same pool as those that the client has yet to read.
+    fn grant_credit(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) {
+        if !client.takes_replies(&turn.server.unread) {
+            return;
+        }
+        let Connection { replies, forwarding, .. } = &mut client.connection;
+        let links = self.links.of_client(token).into_iter();
+        let partial: usize =
+            links.filter_map(|id| Some(self.links.get(id)?.link.partial_bytes())).sum();
+        let has_room = forwarding.held.has_room(&turn.server.unread, replies.memory() + partial);
+        for id in forwarding.owed.extract_if(.., |id| has_room || replies.awaits(*id)) {
+            self.links.grant(id, turn.now);
+        }
+    }
+
+    /// The client has ended its input, so the owners close its links instead of letting it block.
+    pub fn end_input(&mut self, client: &Client) {
+        client.connection.replies.blocking_links().for_each(|id| self.links.end_input(id));
     }
 
     /// Sends what the links were given. `tokens` is the list from [`Forwarder::begin_round`].
@@ -203,10 +257,12 @@ impl Forwarder {
             self.touched = tokens;
         }
         self.links.flush(turn);
-        self.close_broken(turn, state);
+        if self.close_broken(turn, state) {
+            self.touched.extend(std::mem::take(&mut self.waiting));
+        }
     }
 
-    /// Closes the private links of a client that has left. Its blocked command must not take another client's element.
+    /// Closes the links of a client that has left this worker. Its blocked command must not take another client's element.
     pub fn forget(&mut self, token: u64) {
         self.listening.remove(&token);
         for id in self.links.of_client(token) {
@@ -214,9 +270,9 @@ impl Forwarder {
         }
     }
 
-    /// Takes over a new routing table or configuration.
-    fn refresh(&mut self, server: &Server) {
-        if self.view.refresh(server) {
+    /// Takes over a new routing table or configuration. An idle worker does so too, to learn when an outage began.
+    pub fn refresh(&mut self, turn: Turn<'_>) {
+        if self.view.refresh(turn.server, turn.now) {
             self.links.check_nodes(&self.view);
             self.are_listeners_stale = true;
             self.touched.extend(std::mem::take(&mut self.waiting));
@@ -225,10 +281,9 @@ impl Forwarder {
 
     /// Returns whether there were any.
     fn close_broken(&mut self, turn: Turn<'_>, state: &mut WorkerState) -> bool {
-        let mut has_closed = false;
-        while let Some(channel) = self.links.take_broken(turn.now) {
-            has_closed = true;
-            state.stats.forward_link_errors += 1;
+        let has_closed = !self.links.broken.is_empty();
+        while let Some(channel) = self.links.take_broken(turn, &self.view) {
+            let has_ended = channel.has_ended();
             self.are_listeners_stale |= channel.key.lane != Lane::Shared;
             channel.report_loss(turn.server);
             for (token, ticket) in channel.link.into_unanswered() {
@@ -244,12 +299,13 @@ impl Forwarder {
                     (turn.now, self.view.patience_ms),
                 ) {
                     session.close();
-                    state.stats.forward_unknown_outcomes += 1;
-                } else if !session.is_closing() {
+                    state.stats.forward_unknown_outcomes += u64::from(!has_ended);
+                } else if !session.is_closing() && !has_ended {
                     state.stats.forward_retries += 1;
                 }
             }
         }
+        state.stats.forward_link_errors += self.links.take_failures();
         has_closed
     }
 }

@@ -20,6 +20,7 @@ mod stand_in;
 mod starting_over;
 mod sweeping;
 mod timers;
+mod trunks;
 mod writing;
 
 use std::io;
@@ -35,7 +36,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::batch::Batch;
 use crate::blocking::Waiter;
-use crate::client::connection::{Admitted, Client};
+use crate::client::connection::{Admitted, Client, Departure};
+use crate::client::trunk::Multiplexed;
 use crate::control::table;
 use crate::dispatch::recorder::CommandRecorder;
 use crate::dispatch::runner::ControlTable;
@@ -171,6 +173,7 @@ pub struct Worker {
     share: usize,
     placement: placement::Placement,
     forwarder: Forwarder,
+    trunks: trunks::Trunks,
     long_scripts: stand_in::LongScripts,
 }
 
@@ -207,6 +210,7 @@ impl Worker {
             heavy: 0,
             share: 0,
             placement: placement::Placement::default(),
+            trunks: trunks::Trunks::default(),
             long_scripts: stand_in::LongScripts::default(),
         }
     }
@@ -250,6 +254,9 @@ impl Worker {
                 self.on_event(&mut state, *event);
             }
             self.take_messages(&mut state);
+            if !self.trunks.is_empty() {
+                self.serve_trunks(&mut state);
+            }
             let again = std::mem::take(&mut self.queues.again);
             self.on_again(&mut state, again);
             self.execute(&mut state);
@@ -320,7 +327,8 @@ impl Worker {
         const LOOKS: u32 = 8;
         let is_done = self.queues.again.is_empty()
             && self.queues.first.is_empty()
-            && self.queues.unfinished.is_empty();
+            && self.queues.unfinished.is_empty()
+            && !self.trunks.are_due();
         let is_moving = self.placement.is_moving() && !self.is_put_off();
         // A stand-in begins in the middle of a turn.
         let is_mid_turn = !self.batch.pieces.is_empty() || !self.queues.dirty.is_empty();
@@ -487,10 +495,14 @@ impl Worker {
                 self.on_served(state, token, &bytes, waiter)
             }
             WorkerMessage::Rerouted(token) => self.reroute(state, token),
+            WorkerMessage::Interrupted(token) => self.forwarder.touch(token),
+            WorkerMessage::Trunk(client) => self.adopt_trunk(state, client),
             WorkerMessage::Moved(token) => self.take_over(state, token),
             WorkerMessage::Attended(client) => {
-                state.stats.connections += 1;
-                self.server.reports.note_arrived(self.number);
+                if !client.connection.is_stream() {
+                    state.stats.connections += 1;
+                    self.server.reports.note_arrived(self.number);
+                }
                 let token = state.add_client(client);
                 self.take_over(state, token);
             }
@@ -569,10 +581,7 @@ impl Worker {
         self.make_counts(state);
         let token = state.add_client(Box::new(client));
         if let Some(client) = state.client(token)
-            && self
-                .reactor
-                .register(&client.connection.stream, Token(token), client.connection.interest)
-                .is_err()
+            && client.connection.register(&self.reactor, token).is_err()
         {
             self.close(state, token);
         }
@@ -594,16 +603,18 @@ impl Worker {
     }
 
     fn close(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
-        if self.release(state, token).is_some() {
+        if self.release(state, token).is_some_and(|client| !client.connection.is_stream()) {
             self.server.connected.open.fetch_sub(1, Ordering::AcqRel);
         }
     }
 
-    /// Lets a connection go that replicates or brings slots: threads of its own serve it.
+    /// Lets a connection go that replicates, brings slots or becomes a trunk.
     fn hand_over(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         let Some(mut client) = self.release(state, token) else { return };
-        if let Some(take_over) = client.connection.departs.take() {
-            take_over(*client);
+        match client.connection.departs.take() {
+            Some(Departure::Threads(take_over)) => take_over(*client),
+            Some(Departure::Trunk) => self.deal_trunk(client),
+            None => {}
         }
     }
 
@@ -614,17 +625,20 @@ impl Worker {
         token: u64,
     ) -> Option<Box<Client>> {
         let mut client = state.remove(token)?;
-        if !client.session.is_gone() {
+        if !client.session.is_gone() && !client.connection.is_stream() {
             self.server.reports.note_left(self.number);
         }
-        self.reactor.deregister(&client.connection.stream);
+        client.connection.deregister(&self.reactor);
+        if let Some(Multiplexed::Trunk(trunk)) = &client.connection.multiplexed {
+            self.trunks.close(trunk);
+        }
         if let Some(waiter) = &client.session.waiting {
             self.timers.cancel(waiter, token);
         }
         if client.connection.awaiting_commit {
             self.server.durability.gate.unpark();
         }
-        if client.connection.forwarding.has_links {
+        if client.connection.forwarding.profile.is_some() {
             self.forwarder.forget(token);
         }
         if client.connection.accounted > 0 {

@@ -1,9 +1,11 @@
 //! The forwarding port. Node 0 owns the keys `b` and `c`, and node 1 owns `a` and `d`.
 
 mod answers;
+mod blocking;
 mod commands;
 mod faults;
 mod listening;
+mod neighbours;
 mod users;
 
 use std::fs;

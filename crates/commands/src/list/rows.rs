@@ -3,7 +3,7 @@
 use larder_store::value::List;
 
 use crate::pops;
-use crate::rules::{Rules, Undo};
+use crate::rules::{Forwarding, Rules, TimeoutForm, Undo};
 use crate::support::{Family, READ_ONE};
 use crate::table::{Command, Flags, Group, KeySpec};
 
@@ -18,7 +18,7 @@ const MOVE: &[KeySpec] = &[KeySpec::one(1, "RW access delete"), KeySpec::one(2, 
 
 /// The rows of this family.
 pub const COMMANDS: &[Command] = &[
-    LIST.with(Rules::SEQUENCE).row(
+    LIST.with(Rules::SEQUENCE.waits(TimeoutForm::Last)).row(
         "blmove",
         6,
         GROW.or(WAIT),
@@ -31,7 +31,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::blmove,
     ),
-    LIST.with(Rules::SEQUENCE.undo(Undo::Elements)).row(
+    LIST.with(Rules::SEQUENCE.undo(Undo::Elements).waits(TimeoutForm::First)).row(
         "blmpop",
         -5,
         WAIT.or(Flags::MOVABLE_KEYS),
@@ -44,7 +44,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         pops::blocking_pop_many::<List>,
     ),
-    LIST.with(Rules::SEQUENCE.undo(Undo::Head)).row(
+    LIST.with(Rules::SEQUENCE.undo(Undo::Head).forwarding(Forwarding::PopsFirst)).row(
         "blpop",
         -3,
         WAIT,
@@ -57,7 +57,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::blpop,
     ),
-    LIST.with(Rules::SEQUENCE.undo(Undo::Tail)).row(
+    LIST.with(Rules::SEQUENCE.undo(Undo::Tail).forwarding(Forwarding::PopsFirst)).row(
         "brpop",
         -3,
         WAIT,
@@ -70,7 +70,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::brpop,
     ),
-    LIST.with(Rules::SEQUENCE).row(
+    LIST.with(Rules::SEQUENCE.waits(TimeoutForm::Last)).row(
         "brpoplpush",
         4,
         GROW.or(WAIT),

@@ -4,7 +4,7 @@ use larder_store::value::SortedSet;
 
 use super::{combine, ranges};
 use crate::pops;
-use crate::rules::{Algebra, How, Operation, Rules, Undo};
+use crate::rules::{Algebra, How, Operation, Rules, TimeoutForm, Undo};
 use crate::sharing::{Kind, Rule};
 use crate::support::{Family, READ_ONE, UNSTEADY};
 use crate::table::{Command, Flags, Group, KeySpec};
@@ -35,7 +35,7 @@ const SORTED_SET: Family = Family(Group::SortedSet);
 
 /// The rows of this family.
 pub const COMMANDS: &[Command] = &[
-    SORTED_SET.with(Rules::pop(Kind::SortedSet).undo(Undo::Members)).row(
+    SORTED_SET.with(Rules::pop(Kind::SortedSet).undo(Undo::Members).waits(TimeoutForm::First)).row(
         "bzmpop",
         -5,
         WAIT.or(MOVES),
@@ -48,7 +48,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         pops::blocking_pop_many::<SortedSet>,
     ),
-    SORTED_SET.with(Rules::pop(Kind::SortedSet).undo(Undo::Member)).row(
+    SORTED_SET.with(Rules::pop(Kind::SortedSet).undo(Undo::Member).waits(TimeoutForm::Last)).row(
         "bzpopmax",
         -3,
         WAIT.or(FAST),
@@ -61,7 +61,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         super::bzpopmax,
     ),
-    SORTED_SET.with(Rules::pop(Kind::SortedSet).undo(Undo::Member)).row(
+    SORTED_SET.with(Rules::pop(Kind::SortedSet).undo(Undo::Member).waits(TimeoutForm::Last)).row(
         "bzpopmin",
         -3,
         WAIT.or(FAST),

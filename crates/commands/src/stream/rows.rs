@@ -3,7 +3,7 @@
 use super::deletion::{xackdel, xdelex};
 use super::idempotence::{xcfgset, xidmprecord};
 use super::{claims, groups, info, read, xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
-use crate::rules::Rules;
+use crate::rules::{Rules, TimeoutForm};
 use crate::support::{Family, READ_ONE};
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
 
@@ -55,9 +55,9 @@ pub const COMMANDS: &[Command] = &[
         ("key group [[IDLE min-idle-time] start end count [consumer]]", "Shows what was delivered to a group and not acknowledged."), claims::xpending) },
     Family(STREAM).with(Rules::READ).row("xrange", -4, READ, READ_ONE, "5.0.0", "O(N) where N is the number of entries shown",
         ("key start end [COUNT count]", "Answers the entries between two ids."), xrange),
-    Family(STREAM).with(Rules::READ).row("xread", -4, READ.or(Flags::BLOCKING), &[streams(1)], "5.0.0", "O(N) where N is the number of entries shown",
+    Family(STREAM).with(Rules::READ.waits(TimeoutForm::Block)).row("xread", -4, READ.or(Flags::BLOCKING), &[streams(1)], "5.0.0", "O(N) where N is the number of entries shown",
         ("[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]", "Answers the entries behind an id of each stream, and may wait for them."), read::xread),
-    Family(STREAM).with(Rules::SEQUENCE).row("xreadgroup", -7, WRITE.or(Flags::BLOCKING), &[streams(4)], "5.0.0", "O(N) where N is the number of entries shown",
+    Family(STREAM).with(Rules::SEQUENCE.waits(TimeoutForm::Block)).row("xreadgroup", -7, WRITE.or(Flags::BLOCKING), &[streams(4)], "5.0.0", "O(N) where N is the number of entries shown",
         ("GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]", "Delivers entries to a consumer of a group, new ones or again those pending for it."), read::xreadgroup),
     Family(STREAM).with(Rules::READ).row("xrevrange", -4, READ, READ_ONE, "5.0.0", "O(N) where N is the number of entries shown",
         ("key end start [COUNT count]", "Answers the entries between two ids, the latest first."), xrevrange),

@@ -1,17 +1,19 @@
 //! What carries a session over a socket: the stream, the codec, the input, and how the event loop stands with them. It knows
 //! no command.
 
+use std::io;
 use std::sync::Arc;
 
 use larder_base::time::Millis;
 use larder_forward::queue::Queue;
-use larder_net::{Interest, Stream};
+use larder_net::{Interest, Reactor, ReadOutcome, Stream, Token, WriteOutcome};
 
 use super::codec::{Codec, RespCodec};
 use super::forwarding::Forwarding;
 use super::input::Input;
 use super::reply_budget::{Share, Unread};
 use super::session::{Remote, Session};
+use super::trunk::Multiplexed;
 
 /// A session with the connection that it came over. Workers own these.
 pub struct Client {
@@ -23,8 +25,10 @@ pub struct Client {
 
 /// One socket, with the requests that arrived and the state of the replies that wait to leave.
 pub struct Connection {
-    /// The socket.
-    pub stream: Stream,
+    /// The socket. The streams of a trunk share it, so a worker uses the methods of the connection for I/O.
+    pub stream: Arc<Stream>,
+    /// Whether the connection is a trunk or a stream of one.
+    pub multiplexed: Option<Multiplexed>,
     /// The protocol, and how far the first request in `input` is decoded.
     pub codec: Codec,
     /// Bytes received and not yet consumed.
@@ -89,8 +93,16 @@ pub enum Hold {
     Replies,
 }
 
+/// Why a connection leaves its worker.
+pub enum Departure {
+    /// Threads of its own serve it.
+    Threads(TakeOver),
+    /// It becomes a trunk.
+    Trunk,
+}
+
 /// Takes a connection over that leaves its worker for threads of its own: a replica, or a node that brings slots.
-pub type Departure = Box<dyn FnOnce(Client) + Send + Sync>;
+pub type TakeOver = Box<dyn FnOnce(Client) + Send + Sync>;
 
 /// What a listener offers to its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +131,7 @@ impl Client {
     pub fn new(stream: Stream, id: u64, authenticated: bool, now: Millis) -> Client {
         let remote = Remote { address: stream.peer().clone(), is_tls: stream.is_tls() };
         Client {
-            connection: Connection::new(stream),
+            connection: Connection::new(Arc::new(stream)),
             session: Session::new(id, remote, authenticated, now),
         }
     }
@@ -155,9 +167,11 @@ impl Client {
 }
 
 impl Connection {
-    fn new(stream: Stream) -> Connection {
+    /// A connection over this socket.
+    pub fn new(stream: Arc<Stream>) -> Connection {
         Connection {
             stream,
+            multiplexed: None,
             codec: Codec::Resp(RespCodec::default()),
             input: Input::default(),
             replies: Queue::default(),
@@ -177,6 +191,81 @@ impl Connection {
             unauthenticated: false,
             shows_certificate: false,
             departs: None,
+        }
+    }
+
+    /// Whether it is a stream of a trunk.
+    #[inline]
+    pub fn is_stream(&self) -> bool {
+        matches!(self.multiplexed, Some(Multiplexed::Stream(_)))
+    }
+
+    /// Reads requests. A trunk has none of its own.
+    #[inline]
+    pub fn read(&self, buffer: &mut [u8]) -> ReadOutcome {
+        match &self.multiplexed {
+            None => self.stream.read(buffer),
+            Some(Multiplexed::Stream(stream)) => stream.read(buffer),
+            Some(Multiplexed::Trunk(_)) => ReadOutcome::WouldBlock,
+        }
+    }
+
+    /// Writes as many of `bytes` as fit.
+    #[inline]
+    pub fn write(&self, bytes: &[u8]) -> WriteOutcome {
+        match &self.multiplexed {
+            None => self.stream.write(bytes),
+            Some(Multiplexed::Stream(stream)) => stream.write(bytes),
+            // A push for the trunk's own session, which would pass for a frame.
+            Some(Multiplexed::Trunk(_)) => WriteOutcome::Bytes(bytes.len()),
+        }
+    }
+
+    /// Whether the next read has bytes that no event will report.
+    #[inline]
+    pub fn holds_input(&self) -> bool {
+        match &self.multiplexed {
+            None => self.stream.holds_input(),
+            Some(Multiplexed::Stream(stream)) => stream.holds_input(),
+            Some(Multiplexed::Trunk(_)) => false,
+        }
+    }
+
+    /// Has events reported for [`Connection::interest`].
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn register(&self, reactor: &Reactor, token: u64) -> io::Result<()> {
+        self.watch(token, || reactor.register(&self.stream, Token(token), self.interest))
+    }
+
+    /// Changes the interest of a registered connection.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn set_interest(
+        &mut self,
+        reactor: &Reactor,
+        token: u64,
+        interest: Interest,
+    ) -> io::Result<()> {
+        self.interest = interest;
+        self.watch(token, || reactor.modify(&self.stream, Token(token), interest))
+    }
+
+    fn watch(&self, token: u64, watch_socket: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        match &self.multiplexed {
+            None => return watch_socket(),
+            Some(Multiplexed::Stream(stream)) => stream.watch(token),
+            Some(Multiplexed::Trunk(_)) => {}
+        }
+        Ok(())
+    }
+
+    /// Stops the events of its socket, unless that belongs to a trunk of which it is only a stream.
+    pub fn deregister(&self, reactor: &Reactor) {
+        if !self.is_stream() {
+            reactor.deregister(&self.stream);
         }
     }
 

@@ -3,8 +3,12 @@
 use std::sync::Arc;
 
 use larder_base::Slot;
+use larder_base::time::Millis;
+use larder_cluster::NodeId;
 use larder_forward::link::Profile;
-use larder_forward::part::Watched;
+use larder_forward::part::{Lane, LinkId, Watched};
+
+use super::reply_budget::Share;
 
 /// The forwarding state of one connection.
 #[derive(Default)]
@@ -13,6 +17,16 @@ pub struct Forwarding {
     pub profile: Option<Arc<Profile>>,
     /// The keys that it watches on other nodes.
     pub watch: Option<Box<RemoteWatch>>,
+    /// The link that its requests last took to each node on each lane. The link may have been closed since.
+    pub usual_links: Vec<((Lane, NodeId), LinkId)>,
+    /// Its streams that get no credit until it has room for more replies.
+    pub owed: Vec<LinkId>,
+    /// Its share of the room for unread replies (`Server::unread`), for those that wait behind a pending one.
+    pub held: Share,
+    /// It has sent requests over links that cannot hold their replies back.
+    pub uses_plain_links: bool,
+    /// The deadline of all keys of the memcached request that is running.
+    pub get_deadline: Option<Millis>,
     /// It may have private links, which tie it to its worker.
     pub has_links: bool,
     /// Input arrived while its next request waited for pending replies, and was left in the socket.

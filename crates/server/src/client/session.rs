@@ -200,6 +200,8 @@ pub struct Running {
     pub lacks_memory: bool,
     /// Its error was already counted, when a command of its script answered it.
     pub error_is_counted: AtomicBool,
+    /// It has begun to run a script, which may have written and may answer any error.
+    pub has_run_script: bool,
 }
 
 /// The stages of a session. It only moves forward.

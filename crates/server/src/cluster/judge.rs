@@ -23,8 +23,13 @@ pub fn of_waiting(
     session: &Session,
     waiter: &Waiter,
 ) -> Result<(), Rejection> {
-    let Some(slot) = waiter.keys.first().map(|key| Slot::of_key(key)) else { return Ok(()) };
     let table = server.cluster().table();
+    // While one shard has all slots, a forwarding client may wait for keys of several.
+    let mut slots = waiter.keys.iter().map(|key| Slot::of_key(key));
+    let Some(slot) = slots.clone().find(|slot| !table.is_own(*slot)).or_else(|| slots.next())
+    else {
+        return Ok(());
+    };
     let writes = waiter.entry.command.flags.has(Flags::WRITE);
     if let ClusterState::Down(_) = table.state {
         return Err(DOWN);

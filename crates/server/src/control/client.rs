@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
+use larder_forward::trunk::{FINAL, Unblock};
 use larder_protocol::reply::Reply;
 use parking_lot::Mutex;
 
@@ -17,9 +18,12 @@ use self::listing::{kill, list};
 use super::connection::{BAD_NAME, valid_name};
 use super::valkey_fields::client_line;
 use super::{ON_ALL_NODES, named};
+use crate::client::connection::Client;
 use crate::client::session::ReplyMode;
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::Address;
+use crate::server::Server;
 use crate::tracking::{Mode, Prefixes, Reader, Tracker, Way};
 
 /// The row.
@@ -646,43 +650,55 @@ fn unblock(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
     if args.len() > 4 {
         return Err(super::bad_subcommand(args));
     }
-    let error = match (args.len(), args.is(3, "ERROR"), args.is(3, "TIMEOUT")) {
-        (3, ..) | (4, _, true) => false,
-        (4, true, _) => true,
+    let how = match (args.len(), args.is(3, "ERROR"), args.is(3, "TIMEOUT")) {
+        (3, ..) | (4, _, true) => Unblock::Timeout,
+        (4, true, _) => Unblock::Error,
         _ => {
             return Err(CommandError::text("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
         }
     };
     let wanted = args.i64(2)?;
     let server = call.runner.server;
-    let mut count = 0;
-    if let Some(others) = &call.others {
-        for client in others
-            .iter()
-            .flat_map(|state| &state.clients)
-            .filter_map(|client_slot| client_slot.client.as_ref())
-        {
-            let Some(waiter) = &client.session.waiting else { continue };
-            if i64::try_from(client.session.id).is_ok_and(|id| id == wanted) && waiter.end() {
-                server.blocked.remove(waiter);
-                let mut out = Vec::new();
-                let mut reply = Reply::new(&mut out, client.session.version);
-                if error {
-                    reply.error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
-                } else if !server.replication.waits.give_up(server, waiter, &mut reply) {
-                    reply.null_array();
-                }
-                let Address { worker, token } = waiter.address;
-                server.post(
-                    worker,
-                    crate::node::worker_messages::WorkerMessage::Served(token, out, None),
-                );
-                count += 1;
-            }
+    let is_wanted = |client: &Client| i64::try_from(client.session.id).is_ok_and(|id| id == wanted);
+    let mut has_ended = false;
+    for (worker, state) in call.others.iter_mut().flat_map(|all| all.iter_mut()).enumerate() {
+        let found =
+            state.with_tokens().find(|(_, client)| is_wanted(client)).map(|(token, _)| token);
+        let Some((token, client)) = found.and_then(|token| Some((token, state.client(token)?)))
+        else {
+            continue;
+        };
+        let forwarded = client.connection.replies.unblock(how, client.session.version);
+        if forwarded.map_err(|error| CommandError::new(error.to_string()))? {
+            server.post(worker, WorkerMessage::Interrupted(token));
+            has_ended = true;
         }
+        has_ended |= end_wait(server, client, how);
     }
-    call.reply().integer(count);
+    call.reply().integer(has_ended.into());
     Ok(())
+}
+
+/// Ends the wait of a client that is blocked on this node. Returns false if it does not wait.
+pub fn end_wait(server: &Server, client: &Client, how: Unblock) -> bool {
+    let Some(waiter) = client.session.waiting.as_ref().filter(|waiter| waiter.end()) else {
+        return false;
+    };
+    server.blocked.remove(waiter);
+    let mut out = Vec::new();
+    if how == Unblock::Error && client.connection.is_stream() {
+        // Otherwise the entry node would take the error for the end of this node's role, and wait on.
+        out.extend_from_slice(FINAL);
+    }
+    let mut reply = Reply::new(&mut out, client.session.version);
+    if how == Unblock::Error {
+        reply.error(Unblock::ERROR);
+    } else if !server.replication.waits.give_up(server, waiter, &mut reply) {
+        reply.null_array();
+    }
+    let Address { worker, token } = waiter.address;
+    server.post(worker, WorkerMessage::Served(token, out, None));
+    true
 }
 
 #[cfg(test)]

@@ -4,24 +4,29 @@ use larder_acl::{Catalog, User};
 use larder_commands::rules::Rules;
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
+use crate::client::connection::Departure;
 use crate::client::session::Via;
 use crate::dispatch::runner::Call;
 
 /// The row of the subcommand.
 pub const ROW: Command = Command {
     name: "forwarding",
-    arity: 3,
+    arity: -3,
     since: "0.1.0",
     flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     summary: "For cluster nodes: the connection carries forwarded requests of this user.",
-    usage: "username",
+    usage: "username [STREAMS]",
     ..Command::control(Group::Connection).with(Rules::LOCAL)
 };
 
 /// Gives the session the rights of another user. A refusal has the code NOPERM, because a link takes ERR to mean that the server
-/// lacks this command.
+/// lacks this command. With STREAMS, the connection becomes a trunk.
 pub fn begin(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
+    let is_trunk = args.len() == 4 && args.is(3, "STREAMS");
+    if args.len() > 3 && !is_trunk {
+        return Err(CommandError::SYNTAX);
+    }
     if !server.cluster.is_on() || call.session.via != Via::Direct {
         return Err(CommandError::text(
             "NOPERM CLIENT FORWARDING is accepted once per connection, on the usual port of a cluster node",
@@ -37,6 +42,9 @@ pub fn begin(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
         let text = [b"NOPERM User ", args.at(2), b" does not exist or is disabled"];
         return Err(CommandError::quoting(text.concat()));
     };
+    if is_trunk {
+        call.leave_worker(Departure::Trunk)?;
+    }
     call.session.log_in(user.clone());
     call.session.via = Via::Link;
     // Closing a link would fail the requests of all clients that share it.

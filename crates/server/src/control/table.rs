@@ -4,6 +4,8 @@ use std::sync::{LazyLock, OnceLock};
 
 use larder_acl::{Catalog, CatalogRow};
 use larder_commands::Command;
+use larder_commands::items;
+use larder_commands::list::across_slots;
 use larder_engine::registry::Registry;
 
 use super::{
@@ -59,7 +61,7 @@ pub fn command_set(renamed: &[(String, String)]) -> CommandSet {
 /// All commands by name, some under other names (`rename-command`).
 pub fn registry(renamed: &[(String, String)]) -> Registry {
     let mut registry = Registry::new(commands().map(|control| &control.command), renamed);
-    for (command, stands_for) in larder_commands::items::COMMANDS {
+    for (command, stands_for) in items::COMMANDS.iter().chain(across_slots::COMMANDS) {
         registry.add_internal(command, None, stands_for);
     }
     registry.add_internal(&larder_commands::algebra::READ_OPERAND, None, "dump");

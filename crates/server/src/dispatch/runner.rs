@@ -13,7 +13,7 @@ use larder_store::{DbIndex, View};
 
 use super::outcome::Retry;
 use super::recorder::CommandRecorder;
-use crate::client::connection::{Connection, Departure};
+use crate::client::connection::{Connection, Departure, TakeOver};
 use crate::client::session::{Session, Via};
 use crate::client::view::ClientView;
 use crate::durability::record::Transaction;
@@ -242,9 +242,18 @@ impl<'s, 'w, 'g> Call<'s, 'w, 'g> {
     ///
     /// # Errors
     /// The session has no connection.
-    pub fn depart(&mut self, departure: Departure) -> Result<(), CommandError> {
+    pub fn depart(&mut self, take_over: TakeOver) -> Result<(), CommandError> {
+        self.leave_worker(Departure::Threads(take_over))
+    }
+
+    /// Takes the client's connection from its worker after this command.
+    ///
+    /// # Errors
+    /// The session has no socket of its own.
+    pub fn leave_worker(&mut self, departure: Departure) -> Result<(), CommandError> {
         const NONE: CommandError = CommandError::text("ERR This command needs a direct connection");
-        self.runner.connection.as_deref_mut().ok_or(NONE)?.departs = Some(departure);
+        let connection = self.runner.connection.as_deref_mut();
+        connection.filter(|it| it.multiplexed.is_none()).ok_or(NONE)?.departs = Some(departure);
         Ok(())
     }
 }

@@ -1,12 +1,13 @@
-//! The sockets of a worker's links: opening, reading, writing and closing them. It knows no client's state.
+//! A worker's links: opening, reading, writing and closing them. It knows no client's state.
 //!
-//! Clients with the same user, database and protocol version share a link. The link takes on that state once, in its handshake,
-//! so a request is sent as it came. Blocking commands, WATCH, tracking and subscriptions get private links.
+//! To a Larder node, each client has links of its own, which are streams of a trunk (see `trunks`). To any other node, clients with
+//! the same user, database and protocol version share a connection, and only blocking commands, WATCH, tracking and subscriptions
+//! get private ones. A link takes on its client's state once, in its handshake, so a request is sent as it came.
 //!
 //! A node also has links to itself. The local parts of a split request, a migrating slot and a redirect back to this node then
 //! need no second way to run a command.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
@@ -16,9 +17,13 @@ use larder_cluster::NodeId;
 use larder_cluster::membership::LinkId as LookupId;
 use larder_forward::link::{Event as LinkEvent, Link, LinkError, Profile};
 use larder_forward::part::{Lane, LinkId};
-use larder_net::{Event, Interest, Reactor, ReadOutcome, Stream, Token, WriteOutcome};
+use larder_forward::trunk::TrunkError;
+use larder_net::{Event, Interest, Reactor, Stream, Token};
+use rustc_hash::FxBuildHasher;
 
 use super::Turn;
+use super::socket::Socket;
+use super::trunks::{self, Trunk};
 use super::view::{Endpoint, View};
 use crate::cluster::resolver::{Attempt, Resolver};
 use crate::system::log::warning;
@@ -26,27 +31,26 @@ use crate::tracking::Tracker;
 
 /// The reactor's tokens of links start here, above those of clients and listeners.
 pub const TOKENS: u64 = 3 << 62;
-/// The bytes of one read, and the reads of one link in one turn.
+/// The bytes of one read.
 const READ_BYTES: usize = 64 << 10;
-const READS_MAX: usize = 16;
 /// After a failed attempt, the next link to that node is opened this much later.
 const BACKOFF_MS: i64 = 50;
-/// A link that has nothing to do is closed after this long.
-const IDLE_MS_MAX: i64 = 60_000;
+/// A link that has nothing to do is closed after this long, and a node that accepted no trunk is asked again.
+pub(super) const IDLE_MS_MAX: i64 = 60_000;
 /// The time between two warnings about links.
 const WARN_EVERY_MS: i64 = 10_000;
 
 /// What tells one link from the others.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
-    /// The client of a private link.
+    /// The client, unless the link is shared.
     pub client: Option<u64>,
     pub lane: Lane,
     pub node: NodeId,
     pub profile: Arc<Profile>,
 }
 
-/// A link with its socket.
+/// A link with what carries it.
 pub struct Channel {
     pub key: Key,
     pub link: Link,
@@ -54,15 +58,26 @@ pub struct Channel {
     pub tracker: Option<Arc<Tracker>>,
     /// The flag that aborts the transaction whose keys the link watches.
     pub watch: Weak<AtomicBool>,
-    endpoint: Endpoint,
-    socket: Socket,
+    /// When the attempt to reach its node began.
+    pub opened: Millis,
+    pub(super) endpoint: Endpoint,
+    pub(super) carrier: Carrier,
 }
 
-enum Socket {
+pub(super) enum Carrier {
     Resolving,
     /// With the addresses that are left.
-    Connecting(Stream, Attempt),
-    Open(Stream, Interest),
+    Connecting(Box<(Stream, Attempt)>),
+    Open(Socket),
+    Stream(trunks::Stream),
+}
+
+/// What the links report.
+pub enum Arrival<'b> {
+    /// An event of this link. [`LinkEvent::Ready`] also says that it has room again.
+    Link(LinkId, LinkEvent<'b>),
+    /// The owner sends little more over this stream until [`Links::grant`] is called for the client with this token.
+    Owed(LinkId, u64),
 }
 
 /// Why a link cannot be had now.
@@ -74,32 +89,42 @@ pub enum Unavailable {
 
 /// All links of one worker.
 pub struct Links {
-    channels: BTreeMap<LinkId, Channel>,
-    by_key: BTreeMap<Key, LinkId>,
-    /// The links of each client that has private ones.
+    pub(super) channels: HashMap<LinkId, Channel, FxBuildHasher>,
+    pub(super) trunks: BTreeMap<LinkId, Trunk>,
+    /// The links and trunks that take new requests.
+    pub(super) by_key: BTreeMap<Key, LinkId>,
+    /// The links of each client that has its own.
     by_client: BTreeMap<u64, Vec<LinkId>>,
     /// Nodes whose last attempt failed, with the time of the next one.
-    unreachable: BTreeMap<NodeId, Millis>,
+    pub(super) unreachable: BTreeMap<NodeId, Millis>,
     /// Recent refusals of the handshake, with their time.
     refusals: BTreeMap<Key, (Millis, String)>,
-    /// Links with bytes to send.
-    dirty: Vec<LinkId>,
-    /// Links to be closed, with the reason.
-    broken: Vec<(LinkId, Fault)>,
+    /// The trunks that were not accepted, with the time of the attempt.
+    pub(super) plain: BTreeMap<Key, Millis>,
+    /// Links and trunks with bytes to send.
+    pub(super) dirty: Vec<LinkId>,
+    pub(super) dirty_trunks: Vec<LinkId>,
+    /// Links and trunks to be closed, with the reason.
+    pub(super) broken: Vec<(LinkId, Fault)>,
     resolver: Resolver,
     /// Whether a link may wait for the resolver.
     resolves: bool,
     next: u64,
-    buffer: Vec<u8>,
+    pub(super) buffer: Vec<u8>,
     warned: Millis,
+    failures: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Fault {
+pub(super) enum Fault {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
     Link(#[from] LinkError),
+    #[error(transparent)]
+    Trunk(#[from] TrunkError),
+    #[error("its trunk failed")]
+    WithTrunk,
     #[error("{0}")]
     Other(&'static str),
 }
@@ -107,24 +132,34 @@ enum Fault {
 impl Links {
     pub fn new(reactor: &Reactor) -> Links {
         Links {
-            channels: BTreeMap::new(),
+            channels: HashMap::default(),
+            trunks: BTreeMap::new(),
             by_key: BTreeMap::new(),
             by_client: BTreeMap::new(),
             unreachable: BTreeMap::new(),
             refusals: BTreeMap::new(),
+            plain: BTreeMap::new(),
             dirty: Vec::new(),
+            dirty_trunks: Vec::new(),
             broken: Vec::new(),
             resolver: Resolver::new(reactor.waker()),
             resolves: false,
             next: 0,
             buffer: Vec::new(),
             warned: Millis(0),
+            failures: 0,
         }
     }
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.channels.is_empty()
+        self.channels.is_empty() && self.trunks.is_empty()
+    }
+
+    /// Whether [`Links::flush`] or [`Links::take_broken`] has something to do.
+    #[inline]
+    pub fn are_due(&self) -> bool {
+        !(self.dirty.is_empty() && self.dirty_trunks.is_empty() && self.broken.is_empty())
     }
 
     pub fn get(&mut self, id: LinkId) -> Option<&mut Channel> {
@@ -153,6 +188,15 @@ impl Links {
         if let Some((_, text)) = self.refusals.get(&key).filter(|(at, _)| is_recent(*at)) {
             return Err(Unavailable::Refused(text.clone()));
         }
+        // A node that runs a slow script accepts no new trunk, so an urgent link is always plain.
+        if key.client.is_some() && key.lane != Lane::Urgent {
+            if let Some(id) = self.open_stream(turn, view, &key)? {
+                return Ok(id);
+            }
+            if key.lane == Lane::Shared {
+                return self.open(turn, view, Key { client: None, ..key });
+            }
+        }
         let endpoint = view.endpoint(key.node).ok_or(Unavailable::Unreachable)?;
         // One link at a time probes a node that was unreachable.
         match self.unreachable.get_mut(&key.node) {
@@ -160,22 +204,32 @@ impl Links {
             Some(tried) => *tried = turn.now,
             None => {}
         }
+        let begin = if key.lane == Lane::Trunk { Link::trunk } else { Link::new };
+        let link = begin(key.node, &view.login(), &key.profile, turn.now);
+        let id = self.add(Channel::new(key, link, endpoint, Carrier::Resolving, turn.now));
+        self.dial(turn, id);
+        Ok(id)
+    }
+
+    pub(super) fn add(&mut self, channel: Channel) -> LinkId {
         let id = LinkId(self.next);
         self.next += 1;
-        let attempt =
-            self.resolver.resolve(LookupId::Outbound(id.0), endpoint.host.clone(), endpoint.port);
-        let link = Link::new(key.node, &view.login(), &key.profile, turn.now);
-        self.by_key.insert(key.clone(), id);
-        if let Some(token) = key.client {
+        self.by_key.insert(channel.key.clone(), id);
+        if let Some(token) = channel.key.client {
             self.by_client.entry(token).or_default().push(id);
         }
-        let (tracker, watch, socket) = (None, Weak::new(), Socket::Resolving);
-        self.channels.insert(id, Channel { key, link, tracker, watch, endpoint, socket });
-        match attempt {
+        self.channels.insert(id, channel);
+        id
+    }
+
+    /// Begins to open the connection of a link.
+    pub(super) fn dial(&mut self, turn: Turn<'_>, id: LinkId) {
+        let Some(Channel { endpoint, .. }) = self.channels.get(&id) else { return };
+        match self.resolver.resolve(LookupId::Outbound(id.0), endpoint.host.clone(), endpoint.port)
+        {
             Some(attempt) => self.connect(turn, id, attempt, None),
             None => self.resolves = true,
         }
-        Ok(id)
     }
 
     /// Connects the links whose host names have been resolved.
@@ -189,7 +243,7 @@ impl Links {
                 self.connect(turn, LinkId(id), attempt, None);
             }
         }
-        self.resolves = self.channels.values().any(|one| matches!(one.socket, Socket::Resolving));
+        self.resolves = self.channels.values().any(|one| matches!(one.carrier, Carrier::Resolving));
     }
 
     /// Tries the next address. `error` is why the last one failed.
@@ -215,7 +269,9 @@ impl Links {
                 Ok(stream)
             });
             match connected {
-                Ok(stream) => return channel.socket = Socket::Connecting(stream, attempt),
+                Ok(stream) => {
+                    return channel.carrier = Carrier::Connecting(Box::new((stream, attempt)));
+                }
                 Err(failed) => error = Some(failed),
             }
         }
@@ -223,53 +279,75 @@ impl Links {
             .push((id, error.map_or(Fault::Other("its host name has no address"), Fault::Io)));
     }
 
-    /// Handles an event of a link's socket, and reports what arrived.
+    /// Handles an event of a socket, and reports what arrived.
     pub fn on_event(
         &mut self,
         turn: Turn<'_>,
         id: LinkId,
         event: Event,
-        report: &mut dyn FnMut(LinkEvent<'_>),
+        report: &mut dyn FnMut(Arrival<'_>),
     ) {
-        let Some(channel) = self.channels.get_mut(&id) else { return };
-        if let Socket::Connecting(..) = channel.socket
-            && let Socket::Connecting(stream, attempt) =
-                std::mem::replace(&mut channel.socket, Socket::Resolving)
+        let Some(channel) = self.channels.get_mut(&id) else {
+            return self.on_trunk_event(turn.now, id, event, report);
+        };
+        if let Carrier::Connecting(_) = channel.carrier
+            && let Carrier::Connecting(connecting) =
+                std::mem::replace(&mut channel.carrier, Carrier::Resolving)
         {
+            let (stream, attempt) = *connecting;
             if let Err(error) = stream.take_error() {
                 return self.connect(turn, id, attempt, Some(error));
             }
             stream.set_keepalive(turn.server.config().tcp_keepalive);
-            channel.socket = Socket::Open(stream, Interest::Write);
+            channel.carrier = Carrier::Open(Socket::new(stream));
         }
+        let Channel { key, link, carrier: Carrier::Open(socket), .. } = channel else { return };
         self.buffer.resize(READ_BYTES, 0);
-        let was_ready = channel.link.is_ready();
-        if let Err(fault) = channel.read(&mut self.buffer, turn.now, event, report) {
+        let was_ready = link.is_ready();
+        let report_link = &mut |event: LinkEvent<'_>| report(Arrival::Link(id, event));
+        let take = &mut |bytes: &[u8]| Ok(link.receive(bytes, turn.now, report_link)?);
+        if let Err(fault) = socket.read(&mut self.buffer, event, take) {
             return self.broken.push((id, fault));
         }
-        if !was_ready && channel.link.is_ready() {
-            self.unreachable.remove(&channel.key.node);
+        if event.writable {
+            report_link(LinkEvent::Ready);
+        }
+        if !was_ready && link.is_ready() {
+            self.unreachable.remove(&key.node);
+            if key.lane == Lane::Trunk {
+                return self.establish(id, turn.now);
+            }
         }
         if !was_ready || event.writable {
             self.dirty.push(id);
         }
     }
 
-    /// Writes each link that has something to send, once.
+    /// Writes each link and trunk that has something to send, once.
     pub fn flush(&mut self, turn: Turn<'_>) {
-        for id in self.dirty.drain(..) {
-            if let Some(Err(fault)) =
-                self.channels.get_mut(&id).map(|one| one.write(turn.reactor, id))
-            {
-                self.broken.push((id, fault));
+        let mut dirty = std::mem::take(&mut self.dirty);
+        for id in dirty.drain(..) {
+            match self.channels.get_mut(&id) {
+                Some(Channel { link, carrier: Carrier::Open(socket), .. }) => {
+                    match socket.write(turn.reactor, id, link.unsent()) {
+                        Ok(count) => link.note_sent(count),
+                        Err(fault) => self.broken.push((id, fault)),
+                    }
+                }
+                _ => self.write_stream(id),
             }
         }
+        self.dirty = dirty;
+        self.flush_trunks(turn);
     }
 
     /// Marks the links to nodes that have failed, left the cluster or changed their address.
     pub fn check_nodes(&mut self, view: &View) {
-        for (id, channel) in &self.channels {
-            if view.endpoint(channel.key.node).as_ref() != Some(&channel.endpoint) {
+        let plain = self.channels.iter().filter(|(_, channel)| !channel.link.is_stream());
+        let plain = plain.map(|(id, channel)| (id, &channel.key, &channel.endpoint));
+        let trunks = self.trunks.iter().map(|(id, trunk)| (id, &trunk.key, &trunk.endpoint));
+        for (id, key, endpoint) in plain.chain(trunks) {
+            if view.endpoint(key.node).as_ref() != Some(endpoint) {
                 self.broken.push((*id, Fault::Other("the node has failed, left or moved")));
             }
         }
@@ -278,48 +356,102 @@ impl Links {
 
     /// Marks the links whose node does not answer, and closes those that nobody needs.
     pub fn keep_up(&mut self, now: Millis, patience_ms: i64) {
-        let mut idle = Vec::new();
-        for (id, channel) in &self.channels {
+        let (mut idle, mut silent) = (Vec::new(), Vec::new());
+        for (id, channel) in self.channels.iter().filter(|(_, channel)| !channel.is_held_back()) {
             let is_needed = channel.tracker.is_some() || channel.watch.strong_count() > 0;
-            if channel.link.silent_for(now) > patience_ms {
-                self.broken.push((*id, Fault::Other("it does not answer within forward-timeout")));
+            let silence = channel.link.silent_for(now);
+            if silence > patience_ms / 3 {
+                silent.push((*id, silence));
             } else if !is_needed && channel.link.idle_for(now) > IDLE_MS_MAX {
                 idle.push(*id);
+            }
+        }
+        for (id, silence) in silent {
+            if silence > patience_ms {
+                self.retire_if_silent(id, now, patience_ms);
+                self.broken.push((id, Fault::Other("it does not answer within forward-timeout")));
+            } else {
+                self.probe(id);
             }
         }
         for id in idle {
             self.remove(id);
         }
+        self.close_idle_trunks(now);
         self.refusals.retain(|_, (at, _)| now.since(*at).abs() < BACKOFF_MS);
+        self.plain.retain(|_, at| now.since(*at).abs() < IDLE_MS_MAX);
     }
 
-    /// Closes the next link that is marked as broken.
-    pub fn take_broken(&mut self, now: Millis) -> Option<Channel> {
+    /// Closes the next link that is marked as broken. A trunk takes its streams with it.
+    pub fn take_broken(&mut self, turn: Turn<'_>, view: &View) -> Option<Channel> {
+        let now = turn.now;
         let (channel, fault) = loop {
             let (id, fault) = self.broken.pop()?;
-            if let Some(channel) = self.remove(id) {
-                break (channel, fault);
+            if let Fault::Link(LinkError::NoTrunk) = fault {
+                self.fall_back(turn, view, id);
+                continue;
             }
+            if let Some(trunk) = self.trunks.remove(&id) {
+                self.unlist(&trunk.key, id);
+                self.note_failure(&trunk.endpoint, &fault, now);
+                self.break_streams(id);
+                continue;
+            }
+            let Some(channel) = self.remove(id) else { continue };
+            if channel.key.lane == Lane::Trunk {
+                self.break_streams(id);
+            }
+            break (channel, fault);
         };
-        if now.since(self.warned).abs() >= WARN_EVERY_MS {
-            self.warned = now;
-            let Endpoint { host, port, .. } = &channel.endpoint;
-            warning(&format!("The forwarding link to {host}:{port} failed: {fault}"));
+        if channel.has_ended() || matches!(fault, Fault::WithTrunk) {
+            return Some(channel);
         }
+        self.note_failure(&channel.endpoint, &fault, now);
+        let node = channel.key.node;
         if let Fault::Link(LinkError::Refused(text)) = fault {
-            self.unreachable.remove(&channel.key.node);
+            self.unreachable.remove(&node);
             self.refusals.insert(channel.key.clone(), (now, text));
-        } else if !channel.link.is_ready() {
-            self.unreachable.insert(channel.key.node, now);
+        } else if !channel.link.is_ready() && !channel.link.is_stream() {
+            self.unreachable.insert(node, now);
+        } else if channel.key.client.is_none() {
+            // The node may be restarting with a new version.
+            self.plain.retain(|key, _| key.node != node);
         }
         Some(channel)
+    }
+
+    fn break_streams(&mut self, trunk: LinkId) {
+        let streams = self.streams_of(trunk).into_iter();
+        self.broken.extend(streams.map(|stream| (stream, Fault::WithTrunk)));
+    }
+
+    fn note_failure(&mut self, Endpoint { host, port, .. }: &Endpoint, fault: &Fault, now: Millis) {
+        self.failures += 1;
+        if now.since(self.warned).abs() >= WARN_EVERY_MS {
+            self.warned = now;
+            warning(&format!("The forwarding link to {host}:{port} failed: {fault}"));
+        }
+    }
+
+    /// How many connections and streams have failed since the last call. A trunk counts once.
+    pub fn take_failures(&mut self) -> u64 {
+        std::mem::take(&mut self.failures)
+    }
+
+    fn unlist(&mut self, key: &Key, id: LinkId) {
+        if self.by_key.get(key) == Some(&id) {
+            self.by_key.remove(key);
+        }
     }
 
     /// Takes a link out. Dropping it closes its socket.
     pub fn remove(&mut self, id: LinkId) -> Option<Channel> {
         let channel = self.channels.remove(&id)?;
-        self.resolver.cancel(LookupId::Outbound(id.0));
-        self.by_key.remove(&channel.key);
+        match &channel.carrier {
+            Carrier::Stream(stream) => self.close_stream(id, stream),
+            _ => self.resolver.cancel(LookupId::Outbound(id.0)),
+        }
+        self.unlist(&channel.key, id);
         if let Some(token) = channel.key.client
             && let Some(ids) = self.by_client.get_mut(&token)
         {
@@ -333,51 +465,13 @@ impl Links {
 }
 
 impl Channel {
-    fn read(
-        &mut self,
-        buffer: &mut [u8],
-        now: Millis,
-        event: Event,
-        report: &mut dyn FnMut(LinkEvent<'_>),
-    ) -> Result<(), Fault> {
-        const CLOSED: Fault = Fault::Other("the node closed the connection");
-        let Socket::Open(stream, _) = &self.socket else { return Ok(()) };
-        if !self.link.is_ready() && stream.is_handshaking() {
-            return match stream.shake() {
-                ReadOutcome::Bytes(_) | ReadOutcome::WouldBlock => Ok(()),
-                ReadOutcome::Closed => Err(CLOSED),
-                ReadOutcome::Failed(error) => Err(error.into()),
-            };
-        }
-        // The reactor reports again what stays in the socket, but not what TLS has decrypted already.
-        let (mut reads, mut has_more) = (0, event.readable);
-        while has_more && reads < READS_MAX || stream.holds_input() {
-            let count = match stream.read(buffer) {
-                ReadOutcome::Bytes(count) => count,
-                ReadOutcome::WouldBlock => break,
-                ReadOutcome::Closed => return Err(CLOSED),
-                ReadOutcome::Failed(error) => return Err(error.into()),
-            };
-            self.link.receive(buffer.get(..count).unwrap_or_default(), now, report)?;
-            (reads, has_more) = (reads + 1, count == buffer.len() || event.ended);
-        }
-        Ok(())
-    }
-
-    fn write(&mut self, reactor: &Reactor, id: LinkId) -> Result<(), Fault> {
-        let Socket::Open(stream, interest) = &mut self.socket else { return Ok(()) };
-        let shakes = !self.link.is_ready() && stream.is_handshaking();
-        if !shakes && !self.link.unsent().is_empty() {
-            match stream.write(self.link.unsent()) {
-                WriteOutcome::Bytes(count) => self.link.note_sent(count),
-                WriteOutcome::Failed(error) => return Err(error.into()),
-            }
-        }
-        let wanted =
-            if shakes || self.link.unsent().is_empty() { Interest::Read } else { Interest::Both };
-        if std::mem::replace(interest, wanted) != wanted {
-            reactor.modify(&*stream, Token(TOKENS + id.0), wanted)?;
-        }
-        Ok(())
+    pub(super) fn new(
+        key: Key,
+        link: Link,
+        endpoint: Endpoint,
+        carrier: Carrier,
+        opened: Millis,
+    ) -> Channel {
+        Channel { key, link, tracker: None, watch: Weak::new(), opened, endpoint, carrier }
     }
 }

@@ -55,7 +55,7 @@ impl Forwarder {
         {
             return;
         }
-        self.refresh(turn.server);
+        self.refresh(turn);
         self.set_profile(turn, client, token);
         let glance = turn.now.saturating_add(GLANCE_MS.min(self.view.patience_ms));
         let (plan, deadline) = match row.rules.forwarding {
@@ -105,6 +105,7 @@ impl Forwarder {
         }
         state.has_links =
             self.listening.contains(&token) || !self.links.of_client(token).is_empty();
+        state.usual_links.clear();
         state.profile = Some(Arc::new(profile));
     }
 

@@ -2,16 +2,23 @@
 
 use std::sync::Arc;
 
+use larder_base::Slot;
 use larder_cluster::NodeId;
 use larder_forward::link::Profile;
 use larder_forward::part::{Lane, LinkId, Part, Target};
-use larder_forward::queue::{Choice, Network, Ticket};
+use larder_forward::queue::{Choice, Network, Sending};
+use larder_forward::trunk::Unblock;
 
 use super::Turn;
 use super::links::{Key, Links, Unavailable};
 use super::view::View;
 use crate::client::forwarding::Forwarding;
 use crate::tracking::Tracker;
+
+/// A node that takes longer to accept a link counts as unreachable meanwhile, so that overdue requests do not wait for it.
+const OPENING_MS_MAX: i64 = 250;
+/// However long a request has waited for an owner, that owner gets this long to answer.
+const ANSWER_MS_MIN: i64 = 1000;
 
 /// A worker's links, as one client uses them.
 pub struct ClientNetwork<'a> {
@@ -33,6 +40,8 @@ impl ClientNetwork<'_> {
             // Invalidations name no client, so a client that tracks keys shares no link.
             Lane::Shared if own.tracking.is_none() => (lane, Arc::clone(own)),
             Lane::Shared | Lane::Private => (Lane::Private, Arc::clone(own)),
+            Lane::Waiting(_) => (lane, Arc::new(Profile { tracking: None, ..Profile::clone(own) })),
+            Lane::Trunk => unreachable!("no part travels outside the streams of a trunk"),
             Lane::Urgent => {
                 (lane, Arc::new(Profile { is_resp3: own.is_resp3, ..Profile::default() }))
             }
@@ -42,8 +51,8 @@ impl ClientNetwork<'_> {
             ),
         };
         let tracks = profile.tracking.is_some();
-        let client = (lane != Lane::Shared).then_some(self.token);
-        self.state.has_links |= client.is_some();
+        let client = Some(self.token);
+        self.state.has_links |= lane != Lane::Shared;
         let id = self.links.open(self.turn, self.view, Key { client, lane, node, profile })?;
         if tracks && let Some(channel) = self.links.get(id) {
             channel.tracker = self.tracker.cloned();
@@ -57,7 +66,23 @@ impl ClientNetwork<'_> {
             Target::Node(node) => Some(node),
             Target::Slot(slot) => redirect.or_else(|| Some(self.view.table.owner(slot)?.id)),
         };
-        self.open(part.lane, node.ok_or(Unavailable::Unreachable)?)
+        let node = node.ok_or(Unavailable::Unreachable)?;
+        // Looking a link up by its key would take a good part of a pipelined request's time.
+        let (way, usual) = ((part.lane, node), &mut self.state.usual_links);
+        if let Some(at) = usual.iter().position(|(other, _)| *other == way) {
+            match usual
+                .get(at)
+                .filter(|(_, id)| self.links.get(*id).is_some_and(|it| !it.has_ended()))
+            {
+                Some((_, id)) => return Ok(*id),
+                None => drop(usual.swap_remove(at)),
+            }
+        }
+        let id = self.open(part.lane, node)?;
+        if matches!(part.lane, Lane::Shared | Lane::Private) {
+            self.state.usual_links.push((way, id));
+        }
+        Ok(id)
     }
 }
 
@@ -70,6 +95,13 @@ impl Network for ClientNetwork<'_> {
         };
         match self.links.get(id) {
             None => Choice::Unreachable,
+            Some(channel)
+                if !channel.link.is_ready()
+                    && matches!(part.target, Target::Slot(_))
+                    && self.turn.now.since(channel.opened) > OPENING_MS_MAX =>
+            {
+                Choice::Unreachable
+            }
             Some(channel) if !channel.link.has_room() => Choice::Later,
             Some(channel) => match channel.link.check(part.needs) {
                 Ok(()) => Choice::Link(id, channel.key.node),
@@ -78,10 +110,25 @@ impl Network for ClientNetwork<'_> {
         }
     }
 
-    fn send(&mut self, link: LinkId, ticket: Ticket, part: &Part, asks: bool) {
+    fn send(&mut self, link: LinkId, sending: Sending<'_>) -> bool {
+        let Sending { ticket, part, asks, deadline } = sending;
         let Some(link) = self.links.for_sending(link) else {
             unreachable!("the link was just chosen")
         };
-        link.send((self.token, ticket), part, asks, self.turn.now);
+        // The time that the request has spent counts as silence, unless that would fail other clients' requests too.
+        let left = deadline.since(self.turn.now).max(ANSWER_MS_MIN);
+        let spent =
+            if link.is_stream() { self.view.patience_ms.saturating_sub(left).max(0) } else { 0 };
+        link.send((self.token, ticket), part, asks, self.turn.now.saturating_add(-spent));
+        self.state.uses_plain_links |= !link.is_stream() && part.lane != Lane::Urgent;
+        link.is_stream()
+    }
+
+    fn unblock(&mut self, link: LinkId, how: Unblock) {
+        self.links.unblock(link, how);
+    }
+
+    fn is_hopeless(&self, slot: Slot) -> bool {
+        self.view.is_hopeless(slot, self.turn.now)
     }
 }

@@ -70,7 +70,7 @@ impl Forwarder {
         (entry, args): (Entry, Args<'_>),
         (stats, random): (&mut Stats, u64),
     ) -> Taken {
-        self.refresh(turn.server);
+        self.refresh(turn);
         self.update_profile(turn, client, token);
         self.end_watch(turn, client);
         let session = &client.session;
@@ -95,7 +95,11 @@ impl Forwarder {
                 return Taken::NotYet;
             }
             Ok(Some(plan)) => {
-                let (is_wanted, deadline) = (session.takes_reply(), self.view.deadline(turn.now));
+                let (is_wanted, mut deadline) =
+                    (session.takes_reply(), self.view.deadline(turn.now));
+                if connection.codec.is_memcached() {
+                    deadline = *connection.forwarding.get_deadline.get_or_insert(deadline);
+                }
                 connection.replies.push(plan, is_wanted, &mut session.out, deadline);
                 stats.forwarded += 1;
                 self.touch(token);

@@ -1,11 +1,13 @@
 //! The routing table and the options as one worker's forwarder uses them. Deriving them for each request would cost too much.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
-use larder_cluster::routing::{RoutingNode, RoutingTable};
+use larder_cluster::routing::{ClusterState, RoutingNode, RoutingTable};
 use larder_forward::link::Login;
 use larder_forward::plan::{Options, Scripts};
 use larder_forward::queue::Directory;
@@ -26,6 +28,16 @@ pub struct View {
     revision: u64,
     /// How long a request waits for an owner, and a link for a reply.
     pub patience_ms: i64,
+    /// Since when each present outage has lasted.
+    outages: BTreeMap<Outage, Millis>,
+}
+
+/// A reason for which slots are not served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Outage {
+    Failed(NodeId),
+    Unassigned,
+    Down,
 }
 
 /// Where a node accepts links.
@@ -37,7 +49,7 @@ pub struct Endpoint {
 }
 
 impl View {
-    pub fn of(server: &Server) -> View {
+    pub fn of(server: &Server, now: Millis) -> View {
         let revision = server.revision.load(Ordering::Acquire);
         let (table, config) = (server.cluster.table(), server.config());
         let patience_ms = match config.forward_timeout {
@@ -45,17 +57,35 @@ impl View {
             given => given,
         };
         let patience_ms = i64::try_from(patience_ms).unwrap_or(i64::MAX);
-        View { topology: Topology::of(&table), table, config, revision, patience_ms }
+        let topology = Topology::of(&table);
+        let failed = table.nodes.iter().filter(|node| node.is_failed);
+        let outages = failed
+            .map(|node| Outage::Failed(node.id))
+            .chain(topology.has_unassigned_slots().then_some(Outage::Unassigned))
+            .chain((table.state != ClusterState::Ok).then_some(Outage::Down));
+        let outages = outages.map(|outage| (outage, now)).collect();
+        View { topology, table, config, revision, patience_ms, outages }
     }
 
     /// Returns whether anything had changed.
-    pub fn refresh(&mut self, server: &Server) -> bool {
+    pub fn refresh(&mut self, server: &Server, now: Millis) -> bool {
         let is_stale = self.revision != server.revision.load(Ordering::Acquire)
             || !Arc::ptr_eq(&self.table, &server.cluster.table());
         if is_stale {
-            *self = View::of(server);
+            let earlier = std::mem::replace(self, View::of(server, now)).outages;
+            for (outage, since) in &mut self.outages {
+                *since = earlier.get(outage).copied().unwrap_or(now);
+            }
         }
         is_stale
+    }
+
+    /// Whether a slot has not been served for as long as a request would wait.
+    pub fn is_hopeless(&self, slot: Slot, now: Millis) -> bool {
+        let own =
+            self.table.owner(slot).map_or(Outage::Unassigned, |owner| Outage::Failed(owner.id));
+        let mut since = [own, Outage::Down].into_iter().filter_map(|it| self.outages.get(&it));
+        since.any(|since| now.since(*since) >= self.patience_ms)
     }
 
     /// When a request that begins now is given up.

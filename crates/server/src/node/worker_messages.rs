@@ -29,6 +29,10 @@ pub enum WorkerMessage {
     Served(u64, Vec<u8>, Option<Arc<Waiter>>),
     /// The slot that this forwarding connection is blocked on is no longer served here.
     Rerouted(u64),
+    /// CLIENT UNBLOCK has named this connection, which is blocked on another node.
+    Interrupted(u64),
+    /// A connection that becomes a trunk on this worker.
+    Trunk(Box<Client>),
     /// This connection came from another worker, or back from a long script.
     Moved(u64),
     /// A connection that was let in and served while a script held the worker up.
@@ -48,10 +52,11 @@ impl WorkerMessage {
             Self::Deliver(token, ..)
             | Self::Served(token, ..)
             | Self::Rerouted(token)
+            | Self::Interrupted(token)
             | Self::Moved(token)
             | Self::Close(token)
             | Self::Overrun(token) => Some(*token),
-            Self::Accepted(..) | Self::Attended(_) | Self::BoundListeners => None,
+            Self::Accepted(..) | Self::Attended(_) | Self::Trunk(_) | Self::BoundListeners => None,
         }
     }
 }

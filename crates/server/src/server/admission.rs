@@ -1,5 +1,6 @@
 //! Which clients may come in, and what is held back: limits on connections, protected mode, CLIENT PAUSE.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
@@ -10,9 +11,10 @@ use larder_engine::request::may_write;
 use larder_net::Stream;
 
 use crate::client::codec::Codec;
-use crate::client::connection::{Admitted, Client, Service};
+use crate::client::connection::{Admitted, Client, Connection, Service};
 use crate::client::memcached::MemcachedCodec;
 use crate::client::session::{Session, Via};
+use crate::client::trunk::{Multiplexed, TrunkStream};
 use crate::node::functions::FunctionRegistry;
 use crate::node::script_flags::declares_writes;
 use crate::server::Server;
@@ -104,5 +106,25 @@ impl Server {
         client.connection.unauthenticated = unauthenticated;
         client.connection.shows_certificate = client.connection.stream.is_tls();
         client
+    }
+
+    /// The client of a new stream on a trunk, whose user and protocol version it takes. `None` if the trunk has been killed.
+    /// Streams do not count against `maxclients`: the node at the other end has admitted their clients.
+    pub fn client_of_stream(
+        &self,
+        trunk: &Client,
+        stream: TrunkStream,
+        now: Millis,
+    ) -> Option<Client> {
+        let parent = Some(&trunk.session).filter(|session| !session.is_closing())?;
+        let id = self.next_client.fetch_add(1, Ordering::Relaxed);
+        let mut session = Session::new(id, parent.remote.clone(), true, now);
+        session.log_in(parent.login.user.clone()?);
+        (session.via, session.version) = (Via::Link, parent.version);
+        // The other node would only repeat an evicted stream's reads. It evicts the client itself.
+        session.modes.no_evict = true;
+        let mut connection = Connection::new(Arc::clone(&trunk.connection.stream));
+        connection.multiplexed = Some(Multiplexed::Stream(stream));
+        Some(Client { connection, session })
     }
 }

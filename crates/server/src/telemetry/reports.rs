@@ -38,7 +38,7 @@ impl Clients {
         if client.session.is_gone() {
             return;
         }
-        self.connected += 1;
+        self.connected += usize::from(!client.connection.is_some_and(Connection::is_stream));
         // A request that is merely tried again is not blocked. It may be the INFO that asks.
         self.blocked += usize::from(
             client.is_blocked() && !client.connection.is_some_and(Connection::is_barred),

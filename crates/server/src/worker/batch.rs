@@ -279,7 +279,7 @@ impl Batch {
         let from = self.filled;
         let until = from + self.room();
         let Some(room) = self.arena.get_mut(from..until) else { return ReadOutcome::WouldBlock };
-        let outcome = client.connection.stream.read(room);
+        let outcome = client.connection.read(room);
         if let ReadOutcome::Bytes(count) = outcome {
             client.session.totals.received += count as u64;
             if client.connection.shows_certificate {

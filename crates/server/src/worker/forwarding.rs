@@ -1,26 +1,35 @@
 //! Where a worker's event loop meets its forwarder: requests go in, and connections with due replies come out.
 
 use larder_base::Slot;
+use larder_base::limits::UNREAD_SHARE_OF_MEMORY;
+use larder_base::time::Millis;
 use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
 use larder_forward::subscriptions::is_event_channel;
+use larder_forward::trunk::{BLOCKED_AS, FINAL};
+use larder_forward::waiting::Timeout;
 use larder_net::Event;
+use larder_protocol::encode_command;
 use parking_lot::MutexGuard;
 
 use super::Worker;
 use super::execution::Ran;
+use crate::blocking::Waiter;
 use crate::client::connection::{Client, Hold, PeerState};
+use crate::client::forwarding::Forwarding;
 use crate::client::session::{ReplyMode, Session, Via};
 use crate::forwarding::{Taken, Turn};
 use crate::node::client_slots::{self, WorkerState};
 use crate::pubsub::Message;
 use crate::server::Server;
 
-/// A client is closed if it has this many unread bytes and still more replies under way. A link must be read for the sake of its
-/// other clients, so it cannot hold one client's replies back.
+/// A client is closed if this much output waits for it that nothing can hold back: messages behind a pending reply, or replies
+/// over plain links, which must be read for the sake of their other clients.
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
+/// With `maxmemory`, a client of plain links may hold this much beyond the pool for unread replies.
+const BACKLOG_BYTES_MIN: usize = 8 << 20;
 
 /// What the worker lends to its forwarder. It borrows only these fields.
 macro_rules! turn {
@@ -75,6 +84,9 @@ impl Worker {
                     start,
                 );
             }
+            Via::Link if client.connection.is_stream() => {
+                annotate(&mut client.session, entry, args, start)
+            }
             Via::Direct | Via::Forwarding | Via::Link => {}
         }
     }
@@ -88,13 +100,21 @@ impl Worker {
             if *mode == ReplyMode::On && waiter.unheard.load(std::sync::atomic::Ordering::Relaxed) {
                 *mode = ReplyMode::SkipNext;
             }
-            let words: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
+            let args = remaining_request(&waiter, self.now);
+            let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             let ran = self.forward(state, (&mut client, token), Args::new(&words));
             debug_assert_ne!(ran, Ran::Held, "a client blocks only while no reply is pending");
             self.queues.dirty.push(token);
             self.queues.again.push(token);
         }
         state.put_back(token, client);
+    }
+
+    /// Keeps the forwarder's view of the cluster current while it has nothing to do.
+    pub(super) fn follow_cluster(&mut self) {
+        if self.server.cluster.is_on() {
+            self.forwarder.refresh(turn!(self));
+        }
     }
 
     /// Handles an event of a link.
@@ -121,18 +141,26 @@ impl Worker {
             let connection = &client.connection;
             let has_left =
                 connection.forwarding.peer_has_ended || connection.peer != PeerState::Present;
-            if has_left && connection.replies.blocks() {
+            let is_gone = connection.is_peer_gone() && connection.replies.blocks();
+            if is_gone || has_left && !connection.replies.may_outlive_input() {
                 self.close(state, token);
                 continue;
             }
             stats.forward_failures += self.forwarder.serve(turn!(self), client, token);
+            if has_left {
+                if !client.connection.replies.may_outlive_input() {
+                    self.close(state, token);
+                    continue;
+                }
+                self.forwarder.end_input(client);
+            }
             if client.connection.codec.is_memcached() {
                 client.connection.codec.memcached().take_counts(&mut stats.memcached);
             }
-            let connection = &client.connection;
-            if connection.hold == Hold::Replies && !connection.replies.is_full() {
-                self.queues.again.push(token);
+            if client.connection.hold == Hold::Replies {
+                self.review_hold(client, token);
             }
+            let connection = &client.connection;
             if connection.peer != PeerState::Present && connection.replies.is_empty() {
                 // The end of its stream was put off, and is read again.
                 self.queues.unfinished.push((token, true));
@@ -141,6 +169,21 @@ impl Worker {
             self.queues.dirty.push(token);
         }
         self.forwarder.end_round(turn!(self), state, tokens);
+    }
+
+    /// Looks at a client whose next request waits for pending replies.
+    fn review_hold(&mut self, client: &mut Client, token: u64) {
+        if !client.takes_replies(&self.server.unread) {
+            // No more replies come until it reads, and it may be sending a long pipeline before it does. So it is treated like
+            // any client that does not read, whose requests are taken in without being run.
+            let connection = &mut client.connection;
+            (connection.hold, connection.pending, connection.behind) = (Hold::None, false, true);
+            if std::mem::take(&mut connection.forwarding.is_unread) {
+                self.queues.unfinished.push((token, connection.forwarding.peer_has_ended));
+            }
+        } else if !client.connection.replies.is_full() {
+            self.queues.again.push(token);
+        }
     }
 
     /// Keeps the output that must follow pending replies from being sent. False if the client was closed instead.
@@ -155,7 +198,11 @@ impl Worker {
             return true;
         }
         connection.replies.hold_back(&mut session.out);
-        if session.unsent() + connection.replies.backlog() <= BACKLOG_BYTES_MAX {
+        let waiting = session.unsent() + connection.replies.backlog();
+        let waiting = waiting.saturating_sub(connection.replies.largest_reply());
+        if waiting <= BACKLOG_BYTES_MIN
+            || waiting <= backlog_max(&self.server, &connection.forwarding)
+        {
             return true;
         }
         let id = session.id;
@@ -163,6 +210,39 @@ impl Worker {
         state.stats.dropped += 1;
         self.close(state, token);
         false
+    }
+}
+
+fn backlog_max(server: &Server, forwarding: &Forwarding) -> usize {
+    match usize::try_from(server.config().maxmemory) {
+        Ok(memory @ 1..) if forwarding.uses_plain_links => {
+            BACKLOG_BYTES_MAX.min(BACKLOG_BYTES_MIN + memory / UNREAD_SHARE_OF_MEMORY)
+        }
+        _ => BACKLOG_BYTES_MAX,
+    }
+}
+
+/// The words of a blocked request, with what is left of its timeout.
+fn remaining_request(waiter: &Waiter, now: Millis) -> Vec<Vec<u8>> {
+    let words: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
+    let timeout = Timeout::of(waiter.entry.command.rules.forwarding, Args::new(&words));
+    let mut args = waiter.args.clone();
+    if let Some((timeout, deadline)) = timeout.zip(waiter.deadline) {
+        timeout.shorten(&mut args, deadline.since(now));
+    }
+    args
+}
+
+/// Tells the entry node what the output of a stream's request, which begins at `start`, does not show.
+fn annotate(session: &mut Session, entry: Entry, args: Args<'_>, start: usize) {
+    // The reply to EXEC is an array once a script has run. An invalidation may stand before an error.
+    let has_run_script = std::mem::take(&mut session.running.has_run_script) && entry.runs_scripts;
+    if has_run_script && matches!(session.out.get(start), Some(b'-' | b'>')) {
+        session.out.splice(start..start, FINAL.iter().copied());
+    }
+    if let Some(waiter) = session.waiting.as_ref().filter(|waiter| waiter.args != args.all()) {
+        session.out.extend_from_slice(BLOCKED_AS);
+        encode_command(&mut session.out, &waiter.args);
     }
 }
 

@@ -6,7 +6,7 @@ use larder_commands::rules::Commit;
 use larder_commands::{Args, Flags, Run};
 use larder_engine::journal::Scope;
 use larder_engine::request::Request;
-use larder_net::{Interest, Token};
+use larder_net::Interest;
 use larder_store::keyspace::Located;
 use parking_lot::MutexGuard;
 
@@ -208,15 +208,10 @@ impl Worker {
     pub(super) fn look_away(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         let WorkerState { clients, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
-        if client.connection.interest != Interest::Hangup {
-            client.connection.interest = Interest::Hangup;
-            if self
-                .reactor
-                .modify(&client.connection.stream, Token(token), Interest::Hangup)
-                .is_err()
-            {
-                self.close(state, token);
-            }
+        if client.connection.interest != Interest::Hangup
+            && client.connection.set_interest(&self.reactor, token, Interest::Hangup).is_err()
+        {
+            self.close(state, token);
         }
     }
 }

@@ -117,6 +117,9 @@ impl Worker {
                 if progress == Progress::Failed {
                     codec.decoder.abandon_keys();
                 }
+                if !codec.decoder.is_mid_request() {
+                    client.connection.forwarding.get_deadline = None;
+                }
                 if client.session.waiting.is_some()
                     || client.session.unsent() > in_one_go
                     || !client.takes_replies(&self.server.unread)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use larder_net::{Interest, Token};
+use larder_net::Interest;
 use parking_lot::MutexGuard;
 
 use super::Worker;
@@ -232,7 +232,7 @@ impl Worker {
     }
 
     /// Hands a connection to another worker. Everybody who knows where it is learns the new place before anything else happens.
-    fn move_one(&self, states: &mut [MutexGuard<'_, WorkerState>], token: u64, to: usize) {
+    fn move_one(&mut self, states: &mut [MutexGuard<'_, WorkerState>], token: u64, to: usize) {
         let server = &self.server;
         let Some(own) = server.workers.get(self.number) else { return };
         // The last of the states is no worker's.
@@ -244,7 +244,10 @@ impl Worker {
             return;
         }
         let Some(mut client) = state.remove(token) else { return };
-        self.reactor.deregister(&client.connection.stream);
+        client.connection.deregister(&self.reactor);
+        self.forwarder.forget(token);
+        client.connection.forwarding.usual_links.clear();
+        client.connection.forwarding.owed.clear();
         client.connection.pending = false;
         if is_told(server, &client) {
             for message in own.messages_for(token) {
@@ -272,14 +275,10 @@ impl Worker {
     pub(super) fn take_over(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         self.make_counts(state);
         let Some(client) = state.client(token) else { return };
-        if self
-            .reactor
-            .register(&client.connection.stream, Token(token), client.connection.interest)
-            .is_err()
-        {
+        if client.connection.register(&self.reactor, token).is_err() {
             return self.close(state, token);
         }
-        if client.connection.stream.holds_input() {
+        if client.connection.holds_input() {
             // The socket does not tell of it.
             self.queues.unfinished.push((token, false));
         }
@@ -321,7 +320,8 @@ fn may_move(client: &Client) -> bool {
         || client.connection.awaiting_commit
         || client.connection.behind
         || !client.connection.replies.is_empty()
-        || client.connection.forwarding.has_links;
+        || client.connection.forwarding.has_links
+        || client.connection.multiplexed.is_some();
     let ends = client.session.is_gone()
         || client.session.is_closing()
         || client.connection.is_peer_gone()

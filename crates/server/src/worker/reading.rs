@@ -7,7 +7,7 @@ use larder_base::time::Millis;
 use larder_net::{Event, Interest, ReadOutcome, Token};
 use parking_lot::MutexGuard;
 
-use super::{HEAVY_MAX, LISTENERS, Worker};
+use super::{HEAVY_MAX, LISTENERS, Worker, trunks};
 use crate::client::connection::{Client, Hold, PeerState};
 use crate::client::session::Via;
 use crate::forwarding;
@@ -17,9 +17,10 @@ impl Worker {
     pub(super) fn on_event(&mut self, state: &mut MutexGuard<'_, WorkerState>, event: Event) {
         let Token(token) = event.token;
         if token >= LISTENERS {
-            return match token >= forwarding::TOKENS {
-                true => self.on_link_event(state, event),
-                false => self.accept(token - LISTENERS),
+            return match token {
+                forwarding::TOKENS.. => self.on_link_event(state, event),
+                trunks::TOKENS.. => self.on_trunk_event(state, event),
+                _ => self.accept(token - LISTENERS),
             };
         }
         if event.ended {
@@ -55,7 +56,7 @@ impl Worker {
                 client.connection.is_peer_gone()
                     || client.connection.interest == Interest::Arrivals
                     || client.connection.interest == Interest::Both
-                        && client.connection.stream.holds_input()
+                        && client.connection.holds_input()
             };
             if state.client(token).is_some_and(is_left) {
                 self.read(state, token, ended);
@@ -105,7 +106,7 @@ impl Worker {
                 if self.limits.input_exceeded(client, len + count) {
                     stats.overfed += 1;
                     self.close(state, token);
-                } else if count == room || ended || client.connection.stream.holds_input() {
+                } else if count == room || ended || client.connection.holds_input() {
                     self.queues.unfinished.push((token, ended));
                 }
             }
@@ -131,7 +132,9 @@ impl Worker {
         is_broken: bool,
     ) {
         let Some(client) = state.client(token) else { return };
-        let is_behind = !takes_replies || client.connection.behind;
+        // A stream has no socket buffer that would deliver the rest of its replies after it is closed.
+        let has_rest = client.connection.is_stream() && client.session.unsent() > 0;
+        let is_behind = !takes_replies || client.connection.behind || has_rest;
         if !is_behind && client.connection.replies.is_empty() {
             return self.close(state, token);
         }
@@ -175,6 +178,9 @@ impl Worker {
     pub(super) fn lose_peer(&mut self, client: &mut Client, token: u64) {
         client.connection.peer = PeerState::Gone;
         client.drop_output();
+        if !client.connection.replies.is_empty() {
+            self.forwarder.touch(token);
+        }
         if std::mem::take(&mut client.connection.awaiting_commit) {
             self.server.durability.gate.unpark();
         }

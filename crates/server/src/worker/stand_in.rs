@@ -121,7 +121,7 @@ impl Neighbours for StandIn<'_, '_, '_> {
         // Without a thread the connections wait, and are told so in time.
         let Ok(thread) = thread.spawn_scoped(self.scope, move || post.serve(lent)) else { return };
         self.thread = Some(thread);
-        worker.reactor.deregister(&connection.stream);
+        connection.deregister(&worker.reactor);
         worker.long_scripts.away.push((post.token, vec![WorkerMessage::Moved(post.token)]));
         worker.server.scripts.stand_ins.fetch_add(1, Ordering::AcqRel);
     }

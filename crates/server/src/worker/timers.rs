@@ -127,6 +127,7 @@ impl Worker {
         if self.accepting.accept_again.is_some_and(|when| when <= Instant::now()) {
             self.watch_listeners_or_later();
         }
+        self.follow_cluster();
         self.close_overdue(state);
         self.relieve_stalled(state);
         self.server.tracking.keep_limit(&self.server);

@@ -4,7 +4,7 @@
 //! Each connection's replies are sent with their own system call. One io_uring call for all connections saved no CPU time in a
 //! test server, because the kernel spends that time in TCP processing.
 
-use larder_net::{Interest, Token, WriteOutcome};
+use larder_net::{Interest, WriteOutcome};
 use parking_lot::MutexGuard;
 
 use super::Worker;
@@ -50,6 +50,9 @@ impl Worker {
             self.write(state, token);
         }
         self.queues.dirty = dirty;
+        if !self.trunks.is_empty() {
+            self.flush_trunks(state);
+        }
     }
 
     fn write(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
@@ -113,7 +116,7 @@ impl Worker {
             return true;
         }
         let unsent = client.session.out.get(client.session.delivery.sent..).unwrap_or(&[]);
-        let WriteOutcome::Bytes(count) = client.connection.stream.write(unsent) else {
+        let WriteOutcome::Bytes(count) = client.connection.write(unsent) else {
             self.lose_peer(client, token);
             return true;
         };
@@ -124,6 +127,9 @@ impl Worker {
         if count > 0 {
             // A client that takes a long reply is not idle.
             client.session.active = self.now;
+            if !client.connection.forwarding.owed.is_empty() {
+                self.forwarder.touch(token);
+            }
         }
         if client.session.delivery.sent == client.session.out.len() {
             client.session.delivery.sent = 0;
@@ -173,15 +179,14 @@ impl Worker {
             (false, _) => Interest::Write,
         };
         if wanted != client.connection.interest {
-            client.connection.interest = wanted;
             if wanted == Interest::Write {
                 self.queues.stalled.push(token);
             }
-            if client.connection.stream.holds_input() {
+            if client.connection.holds_input() {
                 // The system reports anew what is in the socket, but not what was decrypted already.
                 self.queues.unfinished.push((token, false));
             }
-            return self.reactor.modify(&client.connection.stream, Token(token), wanted).is_ok();
+            return client.connection.set_interest(&self.reactor, token, wanted).is_ok();
         }
         true
     }

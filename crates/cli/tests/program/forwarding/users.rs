@@ -88,6 +88,14 @@ fn valkey_serves_forwarded_requests_but_no_scripts_of_limited_users() {
     let scan = "EVAL \"return redis.call('SCAN', 0)\" 1 a";
     client.expect_in_last(scan, "a script that may call a command for all shards");
     client.expect_in_last("SUNION c d", "to combine sets of several slots");
+    client.expect_in_last("BLPOP d c 0", "to pop from lists of several slots");
+    let mut blocked = Plain::to(first + 2);
+    let id = blocked.ask("CLIENT ID");
+    blocked.send("BLPOP d 0");
+    until("it is blocked", || ask(first + 1, "INFO clients").contains("blocked_clients:1"));
+    client.expect_in_last(&format!("CLIENT UNBLOCK {id}"), "does not run Larder 0.2");
+    client.expect("RPUSH d job", "1");
+    assert_eq!(blocked.next(), "[d job]");
     let mut listener = Plain::to(first + 1);
     listener.expect("SUBSCRIBE news; PSUBSCRIBE n*", "[subscribe news 1]; [psubscribe n* 2]");
     client.expect("PUBSUB NUMSUB news; PUBSUB NUMPAT", "[news 1]; 1");

@@ -16,6 +16,7 @@ use larder_protocol::request::{ArgRange, RequestLimits, RequestParser, Step};
 
 use crate::client::connection::Client;
 use crate::client::session::{ReplyMode, Role, Session};
+use crate::client::trunk::Multiplexed;
 use crate::dispatch::runner::{Call, CommandRunner, ControlTable, ReadAhead};
 use crate::dispatch::{gates, queue, rights};
 use crate::durability::gate::Passage;
@@ -43,11 +44,13 @@ pub(super) struct Attendant {
     next: Instant,
     /// Connections that came meanwhile.
     arrived: Vec<Client>,
+    /// Streams that were opened meanwhile, each with the worker of its trunk.
+    streams: Vec<(usize, Client)>,
 }
 
 impl Attendant {
     pub(super) fn new() -> Attendant {
-        Attendant { next: Instant::now(), arrived: Vec::new() }
+        Attendant { next: Instant::now(), arrived: Vec::new(), streams: Vec::new() }
     }
 
     /// Serves everybody once, if it is time.
@@ -66,10 +69,10 @@ impl Attendant {
             controls,
         };
         for (worker, state) in call.others.iter_mut().flat_map(|all| all.iter_mut()).enumerate() {
-            counter(worker).serve_all(&mut state.clients);
+            counter(worker).serve_all(&mut state.clients, &mut self.streams);
         }
         let holds_up = call.runner.neighbours.as_mut().is_none_or(|neighbours| {
-            neighbours.visit_held_up(&mut |all| counter(own).serve_all(all))
+            neighbours.visit_held_up(&mut |all| counter(own).serve_all(all, &mut self.streams))
         });
         // The first worker, which accepts, may be in a command that cannot wait aside for the script.
         let long_ago = now().saturating_add(-STANDSTILL_MS);
@@ -91,7 +94,7 @@ impl Attendant {
                 }
             }
         }
-        for client in &mut self.arrived {
+        for client in self.arrived.iter_mut().chain(self.streams.iter_mut().map(|(_, it)| it)) {
             counter(own).serve(client, 0);
         }
         self.next = Instant::now() + REST.max(begun.elapsed() * SHARE);
@@ -114,7 +117,8 @@ impl Attendant {
 
     /// The script is over: the new connections belong to its worker from now on.
     pub(super) fn end(self, server: &Server, worker: usize) {
-        for client in self.arrived {
+        let arrived = self.arrived.into_iter().map(|client| (worker, client));
+        for (worker, client) in arrived.chain(self.streams) {
             server.post(worker, WorkerMessage::Attended(Box::new(client)));
         }
     }
@@ -145,11 +149,21 @@ struct Counter<'s> {
 }
 
 impl Counter<'_> {
-    fn serve_all(&self, client_slots: &mut [ClientSlot]) {
+    fn serve_all(&self, client_slots: &mut [ClientSlot], streams: &mut Vec<(usize, Client)>) {
         for (at, client_slot) in client_slots.iter_mut().enumerate() {
             let token = u64::from(client_slot.generation()) << 32 | at as u64;
-            if let Some(client) = &mut client_slot.client {
+            let Some(client) = &mut client_slot.client else { continue };
+            let Some(Multiplexed::Trunk(trunk)) = &client.connection.multiplexed else {
                 self.serve(client, token);
+                continue;
+            };
+            // The worker finds a broken socket itself, but would not find a broken frame again.
+            if trunk.receive(&mut [0; READ_MAX]).and_then(|()| trunk.flush()).is_err() {
+                trunk.close();
+            }
+            while let Some(stream) = trunk.accept() {
+                let client = self.server.client_of_stream(client, stream, now());
+                streams.extend(client.map(|client| (self.worker, client)));
             }
         }
     }
@@ -198,7 +212,7 @@ impl Counter<'_> {
             }
         }
         let mut bytes = [0; READ_MAX];
-        let ReadOutcome::Bytes(count) = client.connection.stream.read(&mut bytes) else { return };
+        let ReadOutcome::Bytes(count) = client.connection.read(&mut bytes) else { return };
         client.session.totals.received += count as u64;
         client.session.active = now();
         client.connection.input.add(bytes.get(..count).unwrap_or_default());
@@ -221,7 +235,7 @@ impl Counter<'_> {
         }
         self.server.replication.send_to_replicas(&self.server.journal);
         let unsent = client.session.out.get(client.session.delivery.sent..).unwrap_or_default();
-        let WriteOutcome::Bytes(count) = client.connection.stream.write(unsent) else {
+        let WriteOutcome::Bytes(count) = client.connection.write(unsent) else {
             return false;
         };
         client.session.totals.sent += count as u64;

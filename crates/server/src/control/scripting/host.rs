@@ -170,6 +170,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
     ) -> Self {
         let server = call.runner.server;
         let flags = what.0.flags();
+        call.session.running.has_run_script = true;
         let is_own = locked.is_none() && call.transaction.is_none();
         if is_own {
             call.transaction = Some(Transaction::of(server.effect_log()));

@@ -9,7 +9,7 @@
 use larder_commands::rules::Special;
 use larder_commands::{Args, Begin, Command, Find, Flags, KeySpec, Run};
 use larder_engine::registry::Registry;
-use larder_forward::topology::{is_one_shard, needs_several_nodes};
+use larder_forward::topology::needs_several_nodes;
 use larder_script::{Argument, CommandCall, Extent, Reach};
 
 use crate::server::Server;
@@ -32,7 +32,8 @@ pub fn extent_of(registry: &Registry, call: &CommandCall) -> Extent {
     }
 }
 
-/// Whether code may call a command that one node cannot answer for the whole cluster.
+/// Whether code names a command that one node cannot answer for the whole cluster. Names that it computes do not count: most
+/// such scripts are harmless, and programs that use them would stop working.
 pub fn may_need_several_nodes(server: &Server, reach: &Reach) -> bool {
     if reach.extent(|call| extent_of(&server.registry, call)) != Extent::Everything {
         return false;
@@ -44,10 +45,9 @@ pub fn may_need_several_nodes(server: &Server, reach: &Reach) -> bool {
         Some(Argument::Text(name)) => {
             server.registry.find(name).is_some_and(|it| is_wide(it.command))
         }
-        // With one shard, the few commands for all nodes are no reason to refuse every script that computes a name.
-        _ => !is_one_shard(table),
+        _ => false,
     };
-    reach.calls().map_or_else(|| !is_one_shard(table), |calls| calls.iter().any(may_be_wide))
+    reach.calls().is_some_and(|calls| calls.iter().any(may_be_wide))
 }
 
 /// Whether a call names nothing but declared keys.

@@ -1,0 +1,219 @@
+//! A trunk: one connection between two Larder nodes that carries a stream for each forwarding client.
+//!
+//! The owner serves each stream as a client of its own. A request that waits there, for a pause, a script or the commit gate,
+//! therefore delays no other client, while the requests of all clients still share system calls. Each direction of a stream has
+//! a [`Window`], so a client that does not read holds back its own replies only.
+//!
+//! A connection becomes a trunk with `CLIENT FORWARDING username STREAMS`. After the reply, both sides send frames. A frame's
+//! header has 13 bytes: the stream (8), the kind (1) and a number (4), all little-endian. The bytes of a stream are plain RESP.
+
+pub mod served;
+#[cfg(test)]
+mod tests;
+
+use crate::buffer::Buffer;
+
+/// How many bytes one side of a stream may send before the other side grants more.
+pub const WINDOW_BYTES: usize = 256 << 10;
+/// A trunk with this many unsent bytes takes no more data. That bounds its memory, and how long a small reply queues.
+pub const UNSENT_BYTES_MAX: usize = 256 << 10;
+/// The streams of one trunk.
+pub const STREAMS_MAX: usize = 1 << 18;
+/// The capacity that an empty buffer keeps, for a trunk and for a stream.
+pub const TRUNK_KEPT_BYTES: usize = 64 << 10;
+pub(crate) const STREAM_KEPT_BYTES: usize = 2 << 10;
+
+const HEADER_BYTES: usize = 13;
+
+/// The owner sends this push before an error that is a request's result, and no refusal, whatever its text says.
+pub const FINAL: &[u8] = b">1\r\n+final\r\n";
+/// The owner sends a push of these bytes and an encoded request when a request blocks and is to be repeated in that form.
+pub const BLOCKED_AS: &[u8] = b">2\r\n+blocked\r\n";
+
+/// The number of a stream. The entry node chooses it, and never uses it again.
+pub type StreamId = u64;
+
+/// How CLIENT UNBLOCK ends a wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unblock {
+    /// As if its time were over.
+    Timeout,
+    /// With [`Unblock::ERROR`].
+    Error,
+}
+
+impl Unblock {
+    /// The reply for [`Unblock::Error`].
+    pub const ERROR: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+}
+
+/// One message about a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Frame<'b> {
+    /// From the entry node: the stream begins.
+    Open,
+    /// Its next bytes. The decoder may report one frame in several pieces.
+    Data(&'b [u8]),
+    /// The receiver of this frame may send so many more bytes.
+    Credit(usize),
+    /// From the entry node: the client sends nothing more, and may still read.
+    End,
+    /// The stream is over. The owner drops the requests that it has not run.
+    Close,
+    /// From the entry node: ends the wait of a blocked request. It does nothing if none is blocked.
+    Unblock(Unblock),
+    /// From the entry node, which asks whether the trunk works. The stream is ignored.
+    Ping,
+    /// The answer.
+    Pong,
+}
+
+/// The peer broke the rules of a trunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the node broke the protocol: {0}")]
+pub struct TrunkError(pub &'static str);
+
+impl Frame<'_> {
+    /// Appends the frame for this stream.
+    #[inline]
+    pub fn encode(self, stream: StreamId, out: &mut Buffer) {
+        let (kind, number) = match self {
+            Frame::Open => (0, 0),
+            Frame::Data(bytes) => (1, bytes.len()),
+            Frame::Credit(bytes) => (2, bytes),
+            Frame::End => (3, 0),
+            Frame::Close => (4, 0),
+            Frame::Unblock(how) => (5, usize::from(how == Unblock::Error)),
+            Frame::Ping => (6, 0),
+            Frame::Pong => (7, 0),
+        };
+        let Ok(number) = u32::try_from(number) else { unreachable!("a window bounds the number") };
+        let out = out.end();
+        out.extend_from_slice(&stream.to_le_bytes());
+        out.push(kind);
+        out.extend_from_slice(&number.to_le_bytes());
+        if let Frame::Data(bytes) = self {
+            out.extend_from_slice(bytes);
+        }
+    }
+}
+
+/// Finds the frames in the bytes of a trunk. It copies no data.
+#[derive(Debug, Default)]
+pub struct Decoder {
+    /// The beginning of a header.
+    partial: Vec<u8>,
+    /// The stream whose data comes next, and how many bytes of it.
+    data: (StreamId, usize),
+}
+
+impl Decoder {
+    /// Takes the next frame from `bytes`; `None` when they are used up.
+    ///
+    /// # Errors
+    /// The frame is of an unknown kind.
+    #[inline]
+    pub fn next<'b>(
+        &mut self,
+        bytes: &mut &'b [u8],
+    ) -> Result<Option<(StreamId, Frame<'b>)>, TrunkError> {
+        while self.data.1 == 0 {
+            let Some([id @ .., kind, a, b, c, d]) = self.header(bytes) else { return Ok(None) };
+            let (stream, number) = (u64::from_le_bytes(id), u32::from_le_bytes([a, b, c, d]));
+            let frame = match kind {
+                0 => Frame::Open,
+                1 => {
+                    self.data = (stream, number as usize);
+                    continue;
+                }
+                2 => Frame::Credit(number as usize),
+                3 => Frame::End,
+                4 => Frame::Close,
+                5 => Frame::Unblock(if number == 0 { Unblock::Timeout } else { Unblock::Error }),
+                6 => Frame::Ping,
+                7 => Frame::Pong,
+                _ => return Err(TrunkError("a frame is of an unknown kind")),
+            };
+            return Ok(Some((stream, frame)));
+        }
+        let data;
+        (data, *bytes) = bytes.split_at(self.data.1.min(bytes.len()));
+        self.data.1 -= data.len();
+        Ok((!data.is_empty()).then_some((self.data.0, Frame::Data(data))))
+    }
+
+    #[inline]
+    fn header(&mut self, bytes: &mut &[u8]) -> Option<[u8; HEADER_BYTES]> {
+        if self.partial.is_empty()
+            && let Some((header, rest)) = bytes.split_first_chunk()
+        {
+            *bytes = rest;
+            return Some(*header);
+        }
+        let more;
+        (more, *bytes) = bytes.split_at((HEADER_BYTES - self.partial.len()).min(bytes.len()));
+        self.partial.extend_from_slice(more);
+        let header = *self.partial.first_chunk()?;
+        self.partial.clear();
+        Some(header)
+    }
+}
+
+/// The flow control of both directions of a stream, as one side sees it.
+#[derive(Debug, Default)]
+pub struct Window {
+    /// Bytes that were sent, and that the peer has not granted again.
+    sent: usize,
+    /// Bytes that were received, and that this side has not granted again.
+    received: usize,
+}
+
+impl Window {
+    /// Whether the peer takes more bytes.
+    pub fn has_credit(&self) -> bool {
+        self.sent < WINDOW_BYTES
+    }
+
+    /// Sends as many of `bytes` as the peer takes, and returns their number.
+    #[inline]
+    pub fn send(&mut self, stream: StreamId, bytes: &[u8], out: &mut Buffer) -> usize {
+        let bytes = bytes.get(..WINDOW_BYTES - self.sent).unwrap_or(bytes);
+        if !bytes.is_empty() {
+            self.sent += bytes.len();
+            Frame::Data(bytes).encode(stream, out);
+        }
+        bytes.len()
+    }
+
+    /// Takes a [`Frame::Credit`].
+    ///
+    /// # Errors
+    /// The peer grants more than was sent.
+    pub fn add_credit(&mut self, bytes: usize) -> Result<(), TrunkError> {
+        self.sent = self.sent.checked_sub(bytes).ok_or(TrunkError("it grants too much"))?;
+        Ok(())
+    }
+
+    /// Counts a [`Frame::Data`].
+    ///
+    /// # Errors
+    /// The peer sends more than it was granted.
+    #[inline]
+    pub fn receive(&mut self, bytes: usize) -> Result<(), TrunkError> {
+        self.received += bytes;
+        if self.received > WINDOW_BYTES { Err(TrunkError("it sends too much")) } else { Ok(()) }
+    }
+
+    /// Whether credit is worth a frame, if `unread` of the received bytes are still held. A peer without credit is always due
+    /// some once all its bytes are read.
+    #[inline]
+    pub fn is_due(&self, unread: usize) -> bool {
+        self.received - unread >= WINDOW_BYTES / 2
+    }
+
+    /// Grants all received bytes again but the `unread` ones.
+    pub fn grant(&mut self, stream: StreamId, unread: usize, out: &mut Buffer) {
+        Frame::Credit(self.received - unread).encode(stream, out);
+        self.received = unread;
+    }
+}

@@ -1,0 +1,178 @@
+//! A trunk from another node, and its streams, as the connections of this node's clients use them.
+//!
+//! The trunk stays a client that runs no command, so `maxclients`, CLIENT KILL and changes of its user apply to it. Each stream
+//! is a further client on the same worker, which reads and writes memory instead of a socket. The state is behind a lock because
+//! the thread of a slow script holds one of these clients while another thread serves the rest.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use larder_forward::trunk::StreamId;
+use larder_forward::trunk::served::{Readiness, Streams};
+use larder_net::{ReadOutcome, Stream, WriteOutcome};
+use parking_lot::Mutex;
+
+/// The reads of one trunk in one turn.
+const READS_MAX: usize = 16;
+
+/// The numbers of the trunks that a worker must look at, because they have news or output.
+pub type Agenda = Arc<Mutex<Vec<u64>>>;
+
+/// What a connection has to do with a trunk.
+pub enum Multiplexed {
+    /// It is the trunk.
+    Trunk(Arc<Trunk>),
+    /// It is one of the streams.
+    Stream(TrunkStream),
+}
+
+/// The owner's end of a trunk.
+pub struct Trunk {
+    /// The ID of its client.
+    pub number: u64,
+    /// Its connection.
+    pub socket: Arc<Stream>,
+    streams: Mutex<Streams>,
+    agenda: Agenda,
+    is_on_agenda: AtomicBool,
+}
+
+impl Trunk {
+    /// A trunk whose connection has yet to send `handshake`.
+    pub fn new(number: u64, socket: Arc<Stream>, handshake: &[u8], agenda: Agenda) -> Arc<Trunk> {
+        let (streams, is_on_agenda) =
+            (Mutex::new(Streams::after(handshake)), AtomicBool::new(false));
+        let trunk = Trunk { number, socket, streams, agenda, is_on_agenda };
+        trunk.put_on_agenda();
+        Arc::new(trunk)
+    }
+
+    /// Has the worker look at the trunk before it sleeps.
+    pub fn put_on_agenda(&self) {
+        if !self.is_on_agenda.swap(true, Ordering::AcqRel) {
+            self.agenda.lock().push(self.number);
+        }
+    }
+
+    /// The worker has taken the trunk's number from the agenda.
+    pub fn note_off_agenda(&self) {
+        self.is_on_agenda.store(false, Ordering::Release);
+    }
+
+    /// Reads the socket, and hands the bytes to their streams.
+    ///
+    /// # Errors
+    /// The trunk must be closed.
+    pub fn receive(&self, buffer: &mut [u8]) -> io::Result<()> {
+        // The reactor reports again what stays in the socket, but not what TLS has decrypted already.
+        let (mut reads, mut has_more) = (0, true);
+        while has_more && reads < READS_MAX || self.socket.holds_input() {
+            let count = match self.socket.read(buffer) {
+                ReadOutcome::Bytes(count) => count,
+                ReadOutcome::WouldBlock => break,
+                ReadOutcome::Closed => return Err(io::ErrorKind::UnexpectedEof.into()),
+                ReadOutcome::Failed(error) => return Err(error),
+            };
+            self.put_on_agenda();
+            let bytes = buffer.get(..count).unwrap_or_default();
+            self.streams.lock().receive(bytes).map_err(io::Error::other)?;
+            (reads, has_more) = (reads + 1, count == buffer.len());
+        }
+        Ok(())
+    }
+
+    /// Gives the socket as much output as it takes. Returns whether some is left.
+    ///
+    /// # Errors
+    /// The trunk must be closed.
+    pub fn flush(&self) -> io::Result<bool> {
+        self.send(&mut self.streams.lock())
+    }
+
+    fn send(&self, streams: &mut Streams) -> io::Result<bool> {
+        if !streams.unsent().is_empty() {
+            match self.socket.write(streams.unsent()) {
+                WriteOutcome::Bytes(count) => streams.note_sent(count),
+                WriteOutcome::Failed(error) => return Err(error),
+            }
+        }
+        Ok(!streams.unsent().is_empty())
+    }
+
+    /// The next stream that needs a client.
+    pub fn accept(self: &Arc<Self>) -> Option<TrunkStream> {
+        let id = self.streams.lock().accept()?;
+        Some(TrunkStream { trunk: Arc::clone(self), id })
+    }
+
+    /// The next stream that has changed.
+    pub fn poll(&self) -> Option<Readiness> {
+        self.streams.lock().poll()
+    }
+
+    /// Whether [`Trunk::accept`] or [`Trunk::poll`] may have something.
+    pub fn has_news(&self) -> bool {
+        self.streams.lock().has_news()
+    }
+
+    /// Ends the connection, and cancels all streams.
+    pub fn close(&self) {
+        self.socket.shutdown();
+        self.streams.lock().cancel_all();
+        self.put_on_agenda();
+    }
+}
+
+/// One stream of a trunk. Dropping it closes it.
+pub struct TrunkStream {
+    trunk: Arc<Trunk>,
+    id: StreamId,
+}
+
+impl TrunkStream {
+    /// As [`Stream::read`].
+    pub fn read(&self, buffer: &mut [u8]) -> ReadOutcome {
+        let count = self.trunk.streams.lock().read(self.id, buffer);
+        // Reading may grant credit.
+        self.trunk.put_on_agenda();
+        match count {
+            None => ReadOutcome::Closed,
+            Some(0) => ReadOutcome::WouldBlock,
+            Some(count) => ReadOutcome::Bytes(count),
+        }
+    }
+
+    /// As [`Stream::write`]. The bytes leave with those of the other streams at the end of the turn, or when the trunk is full.
+    pub fn write(&self, bytes: &[u8]) -> WriteOutcome {
+        self.trunk.put_on_agenda();
+        let mut streams = self.trunk.streams.lock();
+        if streams.is_full()
+            && let Err(error) = self.trunk.send(&mut streams)
+        {
+            return WriteOutcome::Failed(error);
+        }
+        match streams.write(self.id, bytes) {
+            Some(count) => WriteOutcome::Bytes(count),
+            None => WriteOutcome::Failed(io::ErrorKind::ConnectionReset.into()),
+        }
+    }
+
+    /// Whether bytes wait to be read. No event reports them again.
+    pub fn holds_input(&self) -> bool {
+        self.trunk.streams.lock().has_input(self.id)
+    }
+
+    /// Has the stream reported for the client with this token, once now and then after each change.
+    pub fn watch(&self, token: u64) {
+        self.trunk.streams.lock().watch(self.id, token);
+        self.trunk.put_on_agenda();
+    }
+}
+
+impl Drop for TrunkStream {
+    fn drop(&mut self) {
+        self.trunk.streams.lock().close(self.id);
+        self.trunk.put_on_agenda();
+    }
+}

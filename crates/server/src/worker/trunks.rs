@@ -1,0 +1,222 @@
+//! The trunks that other nodes have opened to this worker. It reads and writes their sockets, and turns what happens to a stream
+//! into the event that a socket would cause, so the rest of the worker serves a stream like any connection.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use larder_forward::trunk::served::Readiness;
+use larder_net::{Event, Interest, Token};
+use parking_lot::MutexGuard;
+
+use super::Worker;
+use crate::client::connection::Client;
+use crate::client::trunk::{Agenda, Multiplexed, Trunk};
+use crate::control::client::end_wait;
+use crate::durability::gate::Passage;
+use crate::node::client_slots::WorkerState;
+use crate::node::worker_messages::WorkerMessage;
+use crate::system::log::warning;
+
+/// The reactor's tokens of trunks start here, between those of listeners and of links.
+pub(super) const TOKENS: u64 = 5 << 61;
+const READ_BYTES: usize = 64 << 10;
+
+/// A worker's trunks.
+#[derive(Default)]
+pub(super) struct Trunks {
+    by_number: BTreeMap<u64, Served>,
+    agenda: Agenda,
+    /// A copy of the agenda, for its capacity.
+    due: Vec<u64>,
+    buffer: Vec<u8>,
+    /// How many trunks this worker has dealt out.
+    dealt: usize,
+}
+
+struct Served {
+    trunk: Arc<Trunk>,
+    /// Its client; `None` once that is closed, until its streams are too.
+    token: Option<u64>,
+    interest: Interest,
+}
+
+impl Trunks {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_number.is_empty()
+    }
+
+    /// Whether the worker must not sleep.
+    #[inline]
+    pub(super) fn are_due(&self) -> bool {
+        !self.is_empty() && !self.agenda.lock().is_empty()
+    }
+
+    /// The client of a trunk has been released.
+    pub(super) fn close(&mut self, trunk: &Trunk) {
+        trunk.close();
+        if let Some(served) = self.by_number.get_mut(&trunk.number) {
+            served.token = None;
+        }
+    }
+}
+
+impl Worker {
+    /// Passes on a connection that becomes a trunk. A trunk cannot follow the load as other connections do, because its streams
+    /// would have to move with it, so trunks are dealt out among all workers.
+    pub(super) fn deal_trunk(&mut self, mut client: Box<Client>) {
+        client.connection.accounted = 0;
+        self.server.reports.note_admitted();
+        self.trunks.dealt += 1;
+        let worker = (self.number + self.trunks.dealt - 1) % self.server.workers.len();
+        self.server.post(worker, WorkerMessage::Trunk(client));
+    }
+
+    /// Begins to serve a trunk.
+    pub(super) fn adopt_trunk(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        mut client: Box<Client>,
+    ) {
+        self.server.reports.note_arrived(self.number);
+        self.make_counts(state);
+        let Client { connection, session } = &mut *client;
+        // The user may have changed while no worker had the connection.
+        let user = self.server.users.all().find(session.username()).cloned();
+        let is_sound = user.is_some()
+            && connection.input.is_empty()
+            && self.server.durability.gate.passage(session.delivery.depends, self.now)
+                == Passage::Open;
+        let Some(user) = user.filter(|_| is_sound) else {
+            let token = state.add_client(client);
+            return self.close(state, token);
+        };
+        session.log_in(user);
+        let (number, socket) = (session.id, Arc::clone(&connection.stream));
+        let handshake = session.out.get(session.delivery.sent..).unwrap_or_default();
+        let trunk = Trunk::new(number, socket, handshake, Arc::clone(&self.trunks.agenda));
+        connection.multiplexed = Some(Multiplexed::Trunk(Arc::clone(&trunk)));
+        client.drop_output();
+        let (token, interest) = (state.add_client(client), Interest::Read);
+        let watched = self.reactor.register(&trunk.socket, Token(TOKENS + number), interest);
+        self.trunks.by_number.insert(number, Served { trunk, token: Some(token), interest });
+        self.trunks.buffer.resize(READ_BYTES, 0);
+        if let Err(error) = watched {
+            self.fail_trunk(state, number, &error);
+        }
+    }
+
+    /// Handles an event of a trunk's socket.
+    pub(super) fn on_trunk_event(&mut self, state: &mut MutexGuard<'_, WorkerState>, event: Event) {
+        let number = event.token.0 - TOKENS;
+        let Some(Served { trunk, .. }) = self.trunks.by_number.get(&number) else { return };
+        trunk.put_on_agenda();
+        if event.readable
+            && let Err(error) = trunk.receive(&mut self.trunks.buffer)
+        {
+            self.fail_trunk(state, number, &error);
+        }
+        self.serve_streams(state, number);
+    }
+
+    /// Serves the streams that have changed without an event of their trunk.
+    pub(super) fn serve_trunks(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        let mut due = std::mem::take(&mut self.trunks.due);
+        due.extend(self.trunks.agenda.lock().iter());
+        for number in due.drain(..) {
+            self.serve_streams(state, number);
+        }
+        self.trunks.due = due;
+    }
+
+    /// Takes one change at a time: reading may run a slow script, whose stand-in then finds the other changes.
+    fn serve_streams(&mut self, state: &mut MutexGuard<'_, WorkerState>, number: u64) {
+        let Some(served) = self.trunks.by_number.get(&number) else { return };
+        let (trunk, own) = (Arc::clone(&served.trunk), served.token);
+        while let Some(stream) = trunk.accept() {
+            let parent = own.and_then(|token| state.client(token));
+            if let Some(client) =
+                parent.and_then(|it| self.server.client_of_stream(it, stream, self.now))
+            {
+                let token = state.add_client(Box::new(client));
+                self.take_over(state, token);
+            }
+        }
+        while let Some(readiness) = trunk.poll() {
+            self.on_readiness(state, readiness);
+        }
+    }
+
+    fn on_readiness(&mut self, state: &mut MutexGuard<'_, WorkerState>, readiness: Readiness) {
+        let Readiness { token, has_input, has_ended, has_room, is_cancelled, unblock } = readiness;
+        // A client that runs a slow script is watched again when it returns.
+        let Some(client) = state.client(token) else { return };
+        if is_cancelled {
+            return self.close(state, token);
+        }
+        if let Some(how) = unblock {
+            end_wait(&self.server, client, how);
+        }
+        let (readable, writable) = match client.connection.interest {
+            Interest::Read | Interest::Arrivals => (has_input || has_ended, false),
+            Interest::Both => (has_input || has_ended, has_room),
+            Interest::Write => (false, has_room),
+            Interest::End => (has_ended, false),
+            Interest::Hangup => (false, false),
+        };
+        let ended = readable && has_ended;
+        self.on_event(
+            state,
+            Event { token: Token(token), readable, ended, writable, closed: false },
+        );
+    }
+
+    /// Writes each trunk that has something to send, once.
+    pub(super) fn flush_trunks(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        let mut due = std::mem::take(&mut self.trunks.due);
+        due.append(&mut self.trunks.agenda.lock());
+        for number in due.drain(..) {
+            if let Err(error) = self.flush_trunk(number) {
+                self.fail_trunk(state, number, &error);
+            }
+        }
+        self.trunks.due = due;
+    }
+
+    fn flush_trunk(&mut self, number: u64) -> io::Result<()> {
+        let Some(Served { trunk, token, interest }) = self.trunks.by_number.get_mut(&number) else {
+            return Ok(());
+        };
+        trunk.note_off_agenda();
+        if token.is_some() {
+            let wanted = if trunk.flush()? { Interest::Both } else { Interest::Read };
+            if std::mem::replace(interest, wanted) != wanted {
+                self.reactor.modify(&trunk.socket, Token(TOKENS + number), wanted)?;
+            }
+        }
+        if trunk.has_news() {
+            trunk.put_on_agenda();
+        } else if token.is_none() && Arc::strong_count(trunk) == 1 {
+            self.trunks.by_number.remove(&number);
+        }
+        Ok(())
+    }
+
+    fn fail_trunk(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        number: u64,
+        error: &io::Error,
+    ) {
+        let Some(Served { trunk, token: Some(token), .. }) = self.trunks.by_number.get(&number)
+        else {
+            return;
+        };
+        // The other node closes trunks that it does not need.
+        if error.kind() == io::ErrorKind::Other {
+            warning(&format!("The forwarding link from {} failed: {error}", trunk.socket.peer()));
+        }
+        self.close(state, *token);
+    }
+}
