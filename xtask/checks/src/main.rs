@@ -61,6 +61,7 @@ fn main() -> Result<()> {
         "hit-ratio" => hit_ratio::run(args),
         "instructions" => compare::instructions::run(args),
         "memory" => memory::run(args),
+        "neighbours" => measure::neighbours::run(args),
         "no-loss-cost" => compare::no_loss::run(args),
         "overcommit" => overcommit::run(args),
         "regions" => measure::regions::run(args),

@@ -1,5 +1,6 @@
 //! `cargo xtask forward-cost`: what a forwarded GET costs beside nutcracker with a Redis behind it, and what a local key costs on
 //! the forwarding port beside the usual port. The sides take turns, so that both meet the same machine.
+//! `--peer PROGRAM` compares with another build of Larder in place of nutcracker.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -22,36 +23,57 @@ type Side = (u16, Vec<u32>);
 
 /// Prints one line for each load.
 pub fn run(args: &[String]) -> Result<()> {
-    let seconds = args
-        .iter()
-        .skip_while(|arg| *arg != "--seconds")
-        .nth(1)
-        .map_or(Ok(2.0), |text| text.parse())?;
+    let option = |name: &str| args.iter().skip_while(|arg| *arg != name).nth(1);
+    let seconds = option("--seconds").map_or(Ok(2.0), |text| text.parse())?;
     let time = Duration::from_secs_f64(seconds) / ROUNDS;
     let [owner, entry] = one_shard(&foreign::measured(args)?)?;
-    let redis = Server::start(&foreign::peer(Peer::Redis74)?)?;
-    let folder = Folder::new("nutcracker");
-    let proxy = nutcracker(&folder, redis.port)?;
-    for server in [&owner, &redis] {
-        let mut client = server.connect()?;
-        for key in 0..KEYS {
-            client.expect(&["SET", &format!("key:{key:012}"), &"y".repeat(100)])?;
-        }
+    fill(&owner)?;
+    let forwarded: Side = (entry.port, vec![entry.pid(), owner.pid()]);
+    let beside = |peer: Side| {
+        println!(
+            "A forwarded GET: Larder, the peer, and their ratio. CPU is that of all processes."
+        );
+        let sides = [forwarded.clone(), peer];
+        let loads = [(1, 1), (50, 1), (1, 16), (50, 16)];
+        loads.into_iter().try_for_each(|load| compare(&sides, ["get"; 2], load, time))
+    };
+    if let Some(program) = option("--peer") {
+        let [owner, entry] = one_shard(program)?;
+        fill(&owner)?;
+        beside((entry.port, vec![entry.pid(), owner.pid()]))?;
+    } else {
+        let (redis, folder) =
+            (Server::start(&foreign::peer(Peer::Redis74)?)?, Folder::new("nutcracker"));
+        let proxy = nutcracker(&folder, redis.port)?;
+        fill(&redis)?;
+        beside((proxy.port, vec![proxy.child.id(), redis.pid()]))?;
     }
-    let forwarded = [
-        (entry.port, vec![entry.pid(), owner.pid()]),
-        (proxy.port, vec![proxy.child.id(), redis.pid()]),
-    ];
-    println!(
-        "A forwarded GET: Larder, nutcracker with Redis, and their ratio. CPU is that of all processes."
-    );
-    for load in [(1, 1), (50, 1), (1, 16), (50, 16)] {
-        compare(&forwarded, "get", load, time)?;
+    let mut client = owner.connect()?;
+    for key in 0..KEYS {
+        client.expect(&[
+            "CACHE.SET",
+            &format!("ent:{key:012}"),
+            &"y".repeat(100),
+            "TTL",
+            "3600000",
+        ])?;
+    }
+    println!("Forwarded: CACHE.GET with WAIT, GET, and their ratio.");
+    for load in [(50, 1), (50, 16)] {
+        compare(&[forwarded.clone(), forwarded.clone()], ["cache-get", "get"], load, time)?;
     }
     println!("A local key: the forwarding port, the usual port, and their ratio.");
     let local = [open_port(&owner)?, owner.port].map(|port| (port, vec![owner.pid()]));
     for (name, depth) in [("get", 1), ("get", 16), ("set", 1), ("set", 16)] {
-        compare(&local, name, (50, depth), time)?;
+        compare(&local, [name; 2], (50, depth), time)?;
+    }
+    Ok(())
+}
+
+fn fill(server: &Server) -> Result<()> {
+    let mut client = server.connect()?;
+    for key in 0..KEYS {
+        client.expect(&["SET", &format!("key:{key:012}"), &"y".repeat(100)])?;
     }
     Ok(())
 }
@@ -79,15 +101,16 @@ fn nutcracker(folder: &Folder, backend: u16) -> Result<larder_testing::Server> {
 
 fn compare(
     sides: &[Side; 2],
-    name: &str,
+    names: [&str; 2],
     (connections, depth): (usize, usize),
     time: Duration,
 ) -> Result<()> {
-    let workload = WORKLOADS.iter().find(|workload| workload.name == name).context("a workload")?;
-    let (mut pipeline, mut rng) = (Pipeline::new(*workload, depth, KEYS), Rng::new(1));
+    let ([name, _], mut rng) = (names, Rng::new(1));
     let mut results: [(Cpu, Vec<u32>); 2] = Default::default();
     for _ in 0..ROUNDS {
-        for ((port, pids), (cpu, took)) in sides.iter().zip(&mut results) {
+        for (((port, pids), name), (cpu, took)) in sides.iter().zip(names).zip(&mut results) {
+            let workload = WORKLOADS.iter().find(|it| it.name == name).context("a workload")?;
+            let mut pipeline = Pipeline::new(*workload, depth, KEYS);
             let mut lanes = Lanes::connect(*port, connections, false)?;
             lanes.drive(&mut pipeline, &mut rng, time / 4, &mut Vec::new())?;
             let before: Vec<Cpu> = pids.iter().map(|pid| Cpu::of(*pid)).collect::<Result<_>>()?;

@@ -6,6 +6,7 @@ pub mod forward_cost;
 pub mod hit_ratio;
 pub mod memcached;
 pub mod memory;
+pub mod neighbours;
 pub mod overcommit;
 pub mod regions;
 pub mod resync;

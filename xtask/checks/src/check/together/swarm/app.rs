@@ -43,6 +43,11 @@ impl<'s> App<'s> {
         App { stage, rng: Rng::new(seed), served: 0, port, wires, routes, last_error }
     }
 
+    /// Whether it uses the forwarding port.
+    pub fn forwards(&self) -> bool {
+        self.port == Port::Forwarding
+    }
+
     /// One of the items, at random.
     pub fn pick<T: Copy>(&mut self, items: &[T]) -> T {
         items[self.rng.below_usize(items.len())]
@@ -135,14 +140,6 @@ impl<'s> App<'s> {
                 _ if !is_inner && is_refusal(&error) => {
                     self.served += u64::from(error.contains("OOM"));
                     return Outcome::Refused;
-                }
-                ("EXECABORT", _)
-                    if self.port == Port::Forwarding
-                        && !is_inner
-                        && error.ends_with("previous errors.") =>
-                {
-                    self.stage.report("forwarded-abort-hides-cause", self.last_error.clone());
-                    return Outcome::Unknown;
                 }
                 _ => {
                     let text = format!("{:.80}: {}", commands.join("; "), self.last_error);

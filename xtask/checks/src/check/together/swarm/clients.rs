@@ -5,6 +5,7 @@ mod counters;
 mod expiring;
 pub mod memcached;
 mod probes;
+mod queues;
 mod values;
 
 use anyhow::Result;
@@ -55,13 +56,16 @@ pub const CLIENTS: &[ClientRow] = &[
     client("transactions", one::<values::Transactions>),
     client("documents", one::<values::Documents>),
     client("blocking-reads", || {
-        vec![Box::<values::Producer>::default(), Box::new(values::Consumer)]
+        let [producer, worker] = queues::pair();
+        vec![Box::<values::Producer>::default(), Box::new(values::Consumer), producer, worker]
     }),
     client("shared-counters", one::<counters::SharedCounters>),
     client("leaderboard", one::<counters::Leaderboard>),
     client("keys-with-ttls", one::<expiring::Sessions>),
     client("leases", one::<expiring::Leases>),
-    client("stops-reading", one::<careless::Deaf>),
+    client("stops-reading", || {
+        vec![Box::<careless::Deaf>::default(), Box::<careless::SlowScripts>::default()]
+    }),
     client("readiness-probes", one::<probes::Readiness>),
     ClientRow {
         row: Row { name: "invalidations", needs: &[&[REGIONS]] },

@@ -1,9 +1,11 @@
-//! Clients that strain the servers: one stops reading, and one keeps the memory full. The others must not suffer.
+//! Clients that strain the servers: one stops reading, one runs slow scripts, and one keeps the memory full. The others must not suffer.
+
+use anyhow::Result;
 
 use super::super::app::App;
-use super::super::ledger::Outcome;
+use super::super::ledger::{Outcome, Promise, Tally};
 use super::super::stage::{HOME, TAGS, nap};
-use super::super::wire::Wire;
+use super::super::wire::{Wire, number};
 use super::{Client, WARM_UP_STEPS};
 
 /// Asks for more than its socket holds, or subscribes, and never reads.
@@ -36,6 +38,28 @@ impl Client for Deaf {
 
     fn rest(&mut self, _app: &mut App<'_>) {
         *self = Deaf::default();
+    }
+}
+
+/// Counts with a script that takes long enough for its worker to get a stand-in.
+#[derive(Default)]
+pub struct SlowScripts(Tally);
+
+const COUNTER: &str = "l:{g}kept-scripted";
+/// Takes 15 ms. Its words are separated by tabs, because spaces separate arguments.
+const SLOW: &str = "local\tfunction\tnow()local\tt=redis.call('TIME')return\tt[1]*1e6+t[2]end\t\
+                    local\tover=now()+15e3\twhile\tnow()<over\tdo\tend\treturn\tredis.call('INCR',KEYS[1])";
+
+impl Client for SlowScripts {
+    fn step(&mut self, app: &mut App<'_>) {
+        self.0.record(&app.run(HOME, COUNTER, &format!("EVAL {SLOW} 1 {COUNTER}")), 1);
+        nap(100);
+    }
+
+    fn audit(&mut self, app: &mut App<'_>, promise: &Promise) -> Result<()> {
+        let value = app.insist(HOME, COUNTER, &format!("GET {COUNTER}"))?;
+        app.note(self.0.audit(COUNTER, number(&value).unwrap_or(0), promise.local));
+        Ok(())
     }
 }
 

@@ -1,0 +1,130 @@
+//! `cargo xtask neighbours`: the latency of one client's GETs while a second client floods the owner, a third runs slow scripts and
+//! a fourth waits at the commit gate. All four use the forwarding port of another node, or all four the owner's own port.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use larder_testing::until;
+
+use crate::check::forwarding::one_shard;
+use crate::foreign;
+use crate::process::{Client, Server};
+
+const ROUNDS: usize = 5;
+const ROUND: Duration = Duration::from_secs(2);
+/// Takes 100 ms.
+const SLOW: &str = "local function now() local t = redis.call('TIME') return t[1] * 1e6 + t[2] end \
+                    local over = now() + 1e5 while now() < over do for _ = 1, 1e4 do end end";
+/// The slot of the keys that fill the entry node.
+const FILLED_SLOT: &str = "15495";
+
+/// Prints the percentiles of both ports, and fails if a key was evicted.
+pub fn run(args: &[String]) -> Result<()> {
+    let [owner, entry] = one_shard(&foreign::measured(args)?)?;
+    prepare(&owner, &entry)?;
+    let mut latencies = [Vec::new(), Vec::new()];
+    for _ in 0..ROUNDS {
+        for (node, took) in [&entry, &owner].into_iter().zip(&mut latencies) {
+            measure(node.port, took)?;
+        }
+    }
+    for took in &mut latencies {
+        took.sort_unstable();
+    }
+    println!("GET beside three careless clients: forwarded, on the owner's port, and their ratio.");
+    for (name, share) in [("p50", 500), ("p99", 990), ("p99.9", 999)] {
+        let [forwarded, direct] =
+            latencies.each_ref().map(|took| took[took.len() * share / 1000].as_secs_f64() * 1e6);
+        println!("{name:<6} {forwarded:>8.0} {direct:>8.0} µs {:.2}", forwarded / direct);
+    }
+    for node in [&entry, &owner] {
+        let stats = node.connect()?.text(&["INFO", "stats"])?;
+        ensure!(
+            stats.contains("evicted_keys:0\r"),
+            "the node on port {} has evicted keys",
+            node.port
+        );
+    }
+    println!("No key was evicted.");
+    Ok(())
+}
+
+/// Gives both nodes `maxmemory 100mb` and the entry node 20 MB of keys, and makes the owner's writes wait for its disk.
+fn prepare(owner: &Server, entry: &Server) -> Result<()> {
+    let (mut direct, mut forwarded) = (owner.connect()?, entry.connect()?);
+    let nodes = direct.text(&["CLUSTER", "NODES"])?;
+    let other = nodes.lines().find(|line| !line.contains("myself")).context("the entry node")?;
+    let id = other.split(' ').next().unwrap_or_default();
+    direct.expect(&[
+        "CLUSTER",
+        "MIGRATESLOTS",
+        "SLOTSRANGE",
+        FILLED_SLOT,
+        FILLED_SLOT,
+        "NODE",
+        id,
+    ])?;
+    until("the slot has moved", || direct.call(&["GET", "a"]).is_ok_and(|reply| reply.is_error()));
+    for client in [&mut direct, &mut forwarded] {
+        client.expect(&[
+            "CONFIG",
+            "SET",
+            "maxmemory",
+            "100mb",
+            "maxmemory-policy",
+            "allkeys-lru",
+        ])?;
+    }
+    direct.expect(&["CONFIG", "SET", "appendonly", "yes", "appendfsync", "always"])?;
+    for key in 0..200 {
+        forwarded.expect(&["SETRANGE", &format!("{{a}}{key}"), "99999", "x"])?;
+    }
+    direct.expect(&["SETRANGE", "large", "999999", "x"])?;
+    direct.expect(&["SET", "small", &"y".repeat(100)])?;
+    Ok(())
+}
+
+fn measure(port: u16, took: &mut Vec<Duration>) -> Result<()> {
+    let is_over = &AtomicBool::new(false);
+    let repeat = |words: &[&str]| {
+        let mut client = Client::connect(port)?;
+        while !is_over.load(Ordering::Relaxed) {
+            client.expect(words)?;
+        }
+        anyhow::Ok(())
+    };
+    let flood = || {
+        while !is_over.load(Ordering::Relaxed) {
+            let mut client = Client::connect(port)?;
+            client.send_all(&vec![vec![b"GET".to_vec(), b"large".to_vec()]; 256])?;
+            thread::sleep(Duration::from_millis(250));
+        }
+        anyhow::Ok(())
+    };
+    let mut read = || {
+        let (mut client, begun) = (Client::connect(port)?, Instant::now());
+        while begun.elapsed() < ROUND {
+            let sent = Instant::now();
+            client.expect(&["GET", "small"])?;
+            took.push(sent.elapsed());
+            // Without a pause, the many fast requests between two stalls would hide the stalls.
+            thread::sleep(Duration::from_millis(1));
+        }
+        anyhow::Ok(())
+    };
+    thread::scope(|scope| {
+        let others = [
+            scope.spawn(flood),
+            scope.spawn(|| repeat(&["EVAL", SLOW, "1", "scripted"])),
+            scope.spawn(|| repeat(&["INCR", "gated"])),
+        ];
+        let result = read();
+        is_over.store(true, Ordering::Relaxed);
+        for other in others {
+            other.join().ok().context("a client has panicked")??;
+        }
+        result
+    })
+}
