@@ -126,6 +126,8 @@ pub const LONG: Tier = Tier {
             &[Need::Libfaketime],
             &[Check("together sweep"), Check("together swarm --seed 2 --minutes 20 --keep-going")],
         ),
+        // It compiles twice from nothing, so it must not be the last to begin.
+        step("installed", &[], &[Check("installed")]),
         step("upgrade", &[], &[Check("upgrade")]),
         step(
             "operate",
@@ -223,7 +225,6 @@ pub const LONG: Tier = Tier {
                 "SERVER=SUBJECT test --package larder-client --features tls,lz4,snappy,zstd --lib --test servers",
             )],
         ),
-        step("installed", &[], &[Check("installed")]),
         timed(UNIT_TESTS),
         timed(PROGRAM_TESTS),
         timed(step("bad-input", &[REDIS_74], &[Check("bad-input")])),

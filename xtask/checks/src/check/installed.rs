@@ -30,11 +30,8 @@ pub fn run() -> Result<()> {
     let command = format!("cargo install{}", command.split('`').next().unwrap_or(command));
     let words: Vec<&str> = command.split_whitespace().collect();
 
-    run_program(Command::new("cargo").current_dir(&root).args([
-        "build",
-        "--package",
-        "larder-cli",
-    ]))?;
+    // The gate has built exactly this. Another set of packages would choose other features, and compile again.
+    run_program(Command::new("cargo").current_dir(&root).args(["build", "--workspace", "--bins"]))?;
     let own = measure("in the workspace", &root.join("target/debug/larder"))?;
     let installed = measure("as the README says", &install(&root, &root, &words)?)?;
     let off = (installed / own - 1.0) * 100.0;
