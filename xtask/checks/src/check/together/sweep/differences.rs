@@ -42,9 +42,6 @@ const ERRORS: &[(&str, &str)] = &[
     ("does not replicate", REFUSED),
 ];
 
-/// These take from one key only, so they are atomic even if they wait on several slots.
-const BLOCKING_POPS: [&str; 2] = ["blpop", "brpop"];
-
 /// Requests that must be refused, for commands whose cases have at most one key. The key `b` is on the other shard.
 const REFUSALS: &[&str] = &[
     "EVAL_RO \"return 1\" 2 a b",
@@ -110,10 +107,7 @@ impl Difference {
         if let Some(error) = error {
             return Difference::of_error(&case.command, error);
         }
-        let is_split = role.spans_slots
-            && case.keys > 1
-            && case.batch == Batch::Plain
-            && !BLOCKING_POPS.contains(&case.command.as_str());
+        let is_split = role.spans_slots && case.keys > 1 && case.batch == Batch::Plain;
         is_split.then(|| Difference::new(SPLIT, &case.command))
     }
 }
