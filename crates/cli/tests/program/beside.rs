@@ -88,6 +88,7 @@ fn data_of_the_same_history_is_served_meanwhile() {
     for number in 0..20 {
         assert_eq!(primary.ask(&format!("SET more:{number} {piece}")), ["OK"]);
     }
+    primary.until_backlog_below(20 * piece.len());
     replica.signal("-CONT");
     until("it loads", || has(&replica, "async_loading:1"));
     assert!(has(&replica, "loading:0"));

@@ -69,6 +69,15 @@ impl Server {
         self.0.signal(signal).unwrap();
     }
 
+    /// Waits until the backlog holds fewer bytes. A replica that has left keeps its part until its thread has ended.
+    pub fn until_backlog_below(&self, bytes: usize) {
+        until("the backlog is trimmed", || {
+            let info = self.ask("INFO replication").remove(0);
+            let line = info.lines().find_map(|line| line.strip_prefix("repl_backlog_histlen:"));
+            line.unwrap().parse::<usize>().unwrap() < bytes
+        });
+    }
+
     /// How often its event loops have turned.
     pub fn turns(&self) -> u64 {
         let info = self.ask("INFO everything").remove(0);
