@@ -108,6 +108,7 @@ impl Need {
             Need::Namespaces => {
                 let line = &["unshare", "--net", "--mount", "ip", "link", "add", "type", "veth"];
                 require(&[(line, "ip (Debian: iproute2); the check must run as root")])?;
+                require(&[(&["iptables", "--version"], "iptables (Debian: iptables)")])?;
                 foreign::python(foreign::MANIFESTS).map(drop)
             }
             Need::Node => {

@@ -53,8 +53,8 @@ pub fn run(args: &[String]) -> Result<()> {
     for (name, check) in tls::CHECKS {
         all.push((name, Box::new(|| tls::run(&subject, *check))));
     }
-    for (name, check) in cluster::CHECKS {
-        all.push((name, Box::new(|| cluster::run(&subject, *check))));
+    for (name, event, check) in cluster::CHECKS {
+        all.push((name, Box::new(|| cluster::run(&subject, *event, *check))));
     }
     for (name, setting, check) in forwarding::CHECKS {
         all.push((name, Box::new(|| setting(&subject, *check))));

@@ -14,12 +14,19 @@ use crate::process::Client;
 /// Drives the cluster that begins at a port for as long as is said.
 type Check = fn(u16, &str) -> Result<String>;
 
+/// What happens to the cluster while a client works.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Event {
+    Nothing,
+    PrimaryDies,
+}
+
 /// The clients.
-pub const CHECKS: &[(&str, Check)] = &[
-    ("ioredis-cluster", ioredis),
-    ("redis-py-cluster", redis_py),
-    ("redis-rs-cluster", redis_rs),
-    ("benchmark-cluster", benchmark),
+pub const CHECKS: &[(&str, Event, Check)] = &[
+    ("ioredis-cluster", Event::PrimaryDies, ioredis),
+    ("redis-py-cluster", Event::PrimaryDies, redis_py),
+    ("redis-rs-cluster", Event::PrimaryDies, redis_rs),
+    ("benchmark-cluster", Event::Nothing, benchmark),
 ];
 
 /// Nodes of `larder up`.
@@ -28,14 +35,17 @@ const NODES: u16 = 6;
 const SECONDS: &str = "6";
 const DEATH: Duration = Duration::from_secs(2);
 
-/// Runs a client against a fresh cluster, of which a primary is killed meanwhile.
-pub fn run(subject: &str, check: Check) -> Result<String> {
+/// Runs a client against a fresh cluster.
+pub fn run(subject: &str, event: Event, check: Check) -> Result<String> {
     let port = free_ports(NODES);
     let mut up = Command::new(subject);
     up.args(["up", "--port", &port.to_string(), "--save", "", "--dir", "nodes"]);
     up.stdin(Stdio::null()).stdout(Stdio::null());
     let _cluster = Server::launch_cluster(up, port)?;
     wait_until_ready(port)?;
+    if event == Event::Nothing {
+        return check(port, SECONDS);
+    }
     std::thread::scope(|scope| {
         let client = scope.spawn(move || check(port, SECONDS));
         // What the client needs may have to be built first. Its first key shows that it works.
@@ -93,7 +103,7 @@ fn redis_rs(port: u16, seconds: &str) -> Result<String> {
     last_line(super::redis_rs_program("cluster")?.args([&port.to_string(), seconds]))
 }
 
-/// It asks for the map of the slots once, and so works up to the death of a node only.
+/// It asks for the map of the slots once, so it cannot outlive a node.
 fn benchmark(port: u16, _: &str) -> Result<String> {
     let port = port.to_string();
     let mut command = Command::new(Peer::Redis70.tool("redis-benchmark"));
