@@ -140,12 +140,18 @@ pub fn redis_rs() -> Result<PathBuf> {
 pub fn node(folder: &str, source: &Path) -> Result<PathBuf> {
     let folder = root().join("target").join(folder);
     std::fs::create_dir_all(&folder)?;
+    // Steps that run at the same time may share the folder.
+    let lock = std::fs::File::create(folder.join("install.lock"))?;
+    lock.lock()?;
     let (wanted, marker) = (source.join("package.json"), folder.join("installed.json"));
     let wanted = std::fs::read_to_string(wanted)?;
     for entry in std::fs::read_dir(source)? {
         let entry = entry?;
-        if entry.file_type()?.is_file() {
-            std::fs::copy(entry.path(), folder.join(entry.file_name()))?;
+        let copy = folder.join(entry.file_name());
+        if entry.file_type()?.is_file()
+            && std::fs::read(&copy).ok() != Some(std::fs::read(entry.path())?)
+        {
+            std::fs::copy(entry.path(), copy)?;
         }
     }
     if std::fs::read_to_string(&marker).is_ok_and(|found| found == wanted) {
