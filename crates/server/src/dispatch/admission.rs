@@ -240,10 +240,20 @@ impl Pass {
     #[inline]
     pub fn issue(server: &Server, session: &Session) -> Pass {
         let restrictions = server.restrictions.current();
-        let mut opening = Opening::unless(needs_usual_path(server, session, restrictions));
-        for gate in Gate::ALL {
-            opening = opening.min(gate.opening(server, session, restrictions));
-        }
+        // The compiler does not unroll a loop over the gates, which then costs 1 % of a pipelined GET. A new gate fails to
+        // compile here until it is asked too.
+        let [login, pause, rights, cluster, subscription, memory, state, monitor, transaction] =
+            Gate::ALL;
+        let opening = Opening::unless(needs_usual_path(server, session, restrictions))
+            .min(login.opening(server, session, restrictions))
+            .min(pause.opening(server, session, restrictions))
+            .min(rights.opening(server, session, restrictions))
+            .min(cluster.opening(server, session, restrictions))
+            .min(subscription.opening(server, session, restrictions))
+            .min(memory.opening(server, session, restrictions))
+            .min(state.opening(server, session, restrictions))
+            .min(monitor.opening(server, session, restrictions))
+            .min(transaction.opening(server, session, restrictions));
         Pass { opening, restrictions }
     }
 

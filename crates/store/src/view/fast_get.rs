@@ -51,10 +51,14 @@ impl FastReads<'_> {
         if is_due(record, now) {
             return None;
         }
-        let mut decompressed = None;
+        // Declared without a value, so that the usual hit has nothing to drop.
+        let mut decompressed;
         let text = match record.unedited_text() {
             Some(bytes) => Text::Bytes(bytes),
-            None => record.readable(&mut decompressed).text_value()?,
+            None => {
+                decompressed = None;
+                record.readable(&mut decompressed).text_value()?
+            }
         };
         let seen = see(text);
         if keyspace.sampler().has(at.hash) {
