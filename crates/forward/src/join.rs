@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use crate::combine::{self, Combine};
 use crate::frame::{array, elements, error, integer, is_error, unexpected};
 use crate::part::{Kind, Needs, Part};
-use crate::pops::Pop;
+use crate::pops::{self, Pop};
 use crate::refusal::Refusal;
 use crate::rename::{Next, Rename};
 use crate::request::Merge;
@@ -104,7 +104,10 @@ impl Join {
         let first = replies.first().copied().unwrap_or_default();
         Joined::Reply(match self {
             Join::Nothing => return Joined::Nothing,
-            Join::Pop(pop) => return pop.after(replies),
+            Join::Pop(mut pop) => match pop.after(replies) {
+                pops::Next::Reply(reply) => reply,
+                pops::Next::Send(parts) => return Joined::Then(Plan::alone(parts, Join::Pop(pop))),
+            },
             Join::Rename(mut rename) => match rename.after(first) {
                 Next::Reply(reply) => reply,
                 Next::Send(part) => {

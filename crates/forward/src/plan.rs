@@ -109,9 +109,12 @@ impl Planner<'_> {
                 let (parts, combine) = Combine::begin(algebra, request, self.version, self.caching);
                 Some(Plan::alone(parts, Join::Combine(Box::new(combine))))
             }
-            // The only shard takes any number of keys.
-            Forwarding::PopsFirst if self.topology.is_one_shard => pops::begin(request).ok(),
-            Forwarding::PopsFirst => Some(pops::begin(request)?),
+            Forwarding::PopsFirst => match pops::begin(request) {
+                Ok((parts, pop)) => Some(Plan::alone(parts, Join::Pop(Box::new(pop)))),
+                // The only shard takes any number of keys.
+                Err(_) if self.topology.is_one_shard => None,
+                Err(error) => return Err(error),
+            },
             _ => merge.map(|merge| split(request, merge)).transpose()?,
         };
         if self.topology.is_one_shard {

@@ -9,7 +9,6 @@ use larder_commands::list::across_slots::{TAKE, WAIT};
 use larder_commands::{Args, CommandError};
 
 use crate::frame::is_error;
-use crate::join::{Join, Joined, Plan};
 use crate::part::{Kind, Lane, Needs, Part, Target};
 use crate::request::Request;
 use crate::waiting::Timeout;
@@ -29,11 +28,19 @@ pub struct Pop {
     tried: Option<usize>,
 }
 
-/// The first step of such a pop.
+/// What follows a step.
+pub(crate) enum Next {
+    /// The client's reply.
+    Reply(Vec<u8>),
+    /// The parts of the next step.
+    Send(Vec<Part>),
+}
+
+/// Begins such a pop, and returns the parts of its first step.
 ///
 /// # Errors
 /// It has too many keys.
-pub(crate) fn begin(request: &Request<'_>) -> Result<Plan, CommandError> {
+pub(crate) fn begin(request: &Request<'_>) -> Result<(Vec<Part>, Pop), CommandError> {
     if request.keys.len() > KEYS_MAX {
         return Err(CommandError::new(format!(
             "CROSSSLOT A pop takes at most {KEYS_MAX} keys of several slots. Give the lists the same hash tag"
@@ -42,7 +49,8 @@ pub(crate) fn begin(request: &Request<'_>) -> Result<Plan, CommandError> {
     let args = request.args;
     let keys = request.keys.iter().map(|(at, _)| args.at(*at).to_vec()).collect();
     let timeout = args.at(args.len() - 1).to_vec();
-    Ok(Box::new(Pop { name: request.row.name, keys, timeout, tried: None }).step(0))
+    let mut pop = Pop { name: request.row.name, keys, timeout, tried: None };
+    Ok((pop.step(0), pop))
 }
 
 impl Pop {
@@ -52,20 +60,20 @@ impl Pop {
     }
 
     /// What follows the replies to the current step. Those of abandoned waits are empty.
-    pub(crate) fn after(self: Box<Self>, replies: &[&[u8]]) -> Joined {
+    pub(crate) fn after(&mut self, replies: &[&[u8]]) -> Next {
         let reply = replies.iter().copied().find(|reply| !reply.is_empty()).unwrap_or_default();
         let is_null = matches!(reply, b"*-1\r\n" | b"_\r\n");
         match self.tried {
-            Some(at) if is_null => Joined::Then(self.step(at + 1)),
-            None if !is_null && !is_error(reply) => Joined::Then(self.step(0)),
-            Some(_) | None => Joined::Reply(reply.to_vec()),
+            Some(at) if is_null => Next::Send(self.step(at + 1)),
+            None if !is_null && !is_error(reply) => Next::Send(self.step(0)),
+            Some(_) | None => Next::Reply(reply.to_vec()),
         }
     }
 
     /// Tries the key at this position, or waits if there is none.
-    fn step(mut self: Box<Self>, at: usize) -> Plan {
+    fn step(&mut self, at: usize) -> Vec<Part> {
         self.tried = (at < self.keys.len()).then_some(at);
-        let parts: Vec<Part> = match self.keys.get(at) {
+        match self.keys.get(at) {
             Some(key) => vec![Part { writes: true, ..self.part(TAKE, key) }],
             None => {
                 let wait = |(number, key): (u16, &Vec<u8>)| Part {
@@ -75,8 +83,7 @@ impl Pop {
                 };
                 (0..).zip(&self.keys).map(wait).collect()
             }
-        };
-        Plan::alone(parts, Join::Pop(self))
+        }
     }
 
     /// Both internal commands get the timeout, so that an invalid one is refused before anything is taken.

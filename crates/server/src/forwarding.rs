@@ -3,7 +3,7 @@
 //!
 //! - `view`: the routing table and the options, as planning needs them;
 //! - `requests`: turns a request into a pending reply;
-//! - `links`, `trunks`, `socket`: the connections to other nodes, and the streams on them;
+//! - `links`: the connections to other nodes, and the streams on them;
 //! - `network`: chooses the link for a part;
 //! - `mirroring`: keeps a client's watches, tracking and subscriptions on other nodes in step with its session.
 
@@ -11,8 +11,6 @@ mod links;
 mod mirroring;
 mod network;
 mod requests;
-mod socket;
-mod trunks;
 mod view;
 
 use std::collections::BTreeSet;
@@ -281,7 +279,7 @@ impl Forwarder {
 
     /// Returns whether there were any.
     fn close_broken(&mut self, turn: Turn<'_>, state: &mut WorkerState) -> bool {
-        let has_closed = !self.links.broken.is_empty();
+        let has_closed = self.links.has_broken();
         while let Some(channel) = self.links.take_broken(turn, &self.view) {
             let has_ended = channel.has_ended();
             self.are_listeners_stale |= channel.key.lane != Lane::Shared;

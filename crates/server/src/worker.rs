@@ -132,6 +132,8 @@ struct Queues {
     awaiting_commit: gating::AwaitingCommit,
     /// The request that was just tried waits for its connection's pending replies.
     is_last_behind_replies: bool,
+    /// Which share of the connections was looked at last for idle ones.
+    idle_share: usize,
 }
 
 /// What the first worker needs to accept connections.
@@ -169,8 +171,6 @@ pub struct Worker {
     limits: Limits,
     /// Bytes of huge requests that were moved in this turn.
     heavy: usize,
-    /// Which share of the connections was looked at last for idle ones.
-    share: usize,
     placement: placement::Placement,
     forwarder: Forwarder,
     trunks: trunks::Trunks,
@@ -208,7 +208,6 @@ impl Worker {
             timers: Timers::default(),
             limits: Limits::default(),
             heavy: 0,
-            share: 0,
             placement: placement::Placement::default(),
             trunks: trunks::Trunks::default(),
             long_scripts: stand_in::LongScripts::default(),

@@ -7,6 +7,9 @@
 //! A node also has links to itself. The local parts of a split request, a migrating slot and a redirect back to this node then
 //! need no second way to run a command.
 
+mod socket;
+mod trunks;
+
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::atomic::AtomicBool;
@@ -21,9 +24,9 @@ use larder_forward::trunk::TrunkError;
 use larder_net::{Event, Interest, Reactor, Stream, Token};
 use rustc_hash::FxBuildHasher;
 
+use self::socket::Socket;
+use self::trunks::Trunk;
 use super::Turn;
-use super::socket::Socket;
-use super::trunks::{self, Trunk};
 use super::view::{Endpoint, View};
 use crate::cluster::resolver::{Attempt, Resolver};
 use crate::system::log::warning;
@@ -36,7 +39,7 @@ const READ_BYTES: usize = 64 << 10;
 /// After a failed attempt, the next link to that node is opened this much later.
 const BACKOFF_MS: i64 = 50;
 /// A link that has nothing to do is closed after this long, and a node that accepted no trunk is asked again.
-pub(super) const IDLE_MS_MAX: i64 = 60_000;
+const IDLE_MS_MAX: i64 = 60_000;
 /// The time between two warnings about links.
 const WARN_EVERY_MS: i64 = 10_000;
 
@@ -60,11 +63,11 @@ pub struct Channel {
     pub watch: Weak<AtomicBool>,
     /// When the attempt to reach its node began.
     pub opened: Millis,
-    pub(super) endpoint: Endpoint,
-    pub(super) carrier: Carrier,
+    endpoint: Endpoint,
+    carrier: Carrier,
 }
 
-pub(super) enum Carrier {
+enum Carrier {
     Resolving,
     /// With the addresses that are left.
     Connecting(Box<(Stream, Attempt)>),
@@ -89,34 +92,34 @@ pub enum Unavailable {
 
 /// All links of one worker.
 pub struct Links {
-    pub(super) channels: HashMap<LinkId, Channel, FxBuildHasher>,
-    pub(super) trunks: BTreeMap<LinkId, Trunk>,
+    channels: HashMap<LinkId, Channel, FxBuildHasher>,
+    trunks: BTreeMap<LinkId, Trunk>,
     /// The links and trunks that take new requests.
-    pub(super) by_key: BTreeMap<Key, LinkId>,
+    by_key: BTreeMap<Key, LinkId>,
     /// The links of each client that has its own.
     by_client: BTreeMap<u64, Vec<LinkId>>,
     /// Nodes whose last attempt failed, with the time of the next one.
-    pub(super) unreachable: BTreeMap<NodeId, Millis>,
+    unreachable: BTreeMap<NodeId, Millis>,
     /// Recent refusals of the handshake, with their time.
     refusals: BTreeMap<Key, (Millis, String)>,
     /// The trunks that were not accepted, with the time of the attempt.
-    pub(super) plain: BTreeMap<Key, Millis>,
+    plain: BTreeMap<Key, Millis>,
     /// Links and trunks with bytes to send.
-    pub(super) dirty: Vec<LinkId>,
-    pub(super) dirty_trunks: Vec<LinkId>,
+    dirty: Vec<LinkId>,
+    dirty_trunks: Vec<LinkId>,
     /// Links and trunks to be closed, with the reason.
-    pub(super) broken: Vec<(LinkId, Fault)>,
+    broken: Vec<(LinkId, Fault)>,
     resolver: Resolver,
     /// Whether a link may wait for the resolver.
     resolves: bool,
     next: u64,
-    pub(super) buffer: Vec<u8>,
+    buffer: Vec<u8>,
     warned: Millis,
     failures: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Fault {
+enum Fault {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -211,7 +214,7 @@ impl Links {
         Ok(id)
     }
 
-    pub(super) fn add(&mut self, channel: Channel) -> LinkId {
+    fn add(&mut self, channel: Channel) -> LinkId {
         let id = LinkId(self.next);
         self.next += 1;
         self.by_key.insert(channel.key.clone(), id);
@@ -223,7 +226,7 @@ impl Links {
     }
 
     /// Begins to open the connection of a link.
-    pub(super) fn dial(&mut self, turn: Turn<'_>, id: LinkId) {
+    fn dial(&mut self, turn: Turn<'_>, id: LinkId) {
         let Some(Channel { endpoint, .. }) = self.channels.get(&id) else { return };
         match self.resolver.resolve(LookupId::Outbound(id.0), endpoint.host.clone(), endpoint.port)
         {
@@ -382,6 +385,11 @@ impl Links {
         self.plain.retain(|_, at| now.since(*at).abs() < IDLE_MS_MAX);
     }
 
+    /// Whether [`Links::take_broken`] has something to do.
+    pub fn has_broken(&self) -> bool {
+        !self.broken.is_empty()
+    }
+
     /// Closes the next link that is marked as broken. A trunk takes its streams with it.
     pub fn take_broken(&mut self, turn: Turn<'_>, view: &View) -> Option<Channel> {
         let now = turn.now;
@@ -465,13 +473,7 @@ impl Links {
 }
 
 impl Channel {
-    pub(super) fn new(
-        key: Key,
-        link: Link,
-        endpoint: Endpoint,
-        carrier: Carrier,
-        opened: Millis,
-    ) -> Channel {
+    fn new(key: Key, link: Link, endpoint: Endpoint, carrier: Carrier, opened: Millis) -> Channel {
         Channel { key, link, tracker: None, watch: Weak::new(), opened, endpoint, carrier }
     }
 }

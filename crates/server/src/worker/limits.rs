@@ -58,8 +58,8 @@ impl Worker {
         let unauthenticated = self.server.protected.load(Ordering::Relaxed);
         let encrypted = self.server.certificates.are_shown();
         if self.limits.idle_ms > 0 || unauthenticated || encrypted {
-            self.share = (self.share + 1) % SHARES;
-            for token in state.tokens_from(self.share, SHARES) {
+            self.queues.idle_share = (self.queues.idle_share + 1) % SHARES;
+            for token in state.tokens_from(self.queues.idle_share, SHARES) {
                 if state.client(token).is_some_and(|c| self.limits.overstays(c, self.now)) {
                     self.close(state, token);
                 }

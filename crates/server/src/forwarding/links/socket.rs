@@ -3,13 +3,13 @@
 use larder_forward::part::LinkId;
 use larder_net::{Event, Interest, Reactor, ReadOutcome, Stream, Token, WriteOutcome};
 
-use super::links::{Fault, TOKENS};
+use super::{Fault, TOKENS};
 
 /// The reads of one socket in one turn.
 const READS_MAX: usize = 16;
 
 /// A connection to another node, and what the reactor watches it for.
-pub struct Socket {
+pub(super) struct Socket {
     stream: Stream,
     interest: Interest,
     /// The TLS handshake may not be complete. Asking the stream takes a lock.
@@ -18,7 +18,7 @@ pub struct Socket {
 
 impl Socket {
     /// A stream that has just connected, and is watched for room to write.
-    pub fn new(stream: Stream) -> Socket {
+    pub(super) fn new(stream: Stream) -> Socket {
         Socket { stream, interest: Interest::Write, may_shake: true }
     }
 
@@ -28,7 +28,7 @@ impl Socket {
     }
 
     /// Hands what has arrived to `take`.
-    pub fn read(
+    pub(super) fn read(
         &mut self,
         buffer: &mut [u8],
         event: Event,
@@ -58,7 +58,12 @@ impl Socket {
     }
 
     /// Sends as many of `bytes` as the socket takes, and returns their number. The reactor reports when there is room for the rest.
-    pub fn write(&mut self, reactor: &Reactor, id: LinkId, bytes: &[u8]) -> Result<usize, Fault> {
+    pub(super) fn write(
+        &mut self,
+        reactor: &Reactor,
+        id: LinkId,
+        bytes: &[u8],
+    ) -> Result<usize, Fault> {
         let bytes = if self.is_shaking() { &[] } else { bytes };
         let count = match (!bytes.is_empty()).then(|| self.stream.write(bytes)) {
             None => 0,

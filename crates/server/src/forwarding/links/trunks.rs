@@ -14,13 +14,13 @@ use larder_forward::trunk::{
 };
 use larder_net::Event;
 
-use super::Turn;
-use super::links::{Arrival, Carrier, Channel, Fault, IDLE_MS_MAX, Key, Links, Unavailable};
 use super::socket::Socket;
-use super::view::{Endpoint, View};
+use super::{Arrival, Carrier, Channel, Fault, IDLE_MS_MAX, Key, Links, Unavailable};
+use crate::forwarding::Turn;
+use crate::forwarding::view::{Endpoint, View};
 
 /// A trunk whose handshake is complete.
-pub struct Trunk {
+pub(super) struct Trunk {
     pub key: Key,
     pub endpoint: Endpoint,
     socket: Socket,
@@ -36,7 +36,7 @@ pub struct Trunk {
 }
 
 /// A link's place on a trunk. The link's number is that of its stream.
-pub struct Stream {
+pub(super) struct Stream {
     pub trunk: LinkId,
     window: Window,
     /// The credit that is due was left to the link's client to grant.
