@@ -54,7 +54,11 @@ pub fn run(args: &[String]) -> Result<()> {
 /// Gives both nodes `maxmemory 100mb` and the entry node 20 MB of keys, and makes the owner's writes wait for its disk.
 fn prepare(owner: &Server, entry: &Server) -> Result<()> {
     let (mut direct, mut forwarded) = (owner.connect()?, entry.connect()?);
-    let nodes = direct.text(&["CLUSTER", "NODES"])?;
+    let mut nodes = String::new();
+    until("the owner knows the entry node", || {
+        nodes = direct.text(&["CLUSTER", "NODES"]).unwrap_or_default();
+        nodes.lines().count() == 2 && !nodes.contains("handshake")
+    });
     let other = nodes.lines().find(|line| !line.contains("myself")).context("the entry node")?;
     let id = other.split(' ').next().unwrap_or_default();
     direct.expect(&[
