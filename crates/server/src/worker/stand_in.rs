@@ -2,9 +2,10 @@
 //! stand-in has the whole worker but the script's connection. The script's thread keeps the lock of the worker's state, so there is no
 //! exclusive section meanwhile.
 //!
-//! The stand-in starts after 10 ms. The whole event loop moves, because a running interpreter cannot change threads, and
-//! connections with batched requests, timers or unsent replies cannot change workers. A request that needs one of the script's
-//! slots, or the exclusive section, lets other connections go first (`Retry::Barred`).
+//! The stand-in starts after 10 ms, or 3 ms for a forwarded script. The whole event loop moves,
+//! because a running interpreter cannot change threads, and connections with batched requests, timers or unsent replies cannot
+//! change workers. A request that needs one of the script's slots, or the exclusive section, lets other connections go first
+//! (`Retry::Barred`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -37,6 +37,8 @@ use crate::telemetry::monitor;
 
 /// After so long a script leaves its worker to a stand-in, whose start costs a few hundredths of that.
 const LONG: Duration = Duration::from_millis(10);
+/// The same for another node's client. All of that node's streams share the script's worker, and cannot be moved to another.
+const LONG_ON_LINK: Duration = Duration::from_millis(3);
 /// How much longer a script may run that has written.
 const PATIENCE_WITH_WRITERS: u32 = 10;
 
@@ -452,7 +454,8 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
 
     fn interruption(&mut self) -> Option<Interruption> {
         let took = Duration::from_nanos(Ticks::now().nanos_since(self.began));
-        if took >= LONG.min(self.threshold) { self.be_long(took) } else { None }
+        let long = if self.call.session.via == Via::Link { LONG_ON_LINK } else { LONG };
+        if took >= long.min(self.threshold) { self.be_long(took) } else { None }
     }
 
     fn memory_budget(&mut self) -> Option<usize> {
