@@ -1,7 +1,7 @@
 // A real Prometheus scrapes the cluster, and evaluates the alert rules and the dashboard's queries.
 
 import assert from "node:assert/strict";
-import { execFile, execFileSync } from "node:child_process";
+import { execFile, spawnSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
@@ -14,6 +14,10 @@ const DASHBOARD = join(REPOSITORY, "packaging/monitoring/grafana-dashboard.json"
 const ADDRESS = `127.0.0.1:${FIRST_PORT + 12}`;
 /** Metrics that exist only with TLS or while something is wrong. */
 const OCCASIONAL = ["redis_tls_cert_expires_in_seconds", "redis_cluster_findings"];
+/** These break promtool's rules of style, but dashboards for redis_exporter need their names and labels. */
+const AS_IN_REDIS_EXPORTER = ["redis_arch_bits", "redis_latency_percentiles_usec", "redis_uptime_in_days"];
+/** promtool's exit status for valid metrics that break such rules. */
+const ONLY_STYLE = 3;
 
 let cluster, stopPrometheus;
 
@@ -45,7 +49,11 @@ after(() => Promise.all([cluster?.stop(), stopPrometheus?.()]));
 
 test("promtool accepts the metrics of a primary and of a replica, and the rules", async () => {
   for (const node of [cluster.nodes[0], cluster.nodes[3]]) {
-    execFileSync("promtool", ["check", "metrics"], { input: await (await node.get("/metrics")).text() });
+    const input = await (await node.get("/metrics")).text();
+    const { status, stderr } = spawnSync("promtool", ["check", "metrics"], { input, encoding: "utf8" });
+    const isExpected = (line) => line === "" || AS_IN_REDIS_EXPORTER.includes(line.split(" ")[0]);
+    assert.deepEqual(stderr.split("\n").filter((line) => !isExpected(line)), []);
+    assert.ok([0, ONLY_STYLE].includes(status), `promtool ended with ${status}`);
   }
   await promisify(execFile)("promtool", ["check", "rules", RULES]);
   await promisify(execFile)("promtool", ["test", "rules", join(REPOSITORY, "tests/monitoring/alerts.test.yml")]);
