@@ -61,15 +61,8 @@ fn prepare(owner: &Server, entry: &Server) -> Result<()> {
     });
     let other = nodes.lines().find(|line| !line.contains("myself")).context("the entry node")?;
     let id = other.split(' ').next().unwrap_or_default();
-    direct.expect(&[
-        "CLUSTER",
-        "MIGRATESLOTS",
-        "SLOTSRANGE",
-        FILLED_SLOT,
-        FILLED_SLOT,
-        "NODE",
-        id,
-    ])?;
+    let words = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", FILLED_SLOT, FILLED_SLOT, "NODE", id];
+    until("the move begins", || direct.expect(&words).is_ok());
     until("the slot has moved", || direct.call(&["GET", "a"]).is_ok_and(|reply| reply.is_error()));
     for client in [&mut direct, &mut forwarded] {
         client.expect(&[

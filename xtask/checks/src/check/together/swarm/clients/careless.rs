@@ -45,7 +45,7 @@ impl Client for Deaf {
 #[derive(Default)]
 pub struct SlowScripts(Tally);
 
-const COUNTER: &str = "l:{g}kept-scripted";
+const COUNTER: &str = "l:{g}scripted";
 /// Takes 15 ms. Its words are separated by tabs, because spaces separate arguments.
 const SLOW: &str = "local\tfunction\tnow()local\tt=redis.call('TIME')return\tt[1]*1e6+t[2]end\t\
                     local\tover=now()+15e3\twhile\tnow()<over\tdo\tend\treturn\tredis.call('INCR',KEYS[1])";

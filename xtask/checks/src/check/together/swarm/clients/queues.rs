@@ -11,7 +11,7 @@ use super::super::stage::HOME;
 use super::super::wire::{elements, number};
 use super::Client;
 
-const QUEUES: [&str; 2] = ["l:{a}kept-urgent", "l:{b}kept-default"];
+const QUEUES: [&str; 2] = ["l:{a}urgent-jobs", "l:{b}other-jobs"];
 
 /// What the producer and the worker know.
 #[derive(Default)]
