@@ -214,6 +214,8 @@ fn a_large_key_is_sent_once_to_a_receiver_that_is_held_up() {
     assert_eq!((digest(&b), only_link(&b)), (digest(&a), link));
     assert!(once.contains(&link_figure(&b, "received_bytes")));
 
+    // Until the receiver has confirmed the key, the next link rightly sends it from the journal as well.
+    settle(&[&a, &b]);
     b.restart();
     until("a comparison sends the key", || digest(&b) == digest(&a));
     b.until_link("state=up");
