@@ -56,6 +56,7 @@ pub(crate) struct Node {
 /// A place for one connection.
 #[derive(Default)]
 struct Lane {
+    /// Changes only while `opening` is locked. A connection that is replaced here is closed, with all commands on it.
     current: ArcSwapOption<Connection>,
     opening: Mutex<Opening>,
 }
@@ -382,6 +383,10 @@ impl Node {
         if let Some(outcome) = &opening.outcome {
             return Ok(outcome.clone());
         }
+        // That task may have finished since the caller looked.
+        if let Some(connection) = lane.current.load_full() {
+            return Ok(watch::channel(Some(Ok(connection))).1);
+        }
         if let Some((when, error)) = &opening.last {
             let pause = (PAUSE_MIN * 2_u32.saturating_pow(opening.failures.min(8))).min(PAUSE_MAX);
             if when.elapsed() < pause {
@@ -404,10 +409,10 @@ impl Node {
         let on_event: OnEvent = Box::new(move |event| {
             if let (Event::Closed(error), Some(node)) = (event, node.upgrade()) {
                 tracing::debug!(server = &*node.address, %error, "connection ended");
+                let Some(lane) = node.lanes(purpose).get(at) else { return };
+                let _opening = lane.opening.lock();
                 // The lane may hold a newer one already.
-                if let Some(lane) = node.lanes(purpose).get(at)
-                    && let Some(ended) = lane.current.load_full().filter(|it| it.closed().is_some())
-                {
+                if let Some(ended) = lane.current.load_full().filter(|it| it.closed().is_some()) {
                     node.lost_writer.fetch_or(ended.has_written(), Ordering::Relaxed);
                     lane.current.store(None);
                 }
@@ -497,4 +502,25 @@ fn thread_number() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local!(static OWN: Cell<usize> = Cell::new(NEXT.fetch_add(1, Ordering::Relaxed)));
     OWN.with(Cell::get)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_caller_that_just_missed_the_new_connection_does_not_replace_it() {
+        let config = Arc::new(Config::new("redis://127.0.0.1:1").unwrap());
+        let node = Node::new("127.0.0.1:1".into(), config, Arc::default());
+        let (stream, _server) = tokio::io::duplex(64);
+        let (address, limits) = (node.address.clone(), node.limits());
+        let open = Arc::new(Connection::start(stream, address, limits, Box::new(|_| ())));
+        let lane = node.lane(Purpose::Shared).unwrap();
+        lane.current.store(Some(open.clone()));
+
+        let mut outcome = node.opening(lane, Purpose::Shared, 0).unwrap();
+        assert!(lane.opening.lock().outcome.is_none(), "nobody connects");
+        let outcome = outcome.wait_for(Option::is_some).await.unwrap();
+        assert!(matches!(&*outcome, Some(Ok(given)) if Arc::ptr_eq(given, &open)));
+    }
 }
