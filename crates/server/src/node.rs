@@ -303,7 +303,12 @@ impl Node {
     /// By how much memory exceeds `maxmemory`.
     #[inline]
     pub fn memory_excess(&self) -> usize {
-        let limit = self.maxmemory.load(Ordering::Relaxed);
+        self.memory_above(self.maxmemory.load(Ordering::Relaxed))
+    }
+
+    /// By how much memory exceeds a limit, where 0 is none.
+    #[inline]
+    pub fn memory_above(&self, limit: usize) -> usize {
         let used = if limit == 0 { 0 } else { (self.memory.used)() };
         if used <= limit {
             return 0;

@@ -655,6 +655,13 @@ impl Keyspace {
         slots
     }
 
+    /// How many slots have keys.
+    pub(crate) fn occupied_count(&self, db: DbIndex) -> usize {
+        let words = self.database(db).and_then(|database| database.occupied.get());
+        let words = words.into_iter().flatten().map(|word| word.load(Ordering::Relaxed));
+        words.map(|word| word.count_ones() as usize).sum()
+    }
+
     /// The slots that have keys in any database, a bit each, 64 slots a word.
     pub fn occupied_anywhere(&self) -> [u64; Slot::COUNT / 64] {
         let all = self.databases.iter().filter_map(|database| database.occupied.get());

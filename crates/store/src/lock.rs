@@ -180,7 +180,7 @@ unsafe impl RawMutexTimed for RawBrief {
     type Instant = Instant;
 
     fn try_lock_for(&self, timeout: Duration) -> bool {
-        self.try_lock_until(Instant::now() + timeout)
+        self.try_lock() || self.wait(Some(Instant::now() + timeout))
     }
 
     fn try_lock_until(&self, timeout: Instant) -> bool {

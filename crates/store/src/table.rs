@@ -14,6 +14,7 @@
 pub(crate) mod addressing;
 mod bucket;
 pub(crate) mod groups;
+mod sampling;
 
 use std::num::NonZero;
 
@@ -23,6 +24,7 @@ use larder_heap::Heap;
 
 use self::addressing::{bucket_of, scan_step, twin_of};
 use self::bucket::Bucket;
+pub(crate) use self::sampling::Identity;
 use crate::record::{Raw, Record, RecordMut, RecordRef};
 
 const ADDRESS: u64 = (1 << 48) - 1;

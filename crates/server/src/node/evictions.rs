@@ -1,6 +1,6 @@
 //! The statistics of eviction: how many keys each policy evicted, and how long they had been idle.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use larder_store::eviction::{Eviction, Policy, Pool};
@@ -18,6 +18,8 @@ pub struct Evictions {
     /// The estimated hit ratios with other amounts of memory.
     pub hit_ratios: Mutex<Option<[f64; larder_store::eviction::estimate::SIZES.len()]>>,
     pub(crate) pool: Mutex<Pool>,
+    /// A moving average of the bytes that a victim frees.
+    pub(crate) usual_bytes: AtomicUsize,
     pub(crate) by_policy: [Book; POLICIES],
     excess: Mutex<Excess>,
 }
@@ -43,6 +45,7 @@ impl Default for Evictions {
         Evictions {
             hit_ratios: Mutex::default(),
             pool: Mutex::default(),
+            usual_bytes: AtomicUsize::new(1024),
             by_policy,
             excess: Mutex::default(),
         }

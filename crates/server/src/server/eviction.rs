@@ -1,6 +1,7 @@
 //! Making room: at `maxmemory`, keys go before a command that needs memory runs, within a bounded time. Which
 //! keys, `store::eviction` decides.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use larder_base::rng::Rng;
@@ -27,8 +28,14 @@ fn patience(tenacity: u32) -> Duration {
     }
 }
 
+/// How far below `maxmemory` eviction goes once it has begun. The next writes then fit, and their victims are chosen together,
+/// which costs a fraction of choosing them one by one.
+fn headroom(maxmemory: usize) -> usize {
+    (maxmemory / 2048).min(32 << 10)
+}
+
 impl Server {
-    /// Evicts until as much has gone as memory was above the limit, or patience ends: then the next command goes on with
+    /// Evicts until as much has gone as memory was above the limit, and the [`headroom`], or patience ends: then the next command goes on with
     /// it. What telling of that takes (invalidations, the journal) is nobody's reason to go. False if nothing more can
     /// go. While writes are held back the data stands still, and commands that may run go on; so it is while data is loading, of
     /// which what goes would come back in part. The caller holds no slot.
@@ -53,9 +60,17 @@ impl Server {
         let mut shared = self.evictions.pool.try_lock();
         let pool = shared.as_deref_mut().unwrap_or(&mut own);
         let (mut looked, mut vain, mut found) = (0u32, 0u32, true);
-        let (wanted, mut gone) = (self.memory_excess(), 0usize);
-        while gone < wanted && self.is_out_of_memory() {
-            let Some(victim) = pool.victim(&choice, rng) else {
+        let limit = self.maxmemory.load(Ordering::Relaxed);
+        let goal = limit - headroom(limit);
+        let wanted = match self.memory_above(limit) {
+            0 => 0,
+            excess => excess + headroom(limit),
+        };
+        let (mut gone, mut usual_bytes) =
+            (0usize, self.evictions.usual_bytes.load(Ordering::Relaxed));
+        while gone < wanted && self.memory_above(goal) > 0 {
+            let expected = (wanted - gone).div_ceil(usual_bytes.max(1));
+            let Some(victim) = pool.victim(&choice, expected, rng) else {
                 found = false;
                 break;
             };
@@ -63,6 +78,7 @@ impl Server {
             let mut view = keyspace.view_none(&self.settings, victim.db, now);
             view.limit_wait(slot_wait::patience);
             view.lock_slots(&[at.slot]);
+            view.set_hint(&victim.key, at);
             looked += 1;
             if view.has_given_up() {
                 // A script keeps it for now.
@@ -70,6 +86,7 @@ impl Server {
                 vain += 1;
             } else if let Some(bytes) = view.evict(&victim.key) {
                 gone = gone.saturating_add(bytes);
+                usual_bytes = usual_bytes - usual_bytes / 8 + bytes / 8;
                 self.evictions.note(eviction, victim.idle_ms);
             } else if view.tally.expired == 0 {
                 vain += 1;
@@ -84,6 +101,7 @@ impl Server {
                 break;
             }
         }
+        self.evictions.usual_bytes.store(usual_bytes, Ordering::Relaxed);
         let took = i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX);
         self.latency.note("eviction-cycle", took, now);
         // Where nothing was wanted any more, another worker made room.
@@ -93,7 +111,7 @@ impl Server {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::sync::atomic::AtomicU64;
 
     use larder_store::DbIndex;
 

@@ -98,6 +98,7 @@ impl EvictionBits {
     }
 
     /// Milliseconds since the last access, as far as the bits tell.
+    #[inline]
     pub fn idle_ms(self, bits: u32, moment: Moment<'_>) -> u64 {
         match self {
             EvictionBits::LastAccess => u64::from(elapsed(clock(moment.now, 24), bits, 24)) << 7,
@@ -145,6 +146,7 @@ pub(crate) fn worth_keeping(bits: u32, moment: Moment<'_>) -> u64 {
 }
 
 /// The LFU counter after the decay that is due by now.
+#[inline]
 pub fn decayed(bits: u32, now: Millis, settings: &Settings) -> u32 {
     let counter = bits & 0xff;
     if settings.lfu_decay_minutes == 0 {

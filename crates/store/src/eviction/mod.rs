@@ -1,23 +1,26 @@
 //! Which key goes when memory is full: the policies by samples, and S3-FIFO with a sampled main queue. It
 //! decides and does not delete: the caller evicts the victim through a view, so that everybody hears of it.
 //!
-//! It holds no lock but that of one slot at a time. Sampling follows Redis's: some random records, the best of
-//! them kept in a small pool over many rounds.
+//! It holds no lock but that of one slot at a time. Victims are chosen in rounds: a round draws some samples for each
+//! victim that is wanted (`draw`), takes the best, and keeps the next best for the following round.
 
 pub mod bits;
+mod draw;
 pub mod estimate;
 mod miniature;
 pub(crate) mod s3fifo;
 pub mod sampling;
 
 use larder_base::rng::Rng;
-use larder_base::slot::Slot;
 use larder_base::time::Millis;
+use smallvec::SmallVec;
 
-use crate::keyspace::{DbIndex, Keyspace, Located, SlotGuard};
+use self::bits::Moment;
+use self::draw::{Candidate, Draw, Giants};
+use self::s3fifo::Newborn;
+use crate::keyspace::{DbIndex, Keyspace, Located};
 use crate::record::RecordRef;
 use crate::settings::{EvictionBits, Settings};
-use crate::table::{Place, Table};
 
 /// What makes a key go before others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -64,63 +67,30 @@ pub struct Victim {
     /// Its slot and hash.
     pub at: Located,
     /// The key.
-    pub key: Box<[u8]>,
-    /// The higher, the sooner it goes.
-    score: u64,
+    pub key: SmallVec<[u8; 48]>,
     /// Milliseconds without use, as far as its bits tell.
     pub idle_ms: u64,
 }
 
-/// The best candidates of the last rounds, the best one last.
+/// What the last round has left.
 #[derive(Debug, Default)]
 pub struct Pool {
-    kept: Vec<Victim>,
-    /// The policy that kept them: another one's scores mean something else.
-    kept_by: Option<Eviction>,
-    /// The database that a random policy looks at next.
-    next_db: usize,
-    /// Slots that a hash tag swells beyond the others.
+    /// The next victims, and before them the candidates for the next round. The best one is last.
+    candidates: Vec<Candidate>,
+    /// How many of them are victims.
+    chosen: usize,
+    /// The policy that scored them: another one's scores mean something else.
+    scored_by: Option<Eviction>,
+    /// Keys that have left the small queue of S3-FIFO and are yet to be judged. The oldest one is last.
+    newborns: Vec<Newborn>,
     giants: Giants,
 }
 
-/// Slots with many more keys than others, and how many: chance by slots would hardly ever meet their keys.
-#[derive(Debug, Default)]
-struct Giants(Vec<(DbIndex, u16, usize)>);
-
-impl Giants {
-    const MOST: usize = 16;
-
-    /// Notes how many keys a slot has, where it has on average `mean`. True if it is one of them.
-    fn note(&mut self, db: DbIndex, slot: u16, len: usize, mean: usize) -> bool {
-        self.0.retain(|known| (known.0, known.1) != (db, slot));
-        if len <= 16 + 8 * mean {
-            return false;
-        }
-        self.0.push((db, slot, len));
-        if self.0.len() <= Giants::MOST {
-            return true;
-        }
-        self.0.sort_unstable_by_key(|known| std::cmp::Reverse(known.2));
-        self.0.pop().is_none_or(|least| (least.0, least.1) != (db, slot))
-    }
-
-    /// One of them, each as likely as its share of `keys` says.
-    fn draw(&self, db: DbIndex, keys: usize, rng: &mut Rng) -> Option<u16> {
-        let mut at = rng.below_usize(keys);
-        for (of, slot, len) in &self.0 {
-            if *of == db {
-                at = match at.checked_sub(*len) {
-                    Some(rest) => rest,
-                    None => return Some(*slot),
-                };
-            }
-        }
-        None
-    }
-}
-
-/// As many as Redis keeps.
+/// Candidates that are kept from one round to the next.
 const POOL: usize = 16;
+/// Bounds the time and the memory of a round.
+const ROUND_VICTIMS_MAX: usize = 64;
+const ROUND_SAMPLES_MAX: usize = 512;
 
 /// Everything that a choice depends on.
 #[derive(Clone, Copy)]
@@ -136,199 +106,121 @@ pub struct Choice<'a> {
 }
 
 impl Pool {
-    /// The next key to go; `None` if the policy finds none. The caller holds no slot, and may find the key gone.
-    pub fn victim(&mut self, choice: &Choice<'_>, rng: &mut Rng) -> Option<Victim> {
-        match choice.eviction.policy {
-            Policy::Random => self.any(choice, rng),
-            Policy::S3Fifo => {
-                let small = choice.keyspace.s3fifo().take_unused(choice);
-                small.or_else(|| self.best(choice, rng))
-            }
-            Policy::LeastRecent | Policy::LeastFrequent | Policy::NextToExpire => {
-                self.best(choice, rng)
-            }
+    /// The next key to go; `None` if the policy finds none. The caller expects to ask for `wanted` of them. It holds no slot,
+    /// and may find the key gone.
+    pub fn victim(&mut self, choice: &Choice<'_>, wanted: usize, rng: &mut Rng) -> Option<Victim> {
+        /// Other workers may use or delete all victims of a round first.
+        const ROUNDS_MAX: usize = 8;
+        let wanted = wanted.clamp(1, ROUND_VICTIMS_MAX);
+        if self.scored_by.replace(choice.eviction) != Some(choice.eviction) {
+            (self.candidates, self.chosen, self.newborns) = Default::default();
         }
-    }
-
-    /// Any key, of one database after the other.
-    fn any(&mut self, choice: &Choice<'_>, rng: &mut Rng) -> Option<Victim> {
-        let count = choice.keyspace.databases();
-        for _ in 0..count {
-            self.next_db = (self.next_db + 1) % count.max(1);
-            let db = DbIndex(u8::try_from(self.next_db).unwrap_or(0));
-            if choice.in_scope(db) > 0
-                && let Some(victim) = choice.sample(db, &mut self.giants, rng)
-            {
-                return Some(victim);
+        if choice.eviction.policy == Policy::S3Fifo
+            && let Some(victim) =
+                choice.keyspace.s3fifo().take_unused(choice, &mut self.newborns, wanted)
+        {
+            return Some(victim);
+        }
+        for _ in 0..ROUNDS_MAX {
+            if self.chosen == 0 {
+                self.choose(choice, wanted, rng)?;
             }
+            while self.chosen > 0 {
+                self.chosen -= 1;
+                if let Some(victim) = self.candidates.pop().and_then(|best| choice.confirm(best)) {
+                    return Some(victim);
+                }
+            }
+            // What was kept is likely to be as stale.
+            self.candidates.clear();
         }
         None
     }
 
-    /// The best of what was kept and of fresh samples.
-    fn best(&mut self, choice: &Choice<'_>, rng: &mut Rng) -> Option<Victim> {
-        if self.kept_by.replace(choice.eviction) != Some(choice.eviction) {
-            self.kept.clear();
-        }
-        for db in 0..choice.keyspace.databases() {
-            let db = DbIndex(u8::try_from(db).unwrap_or(0));
-            let keys = choice.in_scope(db);
-            for _ in 0..choice.eviction.samples.min(keys) {
-                if let Some(victim) = choice.sample(db, &mut self.giants, rng) {
-                    self.keep(victim);
-                }
+    /// Runs one round. `None` if there is no candidate.
+    fn choose(&mut self, choice: &Choice<'_>, wanted: usize, rng: &mut Rng) -> Option<()> {
+        let Pool { candidates: found, giants, .. } = self;
+        let per_victim = match choice.eviction.policy {
+            Policy::Random => 1,
+            _ => choice.eviction.samples.max(1),
+        };
+        let (samples, kept) = ((wanted * per_victim).min(ROUND_SAMPLES_MAX), found.len());
+        let databases: SmallVec<[(DbIndex, usize); 16]> = choice.databases().collect();
+        let all: usize = databases.iter().map(|(_, keys)| keys).sum();
+        for (db, keys) in databases.iter().copied() {
+            let share = (samples * keys + rng.below_usize(all)) / all;
+            if share > 0 {
+                Draw { choice, db, giants, rng, found }.sample(share, keys);
             }
         }
-        std::iter::from_fn(|| self.kept.pop()).find(|kept| !choice.keyspace.is_hidden(kept.at.slot))
-    }
-
-    fn keep(&mut self, victim: Victim) {
-        let known = |other: &Victim| other.db == victim.db && other.key == victim.key;
-        if self.kept.iter().any(known) {
-            return;
+        for (db, _) in databases {
+            if found.is_empty() {
+                Draw { choice, db, giants, rng, found }.search();
+            }
         }
-        let at = self.kept.partition_point(|other| other.score <= victim.score);
-        if self.kept.len() < POOL {
-            self.kept.insert(at, victim);
-        } else if at > 0 {
-            self.kept.remove(0);
-            self.kept.insert(at - 1, victim);
+        // With fewer samples than it asked for, it takes fewer victims rather than worse ones.
+        let victims = ((found.len() - kept) / per_victim).clamp(1, wanted);
+        let worse = found.len().saturating_sub(victims + POOL);
+        if worse > 0 {
+            found.select_nth_unstable_by_key(worse, |candidate| candidate.score);
+            found.drain(..worse);
         }
+        found.sort_unstable_by_key(|candidate| candidate.score);
+        self.chosen = victims.min(found.len());
+        (self.chosen > 0).then_some(())
     }
 }
 
 impl Choice<'_> {
-    /// How many keys of a database the policy may take.
-    fn in_scope(&self, db: DbIndex) -> usize {
-        if self.eviction.volatile_only {
-            self.keyspace.volatile_len(db)
-        } else {
-            self.keyspace.len(db)
-        }
+    /// The databases that have keys which the policy may take, and how many.
+    fn databases(&self) -> impl Iterator<Item = (DbIndex, usize)> {
+        let len = if self.eviction.volatile_only { Keyspace::volatile_len } else { Keyspace::len };
+        let all = (0..=u8::MAX).take(self.keyspace.databases()).map(DbIndex);
+        all.map(move |db| (db, len(self.keyspace, db))).filter(|(_, keys)| *keys > 0)
     }
 
-    /// A random record that the policy may take, with its score.
-    fn sample(&self, db: DbIndex, giants: &mut Giants, rng: &mut Rng) -> Option<Victim> {
-        /// Slots tried; those with few keys are passed over most times, so that keys are about equally likely.
-        const TRIES: usize = 24;
-        let mut longest = 1;
-        let keys = self.in_scope(db);
-        let mean = keys / Slot::COUNT;
-        let mut was_locked = false;
-        for attempt in 0..TRIES {
-            // A script may hold a slot for long, and a giant would be drawn again and again: at first any other will do.
-            let waits = attempt >= TRIES / 2;
-            let drawn = giants.draw(db, keys, rng).filter(|_| waits || !was_locked);
-            let slot = match drawn {
-                Some(slot) => slot,
-                None => self.keyspace.random_occupied(db, rng)?,
-            };
-            let slot = self.unhidden(db, slot)?;
-            let lock = if waits { Keyspace::lock_soon } else { Keyspace::try_lock };
-            let Some(mut data) = lock(self.keyspace, db, slot) else {
-                was_locked = true;
-                continue;
-            };
-            let len = if self.eviction.volatile_only {
-                usize::try_from(data.volatile).unwrap_or(usize::MAX)
-            } else {
-                data.table.len()
-            };
-            // One for which there was no room among the giants is met by chance, as the others are.
-            let ordinary = !giants.note(db, slot, len, mean);
-            if ordinary {
-                longest = longest.max(len);
-            }
-            let passed = ordinary && attempt + 4 < TRIES && rng.below_usize(longest) >= len;
-            if len == 0 || (passed && attempt > 0) || (drawn.is_none() && !ordinary && !was_locked)
-            {
-                // A giant has its turn when it is drawn.
-                continue;
-            }
-            let Some(place) = self.pick(&mut data, rng) else { continue };
-            return Some(self.judge(db, slot, data.table.at(place)));
-        }
-        self.first_volatile(db, rng)
+    #[inline]
+    fn may_take(&self, record: RecordRef<'_>) -> bool {
+        !self.eviction.volatile_only || record.deadline().is_some()
     }
 
-    /// This slot, or the next one with keys that is not hidden. Another server still sends the changes of a hidden key: evicted
-    /// here, it would come back with a part of its value.
-    fn unhidden(&self, db: DbIndex, slot: u16) -> Option<u16> {
-        match self.keyspace.is_hidden(slot) {
-            true => {
-                self.keyspace.visible_from(db, slot).or_else(|| self.keyspace.visible_from(db, 0))
-            }
-            false => Some(slot),
-        }
+    /// The higher, the sooner a record goes. `None` where chance decides.
+    #[inline]
+    fn score(&self, record: RecordRef<'_>, moment: Moment<'_>) -> Option<u64> {
+        let (policy, bits) = (self.eviction.policy, record.eviction_bits());
+        let deadline = if policy == Policy::NextToExpire { record.deadline() } else { None };
+        (policy != Policy::Random).then(|| score(policy, bits, deadline, moment, self.settings))
     }
 
-    /// A random record of a slot that the policy may take.
-    fn pick(&self, data: &mut SlotGuard<'_>, rng: &mut Rng) -> Option<Place> {
-        /// Buckets read before whoever waits for the slot has it.
-        const STEP: usize = 1024;
-        if !self.eviction.volatile_only {
-            return data.table.random(rng);
-        }
-        // A hash without a deadline bears the mark of its earliest field.
-        let is_volatile = |table: &Table, at, mark| mark != 0 && table.at(at).deadline().is_some();
-        for _ in 0..8 {
-            let place = data.table.random(rng)?;
-            if is_volatile(&data.table, place, data.table.mark(place)) {
-                return Some(place);
-            }
-        }
-        // They are rare here: the next one, wherever it is.
-        let mut left = data.table.buckets();
-        let mut from = rng.below_usize(left);
-        while left > 0 {
-            let (table, step) = (&data.table, left.min(STEP));
-            let found = table.first_where(from, step, |at, mark| is_volatile(table, at, mark));
-            if found.is_some() {
-                return found;
-            }
-            (from, left) = (from + step, left - step);
-            SlotGuard::bump(data);
-        }
-        None
-    }
-
-    /// Where keys with a deadline are so rare that chance does not find them: the next slot that has one.
-    fn first_volatile(&self, db: DbIndex, rng: &mut Rng) -> Option<Victim> {
-        if !self.eviction.volatile_only {
-            return None;
-        }
-        let slots = self.keyspace.occupied_slots(db);
-        let start = rng.below_usize(slots.len());
-        let (head, tail) = slots.split_at_checked(start)?;
-        for slot in tail.iter().chain(head).filter(|slot| !self.keyspace.is_hidden(**slot)) {
-            let Some(mut data) = self.keyspace.lock_soon(db, *slot) else { continue };
-            if data.volatile > 0
-                && let Some(place) = self.pick(&mut data, rng)
-            {
-                return Some(self.judge(db, *slot, data.table.at(place)));
-            }
-        }
-        None
-    }
-
-    fn judge(&self, db: DbIndex, slot: u16, record: RecordRef<'_>) -> Victim {
-        let bits = record.eviction_bits();
+    /// The victim, unless the record has been used, changed or hidden since it was scored.
+    fn confirm(&self, Candidate { score, db, slot, record }: Candidate) -> Option<Victim> {
+        let data =
+            self.keyspace.try_lock(db, slot).or_else(|| self.keyspace.lock_soon(db, slot))?;
+        let record = data.table.recognize(record)?;
         let moment = self.keyspace.moment(self.now);
-        let meaning = self.settings.eviction_bits;
-        let idle_ms = meaning.idle_ms(bits, moment);
-        let score = score(self.eviction.policy, bits, record.deadline(), moment, self.settings);
-        let key: Box<[u8]> = Box::from(record.key());
-        let at = Located { slot, hash: self.keyspace.hasher().hash(&key) };
-        Victim { db, at, key, score, idle_ms }
+        // Workers read the clock apart, so an unused record may seem a little younger than before.
+        let least = score - if self.eviction.policy == Policy::LeastRecent { score / 8 } else { 0 };
+        let is_due = self.score(record, moment).is_none_or(|now| now >= least);
+        (is_due && self.may_take(record) && !self.keyspace.is_hidden(slot)).then(|| {
+            let at = Located { slot, hash: self.keyspace.hasher().hash(record.key()) };
+            self.victim(db, at, record)
+        })
+    }
+
+    fn victim(&self, db: DbIndex, at: Located, record: RecordRef<'_>) -> Victim {
+        let moment = self.keyspace.moment(self.now);
+        let idle_ms = self.settings.eviction_bits.idle_ms(record.eviction_bits(), moment);
+        Victim { db, at, key: SmallVec::from_slice(record.key()), idle_ms }
     }
 }
 
 /// The higher, the sooner a record with these eviction bits and this deadline goes.
+#[inline]
 fn score(
     policy: Policy,
     bits: u32,
     deadline: Option<Millis>,
-    moment: bits::Moment<'_>,
+    moment: Moment<'_>,
     settings: &Settings,
 ) -> u64 {
     match policy {

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::bits::{self, Moment, Times};
 use super::{Choice, Victim};
-use crate::keyspace::{DbIndex, Located};
+use crate::keyspace::{Ahead, DbIndex, Located};
 
 /// The small queue aims at this share of the keys.
 pub(super) const SMALL_SHARE: usize = 10;
@@ -30,14 +30,21 @@ pub(super) const TICKS_A_ROUND: u64 = 1024;
 /// One turn of the cache in units of the logical clock.
 const ROUND: u64 = 1 << 30;
 
-#[derive(Clone, Copy)]
-struct Newborn {
+/// A key in the small queue. Its database is a physical one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Newborn {
     hash: u64,
     slot: u16,
     db: DbIndex,
 }
 
-/// See the head of this file.
+impl Newborn {
+    fn place(&self) -> Located {
+        Located { slot: self.slot, hash: self.hash }
+    }
+}
+
+/// The small queue, the ghost and the logical time of one keyspace.
 pub(crate) struct S3Fifo {
     small: [Mutex<VecDeque<Newborn>>; SHARDS],
     small_len: AtomicUsize,
@@ -128,27 +135,27 @@ impl S3Fifo {
     }
 
     /// The oldest key of the small queue that was not used, if the queue is over its share; used ones are
-    /// promoted on the way.
-    pub fn take_unused(&self, choice: &Choice<'_>) -> Option<Victim> {
+    /// promoted on the way. Keys leave the queue `wanted` at a time, and wait in `taken`.
+    pub(super) fn take_unused(
+        &self,
+        choice: &Choice<'_>,
+        taken: &mut Vec<Newborn>,
+        wanted: usize,
+    ) -> Option<Victim> {
         const LOOK_MAX: usize = 128;
         let keyspace = choice.keyspace;
-        let dbs = (0..keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
-        let keys: usize = dbs.map(|db| choice.in_scope(DbIndex(db))).sum();
-        self.keys.store(keys, Ordering::Relaxed);
         for _ in 0..LOOK_MAX {
-            if self.small_len.load(Ordering::Relaxed) <= keys / SMALL_SHARE {
-                return None;
+            if taken.is_empty() {
+                self.take_oldest(choice, taken, wanted);
             }
-            let newborn = self.oldest()?;
+            let newborn = taken.pop()?;
             // Not the next one: a script may hold the slot, and many keys of it may follow.
             let mut data = keyspace.lock_physical_soon(newborn.db, newborn.slot)?;
             let hasher = keyspace.hasher();
             let Some(place) = data.table.find_by_hash(newborn.hash, hasher) else { continue };
             let record = data.table.at(place);
             let seen = record.eviction_bits();
-            if !bits::is_small(seen)
-                || keyspace.is_hidden(newborn.slot)
-                || (choice.eviction.volatile_only && record.deadline().is_none())
+            if !bits::is_small(seen) || keyspace.is_hidden(newborn.slot) || !choice.may_take(record)
             {
                 continue;
             }
@@ -156,15 +163,35 @@ impl S3Fifo {
                 data.table.at_mut(place).set_eviction_bits(bits::promoted(self.tick()));
                 continue;
             }
-            let key: Box<[u8]> = Box::from(record.key());
-            let idle_ms = choice.settings.eviction_bits.idle_ms(seen, self.moment(choice.now));
-            drop(data);
-            self.ghost.lock().add(newborn.hash, keys);
             let Some(db) = keyspace.logical(newborn.db) else { continue };
-            let at = Located { slot: newborn.slot, hash: newborn.hash };
-            return Some(Victim { db, at, key, score: u64::MAX, idle_ms });
+            let victim = choice.victim(db, newborn.place(), record);
+            drop(data);
+            self.ghost.lock().add(newborn.hash, self.keys.load(Ordering::Relaxed));
+            return Some(victim);
         }
         None
+    }
+
+    /// Takes up to `wanted` keys that the small queue has beyond its share, and prefetches what judging them reads.
+    fn take_oldest(&self, choice: &Choice<'_>, taken: &mut Vec<Newborn>, wanted: usize) {
+        let keyspace = choice.keyspace;
+        let keys: usize = choice.databases().map(|(_, keys)| keys).sum();
+        self.keys.store(keys, Ordering::Relaxed);
+        let surplus = self.small_len.load(Ordering::Relaxed).saturating_sub(keys / SMALL_SHARE);
+        taken.extend(std::iter::from_fn(|| self.oldest()).take(surplus.min(wanted)));
+        taken.reverse();
+        // Nearly all are of one database.
+        let Some(db) = taken.first().and_then(|first| keyspace.logical(first.db)) else { return };
+        let slots = keyspace.ahead(db);
+        for fetch in [Ahead::slot, Ahead::bucket, Ahead::record] {
+            taken.iter().for_each(|newborn| fetch(slots, newborn.place()));
+        }
+        let mut ghost = self.ghost.lock();
+        for newborn in taken {
+            if let Some(set) = ghost.set(newborn.hash) {
+                crate::table::prefetch(set.as_ptr().cast());
+            }
+        }
     }
 
     /// Goes on where another one stands; what it calls a database is this one here now. The ghost stays: it knows hashes.

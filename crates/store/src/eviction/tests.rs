@@ -1,8 +1,8 @@
 //! The policies take the keys that they should, on a keyspace without a server.
 
 use larder_base::hash::KeyHasher;
+use larder_base::slot::Slot;
 
-use super::bits::Moment;
 use super::*;
 use crate::value::Hash;
 use crate::view::Deadline;
@@ -11,6 +11,8 @@ struct Cache {
     keyspace: Keyspace,
     settings: Settings,
     pool: Pool,
+    /// Victims of one round.
+    batch: usize,
     rng: Rng,
     now: Millis,
 }
@@ -27,6 +29,7 @@ impl Cache {
             keyspace: Keyspace::new(KeyHasher::new(5, 6), 2),
             settings,
             pool: Pool::default(),
+            batch: 1,
             rng: Rng::new(9),
             now: Millis(1_700_000_000_000),
         }
@@ -51,7 +54,7 @@ impl Cache {
         let (keyspace, settings, now) = (&self.keyspace, &self.settings, self.now);
         let choice = Choice { keyspace, settings, eviction, now };
         for _ in 0..10 {
-            let victim = self.pool.victim(&choice, &mut self.rng)?;
+            let victim = self.pool.victim(&choice, self.batch, &mut self.rng)?;
             let mut view = keyspace.view_slots(settings, victim.db, &[victim.at.slot], now);
             if view.evict(&victim.key).is_some() {
                 return Some(String::from_utf8_lossy(&victim.key).into_owned());
@@ -204,7 +207,7 @@ fn another_policy_begins_with_no_candidates() {
     cache.settings.eviction = Some(eviction);
     cache.evict().expect("a victim");
     // No key was idle, where the deadlines' scores were near 2^64.
-    assert!(cache.pool.kept.iter().all(|victim| victim.score == 0));
+    assert!(cache.pool.candidates.iter().all(|victim| victim.score == 0));
 }
 
 #[test]
@@ -283,4 +286,41 @@ fn no_policy_takes_keys_of_hidden_slots() {
             assert_eq!(cache.evict(), None, "{policy:?}");
         }
     }
+}
+
+#[test]
+fn rounds_of_many_victims_miss_no_more_than_single_ones() {
+    let requests = requests(60_000);
+    for policy in [Policy::LeastRecent, Policy::LeastFrequent, Policy::S3Fifo] {
+        let [single, batched] = [1, 64]
+            .map(|batch| Cache { batch, ..Cache::new(policy, false) }.misses(&requests, 2000));
+        assert!(batched < single + 0.005, "{policy:?}: {batched:.4} against {single:.4}");
+    }
+}
+
+#[test]
+fn a_victim_that_is_used_before_its_turn_stays() {
+    let mut cache = Cache { batch: 64, ..Cache::new(Policy::LeastRecent, false) };
+    (0..1000).for_each(|key| cache.set(&key.to_string(), None));
+    cache.now.0 += 60_000;
+    cache.evict().expect("a victim");
+    assert!(cache.pool.chosen > 30);
+    for key in 0..500 {
+        cache.get(&key.to_string());
+    }
+    let evicted: Vec<String> = (0..50).filter_map(|_| cache.evict()).collect();
+    assert_eq!(evicted.len(), 50);
+    assert!(evicted.iter().all(|key| key.parse().unwrap_or(0) >= 500), "{evicted:?}");
+}
+
+#[test]
+fn slots_of_different_sizes_lose_keys_in_proportion() {
+    let mut cache = Cache { batch: 16, ..Cache::new(Policy::Random, false) };
+    for tag in 0..200 {
+        (0..40).for_each(|key| cache.set(&format!("{{small{tag}}}{key}"), None));
+        (0..160).for_each(|key| cache.set(&format!("{{large{tag}}}{key}"), None));
+    }
+    let evicted: Vec<String> = (0..8000).filter_map(|_| cache.evict()).collect();
+    let small = evicted.iter().filter(|key| key.starts_with("{small")).count();
+    assert!((1300..1900).contains(&small), "{small} of 8000, where a fifth is due");
 }

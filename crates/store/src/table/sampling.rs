@@ -1,0 +1,71 @@
+//! Reads runs of neighbouring buckets, for eviction. In a run, the first bucket follows the last.
+#![expect(clippy::cast_possible_truncation, reason = "an address fits a word")]
+
+use std::ops::Range;
+
+use super::{ADDRESS, Place, Table, mark_of, prefetch};
+use crate::record::RecordRef;
+
+/// Finds a record again after its table was unlocked, without its key. It may find a newer record in the same memory instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Identity {
+    bucket: usize,
+    word: u64,
+}
+
+impl Table {
+    fn run(&self, buckets: Range<usize>) -> impl Iterator<Item = usize> + use<> {
+        let all = self.buckets();
+        buckets.take(all).map(move |index| if index < all { index } else { index % all })
+    }
+
+    /// Asks the processor to fetch a run of buckets.
+    #[inline]
+    pub(crate) fn prefetch_buckets(&self, buckets: Range<usize>) {
+        for index in self.run(buckets) {
+            prefetch(std::ptr::from_ref(self.bucket(index)).cast());
+        }
+    }
+
+    /// Asks the processor to fetch the heads of the records in a run, or only of those with a mark.
+    #[inline]
+    pub(crate) fn prefetch_heads(&self, buckets: Range<usize>, marked_only: bool) {
+        for index in self.run(buckets) {
+            self.bucket(index).iter().for_each(|word| {
+                if !marked_only || mark_of(word) != 0 {
+                    let at = std::ptr::with_exposed_provenance::<u8>((word & ADDRESS) as usize);
+                    prefetch(at);
+                    // The deadline may lie in the next cache line.
+                    prefetch(at.wrapping_add(19));
+                }
+            });
+        }
+    }
+
+    /// Visits the records in a run, or only those with a mark.
+    #[inline]
+    pub(crate) fn sample(
+        &self,
+        buckets: Range<usize>,
+        marked_only: bool,
+        mut visit: impl FnMut(RecordRef<'_>, Identity),
+    ) {
+        for bucket in self.run(buckets) {
+            self.bucket(bucket).iter().enumerate().for_each(|(at, word)| {
+                if !marked_only || mark_of(word) != 0 {
+                    visit(self.at(Place { bucket, word: at }), Identity { bucket, word });
+                }
+            });
+        }
+    }
+
+    /// The record, unless it has gone or moved since.
+    #[inline]
+    pub(crate) fn recognize(&self, Identity { bucket, word }: Identity) -> Option<RecordRef<'_>> {
+        if bucket >= self.buckets() {
+            return None;
+        }
+        let (at, _) = self.bucket(bucket).find(word >> 56, |other| other == word)?;
+        Some(self.at(Place { bucket, word: at }))
+    }
+}
