@@ -10,6 +10,7 @@ pub mod instructions;
 pub mod load;
 pub mod no_loss;
 pub mod steady;
+mod table;
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -114,8 +115,11 @@ fn workloads(names: &str) -> Result<Vec<Workload>> {
     names.split(',').map(find).collect()
 }
 
-/// Runs every workload at every pipeline depth and prints a table.
+/// Runs every workload at every pipeline depth and prints a table. With `--table` it runs the broad table instead.
 pub fn run(args: &[String]) -> Result<()> {
+    if args.iter().any(|arg| arg == "--table") {
+        return table::run(args);
+    }
     let options = options(args)?;
     let servers = start(&options)?;
     let fed = servers.iter().zip(options.feeds).filter(|(_, feeds)| *feeds);
