@@ -1,15 +1,16 @@
 //! One connection: a non-blocking TCP or unix stream. It moves bytes and knows nothing of what they mean.
 
 use std::fmt;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, RecvFlags, sockopt};
+use rustix::net::{AddressFamily, RecvFlags, SendAncillaryBuffer, sockopt};
 
 use crate::outcome::{ReadOutcome, WriteOutcome};
 use crate::socket;
@@ -286,12 +287,28 @@ impl Stream {
         if let Some(tls) = &self.tls {
             return tls.lock().read(&self.fd, buffer);
         }
-        match rustix::net::recv(&self.fd, buffer, RecvFlags::empty()) {
-            Ok((_, 0)) => ReadOutcome::Closed,
-            Ok((_, count)) => ReadOutcome::Bytes(count),
-            Err(Errno::AGAIN | Errno::INTR) => ReadOutcome::WouldBlock,
-            Err(error) => ReadOutcome::Failed(error.into()),
+        outcome_of_read(rustix::net::recv(&self.fd, buffer, RecvFlags::empty()))
+    }
+
+    /// Reads into the spare capacity of a buffer, which must have some. `None` with TLS, which needs initialised memory.
+    pub fn read_appending(&self, buffer: &mut Vec<u8>) -> Option<ReadOutcome> {
+        if self.tls.is_some() {
+            return None;
         }
+        Some(outcome_of_read(rustix::net::recv(
+            &self.fd,
+            spare_capacity(buffer),
+            RecvFlags::empty(),
+        )))
+    }
+
+    /// Like [`Stream::write`] for the concatenation of `parts`, which is not made. `None` with TLS, which copies anyway.
+    pub fn write_parts(&self, parts: &[IoSlice<'_>]) -> Option<WriteOutcome> {
+        if self.tls.is_some() {
+            return None;
+        }
+        let no_control = &mut SendAncillaryBuffer::default();
+        Some(outcome_of_write(rustix::net::sendmsg(&self.fd, parts, no_control, socket::SEND)))
     }
 
     /// Writes as much as fits. What was not taken has to be given again, beginning with the same bytes: with TLS some of it
@@ -300,11 +317,7 @@ impl Stream {
         if let Some(tls) = &self.tls {
             return tls.lock().write(&self.fd, bytes);
         }
-        match rustix::net::send(&self.fd, bytes, socket::SEND) {
-            Ok(count) => WriteOutcome::Bytes(count),
-            Err(Errno::AGAIN | Errno::INTR) => WriteOutcome::Bytes(0),
-            Err(error) => WriteOutcome::Failed(error.into()),
-        }
+        outcome_of_write(rustix::net::send(&self.fd, bytes, socket::SEND))
     }
 
     /// Writes all of `bytes`, and waits for room in the calling thread.
@@ -324,6 +337,25 @@ impl Stream {
             }
         }
         Ok(())
+    }
+}
+
+#[inline]
+fn outcome_of_read<B>(result: Result<(B, usize), Errno>) -> ReadOutcome {
+    match result {
+        Ok((_, 0)) => ReadOutcome::Closed,
+        Ok((_, count)) => ReadOutcome::Bytes(count),
+        Err(Errno::AGAIN | Errno::INTR) => ReadOutcome::WouldBlock,
+        Err(error) => ReadOutcome::Failed(error.into()),
+    }
+}
+
+#[inline]
+fn outcome_of_write(result: Result<usize, Errno>) -> WriteOutcome {
+    match result {
+        Ok(count) => WriteOutcome::Bytes(count),
+        Err(Errno::AGAIN | Errno::INTR) => WriteOutcome::Bytes(0),
+        Err(error) => WriteOutcome::Failed(error.into()),
     }
 }
 

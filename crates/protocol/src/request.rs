@@ -202,6 +202,12 @@ impl RequestParser {
         &self.inline_text
     }
 
+    /// The length of the argument within which the input ended.
+    #[must_use]
+    pub fn awaited_len(&self) -> Option<usize> {
+        self.bulk_len.filter(|_| self.remaining > 0)
+    }
+
     /// If the input ended within an argument: how many bytes stood before it, with how many arguments, since the
     /// request's beginning. From now on that argument is what buffers begin with, and places of arguments before
     /// it are places in the bytes before. So a long argument gets a buffer to itself.

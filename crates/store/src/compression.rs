@@ -234,7 +234,7 @@ mod tests {
         drop(view);
         let at = keyspace.locate(b"b");
         assert_eq!(
-            keyspace.fast_reads(&settings, DbIndex(0), NOW).get(at, b"b", |text| text.to_vec()),
+            keyspace.fast_reads(&settings, DbIndex(0), NOW).get(at, b"b", |text, _| text.to_vec()),
             Some(value(1))
         );
 

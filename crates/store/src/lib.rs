@@ -29,6 +29,6 @@ pub use value::{
     Thresholds, Typed, Value, ValueMut, ValueRef,
 };
 pub use view::{
-    Change, Deadline, Edit, EventClass, ExpiryMode, FastRead, FastReads, Gone, Impact, SLOT_BITS,
-    View, What, WrongType,
+    Change, Deadline, Edit, EventClass, ExpiryMode, FastRead, FastReads, Gone, INLINE_TEXT_MAX,
+    Impact, SLOT_BITS, View, What, WrongType,
 };

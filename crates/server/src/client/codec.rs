@@ -41,6 +41,12 @@ impl Codec {
         matches!(self, Codec::Memcached(_))
     }
 
+    /// Whether the input begins with a long argument, and the start of its request was put aside.
+    #[inline]
+    pub fn is_split(&self) -> bool {
+        matches!(self, Codec::Resp(codec) if codec.split.is_some())
+    }
+
     /// Bytes that the first request of the input still lacks, at least.
     pub fn wanted(&self) -> usize {
         match self {

@@ -1,9 +1,10 @@
 //! What a connection has sent and the server has not run yet. It knows no protocol.
 //!
-//! An argument of 1 MiB or more gets its own buffer, which becomes the stored value. Copying very large values would stall
-//! other clients.
+//! An argument that is too long for a record gets its own buffer. The socket is read into it, and it becomes the stored value.
 
 use std::ops::Deref;
+
+use larder_net::{ReadOutcome, Stream};
 
 /// Bytes that go from the front as they run. The others do not move up each time: a client may have sent very much behind
 /// a command that waits, and a turn runs little of it.
@@ -18,6 +19,11 @@ impl Input {
     /// Puts more behind it.
     pub fn add(&mut self, more: &[u8]) {
         self.bytes.extend_from_slice(more);
+    }
+
+    /// Reads into its [room](Input::room), unless the stream cannot do that.
+    pub fn read_from(&mut self, stream: &Stream) -> Option<ReadOutcome> {
+        stream.read_appending(&mut self.bytes)
     }
 
     /// The first bytes have run. What is left moves up when that costs less than what has run.

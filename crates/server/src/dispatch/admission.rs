@@ -177,14 +177,15 @@ impl Gate {
         Ok(None)
     }
 
-    /// Which of a session's requests pass this gate at present. An answer that depends on the request's slot or on the moment
+    /// Which of a session's requests pass this gate at present. An answer that depends on the request or on the moment
     /// belongs into [`Pass::admits`].
     #[inline(always)]
     fn opening(self, server: &Server, session: &Session, restrictions: RestrictionSet) -> Opening {
         match self {
             Gate::Login => Opening::unless(!session.login.authenticated),
             Gate::Pause => Opening::unless(restrictions.has_any([Restriction::Paused])),
-            Gate::Rights => Opening::unless(session.login.is_limited),
+            // The rights of a limited user depend on each request.
+            Gate::Rights => Opening::ReadsAndWrites,
             // ASKING holds for one request, and only the usual path ends it.
             Gate::Cluster => Opening::unless(session.modes.asking),
             Gate::Subscription => Opening::unless(gates::only_listens(session)),
@@ -263,21 +264,41 @@ impl Pass {
         self.opening != Opening::Closed
     }
 
-    /// Whether it admits a command whose only key is at this place. If not, the request takes the usual path.
+    /// Whether it admits a request of its session. If not, the request takes the usual path.
     #[inline(always)]
-    pub fn admits(self, server: &Server, entry: Entry, at: Located, now: Millis) -> bool {
+    pub fn admits(
+        self,
+        server: &Server,
+        session: &Session,
+        request: OneKey<'_>,
+        now: Millis,
+    ) -> bool {
+        let OneKey { entry, args, at } = request;
         let writes = entry.command.flags.has(Flags::WRITE);
         let is_admitted = self.opening
             >= if writes { Opening::ReadsAndWrites } else { Opening::Reads }
             && server.restrictions.current() == self.restrictions
             && server.cluster.is_open(at.slot)
             && server.cluster.is_before_deadline(now)
-            && !(writes && server.is_out_of_memory());
+            && !(writes && server.is_out_of_memory())
+            && (!session.login.is_limited || has_rights(server, session, entry, args, at));
         if is_admitted && writes && server.cluster.is_on() {
             server.cluster.note_write();
         }
         is_admitted
     }
+}
+
+/// Apart from the loops of the short paths, which most users run without it.
+#[inline(never)]
+fn has_rights(
+    server: &Server,
+    session: &Session,
+    entry: Entry,
+    args: Args<'_>,
+    at: Located,
+) -> bool {
+    rights::allows(session, &Request::resolve(&server.keyspace, entry, args, Some(at)))
 }
 
 /// Whether a session's commands need work around them that only the usual path does: tracking, MONITOR, dropping the reply, or

@@ -52,7 +52,9 @@ impl Audit<'_> {
         let mut closed = None;
         for _ in 0..TRIES {
             closed = Gate::ALL.into_iter().find(is_closed);
-            if closed.is_none() || !Pass::issue(server, session).admits(server, entry, at, now) {
+            if closed.is_none()
+                || !Pass::issue(server, session).admits(server, session, self.request, now)
+            {
                 return;
             }
         }

@@ -10,7 +10,7 @@ use larder_script::ScriptDigest;
 use larder_store::DbIndex;
 use smallvec::SmallVec;
 
-use crate::client::session::Via;
+use crate::client::session::{Session, Via};
 use crate::client::view::ClientView;
 use crate::request::Request;
 use crate::server::Server;
@@ -104,6 +104,14 @@ pub fn check_request(
         }
         _ => Ok(()),
     }
+}
+
+/// Whether [`check_request`] would certainly let a request pass outside a transaction. It logs nothing.
+pub fn allows(session: &Session, request: &Request<'_>) -> bool {
+    session.login.user.as_deref().is_none_or(|user| {
+        judge(user, request, session.db).is_ok()
+            && check_patterns(user, request, session.db).is_ok()
+    })
 }
 
 /// Judges a request that was queued, by the rights that its user has at EXEC.

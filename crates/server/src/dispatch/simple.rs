@@ -60,7 +60,7 @@ impl<'r> SimpleRun<'r> {
         ready: &mut Vec<Ready>,
     ) -> Option<bool> {
         let (server, OneKey { entry, args, at }) = (self.server, request);
-        if !self.pass.admits(server, entry, at, self.now) {
+        if !self.pass.admits(server, session, request, self.now) {
             return None;
         }
         if cfg!(debug_assertions) {
@@ -179,10 +179,12 @@ mod tests {
     fn a_pass_ends_when_a_restriction_begins() {
         let (server, session) = (server(), new_session(now()));
         let (get, at) = (server.registry.find(b"get").unwrap(), server.keyspace.locate(b"key"));
+        let words: [&[u8]; 2] = [b"GET", b"key"];
+        let request = OneKey { entry: get, args: Args::new(&words), at };
         let pass = Pass::issue(&server, &session);
-        assert!(pass.admits(&server, get, at, now()));
+        assert!(pass.admits(&server, &session, request, now()));
         server.restrictions.set(Paused, true);
-        assert!(!pass.admits(&server, get, at, now()));
+        assert!(!pass.admits(&server, &session, request, now()));
     }
 
     #[test]

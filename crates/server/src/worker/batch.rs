@@ -17,8 +17,8 @@ use larder_commands::Args;
 use larder_engine::registry::Entry;
 use larder_net::ReadOutcome;
 use larder_protocol::request::{self, ArgRange, ProtocolError, RequestLimits, RequestParser, Step};
-use larder_store::DbIndex;
 use larder_store::keyspace::Located;
+use larder_store::{DbIndex, INLINE_TEXT_MAX};
 use smallvec::SmallVec;
 
 use super::certificate;
@@ -42,9 +42,11 @@ const ARENA: usize = 16 * READ_MAX;
 /// A read is not worth its system call with less room than this.
 const ROOM_MIN: usize = 16 * 1024;
 
-/// An argument of which so much is still to come gets a buffer to itself, and is not copied to become a value.
-const LONG_MIN: usize = 1 << 20;
-/// Unless so much follows it that moving that would cost more.
+/// Room behind a long argument for the options of its request. A read that leaves some of it free has emptied the socket.
+const TAIL_ROOM: usize = 128;
+/// A socket is read straight into a long argument's buffer while that has at most this much room, which bounds one read.
+const DIRECT_READ_MAX: usize = 16 * READ_MAX;
+/// A long argument becomes a value without a copy, unless so much follows it that moving that would cost more.
 const REST_MAX: usize = 16 * READ_MAX;
 
 /// A parsed request.
@@ -269,13 +271,26 @@ impl Batch {
         self.requests.len() >= TURN_MAX || self.arena.len() - self.filled < ROOM_MIN
     }
 
-    /// Bytes that the next read takes at most.
-    pub fn room(&self) -> usize {
+    /// Bytes that the next read from this connection takes at most.
+    pub fn room_for(&self, client: &Client) -> usize {
+        if reads_directly(client) { client.connection.input.room() } else { self.room() }
+    }
+
+    fn room(&self) -> usize {
         READ_MAX.min(self.arena.len() - self.filled)
     }
 
     /// Reads from a connection and parses what came. The caller has seen that it is not full.
     pub fn read(&mut self, server: &Server, client: &mut Client, token: u64) -> ReadOutcome {
+        if reads_directly(client)
+            && let Some(outcome) = client.connection.input.read_from(&client.connection.stream)
+        {
+            if let ReadOutcome::Bytes(count) = outcome {
+                client.session.totals.received += count as u64;
+                self.resume(server, client, token);
+            }
+            return outcome;
+        }
         let from = self.filled;
         let until = from + self.room();
         let Some(room) = self.arena.get_mut(from..until) else { return ReadOutcome::WouldBlock };
@@ -293,18 +308,20 @@ impl Batch {
                 return ReadOutcome::Closed;
             }
             let bytes = from..from + count;
-            if client.connection.input.is_empty() && !client.connection.batched {
+            let connection = &client.connection;
+            if connection.input.is_empty() && !connection.batched && !connection.codec.is_split() {
                 self.filled += count;
                 self.parse(server, client, token, Source::Arena(bytes));
             } else {
-                // Room for a long argument is made as its bytes arrive, eight times as much at a time and never
-                // more than is still to come: it is seldom moved, and untouched pages cost nothing.
                 if client.connection.input.room() < count {
                     // Behind what waits any number of requests may follow.
                     let waits = client.connection.behind || client.session.waiting.is_some();
                     let len = client.connection.input.len();
-                    let ahead =
-                        if waits { len / 2 } else { client.connection.codec.wanted().min(len * 7) };
+                    let ahead = if waits {
+                        len / 2
+                    } else {
+                        room_ahead(len, client.connection.codec.wanted())
+                    };
                     client.connection.input.reserve(ahead.max(count));
                 }
                 client.connection.input.add(self.arena.get(bytes).unwrap_or(&[]));
@@ -547,16 +564,21 @@ impl Batch {
         if piece.split.is_some() && !piece.requests.is_empty() {
             return Self::give_long_back(piece, &self.requests, &self.ranges, client, used);
         }
-        client.connection.codec.resp().split = piece.split.take();
-        self.return_input(number, client, used);
-        if client.connection.codec.resp().wanted >= LONG_MIN
-            && client.connection.codec.resp().split.is_none()
-            && let Some((len, args)) = client.connection.codec.resp().parser.detach()
+        let codec = client.connection.codec.resp();
+        codec.split = piece.split.take();
+        if codec.split.is_none()
+            && codec.parser.awaited_len().is_some_and(|len| len > INLINE_TEXT_MAX)
+            && let Some(rest) = piece.source.bytes(&piece.own, &self.arena).get(used..)
+            && let Some((len, args)) = codec.parser.detach()
         {
-            let mut bytes = std::mem::take(&mut client.connection.input).into_bytes();
-            client.connection.input = bytes.split_off(len).into();
-            client.connection.codec.resp().split = Some(Box::new(SplitRequest { bytes, args }));
+            let (head, begun) = rest.split_at(len);
+            codec.split = Some(Box::new(SplitRequest { bytes: head.to_vec(), args }));
+            let mut input = Vec::with_capacity(begun.len() + room_ahead(begun.len(), piece.wanted));
+            input.extend_from_slice(begun);
+            client.connection.input = input.into();
+            return;
         }
+        self.return_input(number, client, used);
     }
 
     /// Moves the bytes of a piece from `used` on to its connection.
@@ -630,6 +652,23 @@ impl Batch {
             }
         }
     }
+}
+
+/// The room to make for a long argument of which `have` bytes have come and `wanted` are missing. A client may declare much and
+/// send little, so the buffer grows as bytes arrive, sixteenfold at a time: it is seldom moved, and untouched pages cost nothing.
+fn room_ahead(have: usize, wanted: usize) -> usize {
+    (wanted + TAIL_ROOM).min(have * 15)
+}
+
+/// Whether the next bytes of a connection belong to a long argument, and can be read into its buffer.
+#[inline]
+fn reads_directly(client: &Client) -> bool {
+    let connection = &client.connection;
+    !connection.input.is_empty()
+        && connection.codec.is_split()
+        && (TAIL_ROOM..=DIRECT_READ_MAX).contains(&connection.input.room())
+        && connection.multiplexed.is_none()
+        && !connection.stream.is_tls()
 }
 
 /// Whether bytes begin a TLS handshake.

@@ -135,7 +135,8 @@ impl Worker {
         let mut pass = None;
         let mut done = requests.start + std::mem::take(&mut client.connection.answered);
         // However many replies may wait, no more of them are made in one go: others wait, too.
-        let in_one_go = client.session.unsent().saturating_add(UNREAD_OWN_BYTES_MAX);
+        let produced = |session: &Session| session.totals.sent + session.unsent() as u64;
+        let in_one_go = produced(&client.session) + UNREAD_OWN_BYTES_MAX as u64;
         // Another connection's command may have killed it since it was read.
         while done < requests.end && !client.session.is_closing() && self.heavy < HEAVY_MAX {
             self.keep_time();
@@ -144,7 +145,8 @@ impl Worker {
             if next > done {
                 done = next;
                 self.note_weight(0);
-                if client.session.unsent() > in_one_go || !client.takes_replies(&self.server.unread)
+                if produced(&client.session) > in_one_go
+                    || !client.takes_replies(&self.server.unread)
                 {
                     break;
                 }
@@ -167,7 +169,7 @@ impl Worker {
             done += 1;
             if client.session.waiting.is_some()
                 || client.connection.departs.is_some()
-                || client.session.unsent() > in_one_go
+                || produced(&client.session) > in_one_go
                 || !client.takes_replies(&self.server.unread)
             {
                 break;

@@ -90,7 +90,7 @@ impl Worker {
         if self.heavy >= HEAVY_MAX && len >= HEAVY_MAX {
             return self.queues.unfinished.push((token, ended));
         }
-        let room = self.batch.room();
+        let room = self.batch.room_for(client);
         match self.batch.read(&self.server, client, token) {
             ReadOutcome::Bytes(count) => {
                 if len >= HEAVY_MAX && count > capacity {

@@ -2,16 +2,18 @@
 //! take the short path of `dispatch::simple`. Both ask only the client's pass (`dispatch::admission`), and no gate.
 //! A loop ends at the first request that needs more, which has not begun then.
 
+use std::sync::Arc;
+
 use larder_base::limits::UNREAD_OWN_BYTES_MAX;
 use larder_base::time::Millis;
 use larder_commands::{Flags, cache, string};
 use larder_engine::reporting::Ready;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
-use larder_store::{DbIndex, FastReads, Text};
+use larder_store::{DbIndex, FastReads, INLINE_TEXT_MAX, Text};
 
 use super::batch::{Batch, Ordinary};
-use super::{TIME_AGE_MAX_NANOS, Worker, gating};
+use super::{TIME_AGE_MAX_NANOS, Worker, gating, writing};
 use crate::client::connection::Client;
 use crate::client::session::Session;
 use crate::dispatch::admission::{OneKey, Pass};
@@ -55,7 +57,7 @@ struct Streak<'s> {
 }
 
 impl Streak<'_> {
-    /// Records the command that has just run, and whose reply begins at `start`. Returns whether another one may follow.
+    /// Records the command that has just run. Returns whether another one may follow.
     #[inline(always)]
     fn finish(
         &mut self,
@@ -63,11 +65,10 @@ impl Streak<'_> {
         OneKey { entry, args, .. }: OneKey<'_>,
         failed: bool,
         output: &Reply<'_>,
-        start: usize,
+        reply: &[u8],
     ) -> bool {
         let ended = Ticks::now();
         let nanos = ended.nanos_since(std::mem::replace(&mut self.clock, ended));
-        let reply = output.written_since(start);
         session.last_command = (entry.command.name, "");
         self.recorder
             .enter_inlined(session, &CompletedCommand { entry, args, nanos, failed, reply });
@@ -78,6 +79,18 @@ impl Streak<'_> {
         self.nanos_left -= nanos;
         self.batch.look_ahead(self.recorder.server, self.next);
         true
+    }
+
+    /// The statistics count the value as the reply.
+    #[cold]
+    fn finish_large(
+        &mut self,
+        session: &mut Session,
+        request: OneKey<'_>,
+        output: &Reply<'_>,
+        value: &[u8],
+    ) {
+        self.finish(session, request, false, output, value);
     }
 }
 
@@ -116,9 +129,10 @@ impl Worker {
         };
         // With the output taken out, a reply can borrow it while the session is read and changed.
         let mut out = std::mem::take(&mut client.session.out);
-        if entry.has_fast_path {
-            run_gets(&mut streak, &mut client.session, &mut out);
-        }
+        let large = match entry.has_fast_path {
+            true => run_gets(&mut streak, &mut client.session, &mut out),
+            false => None,
+        };
         if streak.next == first && entry.is_simple {
             let run = &mut SimpleRun::begin(
                 server,
@@ -133,6 +147,10 @@ impl Worker {
         client.session.out = out;
         let next;
         (next, self.clock) = (streak.next, streak.clock);
+        if let Some(value) = large {
+            writing::send_bulk(server, client, stats, &value);
+            self.clock = Ticks::now();
+        }
         if !self.ready.is_empty() {
             server.serve_ready(&mut self.ready, now, stats, &mut self.rng);
             // Serving other clients is no part of the next command's time.
@@ -142,28 +160,34 @@ impl Worker {
     }
 }
 
-/// Answers hits of GET and CACHE.GET.
+/// Answers hits of GET and CACHE.GET. It stops after a GET of a large value, and returns the value instead of copying it.
 #[inline(never)]
-fn run_gets(streak: &mut Streak<'_>, session: &mut Session, out: &mut Vec<u8>) {
+fn run_gets(
+    streak: &mut Streak<'_>,
+    session: &mut Session,
+    out: &mut Vec<u8>,
+) -> Option<Arc<Vec<u8>>> {
     let (server, batch, now) = (streak.recorder.server, streak.batch, streak.recorder.now);
     let reads = server.keyspace.fast_reads(&server.settings, session.db, now);
     let mut room = [&b""[..]; ARGS_MAX];
-    let mut reply = Reply::new(out, session.version);
+    let (mut reply, mut large) = (Reply::new(out, session.version), None);
     while let Some(parsed) = batch.requests.get(streak.next)
         && let Some((entry, at)) = parsed.of_one_key().filter(|(entry, _)| entry.has_fast_path)
         && let Some(args) = streak.requests.args(parsed, &mut room)
     {
         let (request, start) = (OneKey { entry, args, at }, reply.len());
-        if !streak.pass.admits(server, entry, at, now)
-            || !read_hit(server, &reads, session.db, request, now, &mut reply)
+        if !streak.pass.admits(server, session, request, now)
+            || !read_hit(server, &reads, session.db, request, now, &mut reply, &mut large)
         {
             break;
         }
-        if cfg!(debug_assertions) {
+        if cfg!(debug_assertions) && large.is_some() {
+            Audit { server, session, request, now }.check_gates();
+        } else if cfg!(debug_assertions) {
             let read_again = || {
                 let mut out = Vec::new();
                 let reply = &mut Reply::new(&mut out, session.version);
-                read_hit(server, &reads, session.db, request, now, reply).then_some(out)
+                read_hit(server, &reads, session.db, request, now, reply, &mut None).then_some(out)
             };
             let audit = Audit { server, session, request, now };
             audit.check_read(reply.written_since(start), |reply| reply, read_again);
@@ -173,13 +197,18 @@ fn run_gets(streak: &mut Streak<'_>, session: &mut Session, out: &mut Vec<u8>) {
         if entry.command.flags.has(Flags::WRITE) {
             streak.recorder.stats.cache_loads_saved += 1;
         }
-        if !streak.finish(session, request, false, &reply, start) {
+        if let Some(value) = &large {
+            streak.finish_large(session, request, &reply, value);
+            break;
+        }
+        if !streak.finish(session, request, false, &reply, reply.written_since(start)) {
             break;
         }
     }
+    large
 }
 
-/// Answers one hit. Returns false if there is more to the request: then nothing has happened.
+/// Answers one hit, or puts its value into `large`. Returns false if there is more to the request: then nothing has happened.
 #[inline(always)]
 fn read_hit(
     server: &Server,
@@ -188,10 +217,14 @@ fn read_hit(
     OneKey { entry, args, at }: OneKey<'_>,
     now: Millis,
     reply: &mut Reply<'_>,
+    large: &mut Option<Arc<Vec<u8>>>,
 ) -> bool {
-    let see = |text: Text<'_>| {
+    let see = |text: Text<'_>, shared: Option<&Arc<Vec<u8>>>| {
         if !entry.command.flags.has(Flags::WRITE) {
-            string::answer(reply, text);
+            match shared {
+                Some(value) if value.len() > INLINE_TEXT_MAX => *large = Some(Arc::clone(value)),
+                _ => string::answer(reply, text),
+            }
             return true;
         }
         // A write command on a shared key is the engine's business, even where it would change nothing.
@@ -221,7 +254,9 @@ fn run_simple(
         let (before, start) = (gating::Before::now(server), run.output().len());
         let (session, request) = (&mut client.session, OneKey { entry, args, at });
         let Some(failed) = run.run(session, request, streak.recorder.stats, ready) else { break };
-        let may_go_on = streak.finish(session, request, failed, run.output(), start);
+        let output = run.output();
+        let may_go_on =
+            streak.finish(session, request, failed, output, output.written_since(start));
         gating::note(server, client, parsed, args, before);
         if !may_go_on || !ready.is_empty() || own.is_some_and(WorkerHandle::has_much_to_tell) {
             break;

@@ -4,13 +4,18 @@
 //! Each connection's replies are sent with their own system call. One io_uring call for all connections saved no CPU time in a
 //! test server, because the kernel spends that time in TCP processing.
 
+use std::io::IoSlice;
+
+use larder_base::number;
 use larder_net::{Interest, WriteOutcome};
 use parking_lot::MutexGuard;
 
 use super::Worker;
 use crate::client::connection::{Client, Hold};
 use crate::node::client_slots::{self, WorkerState};
+use crate::server::Server;
 use crate::system::clock::now;
+use crate::telemetry::stats::Stats;
 
 /// Buffers larger than this are given back when empty.
 const KEEP_BUFFER: usize = 64 * 1024;
@@ -18,6 +23,47 @@ const KEEP_BUFFER: usize = 64 * 1024;
 const KEEP_SMALL: usize = 4 * 1024;
 /// Empty buffers kept for reuse.
 const SPARE_MAX: usize = 64;
+
+/// Adds a bulk string to a client's output. If nothing holds that output back, the value goes from its record to the socket at
+/// once, and only what the socket does not take is copied.
+pub(super) fn send_bulk(server: &Server, client: &mut Client, stats: &mut Stats, value: &[u8]) {
+    const END: &[u8] = b"\r\n";
+    let Client { connection, session } = client;
+    let may_leave = !server.durability.gate.is_closing()
+        && !session.delivery.wrote
+        && !session.delivery.overflown
+        && session.delivery.sent == 0
+        && connection.replies.is_empty()
+        && connection.forwarding.owed.is_empty()
+        && connection.multiplexed.is_none()
+        && connection.interest == Interest::Arrivals;
+    session.out.push(b'$');
+    number::write_i64(&mut session.out, i64::try_from(value.len()).unwrap_or(i64::MAX));
+    session.out.extend_from_slice(END);
+    let mut sent = 0;
+    if may_leave {
+        server.replication.send_to_replicas(&server.journal);
+        let parts = [&session.out, value, END].map(IoSlice::new);
+        // The write at the end of the turn meets a failure again, and deals with it.
+        if let Some(WriteOutcome::Bytes(count)) = connection.stream.write_parts(&parts) {
+            sent = count;
+            stats.bytes_out += count as u64;
+            stats.writes += 1;
+            session.totals.sent += count as u64;
+        }
+    }
+    let before = sent.min(session.out.len());
+    session.out.drain(..before);
+    let (rest, beyond) = (value.get(sent - before..), (sent - before).saturating_sub(value.len()));
+    let (rest, end) = (rest.unwrap_or_default(), END.get(beyond..).unwrap_or_default());
+    session.out.reserve(rest.len() + end.len());
+    session.out.extend_from_slice(rest);
+    session.out.extend_from_slice(end);
+    if session.out.is_empty() {
+        (session.out, session.delivery.heard, connection.above_soft) = (Vec::new(), 0, None);
+    }
+    connection.replies.note_output(session.out.len());
+}
 
 impl Worker {
     /// Keeps an empty buffer for the next who needs one; a large one only while memory is not short.

@@ -1,13 +1,15 @@
 //! The fast path to one string: a read of it without a view, for the one question that a cache is asked most. It answers only
 //! where there is nothing to say beside the value; every other case is a view's.
 
+use std::sync::Arc;
+
 use larder_base::time::Millis;
 
 use super::is_due;
 use crate::keyspace::{Ahead, DbIndex, Keyspace, Located, SlotData};
 use crate::record::RecordMut;
 use crate::settings::{EvictionBits, Settings};
-use crate::value::Text;
+use crate::value::{Text, ValueRef};
 
 use crate::eviction::bits::last_access;
 use crate::eviction::sampling::Access;
@@ -42,8 +44,14 @@ pub struct FastReads<'k> {
 impl FastReads<'_> {
     /// Lends the string at a key, touched as by any read. `None`, and nothing has happened, where there is more to it: no
     /// such key, one that is due, another type, a slot that somebody else holds (who waits for it needs a later `now`).
+    /// A string that lies outside its record is also lent as a shared pointer, which stays valid after the slot is unlocked.
     #[inline(always)]
-    pub fn get<R>(&self, at: Located, key: &[u8], see: impl FnOnce(Text<'_>) -> R) -> Option<R> {
+    pub fn get<R>(
+        &self,
+        at: Located,
+        key: &[u8],
+        see: impl FnOnce(Text<'_>, Option<&Arc<Vec<u8>>>) -> R,
+    ) -> Option<R> {
         let FastReads { keyspace, slots, settings, db, now } = *self;
         let SlotData { table, draws, .. } = &mut *slots.try_lock(at)?;
         let found = table.find_mut(at.hash, key)?;
@@ -53,14 +61,19 @@ impl FastReads<'_> {
         }
         // Declared without a value, so that the usual hit has nothing to drop.
         let mut decompressed;
-        let text = match record.unedited_text() {
-            Some(bytes) => Text::Bytes(bytes),
+        let (text, shared) = match record.unedited_text() {
+            Some(bytes) => (Text::Bytes(bytes), None),
             None => {
                 decompressed = None;
-                record.readable(&mut decompressed).text_value()?
+                let readable = record.readable(&mut decompressed);
+                let shared = match readable.value() {
+                    Some(ValueRef::Text(shared)) => Some(shared),
+                    _ => None,
+                };
+                (readable.text_value()?, shared)
             }
         };
-        let seen = see(text);
+        let seen = see(text, shared);
         if keyspace.sampler().has(at.hash) {
             keyspace.sampler().note(db.0, at.hash, now, Access::Hit(record));
         }

@@ -88,7 +88,14 @@ impl Worker {
         else {
             return false;
         };
-        if !pass.admits(server, entry, at, now) {
+        let mut parameters = Vec::new();
+        if client.session.login.is_limited {
+            // Only the check of a user's rights reads them.
+            operation.write(&mut parameters);
+        }
+        let words = [NAME, key, &parameters];
+        if !pass.admits(server, &client.session, OneKey { entry, args: Args::new(&words), at }, now)
+        {
             return false;
         }
         let session = &mut client.session;
