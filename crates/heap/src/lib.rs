@@ -8,8 +8,8 @@
 //! of any size (`blocks`). Callers pass the size when they free, so a small object has no header. Very large objects
 //! go to the global allocator. The heap knows nothing of what it holds.
 //!
-//! Sizes are rounded to 2 or 8 bytes. Streams, strings of more than 60 KiB and strings that were edited in place are not in
-//! this heap.
+//! Sizes are rounded to 2 or 8 bytes. Strings of more than 60 KiB, strings that were edited in place, and all parts of a
+//! stream but its full blocks are not in this heap.
 #![allow(unsafe_code)]
 
 mod arena;

@@ -11,51 +11,69 @@ const LITERAL_MAX: usize = 32;
 const RATIO_MAX: usize = 88;
 const HASH_BITS_MAX: u32 = 14;
 
+/// Short runs are copied as this many bytes, which takes no call. The next run overwrites the excess.
+const STRIDE: usize = 16;
+
 /// Restores a text of exactly `len` bytes; `None` if `packed` does not hold one. Takes no more memory
 /// than about 88 times the bytes given, whatever `len` says.
 pub fn decompress(packed: &[u8], len: usize) -> Option<Vec<u8>> {
+    let mut text = Vec::new();
+    decompress_into(packed, len, &mut text).map(|()| text)
+}
+
+/// The same into a buffer, whose contents are replaced.
+pub(crate) fn decompress_into(packed: &[u8], len: usize, text: &mut Vec<u8>) -> Option<()> {
     if len > packed.len().saturating_mul(RATIO_MAX) {
         return None;
     }
-    let mut text = Vec::with_capacity(len);
-    let mut rest = packed;
-    while let Some((&control, after)) = rest.split_first() {
-        rest = after;
-        let head = usize::from(control);
-        if head < LITERAL_MAX {
-            let (run, after) = rest.split_at_checked(head + 1)?;
-            text.extend_from_slice(run);
-            rest = after;
-        } else {
-            let mut copy = head >> 5;
-            if copy == 7 {
-                let (&more, after) = rest.split_first()?;
-                copy += usize::from(more);
-                rest = after;
-            }
-            let (&low, after) = rest.split_first()?;
-            rest = after;
-            let distance = ((head & 0x1f) << 8 | usize::from(low)) + 1;
-            copy_back(&mut text, distance, copy + 2)?;
-        }
-        if text.len() > len {
-            return None;
-        }
-    }
-    (text.len() == len).then_some(text)
+    let room = len.checked_add(STRIDE)?;
+    text.reserve_exact(room.saturating_sub(text.len()));
+    text.resize(room, 0);
+    let written = expand(packed, text);
+    text.truncate(len);
+    (written == Some(len)).then_some(())
 }
 
-/// Appends `len` bytes from `distance` back, which may overlap with what is being written.
-fn copy_back(text: &mut Vec<u8>, distance: usize, len: usize) -> Option<()> {
-    let from = text.len().checked_sub(distance)?;
-    let mut left = len;
-    while left > 0 {
-        // What was just written belongs to what is repeated: each round has at least as much as the one before.
-        let run = left.min(text.len() - from);
-        text.extend_from_within(from..from + run);
-        left -= run;
+/// Writes the text into `room`, and returns its length. `None` if it is invalid or does not fit.
+fn expand(mut rest: &[u8], room: &mut [u8]) -> Option<usize> {
+    let mut end = 0;
+    while let Some((&control, after)) = rest.split_first() {
+        let head = usize::from(control);
+        if head < LITERAL_MAX {
+            let len = head + 1;
+            let to = room.get_mut(end..)?;
+            match (after.first_chunk::<STRIDE>(), to.first_chunk_mut()) {
+                (Some(from), Some(to)) if len <= STRIDE => *to = *from,
+                _ => to.get_mut(..len)?.copy_from_slice(after.get(..len)?),
+            }
+            (rest, end) = (after.get(len..)?, end + len);
+            continue;
+        }
+        let (len, low, after) = match (head >> 5, after) {
+            (7, [more, low, after @ ..]) => (9 + usize::from(*more), low, after),
+            (short @ 0..7, [low, after @ ..]) => (2 + short, low, after),
+            _ => return None,
+        };
+        let distance = ((head & 0x1f) << 8 | usize::from(*low)) + 1;
+        let from = end.checked_sub(distance)?;
+        if len <= STRIDE.min(distance) {
+            let run = *room.get(from..)?.first_chunk::<STRIDE>()?;
+            *room.get_mut(end..)?.first_chunk_mut()? = run;
+        } else {
+            repeat(room.get_mut(from..end + len)?, distance);
+        }
+        (rest, end) = (after, end + len);
     }
-    Some(())
+    Some(end)
+}
+
+/// Fills `span` with repetitions of its first `filled` bytes.
+fn repeat(span: &mut [u8], mut filled: usize) {
+    while filled < span.len() {
+        let run = filled.min(span.len() - filled);
+        span.copy_within(..run, filled);
+        filled += run;
+    }
 }
 
 /// Compresses texts one after the other, keeping its table.

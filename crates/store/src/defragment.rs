@@ -64,6 +64,7 @@ mod tests {
 
     use super::*;
     use crate::value::module::test_type::Pages;
+    use crate::value::stream::{Stream, StreamId};
     use crate::{DbIndex, Deadline, End, Hash, List, Set, Settings, SortedSet, Text, View};
 
     const NOW: Millis = Millis(1000);
@@ -79,6 +80,8 @@ mod tests {
         view.set_string(&name, &name.repeat(1 + number % 40), Deadline::None);
         view.write_or_create::<List>(b"list").unwrap().push(&name, End::Back, limits);
         view.write_or_create::<Pages>(b"pages").unwrap().push(&name);
+        let id = StreamId { ms: 1 + number as u64, seq: 0 };
+        view.write_or_create::<Stream>(b"stream").unwrap().add(id, &[b"name", &name], limits);
         let mut sorted = view.write_or_create::<SortedSet>(b"sorted").unwrap();
         sorted.insert(&name, (number % 7) as f64, limits);
         let mut dated = view.write_or_create::<Hash>(b"dated").unwrap();
@@ -110,6 +113,11 @@ mod tests {
         }
         assert!(view.read::<List>(b"list").unwrap().unwrap().iter().map(Text::to_vec).eq(names()));
         assert!(view.read::<Pages>(b"pages").unwrap().unwrap().iter().eq(names()));
+        let entries =
+            view.read::<Stream>(b"stream").unwrap().unwrap().range(StreamId::MIN, StreamId::MAX);
+        assert!(
+            entries.flat_map(|entry| entry.fields()).map(|(_, value)| value.to_vec()).eq(names())
+        );
         let mut sorted = view.write::<SortedSet>(b"sorted").unwrap().unwrap();
         for number in (0..7).flat_map(|score| (score..ROUNDS).step_by(7)) {
             assert_eq!(sorted.rank(&name(number)), Some((0, (number % 7) as f64)));

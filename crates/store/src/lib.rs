@@ -25,8 +25,8 @@ pub use record::{Payload, Readable, Record, RecordMut, RecordRef};
 pub use settings::Settings;
 pub use trash::Trash;
 pub use value::{
-    End, Hash, HashBuilder, Kind, List, Set, SetBuilder, SortedSet, SortedSetBuilder, Stream, Text,
-    Thresholds, Typed, Value, ValueMut, ValueRef,
+    End, Hash, HashBuilder, Kind, List, ListBuilder, Set, SetBuilder, SortedSet, SortedSetBuilder,
+    Stream, Text, Thresholds, Typed, Value, ValueMut, ValueRef,
 };
 pub use view::{
     Change, Deadline, Edit, EventClass, ExpiryMode, FastRead, FastReads, Gone, INLINE_TEXT_MAX,

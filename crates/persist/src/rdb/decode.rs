@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use larder_base::{Millis, number};
 use larder_store::{
-    End, Hash, HashBuilder, List, SetBuilder, SortedSetBuilder, Text, Thresholds, Typed, Value,
+    Hash, HashBuilder, ListBuilder, SetBuilder, SortedSetBuilder, Text, Thresholds, Typed, Value,
 };
 
-use super::input::{Input, Raw};
+use super::input::{Input, simple_text};
+use super::packed::Listpack;
 use super::{Error, Reason, Version, code, module, packed, stream};
 
 /// Before every deadline: whatever was written is there, expired or not.
@@ -22,21 +23,40 @@ const MEMBER_TWICE: Wrong = "a member twice in a set";
 const SCORED_TWICE: Wrong = "a member twice in a sorted set";
 const FIELD_TWICE: Wrong = "a field twice in a hash";
 
+/// Builders and buffers that keep their allocations from one value of a file to the next. An error leaves a part of its
+/// value in them, so they must not be used after one.
+#[derive(Default)]
+pub(super) struct Scratch {
+    builders: Builders,
+    /// Texts that cannot be read in the buffer of the source: a member or a whole packed value, and the value of a field.
+    first: Vec<u8>,
+    second: Vec<u8>,
+}
+
+#[derive(Default)]
+struct Builders {
+    list: ListBuilder,
+    set: SetBuilder,
+    sorted: SortedSetBuilder,
+    hash: HashBuilder,
+}
+
 /// Reads a value of a type.
 pub(super) fn value<R: BufRead>(
     input: &mut Input<R>,
     kind: u8,
     version: Version,
     limits: &Thresholds,
+    scratch: &mut Scratch,
 ) -> Result<Value, Error> {
     match kind {
         code::STRING => Ok(Value::Text(Arc::new(input.text()?.into_bytes()))),
-        code::LIST => plain_list(input, limits),
-        code::SET => plain_set(input, limits),
-        code::ZSET | code::ZSET_2 => plain_sorted_set(input, kind == code::ZSET_2, limits),
-        code::HASH => plain_hash(input, limits),
+        code::LIST => plain_list(input, limits, scratch),
+        code::SET => plain_set(input, limits, scratch),
+        code::ZSET | code::ZSET_2 => plain_sorted_set(input, kind == code::ZSET_2, limits, scratch),
+        code::HASH => plain_hash(input, limits, scratch),
         code::LIST_QUICKLIST | code::LIST_QUICKLIST_2 => {
-            quicklist(input, kind == code::LIST_QUICKLIST_2, limits)
+            quicklist(input, kind == code::LIST_QUICKLIST_2, limits, scratch)
         }
         code::HASH_DEADLINES_22 | code::REDIS_HASH_DEADLINES => {
             hash_with_deadlines(input, kind, version, limits)
@@ -47,7 +67,7 @@ pub(super) fn value<R: BufRead>(
         code::REDIS_HASH_LISTPACK_DEADLINES => {
             // The earliest deadline comes first; ours are indexed anew.
             input.array::<8>()?;
-            packed_value(input, kind, limits)
+            packed_value(input, kind, limits, scratch)
         }
         code::HASH_ZIPMAP
         | code::LIST_ZIPLIST
@@ -57,7 +77,7 @@ pub(super) fn value<R: BufRead>(
         | code::HASH_LISTPACK
         | code::ZSET_LISTPACK
         | code::SET_LISTPACK
-        | code::HASH_LISTPACK_DEADLINES_23 => packed_value(input, kind, limits),
+        | code::HASH_LISTPACK_DEADLINES_23 => packed_value(input, kind, limits, scratch),
         code::STREAM | code::STREAM_2 | code::STREAM_3 => stream::stream(input, kind),
         code::REDIS_STREAM_4 | code::REDIS_STREAM_5 if matches!(version, Version::Redis(_)) => {
             stream::stream(input, kind)
@@ -85,54 +105,119 @@ pub(super) fn refusal(kind: u8, version: Version) -> Reason {
     Reason::Unsupported(name)
 }
 
-fn plain_list<R: BufRead>(input: &mut Input<R>, limits: &Thresholds) -> Result<Value, Error> {
-    let (mut list, mut element) = (List::new(), Vec::new());
-    for _ in 0..input.length()? {
-        input.text_into(&mut element)?;
-        list.push(&element, End::Back, limits);
+/// Reads up to `left` items directly in the buffer of the source, and counts them off. `item` takes the one at the front of
+/// some bytes and returns the bytes behind it, or `None` to leave it to the caller's general path.
+#[inline(always)]
+fn buffered_items<R: BufRead>(
+    input: &mut Input<R>,
+    left: &mut u64,
+    mut item: impl FnMut(&[u8]) -> Option<Result<&[u8], Wrong>>,
+) -> Result<(), Error> {
+    let offset = input.offset();
+    let buffered = input.buffered();
+    let mut rest = buffered;
+    while *left > 0
+        && let Some(after) = item(rest)
+    {
+        rest =
+            after.map_err(|wrong| invalid(offset + (buffered.len() - rest.len()) as u64, wrong))?;
+        *left -= 1;
     }
-    Ok(list.wrap())
+    let len = buffered.len() - rest.len();
+    input.advance(len);
+    Ok(())
 }
 
-fn plain_set<R: BufRead>(input: &mut Input<R>, limits: &Thresholds) -> Result<Value, Error> {
-    let begin = input.offset();
-    let (mut set, mut member) = (SetBuilder::default(), Vec::new());
-    for _ in 0..input.length()? {
+/// Hands on the texts of a list or a set, which follow their number.
+#[inline(always)]
+fn each_text<R: BufRead>(
+    input: &mut Input<R>,
+    room: &mut Vec<u8>,
+    mut add: impl FnMut(Text<'_>) -> Result<(), Wrong>,
+) -> Result<(), Error> {
+    let mut left = input.length()?;
+    loop {
+        buffered_items(input, &mut left, |bytes| {
+            simple_text(bytes).map(|(text, rest)| add(text).map(|()| rest))
+        })?;
+        let Some(fewer) = left.checked_sub(1) else { return Ok(()) };
         let offset = input.offset();
-        input.text_into(&mut member)?;
-        if !set.add(Text::Bytes(&member), limits) {
-            return Err(invalid(offset, MEMBER_TWICE));
-        }
+        add(input.text_into(room)?).map_err(|wrong| invalid(offset, wrong))?;
+        left = fewer;
     }
-    Ok(set.finish().ok_or(invalid(begin, MEMBER_TWICE))?.wrap())
+}
+
+fn plain_list<R: BufRead>(
+    input: &mut Input<R>,
+    limits: &Thresholds,
+    scratch: &mut Scratch,
+) -> Result<Value, Error> {
+    let list = &mut scratch.builders.list;
+    each_text(
+        input,
+        &mut scratch.first,
+        #[inline(always)]
+        |element| {
+            list.add(element, limits);
+            Ok(())
+        },
+    )?;
+    Ok(list.finish().wrap())
+}
+
+fn plain_set<R: BufRead>(
+    input: &mut Input<R>,
+    limits: &Thresholds,
+    scratch: &mut Scratch,
+) -> Result<Value, Error> {
+    let (begin, set) = (input.offset(), &mut scratch.builders.set);
+    each_text(
+        input,
+        &mut scratch.first,
+        #[inline(always)]
+        |member| set.add(member, limits).then_some(()).ok_or(MEMBER_TWICE),
+    )?;
+    Ok(set.finish().ok_or_else(|| invalid(begin, MEMBER_TWICE))?.wrap())
 }
 
 fn plain_sorted_set<R: BufRead>(
     input: &mut Input<R>,
     binary: bool,
     limits: &Thresholds,
+    scratch: &mut Scratch,
 ) -> Result<Value, Error> {
-    let begin = input.offset();
-    let (mut sorted, mut member) = (SortedSetBuilder::new(), Vec::new());
+    let (begin, sorted) = (input.offset(), &mut scratch.builders.sorted);
+    let is_negative_zero = |score: f64| score == 0.0 && score.is_sign_negative();
     // The small form has no -0: it is set once the set has the form that it is to have.
     let mut negative_zeros = Vec::new();
-    for _ in 0..input.length()? {
+    let mut left = input.length()?;
+    loop {
+        buffered_items(input, &mut left, |bytes| {
+            let (member, rest) = simple_text(bytes).filter(|_| binary)?;
+            let (score, rest) = rest.split_first_chunk()?;
+            let score = f64::from_le_bytes(*score);
+            let is_ordinary = !score.is_nan() && !is_negative_zero(score);
+            is_ordinary
+                .then(|| sorted.add(member, score, limits).then_some(rest).ok_or(SCORED_TWICE))
+        })?;
+        let Some(fewer) = left.checked_sub(1) else { break };
         let offset = input.offset();
-        input.text_into(&mut member)?;
-        let score = if binary { f64::from_le_bytes(input.array()?) } else { written_score(input)? };
+        let member = input.text_into(&mut scratch.first)?;
+        let mut score =
+            if binary { f64::from_le_bytes(input.array()?) } else { written_score(input)? };
         if score.is_nan() {
             return Err(invalid(offset, "a score that is no number"));
         }
-        let is_negative_zero = score == 0.0 && score.is_sign_negative();
-        let score = if is_negative_zero { 1.0 } else { score };
-        if !sorted.add(Text::Bytes(&member), score, limits) {
+        if is_negative_zero(score) {
+            negative_zeros.push(member.to_vec());
+            score = 1.0;
+        }
+        if !sorted.add(member, score, limits) {
             return Err(invalid(offset, SCORED_TWICE));
         }
-        if is_negative_zero {
-            negative_zeros.push(member.clone());
-        }
+        left = fewer;
     }
-    let mut sorted = sorted.finish(limits).ok_or(invalid(begin, SCORED_TWICE))?;
+    let mut sorted = sorted.finish(limits).ok_or_else(|| invalid(begin, SCORED_TWICE))?;
     for member in negative_zeros {
         sorted.insert(&member, -0.0, limits);
     }
@@ -153,18 +238,28 @@ fn written_score<R: BufRead>(input: &mut Input<R>) -> Result<f64, Error> {
     }
 }
 
-fn plain_hash<R: BufRead>(input: &mut Input<R>, limits: &Thresholds) -> Result<Value, Error> {
-    let begin = input.offset();
-    let (mut hash, mut field, mut value) = (HashBuilder::default(), Vec::new(), Vec::new());
-    for _ in 0..input.length()? {
+fn plain_hash<R: BufRead>(
+    input: &mut Input<R>,
+    limits: &Thresholds,
+    scratch: &mut Scratch,
+) -> Result<Value, Error> {
+    let (begin, hash) = (input.offset(), &mut scratch.builders.hash);
+    let mut left = input.length()?;
+    loop {
+        buffered_items(input, &mut left, |bytes| {
+            let (field, rest) = simple_text(bytes)?;
+            let (value, rest) = simple_text(rest)?;
+            Some(hash.add(field, value, limits).then_some(rest).ok_or(FIELD_TWICE))
+        })?;
+        let Some(fewer) = left.checked_sub(1) else { break };
         let offset = input.offset();
-        input.text_into(&mut field)?;
-        input.text_into(&mut value)?;
-        if !hash.add(Text::Bytes(&field), Text::Bytes(&value), limits) {
+        let field = input.text_into(&mut scratch.first)?;
+        if !hash.add(field, input.text_into(&mut scratch.second)?, limits) {
             return Err(invalid(offset, FIELD_TWICE));
         }
+        left = fewer;
     }
-    Ok(hash.finish().ok_or(invalid(begin, FIELD_TWICE))?.wrap())
+    Ok(hash.finish().ok_or_else(|| invalid(begin, FIELD_TWICE))?.wrap())
 }
 
 fn hash_with_deadlines<R: BufRead>(
@@ -224,27 +319,27 @@ fn quicklist<R: BufRead>(
     input: &mut Input<R>,
     second: bool,
     limits: &Thresholds,
+    scratch: &mut Scratch,
 ) -> Result<Value, Error> {
-    let mut list = List::new();
+    let list = &mut scratch.builders.list;
+    let kind = if second { code::LIST_QUICKLIST_2 } else { code::LIST_ZIPLIST };
     for _ in 0..input.length()? {
         let offset = input.offset();
         let container = if second { input.length()? } else { 2 };
-        let node = input.text()?.into_bytes();
-        let mut push = |element: Text<'_>| {
-            element.with_bytes(|element| list.push(element, End::Back, limits));
-            Ok(())
-        };
-        let pushed = match (container, second) {
+        let node = input.text_into(&mut scratch.first)?;
+        let added = match container {
             // Only a large element has a node to itself.
-            (1, _) if node.is_empty() => Err("a node of a list without bytes"),
-            (1, _) => push(Text::Bytes(&node)),
-            (2, true) => packed::listpack(&node, &mut push),
-            (2, false) => packed::ziplist(&node, &mut push),
+            1 if node.is_empty() => Err("a node of a list without bytes"),
+            1 => {
+                list.add(node, limits);
+                Ok(())
+            }
+            2 => node.with_bytes(|node| add_elements(node, kind, limits, list)),
             _ => Err("an unknown container in a list"),
         };
-        pushed.map_err(|wrong| invalid(offset, wrong))?;
+        added.map_err(|wrong| invalid(offset, wrong))?;
     }
-    Ok(list.wrap())
+    Ok(list.finish().wrap())
 }
 
 /// A collection that is one text in the file.
@@ -252,36 +347,61 @@ fn packed_value<R: BufRead>(
     input: &mut Input<R>,
     kind: u8,
     limits: &Thresholds,
+    scratch: &mut Scratch,
 ) -> Result<Value, Error> {
     let offset = input.offset();
-    let bytes = match input.text()? {
-        Raw::Bytes(bytes) => bytes,
-        Raw::Integer(_) => return Err(invalid(offset, "a number where a packed value belongs")),
+    let Text::Bytes(bytes) = input.text_into(&mut scratch.first)? else {
+        return Err(invalid(offset, "a number where a packed value belongs"));
     };
-    unpack(&bytes, kind, limits).map_err(|wrong| invalid(offset, wrong))
+    unpack(bytes, kind, limits, &mut scratch.builders).map_err(|wrong| invalid(offset, wrong))
 }
 
-fn unpack(bytes: &[u8], kind: u8, limits: &Thresholds) -> Result<Value, Wrong> {
+fn unpack(
+    bytes: &[u8],
+    kind: u8,
+    limits: &Thresholds,
+    builders: &mut Builders,
+) -> Result<Value, Wrong> {
     match kind {
         code::LIST_ZIPLIST => {
-            let mut list = List::new();
-            packed::ziplist(bytes, &mut |element| {
-                element.with_bytes(|element| list.push(element, End::Back, limits));
-                Ok(())
-            })?;
-            Ok(list.wrap())
+            add_elements(bytes, kind, limits, &mut builders.list)?;
+            Ok(builders.list.finish().wrap())
         }
-        code::SET_INTSET | code::SET_LISTPACK => set_of(bytes, kind, limits),
-        code::ZSET_ZIPLIST | code::ZSET_LISTPACK => sorted_set_of(bytes, kind, limits),
+        code::SET_INTSET | code::SET_LISTPACK => set_of(bytes, kind, limits, &mut builders.set),
+        code::ZSET_ZIPLIST | code::ZSET_LISTPACK => {
+            sorted_set_of(bytes, kind, limits, &mut builders.sorted)
+        }
         code::HASH_LISTPACK_DEADLINES_23 | code::REDIS_HASH_LISTPACK_DEADLINES => {
             hash_of_triples(bytes, kind, limits)
         }
-        _ => hash_of_pairs(bytes, kind, limits),
+        _ => hash_of_pairs(bytes, kind, limits, &mut builders.hash),
     }
 }
 
-/// Hands on what belongs together, N elements at a time.
+/// Hands on what belongs together, N elements at a time. For a listpack, reading and `add` become one loop without calls.
+#[inline(always)]
 fn groups<const N: usize>(
+    bytes: &[u8],
+    kind: u8,
+    missing: Wrong,
+    mut add: impl FnMut([Text<'_>; N]) -> Result<(), Wrong>,
+) -> Result<(), Wrong> {
+    if let code::HASH_ZIPMAP | code::HASH_ZIPLIST | code::ZSET_ZIPLIST | code::LIST_ZIPLIST = kind {
+        return old_groups(bytes, kind, missing, add);
+    }
+    let mut listpack = Listpack::new(bytes)?;
+    while let Some(first) = listpack.next()? {
+        let mut group = [first; N];
+        for place in group.iter_mut().skip(1) {
+            *place = listpack.next()?.ok_or(missing)?;
+        }
+        add(group)?;
+    }
+    Ok(())
+}
+
+/// The same for a zipmap or a ziplist.
+fn old_groups<const N: usize>(
     bytes: &[u8],
     kind: u8,
     missing: Wrong,
@@ -296,40 +416,88 @@ fn groups<const N: usize>(
         if count == 0 { add(group) } else { Ok(()) }
     };
     match kind {
-        code::SET_INTSET => packed::intset(bytes, &mut take),
         code::HASH_ZIPMAP => packed::zipmap(bytes, &mut take),
-        code::ZSET_ZIPLIST | code::HASH_ZIPLIST => packed::ziplist(bytes, &mut take),
-        _ => packed::listpack(bytes, &mut take),
+        _ => packed::ziplist(bytes, &mut take),
     }?;
     if count == 0 { Ok(()) } else { Err(missing) }
 }
 
-fn set_of(bytes: &[u8], kind: u8, limits: &Thresholds) -> Result<Value, Wrong> {
-    let mut set = SetBuilder::default();
-    groups(bytes, kind, MEMBER_TWICE, |[member]| {
-        if set.add(member, limits) { Ok(()) } else { Err(MEMBER_TWICE) }
-    })?;
+fn add_elements(
+    bytes: &[u8],
+    kind: u8,
+    limits: &Thresholds,
+    list: &mut ListBuilder,
+) -> Result<(), Wrong> {
+    groups(
+        bytes,
+        kind,
+        "a list without an element",
+        #[inline(always)]
+        |[element]| {
+            list.add(element, limits);
+            Ok(())
+        },
+    )
+}
+
+fn set_of(
+    bytes: &[u8],
+    kind: u8,
+    limits: &Thresholds,
+    set: &mut SetBuilder,
+) -> Result<Value, Wrong> {
+    let fresh = |is_fresh: bool| is_fresh.then_some(()).ok_or(MEMBER_TWICE);
+    match kind {
+        code::SET_INTSET => packed::intset(bytes, |member| fresh(set.add(member, limits))),
+        _ => groups(
+            bytes,
+            kind,
+            MEMBER_TWICE,
+            #[inline(always)]
+            |[member]| fresh(set.add(member, limits)),
+        ),
+    }?;
     Ok(set.finish().ok_or(MEMBER_TWICE)?.wrap())
 }
 
-fn sorted_set_of(bytes: &[u8], kind: u8, limits: &Thresholds) -> Result<Value, Wrong> {
-    let mut sorted = SortedSetBuilder::new();
-    groups(bytes, kind, "a member without a score", |[member, score]| {
-        let score = match score {
-            Text::Int(value) => Some(value as f64),
-            Text::Bytes(text) => number::parse_f64(text),
-        };
-        let score = score.filter(|score| !score.is_nan()).ok_or("a score that is no number")?;
-        if sorted.add(member, score, limits) { Ok(()) } else { Err(SCORED_TWICE) }
-    })?;
+fn sorted_set_of(
+    bytes: &[u8],
+    kind: u8,
+    limits: &Thresholds,
+    sorted: &mut SortedSetBuilder,
+) -> Result<Value, Wrong> {
+    groups(
+        bytes,
+        kind,
+        "a member without a score",
+        #[inline(always)]
+        |[member, score]| {
+            let score = match score {
+                Text::Int(value) => Some(value as f64),
+                Text::Bytes(text) => number::parse_f64(text),
+            };
+            let score = score.filter(|score| !score.is_nan()).ok_or("a score that is no number")?;
+            if sorted.add(member, score, limits) { Ok(()) } else { Err(SCORED_TWICE) }
+        },
+    )?;
     Ok(sorted.finish(limits).ok_or(SCORED_TWICE)?.wrap())
 }
 
-fn hash_of_pairs(bytes: &[u8], kind: u8, limits: &Thresholds) -> Result<Value, Wrong> {
-    let mut hash = HashBuilder::default();
-    groups(bytes, kind, "a field without a value", |[field, value]| {
-        if hash.add(field, value, limits) { Ok(()) } else { Err(FIELD_TWICE) }
-    })?;
+fn hash_of_pairs(
+    bytes: &[u8],
+    kind: u8,
+    limits: &Thresholds,
+    hash: &mut HashBuilder,
+) -> Result<Value, Wrong> {
+    groups(
+        bytes,
+        kind,
+        "a field without a value",
+        #[inline(always)]
+        |[field, value]| {
+            if hash.add(field, value, limits) { Ok(()) } else { Err(FIELD_TWICE) }
+        },
+    )?;
     Ok(hash.finish().ok_or(FIELD_TWICE)?.wrap())
 }
 

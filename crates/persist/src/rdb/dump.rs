@@ -185,7 +185,8 @@ fn read_value(
 ) -> Result<(Value, Option<Note>), Error> {
     let mut input = Input::new(bytes);
     let kind = input.byte()?;
-    let mut value = decode::value(&mut input, kind, version, limits)?;
+    let mut value =
+        decode::value(&mut input, kind, version, limits, &mut decode::Scratch::default())?;
     if value.as_ref().is_empty() {
         return Err(input.error(Reason::Invalid("an empty collection")));
     }

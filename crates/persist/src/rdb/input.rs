@@ -3,6 +3,8 @@
 
 use std::io::{BufRead, ErrorKind};
 
+use larder_store::Text;
+
 use super::{Error, Reason};
 use crate::crc64::Crc64;
 use crate::limits::{TEXT_BYTES_MAX, TRUST_BYTES};
@@ -87,6 +89,7 @@ impl<R: BufRead> Input<R> {
     }
 
     /// Takes 1 to `max` bytes by `take`; an error at the end.
+    #[inline(never)]
     fn piece<T>(&mut self, max: usize, take: impl FnOnce(&[u8]) -> T) -> Result<T, Error> {
         if let Ok(held) = self.source.fill_buf()
             && let Some(fresh) = held.get(self.taken..).filter(|fresh| !fresh.is_empty())
@@ -114,7 +117,26 @@ impl<R: BufRead> Input<R> {
         Ok(take(piece))
     }
 
+    /// The bytes that have arrived and are not taken yet. It never waits for more.
+    #[inline]
+    pub fn buffered(&mut self) -> &[u8] {
+        // While bytes of its buffer are taken, the source hands that buffer out without reading.
+        let held = if self.taken > 0 { self.source.fill_buf().ok() } else { None };
+        held.and_then(|held| held.get(self.taken..)).unwrap_or_default()
+    }
+
+    /// Takes so many of the bytes that [`Input::buffered`] has shown.
+    #[inline]
+    pub fn advance(&mut self, len: usize) {
+        self.taken += len;
+    }
+
+    #[inline]
     pub fn byte(&mut self) -> Result<u8, Error> {
+        if let Some(&byte) = self.buffered().first() {
+            self.advance(1);
+            return Ok(byte);
+        }
         self.piece(1, |piece| piece.first().copied().unwrap_or_default())
     }
 
@@ -166,6 +188,7 @@ impl<R: BufRead> Input<R> {
         Ok(())
     }
 
+    #[inline(always)]
     pub fn length_or_form(&mut self) -> Result<Length, Error> {
         let offset = self.offset();
         let first = self.byte()?;
@@ -207,23 +230,32 @@ impl<R: BufRead> Input<R> {
         }
     }
 
-    /// The bytes of a text, in `room` unless they come in room of their own.
-    pub fn text_into(&mut self, room: &mut Vec<u8>) -> Result<(), Error> {
-        match self.text_in(std::mem::take(room))? {
-            Raw::Bytes(bytes) => *room = bytes,
-            Raw::Integer(value) => {
-                *room = larder_base::number::decimal_i64(value).as_bytes().to_vec();
+    /// A text in any of its forms. Its bytes lie in `room`, which keeps its allocation for the next text.
+    pub fn text_into<'r>(&mut self, room: &'r mut Vec<u8>) -> Result<Text<'r>, Error> {
+        // The room of one huge text is not kept for the rest of the file.
+        let kept = Some(std::mem::take(room)).filter(|room| room.capacity() <= TRUST_BYTES);
+        Ok(match self.text_in(kept.unwrap_or_default())? {
+            Raw::Integer(value) => Text::Int(value),
+            Raw::Bytes(bytes) => {
+                *room = bytes;
+                Text::Bytes(room)
             }
-        }
-        Ok(())
+        })
     }
 
     /// A text in any of its forms.
+    #[inline]
     pub fn text(&mut self) -> Result<Raw, Error> {
+        let buffered = self.buffered();
+        if let Some((Text::Bytes(text), rest)) = simple_text(buffered) {
+            let (text, len) = (text.to_vec(), buffered.len() - rest.len());
+            self.advance(len);
+            return Ok(Raw::Bytes(text));
+        }
         self.text_in(Vec::new())
     }
 
-    fn text_in(&mut self, room: Vec<u8>) -> Result<Raw, Error> {
+    fn text_in(&mut self, mut room: Vec<u8>) -> Result<Raw, Error> {
         let offset = self.offset();
         let fail = |reason| Error { offset, reason: Reason::Invalid(reason) };
         Ok(match self.length_or_form()? {
@@ -234,18 +266,39 @@ impl<R: BufRead> Input<R> {
             Length::Compressed => {
                 let packed_len = self.length()?;
                 let len = self.length()?;
-                let room = std::mem::take(&mut self.packed);
-                let packed = self.bytes_into(room, packed_len)?;
+                let packed = std::mem::take(&mut self.packed);
+                let packed = self.bytes_into(packed, packed_len)?;
                 let len = usize::try_from(len).ok().filter(|_| len <= TEXT_BYTES_MAX);
-                let len = len.ok_or(fail("text longer than 2 GiB"))?;
-                let text = lzf::decompress(&packed, len);
+                let len = len.ok_or_else(|| fail("text longer than 2 GiB"))?;
+                let restored = lzf::decompress_into(&packed, len, &mut room);
                 if packed.capacity() <= TRUST_BYTES {
                     self.packed = packed;
                 }
-                Raw::Bytes(text.ok_or(fail("invalid compressed text"))?)
+                restored.ok_or_else(|| fail("invalid compressed text"))?;
+                Raw::Bytes(room)
             }
         })
     }
+}
+
+/// The text at the front of `bytes` and the bytes behind it, if it is all there, not compressed, and shorter than 16 KiB.
+#[inline(always)]
+pub(super) fn simple_text(bytes: &[u8]) -> Option<(Text<'_>, &[u8])> {
+    let (len, rest) = match bytes {
+        [len @ 0..0x40, rest @ ..] => (usize::from(*len), rest),
+        [high @ 0x40..0x80, low, rest @ ..] => {
+            (usize::from(high & 0x3f) << 8 | usize::from(*low), rest)
+        }
+        [0xc0, a, rest @ ..] => return Some((Text::Int(a.cast_signed().into()), rest)),
+        [0xc1, a, b, rest @ ..] => {
+            return Some((Text::Int(i16::from_le_bytes([*a, *b]).into()), rest));
+        }
+        [0xc2, a, b, c, d, rest @ ..] => {
+            return Some((Text::Int(i32::from_le_bytes([*a, *b, *c, *d]).into()), rest));
+        }
+        _ => return None,
+    };
+    rest.split_at_checked(len).map(|(text, rest)| (Text::Bytes(text), rest))
 }
 
 /// What failed is the whole thing that begins at `offset`, if bytes are missing.

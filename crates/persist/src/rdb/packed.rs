@@ -17,12 +17,14 @@ struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
+    #[inline]
     fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let taken = self.bytes.get(self.at..)?.get(..len)?;
         self.at += len;
         Some(taken)
     }
 
+    #[inline]
     fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         self.take(N)?.first_chunk().copied()
     }
@@ -42,6 +44,7 @@ impl<'a> Cursor<'a> {
 }
 
 /// An integer of N little-endian bytes, N at most 8, sign extended.
+#[inline]
 fn integer<const N: usize>(bytes: [u8; N]) -> Text<'static> {
     let mut value = 0i64;
     for byte in bytes.iter().rev() {
@@ -111,32 +114,73 @@ fn ziplist_element<'a>(cursor: &mut Cursor<'a>) -> Option<Text<'a>> {
     }
 }
 
-/// The elements of a listpack (Redis 7.0 on).
-pub(super) fn listpack<'a>(bytes: &'a [u8], take: Taker<'_, 'a>) -> Result<(), Wrong> {
-    const WRONG: Wrong = "invalid listpack";
-    let mut cursor = Cursor { bytes, at: 0 };
-    let total = cursor.u32().ok_or(WRONG)?;
-    let written = u16::from_le_bytes(cursor.array().ok_or(WRONG)?);
-    if usize::try_from(total) != Ok(bytes.len()) {
-        return Err("listpack of another length than it says");
-    }
-    let mut count = 0;
-    loop {
-        let start = cursor.at;
-        let first = cursor.byte().ok_or(WRONG)?;
-        if first == 0xff {
-            break;
+const INVALID_LISTPACK: Wrong = "invalid listpack";
+
+/// A reader of the elements of a listpack (Redis 7.0 on). The listpack is valid once `next` has returned `None`.
+pub(super) struct Listpack<'a> {
+    rest: &'a [u8],
+    /// The number of elements that its head names.
+    written: u16,
+    count: usize,
+}
+
+impl<'a> Listpack<'a> {
+    #[inline]
+    pub fn new(bytes: &'a [u8]) -> Result<Listpack<'a>, Wrong> {
+        let (&[a, b, c, d, low, high], rest) = bytes.split_first_chunk().ok_or(INVALID_LISTPACK)?;
+        if usize::try_from(u32::from_le_bytes([a, b, c, d])) != Ok(bytes.len()) {
+            return Err("listpack of another length than it says");
         }
-        let element = listpack_element(&mut cursor, first).ok_or(WRONG)?;
-        skip_back_length(&mut cursor, start)
-            .ok_or("listpack element of another length than it says")?;
-        take(element)?;
-        count += 1;
+        Ok(Listpack { rest, written: u16::from_le_bytes([low, high]), count: 0 })
     }
-    if cursor.at != bytes.len() || !agrees(written, count) {
-        return Err("listpack that ends elsewhere than it says");
+
+    #[inline(always)]
+    pub fn next(&mut self) -> Result<Option<Text<'a>>, Wrong> {
+        let (element, rest) = match common_listpack_entry(self.rest) {
+            Some(entry) => entry,
+            None => match self.rest {
+                [0xff] if agrees(self.written, self.count) => return Ok(None),
+                [0xff, ..] => return Err("listpack that ends elsewhere than it says"),
+                rest => any_listpack_entry(rest)?,
+            },
+        };
+        // Each element takes bytes, so the count cannot wrap.
+        (self.rest, self.count) = (rest, self.count.wrapping_add(1));
+        Ok(Some(element))
     }
-    Ok(())
+}
+
+/// The first element and the bytes behind its back-length, if it is a valid short text or integer of up to 32 bits.
+#[inline(always)]
+fn common_listpack_entry(bytes: &[u8]) -> Option<(Text<'_>, &[u8])> {
+    let (&tag, rest) = bytes.split_first()?;
+    if tag & 0xc0 == 0x80 {
+        let len = tag & 0x3f;
+        let (text, rest) = rest.split_at_checked(usize::from(len))?;
+        let (&back, rest) = rest.split_first()?;
+        return (back == len + 1).then_some((Text::Bytes(text), rest));
+    }
+    let (value, rest) = match (tag, rest) {
+        (0..0x80, [1, rest @ ..]) => (i32::from(tag), rest),
+        (0xc0..0xe0, [low, 2, rest @ ..]) => {
+            (i32::from_le_bytes([0, 0, *low, tag]) << 3 >> 19, rest)
+        }
+        (0xf1, [a, b, 3, rest @ ..]) => (i32::from(i16::from_le_bytes([*a, *b])), rest),
+        (0xf2, [a, b, c, 4, rest @ ..]) => (i32::from_le_bytes([0, *a, *b, *c]) >> 8, rest),
+        (0xf3, [a, b, c, d, 5, rest @ ..]) => (i32::from_le_bytes([*a, *b, *c, *d]), rest),
+        _ => return None,
+    };
+    Some((Text::Int(value.into()), rest))
+}
+
+/// The same for an element of any form.
+#[inline(never)]
+fn any_listpack_entry(bytes: &[u8]) -> Result<(Text<'_>, &[u8]), Wrong> {
+    let mut cursor = Cursor { bytes, at: 0 };
+    let first = cursor.byte().ok_or(INVALID_LISTPACK)?;
+    let element = listpack_element(&mut cursor, first).ok_or(INVALID_LISTPACK)?;
+    skip_back_length(&mut cursor, 0).ok_or("listpack element of another length than it says")?;
+    Ok((element, bytes.get(cursor.at..).ok_or(INVALID_LISTPACK)?))
 }
 
 fn listpack_element<'a>(cursor: &mut Cursor<'a>, first: u8) -> Option<Text<'a>> {
@@ -185,7 +229,10 @@ fn skip_back_length(cursor: &mut Cursor<'_>, start: usize) -> Option<()> {
 }
 
 /// The integers of an intset, ascending.
-pub(super) fn intset(bytes: &[u8], take: Taker<'_, '_>) -> Result<(), Wrong> {
+pub(super) fn intset(
+    bytes: &[u8],
+    mut take: impl FnMut(Text<'_>) -> Result<(), Wrong>,
+) -> Result<(), Wrong> {
     const WRONG: Wrong = "invalid intset";
     let mut cursor = Cursor { bytes, at: 0 };
     let width = cursor.u32().ok_or(WRONG)?;
@@ -238,4 +285,28 @@ fn zipmap_length(cursor: &mut Cursor<'_>) -> Option<Option<u32>> {
         254 => Some(cursor.u32()?),
         short => Some(u32::from(short)),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::{any_listpack_entry, common_listpack_entry};
+
+    proptest! {
+        #[test]
+        fn the_short_path_reads_what_the_general_one_reads(
+            mut bytes in proptest::collection::vec(any::<u8>(), 70), back in 1u8..66,
+        ) {
+            for back in (1..6).chain([back]) {
+                bytes[usize::from(back)] = back;
+                for tag in 0..=u8::MAX {
+                    bytes[0] = tag;
+                    if let Some(entry) = common_listpack_entry(&bytes) {
+                        prop_assert_eq!(any_listpack_entry(&bytes), Ok(entry));
+                    }
+                }
+            }
+        }
+    }
 }

@@ -92,6 +92,7 @@ pub struct Reader<R> {
     limits: Thresholds,
     db: u64,
     done: bool,
+    scratch: decode::Scratch,
 }
 
 impl<R: BufRead> Reader<R> {
@@ -107,7 +108,14 @@ impl<R: BufRead> Reader<R> {
             Some(Err((valkey, number))) => return Err(fail(Reason::Version { valkey, number })),
             None => return Err(fail(Reason::NotRdb)),
         };
-        Ok(Reader { input, version, limits: *limits, db: 0, done: false })
+        Ok(Reader {
+            input,
+            version,
+            limits: *limits,
+            db: 0,
+            done: false,
+            scratch: decode::Scratch::default(),
+        })
     }
 
     /// The version that the file says.
@@ -228,8 +236,10 @@ impl<R: BufRead> Reader<R> {
             });
         }
         let key = self.text()?;
-        let value = decode::value(&mut self.input, kind, self.version, &self.limits);
+        let value =
+            decode::value(&mut self.input, kind, self.version, &self.limits, &mut self.scratch);
         let value = value.map_err(|mut error| {
+            self.scratch = decode::Scratch::default();
             // An unknown module shows only behind the key, but is reported at the type like any other missing type.
             if kind == code::MODULE_2 && matches!(error.reason, Reason::Unsupported(_)) {
                 error.offset = kind_offset;

@@ -50,6 +50,24 @@ pub(super) fn search(blob: &Blob, value: i64) -> Result<usize, usize> {
     Err(low)
 }
 
+/// The array of values that ascend strictly.
+pub(super) fn of_ascending(values: &[i64]) -> Blob {
+    fn narrowed<const WIDTH: usize>(values: &[i64]) -> Blob {
+        let narrow = |value: &i64| value.to_le_bytes().first_chunk().copied().unwrap_or([0; WIDTH]);
+        let pieces: Vec<[u8; WIDTH]> = values.iter().map(narrow).collect();
+        Blob::of(pieces.as_flattened())
+    }
+    let (Some(least), Some(greatest)) = (values.first(), values.last()) else { return Blob::new() };
+    let form = form_of(*least).max(form_of(*greatest));
+    let mut blob = match form {
+        1 => narrowed::<2>(values),
+        2 => narrowed::<4>(values),
+        _ => narrowed::<8>(values),
+    };
+    blob.set_count(values.len(), form);
+    blob
+}
+
 /// Adds a value; false if it is there.
 pub(super) fn insert(blob: &mut Blob, value: i64) -> bool {
     let Err(index) = search(blob, value) else { return false };

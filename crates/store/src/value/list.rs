@@ -1,11 +1,14 @@
 //! Lists: packed elements, or a queue of packed chunks. When a list turns from one into the other
 //! follows Redis 7.2. It knows no key, no reply and nobody who waits.
 
+mod build;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::packed::{Encoded, Form, FormMut, Linked, OneWord};
 use super::{Progress, Text, Thresholds};
+pub use build::ListBuilder;
 
 /// A chunk bounded by number is bounded by this many bytes, too.
 const COUNTED_CHUNK_BYTES_MAX: usize = 8192;
@@ -41,6 +44,7 @@ struct ChunkLimit {
 }
 
 impl ChunkLimit {
+    #[inline]
     fn of(limits: &Thresholds) -> ChunkLimit {
         match limits.list_size {
             size @ 1.. => ChunkLimit {

@@ -26,7 +26,7 @@ use crate::snapshot::Weight;
 use crate::table::Table;
 
 pub use hash::{Hash, HashBuilder};
-pub use list::{End, List};
+pub use list::{End, List, ListBuilder};
 pub use module::Module;
 pub(crate) use remains::Remains;
 pub use set::{Set, SetBuilder};
@@ -416,6 +416,8 @@ pub(crate) struct Progress {
     part: usize,
     /// Where the next leaf of its tree begins.
     rank: usize,
+    /// The least id that the next block of a stream can have.
+    block: stream::StreamId,
 }
 
 impl Progress {
@@ -426,11 +428,12 @@ impl Progress {
 }
 
 impl ValueMut<'_> {
-    /// Moves its first allocation if the heap asks for that. Returns whether it has further parts. Streams and texts in a
-    /// buffer of their own are not in the heap.
+    /// Moves its first allocation if the heap asks for that. Returns whether it has further parts. Texts in a buffer of their
+    /// own are not in the heap.
     pub(crate) fn relocate(&mut self) -> bool {
         match self {
-            ValueMut::Text(_) | ValueMut::Stream(_) => false,
+            ValueMut::Text(_) => false,
+            ValueMut::Stream(stream) => stream.relocate(),
             ValueMut::List(list) => list.relocate(),
             ValueMut::Set(set) => set.relocate(),
             ValueMut::Hash(hash) => hash.relocate(),
@@ -442,7 +445,8 @@ impl ValueMut<'_> {
     /// Does the same for the next few allocations. False when none was left.
     pub(crate) fn relocate_part(&mut self, progress: &mut Progress) -> bool {
         match self {
-            ValueMut::Text(_) | ValueMut::Stream(_) => false,
+            ValueMut::Text(_) => false,
+            ValueMut::Stream(stream) => stream.relocate_part(progress),
             ValueMut::List(list) => list.relocate_part(progress),
             ValueMut::Set(set) => set.relocate_part(progress),
             ValueMut::Hash(hash) => hash.relocate_part(progress),

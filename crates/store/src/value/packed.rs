@@ -8,14 +8,17 @@
 //! 128..=191   integer 0..=63                   0xE6  text, u16 length
 //! 192..=223   integer 64..=8255, with a byte   0xE7  text, u32 length
 //! 0xE0..=0xE4 integer of 2, 3, 4, 6, 8 bytes   0xE8  3 bytes of hundredths (scores only)
+//! 0xF0..=0xFF text of 128..=4223 bytes, with a byte
 //! ```
 //!
 //! Every text has one encoding only (canonical decimal integers are stored as integers), so equal
-//! texts are equal bytes. In the list flavour (`BACK`) each element is followed by its size in groups
-//! of 7 bits, to be read backwards: the high bit says that another group stands before this one.
+//! texts are equal bytes. In the list flavour (`BACK`) each element is followed by its size, to be read
+//! backwards (`back_length`).
 
+mod back_length;
 mod blob;
 mod gathered;
+mod numeric;
 mod one_word;
 
 use larder_base::number;
@@ -24,6 +27,8 @@ pub(in crate::value) use blob::Blob;
 pub(in crate::value) use gathered::Gathered;
 pub(in crate::value) use one_word::{Form, FormMut, OneWord, Small};
 
+use self::back_length::BackLength;
+use self::numeric::Numeric;
 use super::Text;
 
 const SMALL_TEXT_MAX: usize = 127;
@@ -40,9 +45,17 @@ const DOUBLE: u8 = 0xE5;
 const TEXT_2: u8 = 0xE6;
 const TEXT_4: u8 = 0xE7;
 const HUNDREDTHS: u8 = 0xE8;
+const MEDIUM_TEXT: u8 = 0xF0;
+const MEDIUM_TEXT_MIN: usize = SMALL_TEXT_MAX + 1;
+const MEDIUM_TEXT_MAX: usize = MEDIUM_TEXT_MIN + (16 << 8) - 1;
 
-/// Integers beyond this magnitude are not exact as doubles.
-const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+/// The integer that a text is the canonical form of.
+#[inline(always)]
+fn canonical_integer(text: &[u8]) -> Option<i64> {
+    let maybe_number =
+        text.len() <= 20 && text.first().is_some_and(|b| b.is_ascii_digit() || *b == b'-');
+    if maybe_number { number::parse_i64(text) } else { None }
+}
 
 /// An element in its stored form: up to 9 bytes of our own and the text that it borrows.
 #[derive(Clone, Copy)]
@@ -56,16 +69,18 @@ impl<'a> Encoded<'a> {
     /// A text; a canonical integer becomes one.
     #[inline]
     pub fn text(text: &'a [u8]) -> Encoded<'a> {
-        let maybe_number =
-            text.len() <= 20 && text.first().is_some_and(|b| b.is_ascii_digit() || *b == b'-');
-        if maybe_number && let Some(value) = number::parse_i64(text) {
+        if let Some(value) = canonical_integer(text) {
             return Encoded::integer(value);
         }
         let len = text.len().to_le_bytes();
         let [a, b, c, d, ..] = len;
         match text.len() {
             0..=SMALL_TEXT_MAX => Encoded::head(&[a], text),
-            128..=0xffff => Encoded::head(&[TEXT_2, a, b], text),
+            MEDIUM_TEXT_MIN..=MEDIUM_TEXT_MAX => {
+                let [low, high, ..] = (text.len() - MEDIUM_TEXT_MIN).to_le_bytes();
+                Encoded::head(&[MEDIUM_TEXT | high, low], text)
+            }
+            len if len <= 0xffff => Encoded::head(&[TEXT_2, a, b], text),
             _ => Encoded::head(&[TEXT_4, a, b, c, d], text),
         }
     }
@@ -82,35 +97,13 @@ impl<'a> Encoded<'a> {
     /// An integer.
     #[inline]
     pub fn integer(value: i64) -> Encoded<'static> {
-        let [a, b, c, d, e, f, ..] = value.to_le_bytes();
-        let fits = |bits: u32| (value << (64 - bits)) >> (64 - bits) == value;
-        match value {
-            0..SHORT_INT_BASE => Encoded::head(&[TINY_INT | a], b""),
-            SHORT_INT_BASE..=SHORT_INT_MAX => {
-                let [low, high, ..] = (value - SHORT_INT_BASE).to_le_bytes();
-                Encoded::head(&[SHORT_INT | high, low], b"")
-            }
-            _ if fits(16) => Encoded::head(&[INT_2, a, b], b""),
-            _ if fits(24) => Encoded::head(&[INT_3, a, b, c], b""),
-            _ if fits(32) => Encoded::head(&[INT_4, a, b, c, d], b""),
-            _ if fits(48) => Encoded::head(&[INT_6, a, b, c, d, e, f], b""),
-            _ => Encoded::wide(INT_8, value.to_le_bytes()),
-        }
+        Encoded::numeric(Numeric::integer(value))
     }
 
     /// A score, in the shortest form that gives back the very same double.
     #[inline]
     pub fn score(score: f64) -> Encoded<'static> {
-        let whole = score.is_sign_positive() || score != 0.0;
-        if whole && score.fract() == 0.0 && score.abs() <= EXACT_MAX {
-            return Encoded::integer(truncated(score));
-        }
-        let hundredths = (score * 100.0).round();
-        if hundredths.abs() < f64::from(1 << 23) && hundredths / 100.0 == score && whole {
-            let [a, b, c, ..] = truncated(hundredths).to_le_bytes();
-            return Encoded::head(&[HUNDREDTHS, a, b, c], b"");
-        }
-        Encoded::wide(DOUBLE, score.to_le_bytes())
+        Encoded::numeric(Numeric::score(score))
     }
 
     /// Size as stored, without the back-length.
@@ -122,7 +115,7 @@ impl<'a> Encoded<'a> {
     /// Size as stored in the list flavour.
     #[inline]
     pub fn size_with_back(&self) -> usize {
-        self.size() + BackLength::of(self.size()).len
+        self.size() + BackLength::len_of(self.size())
     }
 
     #[inline]
@@ -142,8 +135,9 @@ impl<'a> Encoded<'a> {
     }
 
     #[inline]
-    fn wide(tag: u8, [a, b, c, d, e, f, g, h]: [u8; 8]) -> Encoded<'static> {
-        Encoded { head: [tag, a, b, c, d, e, f, g, h], head_len: 9, tail: b"" }
+    fn numeric(number: Numeric) -> Encoded<'static> {
+        let [a, b, c, d, e, f, g, h] = number.rest.to_le_bytes();
+        Encoded { head: [number.tag, a, b, c, d, e, f, g, h], head_len: number.size, tail: b"" }
     }
 
     /// The last byte: names of the same length mostly differ there.
@@ -155,59 +149,6 @@ impl<'a> Encoded<'a> {
     #[inline]
     fn is_at(&self, bytes: &[u8]) -> bool {
         bytes.strip_prefix(self.head_bytes()) == Some(self.tail)
-    }
-}
-
-#[inline]
-#[expect(clippy::cast_possible_truncation, reason = "saturates, and callers bound the magnitude")]
-fn truncated(value: f64) -> i64 {
-    value as i64
-}
-
-/// The size of an element, written to be read backwards.
-struct BackLength {
-    bytes: [u8; 5],
-    len: usize,
-}
-
-impl BackLength {
-    #[inline]
-    fn of(size: usize) -> BackLength {
-        let mut bytes = [0; 5];
-        let group = |shift: u32, more: u8| (size >> shift).to_le_bytes()[0] & 127 | more;
-        let len = match size {
-            0..0x80 => 1,
-            0x80..0x4000 => 2,
-            0x4000..0x20_0000 => 3,
-            0x20_0000..0x1000_0000 => 4,
-            _ => 5,
-        };
-        let (mut shift, mut left) = (0, len);
-        for to in bytes.iter_mut().take(len).rev() {
-            left -= 1;
-            *to = group(shift, if left > 0 { 128 } else { 0 });
-            shift += 7;
-        }
-        BackLength { bytes, len }
-    }
-
-    #[inline]
-    fn bytes(&self) -> &[u8] {
-        self.bytes.get(..self.len).unwrap_or_default()
-    }
-
-    /// Reads the one that ends where `bytes` end: the element's size and how many bytes tell it.
-    #[inline]
-    fn read(bytes: &[u8]) -> (usize, usize) {
-        let (mut size, mut len) = (0, 0);
-        for byte in bytes.iter().rev() {
-            size |= usize::from(byte & 127) << (7 * len);
-            len += 1;
-            if byte & 128 == 0 {
-                break;
-            }
-        }
-        (size, len)
     }
 }
 
@@ -251,21 +192,26 @@ fn size_of_first(bytes: &[u8]) -> usize {
 #[cold]
 fn size_of_long(bytes: &[u8]) -> usize {
     match bytes {
+        [tag @ MEDIUM_TEXT..=u8::MAX, low, ..] => {
+            2 + MEDIUM_TEXT_MIN + (usize::from(tag & 15) << 8 | usize::from(*low))
+        }
         [TEXT_2, a, b, ..] => 3 + usize::from(u16::from_le_bytes([*a, *b])),
         [TEXT_4, a, b, c, d, ..] => 5 + u32::from_le_bytes([*a, *b, *c, *d]) as usize,
         _ => 0,
     }
 }
 
-/// The integer of up to 8 little-endian bytes, sign extended.
+/// The integer of 2, 3, 4, 6 or 8 little-endian bytes, sign extended.
 #[inline]
 fn integer_of(bytes: &[u8]) -> i64 {
-    let mut wide = [0; 8];
-    let unused = 8 - bytes.len().min(8);
-    for (to, from) in wide.iter_mut().skip(unused).zip(bytes) {
-        *to = *from;
+    match *bytes {
+        [a, b] => i16::from_le_bytes([a, b]).into(),
+        [a, b, c] => (i32::from_le_bytes([0, a, b, c]) >> 8).into(),
+        [a, b, c, d] => i32::from_le_bytes([a, b, c, d]).into(),
+        [a, b, c, d, e, f] => i64::from_le_bytes([0, 0, a, b, c, d, e, f]) >> 16,
+        [a, b, c, d, e, f, g, h] => i64::from_le_bytes([a, b, c, d, e, f, g, h]),
+        _ => unreachable!("the tag of an integer gives it one of these sizes"),
     }
-    i64::from_le_bytes(wide) >> (8 * unused)
 }
 
 /// What `element`, the exact bytes of one, holds.
@@ -279,6 +225,7 @@ fn decode(element: &[u8]) -> Text<'_> {
             let low = rest.first().copied().unwrap_or(0);
             Text::Int(SHORT_INT_BASE + (i64::from(tag & 31) << 8) + i64::from(low))
         }
+        MEDIUM_TEXT.. => Text::Bytes(rest.get(1..).unwrap_or_default()),
         TEXT_2 => Text::Bytes(rest.get(2..).unwrap_or_default()),
         TEXT_4 => Text::Bytes(rest.get(4..).unwrap_or_default()),
         _ => Text::Int(integer_of(rest)),
@@ -474,7 +421,7 @@ impl<'a, const BACK: bool> PackedView<'a, BACK> {
         let rest = self.rest(at);
         let size = size_of_first(rest);
         let element = rest.get(..size).filter(|element| !element.is_empty())?;
-        let back = if BACK { BackLength::of(size).len } else { 0 };
+        let back = if BACK { BackLength::len_of(size) } else { 0 };
         // The element lies within the bytes, so the sum cannot wrap.
         Some((element, at.wrapping_add(size).wrapping_add(back)))
     }
@@ -588,9 +535,7 @@ impl<'a> PackedView<'a, true> {
     /// The position of the element before `at`; `None` at the front.
     #[inline]
     pub fn before(self, at: usize) -> Option<usize> {
-        let ahead = self.bytes.get(..at).filter(|ahead| !ahead.is_empty())?;
-        let (size, len) = BackLength::read(ahead);
-        at.checked_sub(size + len)
+        at.checked_sub(BackLength::size_of_last(self.bytes.get(..at)?)?)
     }
 
     /// The position of the element with this index, from the nearer end.
@@ -640,8 +585,10 @@ mod tests {
             (any::<i64>(), 0u32..64).prop_map(|(n, by)| (n >> by).to_string().into_bytes()),
             prop::sample::select(vec!["007", "-0", "+1", "", "-", "9223372036854775808", "1 "])
                 .prop_map(|text| text.as_bytes().to_vec()),
-            prop::sample::select(vec![126usize, 127, 128, 300, 65535, 65536])
-                .prop_map(|len| vec![b'x'; len]),
+            prop::sample::select(vec![
+                126usize, 127, 128, 221, 222, 300, 4223, 4224, 7932, 7933, 65535, 65536
+            ])
+            .prop_map(|len| vec![b'x'; len]),
         ]
     }
 
@@ -705,7 +652,7 @@ mod tests {
         #[test]
         fn scores_come_back_bit_for_bit(bits in any::<u64>(), hundredths in -2_000_000_000i64..2_000_000_000) {
             for score in [f64::from_bits(bits), hundredths as f64 / 100.0, hundredths as f64, -0.0, 0.0,
-                f64::INFINITY, f64::NEG_INFINITY, EXACT_MAX, 1e300]
+                f64::INFINITY, f64::NEG_INFINITY, 2f64.powi(53), 2f64.powi(63), -(2f64.powi(63)), 1e300]
             {
                 if score.is_nan() { continue; }
                 let mut packed = Plain::new();
@@ -722,5 +669,12 @@ mod tests {
         assert_eq!([size("5"), size("12"), size("8255"), size("12345")], [1, 1, 2, 3]);
         assert_eq!([size("-1"), size("hello"), size("9223372036854775807")], [3, 6, 9]);
         assert_eq!([Encoded::score(17.0).size(), Encoded::score(3.25).size()], [1, 4]);
+        assert_eq!([-0.07, 83_886.07, 0.001].map(|score| Encoded::score(score).size()), [4, 4, 9]);
+    }
+
+    #[test]
+    fn a_list_element_has_no_more_overhead_than_in_a_listpack() {
+        let overhead = |len: usize| Encoded::text(&vec![b'x'; len]).size_with_back() - len;
+        assert_eq!([20, 127, 128, 221, 222, 4223].map(overhead), [2, 2, 3, 3, 4, 4]);
     }
 }

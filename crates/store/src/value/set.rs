@@ -10,12 +10,10 @@ use larder_base::rng::Rng;
 use super::members::Members;
 use super::packed::{Blob, Encoded, Form, FormMut, OneWord, Plain};
 use super::shards::{Large, Shards};
+use super::text::INTEGER_TEXT_MAX;
 use super::{PACKED_BYTES_MAX, Progress, Text, Thresholds, ints};
 use crate::record::Record;
 pub use build::SetBuilder;
-
-/// The longest text of an integer.
-const INTEGER_TEXT_MAX: usize = 20;
 
 /// A set of distinct texts.
 #[derive(Clone)]

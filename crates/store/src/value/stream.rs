@@ -19,7 +19,7 @@ pub use self::id::StreamId;
 pub use self::producers::{ProducerTotals, Producers, Retention, Sent};
 pub use self::range::{Backward, Forward};
 use self::tree::{Keyed, Tree};
-use super::{Kind, Thresholds, Typed, Value, ValueMut, ValueRef};
+use super::{Kind, Progress, Thresholds, Typed, Value, ValueMut, ValueRef};
 
 /// No block is longer, whatever the thresholds say, nor are the texts of one entry.
 pub const BLOCK_BYTES_MAX: usize = 1 << 30;
@@ -483,6 +483,27 @@ impl Stream {
         let groups = self.body.groups.memory(owners, |group| group.memory(owners));
         let producers = self.producers().map_or(0, |producers| producers.memory(owners));
         size_of::<Body>() + self.body.full.memory(owners, size) + tail + groups + producers
+    }
+
+    /// Moves the last block if the heap asks for that. Returns whether there are other blocks.
+    pub(super) fn relocate(&mut self) -> bool {
+        if let Some(tail) = &mut self.body.tail {
+            tail.relocate();
+        }
+        !self.body.full.is_empty()
+    }
+
+    /// Does the same for the next of the other blocks. False when none was left.
+    pub(super) fn relocate_part(&mut self, progress: &mut Progress) -> bool {
+        let full = &mut self.body.full;
+        let Some(base) = full.from(&progress.block).next().map(|block| block.base) else {
+            return false;
+        };
+        // A block that a snapshot or a copy shares stays where it is.
+        if let Some(block) = full.get_unshared(&base) {
+            block.relocate();
+        }
+        base.next().map(|next| progress.block = next).is_some()
     }
 
     /// About how many allocations there are to free.

@@ -5,6 +5,9 @@ use std::cmp::Ordering;
 
 use larder_base::number;
 
+/// The longest text of an integer.
+pub(super) const INTEGER_TEXT_MAX: usize = 20;
+
 /// A text stored as bytes or as an integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Text<'a> {
@@ -20,6 +23,15 @@ impl<'a> Text<'a> {
     pub fn len(self) -> usize {
         match self {
             Text::Int(value) => number::i64_len(value),
+            Text::Bytes(bytes) => bytes.len(),
+        }
+    }
+
+    /// An upper bound of the length, which spares counting the digits of an integer.
+    #[inline]
+    pub(super) fn len_bound(self) -> usize {
+        match self {
+            Text::Int(_) => INTEGER_TEXT_MAX,
             Text::Bytes(bytes) => bytes.len(),
         }
     }

@@ -15,55 +15,91 @@ const NOW: Millis = Millis(i64::MIN);
 pub struct HashBuilder {
     /// Fields with their values, as long as they fit the small form.
     small: Gathered,
-    /// Whether Redis would hold these as a table.
-    as_table: bool,
-    /// Bytes that the sizes of their values take then.
-    sizes: usize,
-    /// Empty as long as they do.
-    hash: Hash,
+    stage: Stage,
+}
+
+/// The form that the fields so far need.
+#[derive(Default)]
+enum Stage {
+    /// The short layout.
+    #[default]
+    Short,
+    /// The long layout, because Redis would hold them in a table.
+    Long {
+        /// Bytes that the sizes of the values take.
+        sizes: usize,
+    },
+    /// They have outgrown the small form.
+    Large(Hash),
 }
 
 impl HashBuilder {
     /// Adds a field. False if it, or another one, was seen to come twice; that may also come to light at the end.
+    #[inline(always)]
     pub fn add(&mut self, field: Text<'_>, value: Text<'_>, limits: &Thresholds) -> bool {
-        if self.hash.is_empty() {
-            let (name, text) = (Encoded::of(field), Encoded::of(value));
-            let as_table = self.as_table
-                || field.len().max(value.len()) > limits.hash_value
-                || self.small.count() / 2 >= limits.hash_entries;
-            let (max, sizes) = match as_table {
-                true => (limits.hash_packed_bytes, self.sizes),
-                false => (PACKED_BYTES_MAX, 0),
-            };
-            if self.small.end() + sizes + name.size() + text.size() <= max {
-                self.as_table = as_table;
-                self.sizes += small::size_of(&text).size();
-                self.small.push(&name);
-                self.small.push(&text);
+        // The sizes are far from the bound of the small form, so they need not be computed.
+        let surely_fits = matches!(self.stage, Stage::Short)
+            && field.len_bound().max(value.len_bound())
+                <= limits.hash_value.min(PACKED_BYTES_MAX / 8)
+            && self.small.count() / 2 < limits.hash_entries
+            && self.small.end() <= PACKED_BYTES_MAX / 2;
+        if !surely_fits {
+            return self.add_near_limits(field, value, limits);
+        }
+        self.small.push_key(field);
+        self.small.push_text(value);
+        true
+    }
+
+    #[inline(never)]
+    fn add_near_limits(&mut self, field: Text<'_>, value: Text<'_>, limits: &Thresholds) -> bool {
+        if !matches!(self.stage, Stage::Large(_)) {
+            if self.gather(field, value, limits) {
                 return true;
             }
-            if !self.settle() {
-                return false;
+            let Some(hash) = self.finish() else { return false };
+            self.stage = Stage::Large(hash);
+        }
+        let Stage::Large(hash) = &mut self.stage else { unreachable!("it was just made large") };
+        field.with_bytes(|field| value.with_bytes(|value| hash.set(field, value, NOW, limits)))
+    }
+
+    /// Keeps a field for the small form, if it fits.
+    fn gather(&mut self, field: Text<'_>, value: Text<'_>, limits: &Thresholds) -> bool {
+        let size_of = |value| small::size_of(&Encoded::of(value)).size();
+        let exceeds_listpack = field.len().max(value.len()) > limits.hash_value
+            || self.small.count() / 2 >= limits.hash_entries;
+        let sizes = match self.stage {
+            Stage::Long { sizes } => Some(sizes),
+            _ if exceeds_listpack => {
+                Some(self.small.as_view().iter().skip(1).step_by(2).map(size_of).sum())
             }
+            _ => None,
+        };
+        let end = self.small.end() + Encoded::of(field).size() + Encoded::of(value).size();
+        match sizes {
+            None if end <= PACKED_BYTES_MAX => {}
+            Some(sizes) if end + sizes <= limits.hash_packed_bytes => {
+                self.stage = Stage::Long { sizes: sizes + size_of(value) };
+            }
+            _ => return false,
         }
-        field.with_bytes(|field| value.with_bytes(|value| self.hash.set(field, value, NOW, limits)))
+        self.small.push_key(field);
+        self.small.push_text(value);
+        true
     }
 
-    /// The hash; `None` if a field came twice.
+    /// Takes the hash out; `None` if a field came twice. The builder can then build another one.
     #[must_use]
-    pub fn finish(mut self) -> Option<Hash> {
-        (!self.hash.is_empty() || self.settle()).then_some(self.hash)
-    }
-
-    /// Makes a hash of what was gathered; false if a field came twice.
-    fn settle(&mut self) -> bool {
-        let small = std::mem::take(&mut self.small);
-        let mut packed = small.pack();
-        if self.as_table {
-            packed = small::as_table(&packed);
-        }
-        self.hash = Hash { word: OneWord::small(packed) };
-        small.are_distinct(2)
+    pub fn finish(&mut self) -> Option<Hash> {
+        let packed = match std::mem::take(&mut self.stage) {
+            Stage::Large(hash) => return Some(hash),
+            Stage::Short => self.small.pack(),
+            Stage::Long { .. } => small::as_table(self.small.as_view()),
+        };
+        let are_distinct = self.small.are_keys_distinct(2);
+        self.small.clear();
+        are_distinct.then(|| Hash { word: OneWord::small(packed) })
     }
 }
 
@@ -77,7 +113,7 @@ mod tests {
         #[test]
         fn it_is_what_fields_one_by_one_make(
             pairs in proptest::collection::vec(("[a-c]{0,4}|[0-9]{1,2}", "[a-z]{0,9}|[0-9]{1,9}"), 0..60),
-            entries in 0usize..70, bytes in 1usize..12, packed in 0usize..200, distinct: bool,
+            entries in 0usize..70, bytes in 1usize..30, packed in 0usize..200, distinct: bool,
         ) {
             let limits = Thresholds {
                 hash_entries: entries,

@@ -387,26 +387,26 @@ pub(super) fn remove_expired(
 }
 
 /// Fields from a file, in the short layout, as Redis would hold them in a table.
-pub(super) fn as_table(packed: &Plain) -> Plain {
-    laid_out(Small::of(packed).entries().collect(), AS_TABLE)
+pub(super) fn as_table(view: PackedView<'_, false>) -> Plain {
+    laid_out(Small { view, form: SHORT }.entries().collect(), AS_TABLE)
 }
 
 /// These fields in the long layout.
 fn laid_out(entries: Vec<Entry<'_>>, form: u32) -> Plain {
-    let mut all = Gathered::default();
+    let mut all: Gathered = Gathered::default();
     let is_dated = form & DATED != 0;
     if is_dated {
         all.push(&encoded(entries.iter().filter_map(|(_, _, when)| *when).min()));
     }
     for (field, value, when) in &entries {
-        all.push(&Encoded::of(*field));
+        all.push_text(*field);
         all.push(&size_of(&Encoded::of(*value)));
         if is_dated {
             all.push(&encoded(*when));
         }
     }
     for (_, value, _) in entries.iter().rev() {
-        all.push(&Encoded::of(*value));
+        all.push_text(*value);
     }
     let mut packed = all.pack();
     packed.set_form(form);

@@ -54,6 +54,23 @@ impl Blob {
         Blob { at: NonNull::from_ref(&EMPTY) }
     }
 
+    /// A copy of these bytes, with a count and a form of 0.
+    #[inline]
+    pub fn of(bytes: &[u8]) -> Blob {
+        if bytes.is_empty() {
+            return Blob::new();
+        }
+        let head = Head { len: len32(bytes.len()), count: 0 };
+        let at: NonNull<Head> = larder_heap::allocate(allocation_size(bytes.len())).cast();
+        // SAFETY: freshly allocated for a head and the bytes, and aligned as its size is.
+        unsafe {
+            at.write(head);
+            let to = at.as_ptr().cast::<u8>().add(HEAD);
+            ptr::copy_nonoverlapping(bytes.as_ptr(), to, bytes.len());
+        }
+        Blob { at }
+    }
+
     #[inline]
     fn head(&self) -> &Head {
         // SAFETY: always a live head, our own or the shared empty one.
@@ -177,8 +194,7 @@ impl Drop for Blob {
 
 impl Clone for Blob {
     fn clone(&self) -> Blob {
-        let mut copy = Blob::new();
-        copy.splice(0, 0, &[self.bytes()]);
+        let mut copy = Blob::of(self.bytes());
         copy.set_count(self.count(), self.form());
         copy
     }

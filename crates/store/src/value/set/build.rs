@@ -1,58 +1,77 @@
-//! Building a set (from a file): a small one that is not of integers is packed at once, and looked at once for members
-//! that came twice.
+//! Building a set (from a file). A small one is packed at once, and checked once for members that came twice.
 
 use super::{OneWord, Set};
-use crate::value::packed::{Encoded, Gathered};
-use crate::value::{PACKED_BYTES_MAX, Text, Thresholds};
+use crate::value::packed::Gathered;
+use crate::value::{PACKED_BYTES_MAX, Text, Thresholds, ints};
 
-/// A set that is being built. Dropped, its members are forgotten.
+/// A set that is being built. Dropped, its members are forgotten. At most one of its three fields has members.
 #[derive(Default)]
 pub struct SetBuilder {
+    /// Members, as long as they are ascending integers that fit the sorted form.
+    integers: Vec<i64>,
     /// Members, as long as they fit the packed form; the first of them is no integer.
     small: Gathered,
-    /// Empty as long as they do.
-    set: Set,
+    /// All other members, which are inserted one by one.
+    set: Option<Set>,
 }
 
 impl SetBuilder {
     /// Adds a member. False if it, or another one, was seen to come twice; that may also come to light at the end.
+    #[inline(always)]
     pub fn add(&mut self, member: Text<'_>, limits: &Thresholds) -> bool {
-        if self.set.is_empty() {
-            if self.gather(member, limits) {
-                return true;
+        self.set.is_none() && self.gather(member, limits) || self.insert(member, limits)
+    }
+
+    /// Takes the set out; `None` if a member came twice. The builder can then build another one.
+    #[must_use]
+    pub fn finish(&mut self) -> Option<Set> {
+        if self.set.is_some() {
+            return self.set.take();
+        }
+        if !self.integers.is_empty() {
+            let sorted = ints::of_ascending(&self.integers);
+            self.integers.clear();
+            return Some(Set { word: OneWord::small(sorted) });
+        }
+        let set = Set { word: OneWord::small(self.small.pack().into_blob()) };
+        let are_distinct = self.small.are_keys_distinct(1);
+        self.small.clear();
+        are_distinct.then_some(set)
+    }
+
+    /// Keeps a member for one of the small forms, if it fits.
+    #[inline(always)]
+    fn gather(&mut self, member: Text<'_>, limits: &Thresholds) -> bool {
+        if self.small.count() == 0 {
+            if let Some(value) = member.to_i64() {
+                let fits = self.integers.len() < limits.set_intset.min(PACKED_BYTES_MAX / 8)
+                    && self.integers.last().is_none_or(|last| *last < value);
+                if fits {
+                    self.integers.push(value);
+                }
+                return fits;
             }
-            if !self.settle() {
+            if !self.integers.is_empty() {
                 return false;
             }
         }
-        member.with_bytes(|member| self.set.insert(member, limits))
-    }
-
-    /// The set; `None` if a member came twice.
-    #[must_use]
-    pub fn finish(mut self) -> Option<Set> {
-        (!self.set.is_empty() || self.settle()).then_some(self.set)
-    }
-
-    fn gather(&mut self, member: Text<'_>, limits: &Thresholds) -> bool {
-        let element = Encoded::of(member);
-        let count = self.small.count();
-        let fits = count < limits.set_entries
-            && member.len() <= limits.set_value
-            && self.small.end() + element.size() <= PACKED_BYTES_MAX
-            // Sorted integers have a form of their own.
-            && (count > 0 || member.to_i64().is_none());
+        // `insert` decides the cases that are close to the bound of the packed form.
+        let is_short = |len: usize| len <= limits.set_value.min(PACKED_BYTES_MAX / 4);
+        let fits = self.small.count() < limits.set_entries
+            && (is_short(member.len_bound()) || is_short(member.len()))
+            && self.small.end() <= PACKED_BYTES_MAX / 2;
         if fits {
-            self.small.push(&element);
+            self.small.push_key(member);
         }
         fits
     }
 
-    /// Makes a set of what was gathered; false if a member came twice.
-    fn settle(&mut self) -> bool {
-        let small = std::mem::take(&mut self.small);
-        self.set = Set { word: OneWord::small(small.pack().into_blob()) };
-        small.are_distinct(1)
+    #[inline(never)]
+    fn insert(&mut self, member: Text<'_>, limits: &Thresholds) -> bool {
+        if self.set.is_none() {
+            self.set = self.finish();
+        }
+        self.set.as_mut().is_some_and(|set| member.with_bytes(|member| set.insert(member, limits)))
     }
 }
 
@@ -65,7 +84,8 @@ mod tests {
     proptest! {
         #[test]
         fn it_is_what_members_one_by_one_make(
-            members in proptest::collection::vec("[a-c]{0,4}|[0-9]{1,2}", 0..60), integers in 0usize..10,
+            members in proptest::collection::vec("[a-c]{0,4}|[0-9]{1,2}", 0..60), integers in 0u8..10,
+            step in proptest::sample::select(vec![-3i64, 0, 7, 9000, 1 << 30]),
             entries in 0usize..70, most in 0usize..9, bytes in 1usize..30, distinct: bool,
         ) {
             let limits = Thresholds {
@@ -73,7 +93,7 @@ mod tests {
             };
             let (mut builder, mut one_by_one) = (SetBuilder::default(), Set::new());
             let (mut refused, mut twice) = (false, false);
-            let first = (0..integers).map(|number| (number * 7 % 100).to_string());
+            let first = (0..integers).map(|number| (step * i64::from(number) - 9).to_string());
             for member in first.chain(members) {
                 let fresh = one_by_one.insert(member.as_bytes(), &limits);
                 if fresh || !distinct {

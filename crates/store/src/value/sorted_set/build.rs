@@ -3,7 +3,7 @@
 //! memory for each member.
 
 use super::{Entry, FormMut, OneWord, Ordered, Pairs, Record, SortedSet};
-use crate::value::packed::{Encoded, Gathered};
+use crate::value::packed::Gathered;
 use crate::value::{PACKED_BYTES_MAX, Text, Thresholds};
 
 /// Runs up to this length are sorted by looking at the members again and again.
@@ -13,10 +13,12 @@ const SHORT_RUN: usize = 16;
 pub struct SortedSetBuilder {
     /// Members with their scores as they came, as long as they fit the small form.
     small: Gathered,
-    /// Where the last of them begins, and its score.
+    /// Where the last of them begins, and its score. NaN before the first, which so compares with nothing.
     last: (usize, f64),
     /// Whether they came in the order that they are to have.
     in_order: bool,
+    /// Whether they have outgrown the small form.
+    is_large: bool,
     /// Empty as long as they fit.
     set: SortedSet,
     /// Members in the table that are not in the tree yet.
@@ -29,8 +31,9 @@ impl SortedSetBuilder {
     pub fn new() -> SortedSetBuilder {
         SortedSetBuilder {
             small: Gathered::default(),
-            last: (0, 0.0),
+            last: (0, f64::NAN),
             in_order: true,
+            is_large: false,
             set: SortedSet::new(),
             deferred: Vec::new(),
         }
@@ -38,24 +41,49 @@ impl SortedSetBuilder {
 
     /// Adds a member. False if it, or another one, was seen to come twice; that may also come to light at the end. The
     /// score must not be NaN.
+    #[inline(always)]
     pub fn add(&mut self, member: Text<'_>, score: f64, limits: &Thresholds) -> bool {
-        if self.set.is_empty() {
-            if self.gather(member, score, limits) {
-                return true;
-            }
-            if !self.settle(limits) {
-                return false;
-            }
+        let at = self.small.end();
+        let fits =
+            |len: usize| len <= limits.zset_value && at.saturating_add(len) <= PACKED_BYTES_MAX;
+        let is_small = !self.is_large
+            && self.small.count() / 2 < limits.zset_entries
+            && (fits(member.len_bound()) || fits(member.len()));
+        if !is_small {
+            return self.add_large(member, score, limits);
+        }
+        // The small form has no negative zero.
+        let score = score + 0.0;
+        if self.last.1 >= score {
+            self.check_order(member, score);
+        }
+        self.last = (at, score);
+        self.small.push_key(member);
+        self.small.push_score(score);
+        true
+    }
+
+    /// Notes whether a member follows the last one, although its score is no higher.
+    #[inline(never)]
+    fn check_order(&mut self, member: Text<'_>, score: f64) {
+        let (last_at, last_score) = self.last;
+        let last = self.small.as_view().get(last_at);
+        self.in_order &= last_score == score
+            && last.is_some_and(|last| member.with_bytes(|now| last.cmp_bytes(now).is_lt()));
+    }
+
+    #[inline(never)]
+    fn add_large(&mut self, member: Text<'_>, score: f64, limits: &Thresholds) -> bool {
+        if !std::mem::replace(&mut self.is_large, true) && !self.settle(limits) {
+            return false;
         }
         member.with_bytes(|member| self.add_to_set(member, score, limits))
     }
 
-    /// The set; `None` if a member came twice.
+    /// Takes the set out; `None` if a member came twice. The builder can then build another one.
     #[must_use]
-    pub fn finish(mut self, limits: &Thresholds) -> Option<SortedSet> {
-        if self.set.is_empty() && !self.settle(limits) {
-            return None;
-        }
+    pub fn finish(&mut self, limits: &Thresholds) -> Option<SortedSet> {
+        let are_distinct = std::mem::take(&mut self.is_large) || self.settle(limits);
         if let FormMut::Big(scored) = self.set.word.form_mut()
             && !self.deferred.is_empty()
         {
@@ -64,47 +92,24 @@ impl SortedSetBuilder {
             sort(&mut entries);
             scored.tree = Ordered::from_sorted(entries);
         }
-        Some(self.set)
-    }
-
-    /// Keeps a member for the small form, if it fits.
-    fn gather(&mut self, member: Text<'_>, score: f64, limits: &Thresholds) -> bool {
-        let at = self.small.end();
-        let fits = self.small.count() / 2 < limits.zset_entries
-            && member.len() <= limits.zset_value
-            && at + member.len() <= PACKED_BYTES_MAX;
-        if !fits {
-            return false;
-        }
-        // The small form has no negative zero.
-        let score = score + 0.0;
-        let (last_at, last_score) = self.last;
-        if at > 0 && last_score >= score {
-            let last = self.small.as_view().get(last_at);
-            self.in_order &= last_score == score
-                && last.is_some_and(|last| member.with_bytes(|now| last.cmp_bytes(now).is_lt()));
-        }
-        self.last = (at, score);
-        self.small.push(&Encoded::of(member));
-        self.small.push(&Encoded::score(score));
-        true
+        are_distinct.then_some(std::mem::take(&mut self.set))
     }
 
     /// Makes a set of what was gathered; false if a member came twice.
     fn settle(&mut self, limits: &Thresholds) -> bool {
-        let small = std::mem::take(&mut self.small);
+        let are_distinct = self.small.are_keys_distinct(2);
         if self.in_order {
-            self.set = SortedSet { word: OneWord::small(small.pack()) };
-            return small.are_distinct(2);
-        }
-        let (pairs, mut at) = (Pairs(small.as_view()), 0);
-        while let Some((member, score, next)) = pairs.next(at) {
-            if member.with_bytes(|member| self.set.insert(member, score, limits)).is_some() {
-                return false;
+            self.set = SortedSet { word: OneWord::small(self.small.pack()) };
+        } else {
+            let (pairs, mut at) = (Pairs(self.small.as_view()), 0);
+            while let Some((member, score, next)) = pairs.next(at) {
+                member.with_bytes(|member| self.set.insert(member, score, limits));
+                at = next;
             }
-            at = next;
         }
-        true
+        self.small.clear();
+        (self.last, self.in_order) = ((0, f64::NAN), true);
+        are_distinct
     }
 
     fn add_to_set(&mut self, member: &[u8], score: f64, limits: &Thresholds) -> bool {

@@ -15,6 +15,7 @@ use super::StreamId;
 use super::listpack::{self, HEAD, next, next_integer, skip};
 use super::tree::Keyed;
 use crate::value::Text;
+use crate::value::packed::Blob;
 
 const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
@@ -33,8 +34,8 @@ pub(super) struct Block {
 enum Bytes {
     /// Entries are added.
     Open(Arc<Vec<u8>>),
-    /// No entry is added any more: a single allocation without any room.
-    Closed(Arc<[u8]>),
+    /// No entry is added any more: the bytes lie in the heap, which does not round them up to a size class.
+    Closed(Arc<Blob>),
 }
 
 impl Keyed for Block {
@@ -148,14 +149,14 @@ impl Block {
     pub fn bytes(&self) -> &[u8] {
         match &self.bytes {
             Bytes::Open(bytes) => bytes,
-            Bytes::Closed(bytes) => bytes,
+            Bytes::Closed(blob) => blob.bytes(),
         }
     }
 
     /// Changes its bytes in any way.
     fn edit(&mut self, edit: impl FnOnce(&mut Vec<u8>)) {
-        if let Bytes::Closed(bytes) = &self.bytes {
-            self.bytes = Bytes::Open(Arc::new(bytes.to_vec()));
+        if let Bytes::Closed(blob) = &self.bytes {
+            self.bytes = Bytes::Open(Arc::new(blob.bytes().to_vec()));
         }
         if let Bytes::Open(bytes) = &mut self.bytes {
             edit(Arc::make_mut(bytes));
@@ -170,7 +171,9 @@ impl Block {
             Bytes::Open(bytes) if Arc::strong_count(bytes) <= owners => {
                 COUNTS + size_of::<Vec<u8>>() + bytes.capacity()
             }
-            Bytes::Closed(bytes) if Arc::strong_count(bytes) <= owners => COUNTS + bytes.len(),
+            Bytes::Closed(blob) if Arc::strong_count(blob) <= owners => {
+                COUNTS + size_of::<Blob>() + blob.memory_usage()
+            }
             Bytes::Open(_) | Bytes::Closed(_) => 0,
         }
     }
@@ -234,7 +237,16 @@ impl Block {
     /// No more entries are added: no room is kept for them.
     pub fn close(&mut self) {
         if let Bytes::Open(bytes) = &self.bytes {
-            self.bytes = Bytes::Closed(Arc::from(bytes.as_slice()));
+            self.bytes = Bytes::Closed(Arc::new(Blob::of(bytes)));
+        }
+    }
+
+    /// Moves its bytes if the heap asks for that, unless they are shared.
+    pub fn relocate(&mut self) {
+        if let Bytes::Closed(blob) = &mut self.bytes
+            && let Some(blob) = Arc::get_mut(blob)
+        {
+            blob.relocate();
         }
     }
 
@@ -271,17 +283,12 @@ impl Block {
             places.iter().map(|(at, flags)| (*at, flags | DELETED)).collect();
         changes.push((head.deleted_at, head.deleted + gone));
         changes.push((HEAD, head.live - gone));
-        if let Bytes::Closed(bytes) = &mut self.bytes {
-            if Arc::get_mut(bytes).is_none() {
-                *bytes = Arc::from(&bytes[..]);
-            }
-            let fits = |(at, value): &(usize, i64)| listpack::keeps_size(bytes, *at, *value);
-            if changes.iter().all(fits)
-                && let Some(bytes) = Arc::get_mut(bytes)
-            {
-                changes.iter().for_each(|(at, value)| listpack::overwrite(bytes, *at, *value));
-                return;
-            }
+        if let Bytes::Closed(blob) = &mut self.bytes
+            && changes.iter().all(|(at, value)| listpack::keeps_size(blob.bytes(), *at, *value))
+        {
+            let bytes = Arc::make_mut(blob).bytes_mut();
+            changes.iter().for_each(|(at, value)| listpack::overwrite(bytes, *at, *value));
+            return;
         }
         let is_closed = matches!(self.bytes, Bytes::Closed(_));
         self.edit(|bytes| {

@@ -87,6 +87,23 @@ impl<T: Keyed> Tree<T> {
         }
     }
 
+    /// Like `get_mut`, but it copies no node: `None` if a copy of the tree shares the item.
+    pub fn get_unshared(&mut self, key: &T::Key) -> Option<&mut T> {
+        let mut node = Arc::get_mut(self.root.as_mut()?)?;
+        loop {
+            match node {
+                Node::Leaf(items) => {
+                    let at = items.binary_search_by(|item| item.key().cmp(key)).ok()?;
+                    return items.get_mut(at);
+                }
+                Node::Branch(children) => {
+                    let at = child_of(children, key);
+                    node = Arc::get_mut(&mut children.get_mut(at)?.node)?;
+                }
+            }
+        }
+    }
+
     /// Adds an item, in the place of the one with the same key, which is returned.
     pub fn insert(&mut self, item: T) -> Option<T> {
         let Some(root) = &mut self.root else {
