@@ -19,6 +19,8 @@ mod table;
 use larder_base::rng::Rng;
 use larder_protocol::Version;
 
+pub use base::{NEXT, NEXT_INDEX};
+
 use crate::host::Host;
 use crate::lua::{Args, Native, Raise, Returned, Table, TableId, Value, Vm};
 

@@ -7,6 +7,7 @@
 //! The register instructions and the layout of tables follow the design of PUC-Rio's Lua 5.1. LICENSE-LUA in this crate has its
 //! notice.
 
+mod bytes;
 pub mod c_string;
 pub mod compile;
 pub mod heap;

@@ -153,8 +153,10 @@ fn pairs(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
     Ok(Returned::Out)
 }
 
-static NEXT: crate::lua::Native = crate::lua::Native { name: "next", run: next };
-static NEXT_INDEX: crate::lua::Native = crate::lua::Native { name: "ipairs", run: next_index };
+/// The iterator of `pairs`.
+pub static NEXT: crate::lua::Native = crate::lua::Native { name: "next", run: next };
+/// The iterator of `ipairs`.
+pub static NEXT_INDEX: crate::lua::Native = crate::lua::Native { name: "ipairs", run: next_index };
 
 fn ipairs(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
     let table = vm.table_arg(args, 0)?;

@@ -22,7 +22,7 @@ struct Form {
 pub fn format(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Result<Returned, Raise> {
     let template = vm.string_arg(args, 0)?;
     let template = vm.heap.strings.bytes(template).to_vec();
-    let mut out = Vec::with_capacity(template.len());
+    let mut out = Vec::with_capacity(template.len() + 32);
     let mut next = 0;
     let mut rest = template.as_slice();
     while let Some((&byte, tail)) = rest.split_first() {
@@ -105,8 +105,8 @@ fn convert(
         }
         Some(b'd' | b'i') => {
             let value = to_i64(vm.number_arg(args, at)?);
-            let digits = value.unsigned_abs().to_string();
-            integer(out, form, sign(form, value < 0), digits);
+            let digits = larder_base::number::decimal(value.unsigned_abs());
+            integer(out, form, sign(form, value < 0), digits.as_bytes());
         }
         Some(kind @ (b'o' | b'u' | b'x' | b'X')) => {
             let value = to_i64(vm.number_arg(args, at)?).cast_unsigned();
@@ -117,7 +117,7 @@ fn convert(
                 _ => (b"", value.to_string()),
             };
             let prefix = if form.alternate && value != 0 { prefix } else { b"" };
-            integer(out, form, prefix, digits);
+            integer(out, form, prefix, digits.as_bytes());
         }
         Some(kind @ (b'e' | b'E' | b'f' | b'g' | b'G')) => {
             let value = vm.number_arg(args, at)?;
@@ -158,25 +158,22 @@ fn sign(form: Form, is_negative: bool) -> &'static [u8] {
     }
 }
 
-fn integer(out: &mut Vec<u8>, form: Form, prefix: &[u8], mut digits: String) {
-    if let Some(precision) = form.precision {
-        if precision == 0 && digits == "0" {
-            digits.clear();
-        }
-        let missing = precision.saturating_sub(digits.len());
-        digits.insert_str(0, &"0".repeat(missing));
-    }
-    pad(out, form, prefix, digits.as_bytes(), form.zero && form.precision.is_none());
+fn integer(out: &mut Vec<u8>, form: Form, prefix: &[u8], digits: &[u8]) {
+    let Some(precision) = form.precision else { return pad(out, form, prefix, digits, form.zero) };
+    let digits = if precision == 0 && digits == b"0" { b"" } else { digits };
+    let mut filled = vec![b'0'; precision.saturating_sub(digits.len())];
+    filled.extend_from_slice(digits);
+    pad(out, form, prefix, &filled, false);
 }
 
 fn float(out: &mut Vec<u8>, form: Form, kind: u8, value: f64) {
     let precision = form.precision.unwrap_or(6);
-    let mut text = Vec::new();
+    let mut text = Vec::with_capacity(32);
     let size = value.abs();
     match kind {
         _ if !value.is_finite() => number::write_special(&mut text, size),
         b'e' | b'E' => number::write_scientific(&mut text, size, precision),
-        b'f' => text.extend_from_slice(format!("{size:.precision$}").as_bytes()),
+        b'f' => number::write_fixed(&mut text, size, precision),
         _ => number::write_general(&mut text, size, precision, form.alternate),
     }
     if kind.is_ascii_uppercase() {
@@ -188,6 +185,9 @@ fn float(out: &mut Vec<u8>, form: Form, kind: u8, value: f64) {
 
 /// Fills up to the width: on the right, on the left, or with zeros after the prefix.
 fn pad(out: &mut Vec<u8>, form: Form, prefix: &[u8], text: &[u8], zeros: bool) {
+    if form.width == 0 && prefix.is_empty() {
+        return out.extend_from_slice(text);
+    }
     let missing = form.width.saturating_sub(prefix.len() + text.len());
     let fill = |out: &mut Vec<u8>, byte| out.resize(out.len() + missing, byte);
     if !form.left && !zeros {

@@ -86,7 +86,7 @@ fn take_value(vm: &mut Vm, input: &mut &[u8], depth: usize) -> Result<Value, Rai
 
 /// A table with one field, which says of what kind the value is.
 pub fn single(vm: &mut Vm, field: Field, value: Value) -> Result<Value, Raise> {
-    let table = vm.heap.table(Table::default())?;
+    let table = vm.heap.table(Table::with_sizes(0, 1))?;
     vm.heap.put(table, vm.session.fields.name(field), value)?;
     Ok(Value::Table(table))
 }

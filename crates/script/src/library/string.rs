@@ -239,9 +239,8 @@ fn gmatch(vm: &mut Vm, _: &mut dyn Host, args: Args) -> Done {
 
 fn next_match(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let Some(closure) = args.closure else { return Ok(Returned::Nothing) };
-    let bound = match vm.heap.closures.get(closure.0) {
-        Some(Closure::Native { values, .. }) => values.to_vec(),
-        _ => return Ok(Returned::Nothing),
+    let Some(Closure::Native { values: bound, .. }) = vm.heap.closures.get(closure.0) else {
+        return Ok(Returned::Nothing);
     };
     let [Value::Str(text), Value::Str(pattern), Value::Number(from)] = bound[..] else {
         return Ok(Returned::Nothing);

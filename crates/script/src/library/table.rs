@@ -22,10 +22,12 @@ pub const FUNCTIONS: &Functions = natives! {
 
 type Done = Result<Returned, Raise>;
 
+#[inline]
 fn at(vm: &Vm, table: TableId, index: i64) -> Value {
     vm.heap.get(table, Value::Number(from_i64(index)))
 }
 
+#[inline]
 fn put(vm: &mut Vm, table: TableId, index: i64, value: Value) -> Result<(), Raise> {
     vm.heap.put(table, Value::Number(from_i64(index)), value)
 }

@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use super::bytes::Bytes;
 use super::number::id;
 use super::op::{Constant, Prototype};
 use super::table::{BadKey, Table};
@@ -27,8 +28,6 @@ const PLACES_KEPT: usize = 4096;
 const BYTES_PER_WORK: usize = 64;
 /// Up to this length every byte of a string counts for its hash.
 const HASHED_WHOLE: usize = 1024;
-/// Empty places of a table that are passed in that time.
-const PLACES_PER_WORK: i64 = 8;
 
 /// Objects of one kind.
 #[derive(Debug)]
@@ -54,6 +53,7 @@ impl<T> Default for Arena<T> {
 }
 
 impl<T: Default> Arena<T> {
+    #[inline(always)]
     fn insert(&mut self, item: T) -> u32 {
         if let Some(place) = self.free.pop()
             && let Some(slot) = self.items.get_mut(place as usize)
@@ -140,7 +140,7 @@ impl<T: Default> Arena<T> {
 /// All strings, and the count of work that is left until the next look at the budget.
 #[derive(Debug, Default)]
 pub struct Strings {
-    texts: Arena<Box<[u8]>>,
+    texts: Arena<Bytes>,
     meter: Cell<i64>,
 }
 
@@ -151,11 +151,11 @@ impl Strings {
     }
 
     /// Takes a string's bytes out, to be given back before anybody asks for them.
-    pub fn lend(&mut self, text: Str) -> Box<[u8]> {
+    pub fn lend(&mut self, text: Str) -> Bytes {
         self.texts.get_mut(text.id).map(std::mem::take).unwrap_or_default()
     }
 
-    pub fn take_back(&mut self, text: Str, bytes: Box<[u8]>) {
+    pub fn take_back(&mut self, text: Str, bytes: Bytes) {
         if let Some(place) = self.texts.get_mut(text.id) {
             *place = bytes;
         }
@@ -167,7 +167,18 @@ impl Strings {
         a.hash == b.hash && (a.id == b.id || self.same_bytes(a, b))
     }
 
+    #[inline]
     fn same_bytes(&self, a: Str, b: Str) -> bool {
+        if let (Some(Bytes::Inline(a)), Some(Bytes::Inline(b))) =
+            (self.texts.get(a.id), self.texts.get(b.id))
+        {
+            return a == b;
+        }
+        self.same_long_bytes(a, b)
+    }
+
+    #[inline(never)]
+    fn same_long_bytes(&self, a: Str, b: Str) -> bool {
         let (a, b) = (self.bytes(a), self.bytes(b));
         self.charge_bytes(a.len());
         a == b
@@ -182,7 +193,7 @@ impl Strings {
     }
 
     /// Equality without metamethods.
-    #[inline]
+    #[inline(always)]
     pub fn raw_equal(&self, a: Value, b: Value) -> bool {
         match (a, b) {
             (Value::Nil, Value::Nil) | (Value::Null, Value::Null) => true,
@@ -201,6 +212,16 @@ impl Strings {
     #[inline]
     pub fn charge(&self, work: i64) {
         self.meter.set(self.meter.get().saturating_sub(work));
+    }
+
+    /// Takes work off the meter if that much is left, and tells whether it was.
+    #[inline]
+    pub fn try_charge(&self, work: usize) -> bool {
+        let (left, work) = (self.meter.get(), work.cast_signed() as i64);
+        if left >= work {
+            self.meter.set(left - work);
+        }
+        left >= work
     }
 
     #[inline]
@@ -381,13 +402,14 @@ impl Heap {
         }
     }
 
-    #[inline]
     pub fn string(&mut self, bytes: &[u8]) -> Result<Value, Raise> {
-        self.check_room(bytes.len())?;
-        self.string_from(bytes.into())
+        self.take(bytes.len() + OBJECT_BYTES)?;
+        self.strings.charge_bytes(bytes.len());
+        Ok(Value::Str(Str { hash: hash(bytes), id: self.strings.texts.insert(bytes.into()) }))
     }
 
-    pub fn string_from(&mut self, bytes: Box<[u8]>) -> Result<Value, Raise> {
+    #[inline]
+    pub fn string_from(&mut self, bytes: Bytes) -> Result<Value, Raise> {
         self.take(bytes.len() + OBJECT_BYTES)?;
         self.strings.charge_bytes(bytes.len());
         let hash = hash(&bytes);
@@ -457,12 +479,7 @@ impl Heap {
     /// The first element of a table at a place or after it, and the place after that. The places passed count as work: a table
     /// keeps its size when it is emptied.
     pub fn entry(&self, table: TableId, place: usize) -> Option<(Value, Value, usize)> {
-        let table = self.tables.get(table.0)?;
-        let entry = table.entry(place);
-        let end = entry.map_or_else(|| table.places(), |(_, _, next)| next);
-        let passed = i64::try_from(end.saturating_sub(place)).unwrap_or(i64::MAX);
-        self.strings.charge(1 + passed / PLACES_PER_WORK);
-        entry
+        self.tables.get(table.0)?.charged_entry(place, &self.strings)
     }
 
     /// The constants of a prototype and all within it become values.
@@ -625,11 +642,12 @@ impl Heap {
 /// The hash that decides the order of `pairs`: over all bytes, as in Redis 7.0. Of a long string it takes 32 samples, as Lua 5.1 does,
 /// or making one would take twice the time. [`Strings::charge`] bounds what keys made to collide can cost.
 pub fn hash(bytes: &[u8]) -> u32 {
-    let mut hash = id(bytes.len());
-    let step = if bytes.len() <= HASHED_WHOLE { 1 } else { (bytes.len() >> 5) + 1 };
-    for &byte in bytes.iter().rev().step_by(step).take(bytes.len() / step) {
-        let mixed = (hash << 5).wrapping_add(hash >> 2).wrapping_add(u32::from(byte));
-        hash ^= mixed;
+    let mix = |hash: u32, &byte: &u8| {
+        hash ^ (hash << 5).wrapping_add(hash >> 2).wrapping_add(u32::from(byte))
+    };
+    if bytes.len() <= HASHED_WHOLE {
+        return bytes.iter().rfold(id(bytes.len()), mix);
     }
-    hash
+    let step = (bytes.len() >> 5) + 1;
+    bytes.iter().rev().step_by(step).take(bytes.len() / step).fold(id(bytes.len()), mix)
 }

@@ -48,20 +48,31 @@ pub fn to_single(number: f64) -> f32 {
 /// A number that is an integer from 1 on as an index from 1 on.
 #[inline]
 pub fn to_index(number: f64) -> Option<usize> {
-    if !(1.0..=4_294_967_295.0).contains(&number) {
-        return None;
+    // The sum has a small integer in its low bits, which is cheaper to get than a saturating cast.
+    #[expect(clippy::cast_possible_truncation, reason = "the result is compared with the number")]
+    let index = (number + WHOLE_FROM).to_bits() as u32;
+    (f64::from(index) == number && index != 0).then_some(index as usize)
+}
+
+/// 2^52: doubles from here on have no fraction, so adding it rounds a smaller number to an integer.
+const WHOLE_FROM: f64 = 4_503_599_627_370_496.0;
+
+/// [`f64::floor`], which is a library call on baseline x86-64, with positive numbers done inline.
+#[inline]
+pub fn floor(number: f64) -> f64 {
+    if number > 0.0 && number < WHOLE_FROM {
+        let nearest = number + WHOLE_FROM - WHOLE_FROM;
+        if nearest > number { nearest - 1.0 } else { nearest }
+    } else {
+        number.floor()
     }
-    let index = to_i64(number).cast_unsigned();
-    #[expect(clippy::cast_precision_loss, reason = "below 2^32")]
-    let same = index as f64 == number;
-    if same { usize::try_from(index).ok() } else { None }
 }
 
 /// A count as a number.
 #[inline]
 #[expect(clippy::cast_precision_loss, reason = "counts are below 2^53")]
 pub fn count(count: usize) -> f64 {
-    count as f64
+    count.cast_signed() as f64
 }
 
 /// An integer as a number, rounded to the nearest.
@@ -81,7 +92,7 @@ pub fn from_u64(value: u64) -> f64 {
 /// Appends a number as `tostring` shows it: 14 significant digits.
 pub fn write(out: &mut Vec<u8>, number: f64) {
     if number.abs() < 1e14
-        && number.trunc() == number
+        && from_i64(to_i64(number)) == number
         && !(number == 0.0 && number.is_sign_negative())
     {
         larder_base::number::write_i64(out, to_i64(number));
@@ -105,6 +116,9 @@ pub fn write_general(out: &mut Vec<u8>, number: f64, precision: usize, alternate
         return write_special(out, number);
     }
     let precision = precision.max(1);
+    if !alternate && write_plain(out, number, precision).is_some() {
+        return;
+    }
     let text = format!("{:.*e}", precision - 1, number);
     let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
@@ -116,6 +130,53 @@ pub fn write_general(out: &mut Vec<u8>, number: f64, precision: usize, alternate
         let decimals = usize::try_from(most - 1 - exponent).unwrap_or(0);
         let text = format!("{number:.decimals$}");
         out.extend_from_slice(trimmed(&text, alternate).as_bytes());
+    }
+}
+
+/// The common case of [`write_general`]: a number from 1 on that needs no exponent. Appends nothing in other cases.
+fn write_plain(out: &mut Vec<u8>, number: f64, precision: usize) -> Option<()> {
+    let whole_digits = to_i64(number.abs()).checked_ilog10()? as usize + 1;
+    let mut decimals = precision.checked_sub(whole_digits)?;
+    let mut digits = scaled(number.abs(), decimals)?;
+    if digits.checked_ilog10()? as usize >= precision {
+        return None;
+    }
+    while decimals > 0 && digits % 10 == 0 {
+        (digits, decimals) = (digits / 10, decimals - 1);
+    }
+    out.extend(number.is_sign_negative().then_some(b'-'));
+    write_scaled(out, digits, decimals);
+    Some(())
+}
+
+/// Appends a finite number without a sign as C's `%.{decimals}f` does.
+pub fn write_fixed(out: &mut Vec<u8>, size: f64, decimals: usize) {
+    match scaled(size, decimals) {
+        Some(digits) => write_scaled(out, digits, decimals),
+        None => out.extend_from_slice(format!("{size:.decimals$}").as_bytes()),
+    }
+}
+
+/// `size * 10^decimals`, exactly rounded with ties to even, if integers of 128 bits suffice to compute it.
+fn scaled(size: f64, decimals: usize) -> Option<u64> {
+    let bits = size.to_bits();
+    let shift = 1075_u64.checked_sub(bits >> 52).filter(|shift| (1..128).contains(shift))?;
+    let mantissa = bits & ((1 << 52) - 1) | 1 << 52;
+    let product = u128::from(mantissa) * u128::from(10_u64.checked_pow(id(decimals))?);
+    let (whole, rest, half) = (product >> shift, product & ((1 << shift) - 1), 1 << (shift - 1));
+    u64::try_from(whole + u128::from(rest > half || rest == half && whole % 2 == 1)).ok()
+}
+
+/// Appends `digits / 10^decimals` with all its decimals.
+fn write_scaled(out: &mut Vec<u8>, digits: u64, decimals: usize) {
+    let text = larder_base::number::decimal(digits);
+    let text = text.as_bytes();
+    let (whole, fraction) = text.split_at(text.len().saturating_sub(decimals));
+    out.extend_from_slice(if whole.is_empty() { b"0" } else { whole });
+    if decimals > 0 {
+        out.push(b'.');
+        out.resize(out.len() + decimals - fraction.len(), b'0');
+        out.extend_from_slice(fraction);
     }
 }
 
@@ -171,6 +232,12 @@ pub fn sign_and_digits(text: &[u8]) -> Option<(bool, &[u8])> {
 
 /// Reads a number as Lua converts strings: decimal or hexadecimal, `inf` and `nan` as C's `strtod` has them.
 pub fn parse(text: &[u8]) -> Option<f64> {
+    // Most texts are short integers, which a double holds exactly.
+    if (1..=15).contains(&text.len()) && text.iter().all(u8::is_ascii_digit) {
+        return Some(from_i64(
+            text.iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0')),
+        ));
+    }
     let (negative, digits) = sign_and_digits(text)?;
     let value = match digits.get(..2) {
         Some(b"0x" | b"0X") => parse_hexadecimal(digits.get(2..)?)?,
@@ -265,6 +332,30 @@ mod tests {
         let mut out = Vec::new();
         write(&mut out, number);
         String::from_utf8(out).expect("ASCII")
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn shortcuts_agree_with_the_standard_library(
+            whole: i64,
+            dropped in 0..64_u32,
+            divisor in proptest::sample::select(vec![1.0, 2.0, 3.0, 8.0, 1000.0, 1024.0, 1e9, 1e25]),
+            digits in 0..22_usize,
+        ) {
+            let number = from_i64(whole >> dropped) / divisor;
+            assert_eq!(floor(number).to_bits(), number.floor().to_bits());
+            let is_index = number.fract() == 0.0 && (1.0..=f64::from(u32::MAX)).contains(&number);
+            assert_eq!(to_index(number).map(count), is_index.then_some(number));
+            let mut out = Vec::new();
+            write_fixed(&mut out, number.abs(), digits);
+            assert_eq!(out, format!("{:.digits$}", number.abs()).as_bytes());
+            // The alternate form takes no shortcut, and differs only by its zeros at the end.
+            let (mut short, mut long) = (Vec::new(), Vec::new());
+            if write_plain(&mut short, number, digits).is_some() {
+                write_general(&mut long, number, digits, true);
+                assert_eq!(short, trimmed(std::str::from_utf8(&long).unwrap(), false).as_bytes());
+            }
+        }
     }
 
     #[test]

@@ -17,11 +17,13 @@ mod hashed;
 
 use super::heap::Strings;
 use super::number::{count, to_index};
-use super::value::{TableId, Value};
+use super::value::{Str, TableId, Value};
 use hashed::Hashed;
 
 /// A resize makes no array larger than two to this power.
 const ARRAY_BITS_MAX: usize = 26;
+/// Empty places that a traversal passes in about the time of one instruction.
+const PLACES_PER_WORK: i64 = 8;
 /// The largest index that `#` reaches by doubling.
 const DOUBLED_INDEX_MAX: usize = (1 << 31) - 3;
 
@@ -59,10 +61,38 @@ impl Table {
 
     #[inline]
     pub fn get(&self, key: Value, strings: &Strings) -> Value {
-        match array_place(key).and_then(|place| self.array.get(place)) {
-            Some(&value) => value,
+        self.find(&key, strings).copied().unwrap_or_default()
+    }
+
+    /// The value of a key, unless that is nil.
+    #[inline(always)]
+    pub fn find(&self, key: &Value, strings: &Strings) -> Option<&Value> {
+        if let Value::Str(text) = *key {
+            return self.hashed.get_field(text, strings);
+        }
+        match array_place(*key).and_then(|place| self.array.get(place)) {
+            Some(value) => (!value.is_nil()).then_some(value),
             None => self.hashed.get(key, strings),
         }
+    }
+
+    /// The element of the array that has this index.
+    #[inline]
+    pub fn element_mut(&mut self, index: f64) -> Option<&mut Value> {
+        self.array.get_mut(array_place(Value::Number(index))?)
+    }
+
+    /// Stores a value under a string if that takes no resize, and tells whether it did.
+    #[inline(never)]
+    pub fn set_field(&mut self, name: Str, value: Value, strings: &Strings) -> bool {
+        let key = Value::Str(name);
+        self.hashed.replace(key, value, strings) || self.hashed.insert(key, value, strings)
+    }
+
+    /// Whether an assignment needs neither a metamethod nor a refusal.
+    #[inline]
+    pub fn is_plain(&self) -> bool {
+        self.metatable.is_none() && !self.is_read_only
     }
 
     /// Stores a value if its key has a place already, and tells whether it has.
@@ -102,11 +132,7 @@ impl Table {
     /// The sizes of the array and the hash part for the present keys and one more.
     fn sizes_with(&self, new_key: Value) -> (usize, usize) {
         let mut census = Census::default();
-        for (place, value) in self.array.iter().enumerate() {
-            if !value.is_nil() {
-                census.add(Some(place));
-            }
-        }
+        census.add_array(&self.array);
         self.hashed.entries().for_each(|(key, _)| census.add(array_place(key)));
         census.add(array_place(new_key));
         census.sizes()
@@ -168,6 +194,7 @@ impl Table {
     }
 
     /// The place at which a traversal continues after `key`; `None` if the table never had that key. Nil stands for the beginning.
+    #[inline]
     pub fn place_after(&self, key: Value, strings: &Strings) -> Option<usize> {
         if key.is_nil() {
             return Some(0);
@@ -179,6 +206,7 @@ impl Table {
     }
 
     /// The first key and value at `place` or after it, and the place that follows them.
+    #[inline]
     pub fn entry(&self, place: usize) -> Option<(Value, Value, usize)> {
         let len = self.array.len();
         let mut elements = self.array.iter().enumerate().skip(place);
@@ -187,6 +215,16 @@ impl Table {
         }
         let (key, value, slot) = self.hashed.entry_from(place.saturating_sub(len))?;
         Some((key, value, len + slot + 1))
+    }
+
+    /// The same, with the places passed counted as work: a table keeps its size when it is emptied.
+    #[inline]
+    pub fn charged_entry(&self, place: usize, strings: &Strings) -> Option<(Value, Value, usize)> {
+        let entry = self.entry(place);
+        let end = entry.map_or_else(|| self.places(), |(_, _, next)| next);
+        let passed = i64::try_from(end.saturating_sub(place)).unwrap_or(i64::MAX);
+        strings.charge(1 + passed / PLACES_PER_WORK);
+        entry
     }
 
     /// All values that the table keeps alive.
@@ -208,7 +246,7 @@ fn array_place(key: Value) -> Option<usize> {
 fn bisect(mut present: usize, mut absent: usize, is_present: impl Fn(usize) -> bool) -> usize {
     while present + 1 < absent {
         let middle = usize::midpoint(present, absent);
-        *(if is_present(middle) { &mut present } else { &mut absent }) = middle;
+        (present, absent) = if is_present(middle) { (middle, absent) } else { (present, middle) };
     }
     present
 }
@@ -222,6 +260,20 @@ struct Census {
 }
 
 impl Census {
+    /// Counts the present elements of an array, one power of two at a time.
+    fn add_array(&mut self, mut rest: &[Value]) {
+        let mut bits = 0_usize;
+        while !rest.is_empty() {
+            let (part, after) = rest.split_at(rest.len().min(1 << bits.saturating_sub(1)));
+            let present = part.iter().filter(|value| !value.is_nil()).count();
+            self.total += present;
+            if let Some(keys) = self.by_bits.get_mut(bits) {
+                *keys += present;
+            }
+            (rest, bits) = (after, bits + 1);
+        }
+    }
+
     fn add(&mut self, array_place: Option<usize>) {
         self.total += 1;
         let bits = array_place.map(|place| (usize::BITS - place.leading_zeros()) as usize);
@@ -234,6 +286,9 @@ impl Census {
     fn sizes(&self) -> (usize, usize) {
         let (mut best, mut covered) = ((0, self.total), 0);
         for (bits, keys) in self.by_bits.iter().enumerate() {
+            if 2 * self.total <= 1 << bits {
+                break;
+            }
             covered += keys;
             if 2 * covered > 1 << bits {
                 best = (1 << bits, self.total - covered);

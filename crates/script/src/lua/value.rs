@@ -1,7 +1,8 @@
 //! The values of Lua. All are copied freely: what does not fit into a word lives in the heap, and a value holds its place there.
 
-/// A value.
+/// A value. The tag takes a whole word, so that a value moves as two words and not in pieces of several sizes.
 #[derive(Clone, Copy, Debug, Default)]
+#[repr(u64)]
 pub enum Value {
     /// `nil`.
     #[default]

@@ -6,6 +6,7 @@
 mod call;
 mod describe;
 mod execute;
+mod fast;
 mod operate;
 mod text;
 

@@ -66,7 +66,7 @@ pub fn decode(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
             text,
             at: 0,
             token_at: 0,
-            string: Vec::new(),
+            string: Vec::with_capacity(64),
             levels: Vec::new(),
             depth_max: settings.decode_depth.min(DEPTH_MAX),
             reads_invalid_numbers: settings.reads_invalid_numbers,
@@ -277,9 +277,13 @@ impl Reader<'_> {
         self.string.clear();
         self.at += 1;
         loop {
+            let rest = self.text.get(self.at..).unwrap_or_default();
+            let end = rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0));
+            let (plain, _) = rest.split_at(end.unwrap_or(rest.len()));
+            self.string.extend_from_slice(plain);
+            self.at += plain.len();
             match self.peek(0) {
                 b'"' => break,
-                0 => return self.error("unexpected end of string"),
                 b'\\' => {
                     let meant = match self.peek(1) {
                         byte @ (b'"' | b'\\' | b'/') => byte,
@@ -300,10 +304,7 @@ impl Reader<'_> {
                     self.string.push(meant);
                     self.at += 2;
                 }
-                byte => {
-                    self.string.push(byte);
-                    self.at += 1;
-                }
+                _ => return self.error("unexpected end of string"),
             }
         }
         self.at += 1;

@@ -19,7 +19,7 @@ enum Level {
 pub fn encode(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     check_one(vm, args)?;
     let settings = *settings(vm, args);
-    let mut writer = Writer { settings, out: Vec::new(), levels: Vec::new() };
+    let mut writer = Writer { settings, out: Vec::with_capacity(256), levels: Vec::new() };
     writer.value(vm, host, vm.arg(args, 0))?;
     while let Some(level) = writer.levels.last_mut() {
         vm.charge(host, 2)?;
@@ -174,7 +174,10 @@ impl Writer {
 /// Bytes as they stand between quotes in JSON.
 fn escape(out: &mut Vec<u8>, text: &[u8]) {
     let digit = |value: u8| if value < 10 { b'0' + value } else { b'a' + value - 10 };
-    for &byte in text {
+    let is_escaped = |byte: &u8| matches!(byte, b'"' | b'\\' | b'/' | 0..=31 | 127);
+    let (plain, rest) = text.split_at(text.iter().position(is_escaped).unwrap_or(text.len()));
+    out.extend_from_slice(plain);
+    for &byte in rest {
         match byte {
             b'"' | b'\\' | b'/' => out.extend([b'\\', byte]),
             8 => out.extend(b"\\b"),

@@ -9,7 +9,7 @@
 
 use crate::lua::heap::{Strings, hash};
 use crate::lua::number::id;
-use crate::lua::value::Value;
+use crate::lua::value::{Str, Value};
 
 /// The end of a chain: an index that no slot has.
 const END: u32 = u32::MAX;
@@ -53,7 +53,7 @@ impl Hashed {
 
     /// The slot at which the search for a key begins. Strings and booleans use the low bits of their hash. The low bits of other keys
     /// are often equal, so their hash is divided by an odd number. The hash of a number is the sum of its two 32-bit halves.
-    #[inline]
+    #[inline(always)]
     fn home(&self, key: Value) -> usize {
         let mask = id(self.slots.len()).saturating_sub(1);
         let home = match key {
@@ -75,7 +75,7 @@ impl Hashed {
     }
 
     /// The first slot in the chain of `key` that `accepts`. Long chains count as work, since a script can make keys collide.
-    #[inline]
+    #[inline(always)]
     fn search(
         &self,
         key: Value,
@@ -95,15 +95,25 @@ impl Hashed {
         }
     }
 
-    #[inline]
-    pub fn get(&self, key: Value, strings: &Strings) -> Value {
-        let holds_key = |_, slot: &Slot| strings.raw_equal(slot.key, key) && !slot.value.is_nil();
-        self.search(key, strings, holds_key).map_or(Value::Nil, |(_, slot)| slot.value)
+    /// The value of a present key.
+    #[inline(never)]
+    pub fn get(&self, key: &Value, strings: &Strings) -> Option<&Value> {
+        let holds_key = |_, slot: &Slot| strings.raw_equal(slot.key, *key) && !slot.value.is_nil();
+        self.search(*key, strings, holds_key).map(|(_, slot)| &slot.value)
+    }
+
+    /// The same for a string, which is the most common key.
+    #[inline(never)]
+    pub fn get_field(&self, name: Str, strings: &Strings) -> Option<&Value> {
+        let holds_key = |_, slot: &Slot| {
+            matches!(slot.key, Value::Str(key) if strings.same(key, name)) && !slot.value.is_nil()
+        };
+        self.search(Value::Str(name), strings, holds_key).map(|(_, slot)| &slot.value)
     }
 
     /// The slot of a key, even if the key was removed. A present entry is preferred, because a removed key whose object has been
     /// collected can look like a newer key.
-    #[inline]
+    #[inline(always)]
     fn find(&self, key: Value, strings: &Strings) -> Option<usize> {
         let mut removed = None;
         let present = self.search(key, strings, |at, slot| {
@@ -128,7 +138,7 @@ impl Hashed {
     }
 
     /// Stores a value if its key has a slot, and tells whether it has.
-    #[inline]
+    #[inline(always)]
     pub fn replace(&mut self, key: Value, value: Value, strings: &Strings) -> bool {
         let Some(slot) = self.find(key, strings).and_then(|at| self.slots.get_mut(at)) else {
             return false;

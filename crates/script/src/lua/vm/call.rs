@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::super::heap::{Closure, Function};
+use super::super::op::Prototype;
 use super::super::table::Table;
 use super::super::value::{ClosureId, Native, Value};
 use super::{Event, FRAMES_MAX, Frame, NATIVE_DEPTH_MAX, Raise, Vm};
@@ -28,9 +29,27 @@ pub enum Returned {
     From(usize),
 }
 
+/// What a call needs to know of a prototype, copied so that the heap is free to change.
+#[derive(Clone, Copy)]
+struct FrameShape {
+    parameters: u8,
+    registers: u8,
+    has_varargs: bool,
+    needs_arg: bool,
+}
+
+impl FrameShape {
+    #[inline]
+    fn of(function: &Function) -> FrameShape {
+        let Prototype { parameters, registers, has_varargs, needs_arg, .. } = *function.prototype;
+        FrameShape { parameters, registers, has_varargs, needs_arg }
+    }
+}
+
 impl Vm {
     /// Calls what stands at `place` with the `count` registers after it. A function written in Lua gets a frame and is run by the
     /// caller: then this gives `true`.
+    #[inline(always)]
     pub fn begin_call(
         &mut self,
         host: &mut dyn Host,
@@ -47,8 +66,7 @@ impl Vm {
                 }
                 Value::Function(id) => match self.heap.closures.get(id.0) {
                     Some(Closure::Lua { function, .. }) => {
-                        let function = Arc::clone(function);
-                        self.enter(id, &function, place, count, wanted)?;
+                        self.enter(id, FrameShape::of(function), place, count, wanted)?;
                         return Ok(true);
                     }
                     Some(&Closure::Native { native, .. }) => {
@@ -73,11 +91,11 @@ impl Vm {
     }
 
     /// Makes the frame of a function written in Lua.
-    #[inline]
+    #[inline(always)]
     fn enter(
         &mut self,
         closure: ClosureId,
-        function: &Function,
+        shape: FrameShape,
         place: usize,
         count: usize,
         wanted: i32,
@@ -85,12 +103,10 @@ impl Vm {
         if self.thread.frames.len() >= FRAMES_MAX {
             return Err(self.runtime_error("stack overflow"));
         }
-        let prototype = &function.prototype;
-        let parameters = usize::from(prototype.parameters);
-        let registers = usize::from(prototype.registers);
+        let (parameters, registers) = (usize::from(shape.parameters), usize::from(shape.registers));
         let first = place + 1;
         let mut base = first;
-        if prototype.has_varargs {
+        if shape.has_varargs {
             // The named arguments are copied behind the others.
             base = first + count.max(parameters);
             self.ensure_stack(base + registers + 1)?;
@@ -99,7 +115,7 @@ impl Vm {
             }
             self.thread.stack.copy_within(first..first + parameters, base);
             self.clear(base + parameters, base + registers);
-            if prototype.needs_arg {
+            if shape.needs_arg {
                 self.pass_arg_table(first + parameters..first + count, base + parameters)?;
             }
         } else {
@@ -159,7 +175,12 @@ impl Vm {
             }
         };
         self.thread.frames.pop();
-        self.deliver(returned, place, wanted)
+        match (returned, wanted) {
+            (Returned::One(value), 1) => self.set_register(place, value),
+            (Returned::One(_) | Returned::Nothing, 0) => {}
+            _ => return self.deliver(returned, place, wanted),
+        }
+        Ok(())
     }
 
     /// Puts the results of a function of ours where its caller wants them.
@@ -192,7 +213,7 @@ impl Vm {
     }
 
     /// Makes the `given` results at `place` as many as are wanted.
-    #[inline]
+    #[inline(always)]
     fn settle(&mut self, place: usize, given: usize, wanted: i32) -> Result<(), Raise> {
         match usize::try_from(wanted) {
             Ok(wanted) if wanted > given => {
@@ -206,7 +227,7 @@ impl Vm {
     }
 
     /// Ends the running function written in Lua with the `count` registers from `from` on.
-    #[inline]
+    #[inline(always)]
     pub fn leave(&mut self, from: usize, count: usize) -> Result<(), Raise> {
         let Some(frame) = self.thread.frames.pop() else { return Ok(()) };
         if self.thread.open.last().is_some_and(|&(open, _)| open >= frame.base) {

@@ -191,6 +191,7 @@ impl Vm {
         }
     }
 
+    #[inline]
     pub fn number_arg(&mut self, args: Args, at: usize) -> Result<f64, Raise> {
         match self.to_number(self.arg(args, at)) {
             Some(number) => Ok(number),
@@ -209,6 +210,7 @@ impl Vm {
     }
 
     /// The same, with a value for where it is left out.
+    #[inline]
     pub fn int_arg_or(&mut self, args: Args, at: usize, default: i64) -> Result<i64, Raise> {
         if self.arg(args, at).is_nil() { Ok(default) } else { self.int_arg(args, at) }
     }
@@ -218,6 +220,7 @@ impl Vm {
         if self.arg(args, at).is_nil() { Ok(default) } else { self.integer_arg(args, at) }
     }
 
+    #[inline]
     pub fn table_arg(
         &mut self,
         args: Args,
@@ -230,6 +233,7 @@ impl Vm {
     }
 
     /// Any value, which must be there.
+    #[inline]
     pub fn any_arg(&mut self, args: Args, at: usize) -> Result<Value, Raise> {
         if at >= args.count {
             return Err(self.argument_error(args, at, "value expected"));

@@ -1,4 +1,4 @@
-//! The loop over instructions. Each is one line here; what takes more is a method.
+//! The loop over instructions. Each is one line here; what takes more is a method. The common cases run in [`super::fast`].
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use super::super::number::count;
 use super::super::op::{Op, Operand, Reg};
 use super::super::table::Table;
 use super::super::value::{ClosureId, Value};
-use super::{Raise, Vm};
+use super::{Frame, Raise, Vm};
 use crate::host::Host;
 
 /// What an instruction means for the loop.
@@ -42,15 +42,25 @@ impl Vm {
     /// Runs functions written in Lua until only `floor` frames are left.
     pub fn execute(&mut self, host: &mut dyn Host, floor: usize) -> Result<(), Raise> {
         while self.thread.frames.len() > floor {
-            let Some(&frame) = self.thread.frames.last() else { break };
-            let Some(closure) = frame.closure else { break };
+            let Some(&Frame { closure: Some(closure), base, pc, .. }) = self.thread.frames.last()
+            else {
+                break;
+            };
+            let Some(pc) = self.run_fast(floor, pc) else { continue };
             let Some(function) = self.function_of(closure).map(Arc::clone) else { break };
-            self.run(host, &Active { function: &function, closure, base: frame.base }, frame.pc)?;
+            self.run(host, &Active { function: &function, closure, base }, floor, pc)?;
         }
         Ok(())
     }
 
-    fn run(&mut self, host: &mut dyn Host, f: &Active<'_>, mut pc: usize) -> Result<(), Raise> {
+    /// Runs one function until another takes over. After each instruction, the inner loop continues as far as it can.
+    fn run(
+        &mut self,
+        host: &mut dyn Host,
+        f: &Active<'_>,
+        floor: usize,
+        mut pc: usize,
+    ) -> Result<(), Raise> {
         let code = f.function.prototype.code.as_slice();
         while let Some(&op) = code.get(pc) {
             pc += 1;
@@ -68,9 +78,9 @@ impl Vm {
                 Op::SetIndex { table, key, value } => self.set_index(host, f, table, key, value)?,
                 Op::NewTable { a, array, hash } => self.new_table(f.at(a), array, hash)?,
                 Op::Method { a, object, key } => self.load_method(host, f, a, object, key)?,
-                Op::Add { a, b, c } => self.fast(host, f, op, (a, b, c), |x, y| x + y)?,
-                Op::Subtract { a, b, c } => self.fast(host, f, op, (a, b, c), |x, y| x - y)?,
-                Op::Arith { .. } => self.arithmetic(host, f, op)?,
+                Op::Add { .. } | Op::Subtract { .. } | Op::Arith { .. } => {
+                    self.arithmetic(host, f, op)?
+                }
                 Op::Negate { a, b } => self.negate(host, f, a, b)?,
                 Op::Not { a, b } => self.set(f, a, Value::Bool(!self.register(f.at(b)).is_true())),
                 Op::Length { a, b } => self.length(host, f, a, b)?,
@@ -80,7 +90,7 @@ impl Vm {
                 }
                 Op::Jump { to } => {
                     self.jump(host, &mut pc, to as usize)?;
-                    continue;
+                    Flow::Next
                 }
                 Op::Equal { expected, b, c } => self.equal(host, f, expected, b, c)?,
                 Op::Less { expected, b, c } => self.less(host, f, expected, b, c)?,
@@ -95,15 +105,14 @@ impl Vm {
                 Op::ForPrepare { a, to } => {
                     self.prepare_for(f.at(a))?;
                     pc = to as usize;
-                    continue;
+                    Flow::Next
                 }
-                Op::ForLoop { a, to } => match self.step_for(f.at(a)) {
-                    true => {
+                Op::ForLoop { a, to } => {
+                    if self.step_for(f.at(a)) {
                         self.jump(host, &mut pc, to as usize)?;
-                        continue;
                     }
-                    false => Flow::Next,
-                },
+                    Flow::Next
+                }
                 Op::ForEach { a, results } => self.for_each(host, f.at(a), results)?,
                 Op::SetList { a, count, after } => self.set_list(f.at(a), count, after)?,
                 Op::Close { a } => self.close_variables(f.at(a)),
@@ -115,6 +124,8 @@ impl Vm {
                 Flow::Skip => pc += 1,
                 Flow::Switch => return Ok(()),
             }
+            let Some(next) = self.run_fast(floor, pc) else { return Ok(()) };
+            pc = next;
         }
         self.leave(f.base, 0)
     }
@@ -237,7 +248,12 @@ impl Vm {
         value: Operand,
     ) -> Result<Flow, Raise> {
         let (key, value) = (self.operand(f, key), self.operand(f, value));
-        self.assign(host, self.register(f.at(table)), key, value, Some(f.at(table)))?;
+        match self.register(f.at(table)) {
+            Value::Table(id) if self.heap.tables.get(id.0).is_some_and(Table::is_plain) => {
+                self.raw_set(id, key, value)?;
+            }
+            container => self.assign(host, container, key, value, Some(f.at(table)))?,
+        }
         Ok(Flow::Next)
     }
 
@@ -261,22 +277,6 @@ impl Vm {
         let method = self.index(host, object_value, key, Some(f.at(object)))?;
         self.set_register(f.at(a) + 1, object_value);
         Ok(self.set(f, a, method))
-    }
-
-    /// The most common operators on numbers, without a look at which it is.
-    #[inline(always)]
-    fn fast(
-        &mut self,
-        host: &mut dyn Host,
-        f: &Active<'_>,
-        op: Op,
-        (a, b, c): (Reg, Operand, Operand),
-        apply: impl FnOnce(f64, f64) -> f64,
-    ) -> Result<Flow, Raise> {
-        match (self.operand(f, b), self.operand(f, c)) {
-            (Value::Number(x), Value::Number(y)) => Ok(self.set(f, a, Value::Number(apply(x, y)))),
-            _ => self.arithmetic(host, f, op),
-        }
     }
 
     fn arithmetic(&mut self, host: &mut dyn Host, f: &Active<'_>, op: Op) -> Result<Flow, Raise> {
@@ -425,7 +425,7 @@ impl Vm {
                 .map_or(0, |function| usize::from(function.prototype.registers));
         let end = end.min(self.thread.stack.len());
         self.thread.stack.copy_within(callee.place..end, caller.place);
-        self.thread.frames.push(super::Frame {
+        self.thread.frames.push(Frame {
             base: callee.base - (callee.place - caller.place),
             place: caller.place,
             wanted: caller.wanted,

@@ -163,6 +163,7 @@ impl Vm {
     }
 
     /// Sets an element without metamethods.
+    #[inline]
     pub fn raw_set(&mut self, table: TableId, key: Value, value: Value) -> Result<(), Raise> {
         match self.heap.set(table, key, value)? {
             Ok(()) => Ok(()),
@@ -330,7 +331,9 @@ impl Vm {
         first: usize,
         mut last: usize,
     ) -> Result<Value, Raise> {
-        self.collect_if_due(self.free_place().max(last + 1));
+        if self.heap.wants_collection() {
+            self.collect(self.free_place().max(last + 1));
+        }
         while last > first {
             let (x, y) = (self.register(last - 1), self.register(last));
             if !is_text(x) || !is_text(y) {

@@ -22,7 +22,14 @@ impl Vm {
         text: Str,
         range: Range<usize>,
     ) -> Result<Value, Raise> {
-        let mut out = self.buffer(self.within(text, range.clone()).len())?;
+        let range = self.within(text, range);
+        if range.len() < PIECE {
+            self.charge(host, 1)?;
+            self.heap.check_room(range.len())?;
+            let part = self.heap.strings.bytes(text).get(range).unwrap_or_default().into();
+            return self.heap.string_from(part);
+        }
+        let mut out = self.buffer(range.len())?;
         self.append(host, &mut out, text, range)?;
         self.heap.string_from(out.into())
     }

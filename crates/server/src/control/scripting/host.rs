@@ -194,7 +194,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             is_own,
             is_read_only: is_read_only || flags.has(ScriptFlags::NO_WRITES),
             is_short,
-            slot: has_keys.then(|| server.keyspace.locate(declared).slot),
+            slot: (has_keys && keeps_to_slot).then(|| server.keyspace.locate(declared).slot),
             keeps_to_slot,
             has_written: false,
             memory,
