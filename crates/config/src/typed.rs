@@ -155,6 +155,8 @@ config! {
     active_defrag_cycle_us: u64 = "active-defrag-cycle-us",
     /// Most memory of all clients together.
     maxmemory_clients: MemoryLimit = "maxmemory-clients",
+    /// Most memory that snapshots may add.
+    snapshot_memory_limit: MemoryLimit = "snapshot-memory-limit",
     /// Larger counts more slowly.
     lfu_log_factor: u32 = "lfu-log-factor",
     /// Minutes; 0 = never.

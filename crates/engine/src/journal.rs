@@ -9,7 +9,7 @@ mod slot_ends;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence};
 use std::time::Duration;
 
 use larder_cluster::replication::{Offset, ReplicationId};
@@ -141,6 +141,16 @@ impl Reader {
         journal.tail.lock().generation == self.generation
     }
 
+    /// Sets whether what is kept for this reader counts in [`Journal::budgeted_bytes`].
+    pub fn set_budgeted(&self, is_budgeted: bool) {
+        self.place.is_budgeted.store(is_budgeted, Ordering::Relaxed);
+    }
+
+    /// It reads nothing more, so nothing is kept for it.
+    pub fn release(&self) {
+        self.place.at.store(GONE, Ordering::Release);
+    }
+
     /// It has done with everything before this offset.
     pub fn advance(&self, to: Offset) {
         self.place.at.fetch_max(to.0, Ordering::AcqRel);
@@ -154,7 +164,7 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.place.at.store(GONE, Ordering::Release);
+        self.release();
     }
 }
 
@@ -168,6 +178,7 @@ struct Place {
     at: AtomicU64,
     /// Bytes of what was open when it last read: it was given a copy.
     copied: AtomicUsize,
+    is_budgeted: AtomicBool,
 }
 
 impl Place {
@@ -246,6 +257,8 @@ pub struct Journal {
     end: AtomicU64,
     /// See [`Journal::surplus`].
     surplus: AtomicUsize,
+    /// The part of the surplus that budgeted readers need.
+    budgeted: AtomicUsize,
     tail: Mutex<Tail>,
     slot_ends: SlotEnds,
     /// Readers that sleep.
@@ -303,7 +316,11 @@ impl Journal {
         if from < tail.first() || from > tail.end() {
             return Err(OutOfReach);
         }
-        let place = Arc::new(Place { at: AtomicU64::new(from.0), copied: AtomicUsize::new(0) });
+        let place = Arc::new(Place {
+            at: AtomicU64::new(from.0),
+            copied: AtomicUsize::new(0),
+            is_budgeted: AtomicBool::new(false),
+        });
         tail.readers.push(Arc::clone(&place));
         Ok(Reader { place, generation: tail.generation })
     }
@@ -522,7 +539,20 @@ impl Journal {
     fn note_surplus(&self, tail: &Tail) {
         let copied = tail.readers.iter().map(|reader| reader.copied.load(Ordering::Relaxed));
         let held = tail.held + tail.open.capacity() + copied.sum::<usize>();
-        self.surplus.store(held.saturating_sub(tail.backlog), Ordering::Relaxed);
+        let surplus = held.saturating_sub(tail.backlog);
+        self.surplus.store(surplus, Ordering::Relaxed);
+        let budgeted = tail.readers.iter().filter(|it| it.is_budgeted.load(Ordering::Relaxed));
+        let slowest = budgeted.map(|reader| reader.at.load(Ordering::Acquire)).min();
+        let behind = slowest.map_or(0, |at| tail.open_start.since(Offset(at)));
+        let behind = usize::try_from(behind).unwrap_or(usize::MAX);
+        self.budgeted.store(behind.min(surplus), Ordering::Relaxed);
+    }
+
+    /// Bytes held beyond the backlog for the readers that writers are slowed down for. Up to date after [`Journal::trim`].
+    #[inline]
+    #[must_use]
+    pub fn budgeted_bytes(&self) -> usize {
+        self.budgeted.load(Ordering::Relaxed)
     }
 
     /// Bytes held beyond the backlog, for readers that lag behind, and what they were given of what is open.

@@ -2,6 +2,7 @@
 //! shadow database. The merge rules are in the crate `regions`, and the links are in the server.
 
 mod effect;
+mod kept_slots;
 mod shadow;
 pub mod values;
 
@@ -20,6 +21,7 @@ use larder_store::{DbIndex, View};
 use parking_lot::RwLock;
 
 pub use self::effect::{APPLY, Effect};
+pub use self::kept_slots::KeptSlots;
 pub use self::shadow::KeyState;
 use crate::versions::Versions;
 
@@ -35,6 +37,8 @@ pub struct Regions {
     pub uptime: OnceLock<fn() -> Millis>,
     /// Memory is full and tombstones cannot be collected, so no more may be added for absent keys.
     pub refuses_tombstones: AtomicBool,
+    /// Where expired keys are kept for an extension that may be on its way.
+    pub kept_slots: KeptSlots,
     marks: RwLock<Marks>,
     resets: AtomicU64,
     /// The [`Writer::run`], and the stamp at which it began.
@@ -50,6 +54,7 @@ impl Default for Regions {
             time: SteadyTime::default(),
             uptime: OnceLock::new(),
             refuses_tombstones: AtomicBool::new(false),
+            kept_slots: KeptSlots::default(),
             marks: RwLock::default(),
             resets: AtomicU64::new(0),
             run: AtomicU32::new(0),
@@ -72,7 +77,15 @@ impl Regions {
 
     /// Whether a key that is due must be kept, because another region's extension of its TTL may be on its way.
     pub(crate) fn keeps(&self, db: DbIndex, key: &[u8], deadline: Millis) -> bool {
-        self.is_shared(db, key) && self.mark(Slot::of_key(key).get()).have.time() < deadline
+        if !self.is_shared(db, key) {
+            return false;
+        }
+        let slot = Slot::of_key(key).get();
+        let keeps = self.mark(slot).have.time() < deadline;
+        if keeps {
+            self.kept_slots.insert(slot);
+        }
+        keeps
     }
 
     /// Leaves a tombstone for a shared key that has just expired or been evicted, and appends its effect. Returns false if

@@ -27,6 +27,8 @@ pub enum Restriction {
     Monitored,
     /// The server is one of several regions, so writes to some keys must travel.
     Region,
+    /// Writes wait until snapshots or the AOF have released memory, or until compression has a dictionary.
+    Throttled,
 }
 
 impl Restriction {

@@ -228,9 +228,15 @@ impl Scene {
         let version = larder_persist::rdb::Version::REDIS_FIELD_TTL;
         let options = Options { version, ..Options::default() };
         match only {
-            Some(only) => {
-                rdb_file::write_changes(source, &mut snapshot, only, options, &[], &mut file)
-            }
+            Some(only) => rdb_file::write_changes(
+                source,
+                &mut snapshot,
+                only,
+                options,
+                &[],
+                &mut file,
+                |_, _| {},
+            ),
             None => rdb_file::write(source, &mut snapshot, options, &[], &mut file, |_, _| Ok(())),
         }
         .unwrap();

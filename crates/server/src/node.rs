@@ -2,6 +2,7 @@
 //! knows nothing of durability, replication or the cluster. ARCHITECTURE.md gives the order of the locks.
 
 pub mod background;
+pub mod budget;
 pub mod certificates;
 pub mod chores;
 pub mod client_slots;
@@ -32,10 +33,12 @@ use larder_engine::Engine;
 use larder_engine::host::Host;
 use larder_engine::registry::Registry;
 use larder_engine::reporting::Ready;
+use larder_engine::restrictions::Restriction;
 use larder_store::{Keyspace, Record};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use self::background::Background;
+use self::budget::Budget;
 use self::certificates::Certificates;
 use self::client_slots::WorkerState;
 use self::defragmentation::Defragmentation;
@@ -77,8 +80,8 @@ pub struct Node {
     pub functions: FunctionRegistry,
     /// Scripts: those that it knows, and those that run for long.
     pub scripts: AllScripts,
-    /// Bytes that snapshots were written to and that no disk or replica has taken yet.
-    pub staged: AtomicUsize,
+    /// The bound on the memory that snapshots add.
+    pub budget: Budget,
     /// Counts the configurations that were in force: a thread that keeps a copy of options can see that the copy is old.
     pub revision: AtomicU64,
     /// The configuration in force; see [`Node::config`].
@@ -139,7 +142,9 @@ impl Node {
             registry,
             Arc::new(host),
         );
-        let restrictions = engine.restrictions.clone();
+        let (restrictions, alarmed) = (engine.restrictions.clone(), engine.restrictions.clone());
+        let throttle = move || _ = alarmed.set(Restriction::Throttled, true);
+        engine.keyspace.set_snapshot_alarm(Box::new(throttle));
         Node {
             engine,
             background,
@@ -150,7 +155,7 @@ impl Node {
             key_stats: KeyStats::default(),
             functions: FunctionRegistry::default(),
             scripts: AllScripts::default(),
-            staged: AtomicUsize::new(0),
+            budget: Budget::default(),
             revision: AtomicU64::new(0),
             config: RwLock::new(Arc::new(Config::default())),
             oom_score: OomScore::default(),
@@ -324,7 +329,8 @@ impl Node {
     /// save is there until then, and would free nothing. Nor for what they are written to on the way to their place.
     #[inline]
     pub fn uncounted(&self) -> usize {
-        let of_snapshots = self.keyspace.snapshot_bytes() + self.staged.load(Ordering::Relaxed);
+        let of_snapshots =
+            self.keyspace.snapshot_bytes() + self.budget.staged.load(Ordering::Relaxed);
         self.journal.surplus() + self.changed.memory() + of_snapshots
     }
 

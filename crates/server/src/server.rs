@@ -7,6 +7,7 @@ pub mod client_limits;
 pub mod delayed_flush;
 pub mod eviction;
 mod hosts;
+mod kept_keys;
 pub mod leaving;
 pub mod password_file;
 pub mod shutdown;
@@ -233,6 +234,7 @@ impl Server {
             self.spread.set(self.workers.len());
         }
         self.set_config(config);
+        self.configure_budget(&self.config());
         let differs = self.replication.state().differs;
         self.cluster.configure(&self.config(), differs);
         self.observe();
@@ -347,9 +349,13 @@ impl Server {
 
     /// Holds a worker back that is about to go on, while the append-only file lags far behind: memory keeps what
     /// it has yet to write. Not where the disk fails, since writes are refused then, nor on a replica, whose workers add
-    /// nothing. Outside of all locks.
+    /// nothing. It also starts the throttle of `node::budget`, which holds only writes. Outside of all locks.
     #[inline]
     pub fn keep_pace(&self) {
+        self.watch_budget();
+        if self.restrictions.has(Restriction::Throttled) {
+            return;
+        }
         for _ in 0..100 {
             let adds = self.journal.records_effects() && !self.durability.gate.is_failing();
             if !adds

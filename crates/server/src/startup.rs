@@ -99,7 +99,8 @@ fn run(
         leftovers::remove(Path::new("."), &server.config().dbfilename);
         warn_unless_writable(&server.config().dir);
     }
-    if let Some(advice) = memory_limit::advice(server.config().maxmemory) {
+    let snapshot_limit = server.budget.limit.load(Ordering::Relaxed) as u64;
+    if let Some(advice) = memory_limit::advice(server.config().maxmemory, snapshot_limit) {
         warning(&advice);
     }
     save::start(&(Arc::clone(&server) as _))

@@ -16,14 +16,14 @@ mod weight;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use larder_base::slot::Slot;
 use larder_base::time::Millis;
 use parking_lot::Mutex;
 
+use self::weight::{Total, bytes_at_once, is_long, shared_content};
 pub(crate) use self::weight::{Weight, cost_of};
-use self::weight::{bytes_at_once, is_long, shared_content};
 use crate::flushed::Flushed;
 use crate::keyspace::{DbIndex, Keyspace, Located, SlotData};
 use crate::lock::{BriefGuard, mark_as_step};
@@ -159,7 +159,7 @@ pub(crate) struct Snapshots {
     busy: [Mutex<Vec<(DbIndex, u16)>>; LANES],
     strays: Mutex<Strays>,
     /// Bytes that are there for snapshots alone.
-    aside_bytes: Arc<AtomicUsize>,
+    aside_bytes: Arc<Total>,
     /// By lane, what was flushed and is yet to be walked. Nobody takes it while he holds a slot.
     flushed: Mutex<[VecDeque<Arc<Flushed>>; LANES]>,
 }
@@ -422,9 +422,10 @@ impl Keyspace {
         self.snapshots().free_lane().is_some()
     }
 
-    /// Bytes that changed or went since a cut, and are there only until snapshots have saved them: never more than that.
-    pub fn snapshot_bytes(&self) -> usize {
-        self.snapshots().aside_bytes.load(Ordering::Relaxed)
+    /// Whether a snapshot is running.
+    #[inline]
+    pub fn has_snapshot(&self) -> bool {
+        !self.snapshots().lanes().are_idle()
     }
 }
 

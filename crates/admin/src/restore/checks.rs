@@ -35,7 +35,10 @@ fn require_room(session: &mut Session, source: &Source, owner: &Node) -> Result<
     let needed: u64 =
         owner.slots.iter().filter_map(|slot| source.slot_bytes.get(slot.index())).sum();
     let limit = session.survey().info(owner.id).and_then(Info::memory_limit);
-    if let Some(limit) = limit.filter(|limit| *limit < needed) {
+    // The files hold the original bytes, which say nothing about the size of compressed values.
+    let compression = session.option(owner.id, "value-compression").ok().flatten();
+    let is_plain = compression.is_none_or(|method| method == "no");
+    if let Some(limit) = limit.filter(|limit| is_plain && *limit < needed) {
         let problem = format!(
             "The keys for {address} need more than {needed} bytes, and its maxmemory is {limit}."
         );

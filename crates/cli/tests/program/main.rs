@@ -57,6 +57,7 @@ mod restarts;
 mod script_memory;
 mod scripts;
 mod slot_failures;
+mod snapshot_memory;
 mod startup;
 mod status_page;
 mod streams;

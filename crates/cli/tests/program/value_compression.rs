@@ -72,3 +72,40 @@ fn a_cache_that_holds_everything_would_miss_with_less_memory_and_gain_nothing_fr
     server.ask("CONFIG SET maxmemory 0");
     until("without a limit there is no estimate", || estimate(100).is_none());
 }
+
+/// The values take 17 MB without a dictionary, and a few with one.
+#[test]
+fn data_that_fits_only_with_a_dictionary_survives_every_way_of_arriving() {
+    const KEYS: usize = 6000;
+    let folders = ["fits", "fits-replica"].map(Folder::new);
+    let options = "--value-compression lz4 --maxmemory 16mb --maxmemory-policy allkeys-lru --appendonly yes \
+        --appendfsync no --repl-backlog-size 16kb --replica-ignore-maxmemory no --workers 1";
+    let options: Vec<&str> = options.split_whitespace().collect();
+    let mut server = Server::in_folder(&folders[0], &options);
+    let mut rng = larder_base::Rng::new(1);
+    let text: String = (0..180).map(|_| format!("{:016x}", rng.next_u64())).collect();
+    let mut client = server.connect();
+    for first in (0..KEYS).step_by(50) {
+        let fill =
+            format!("for n = {first}, {first} + 49 do redis.call('SET', n, n .. ARGV[1]) end");
+        assert_eq!(client.ask(&format!("EVAL \"{fill}\" 0 {text}")), ["nil"]);
+    }
+    let check = |server: &Server, way: &str| {
+        assert_eq!(server.ask("SET 0 x"), ["OK"]);
+        assert_eq!(server.ask("DBSIZE"), [KEYS.to_string()], "{way}");
+        assert!(number(server, "compressed_values_stored") < 4 << 20, "{way}");
+    };
+    check(&server, "as commands, like a restore");
+
+    server.ask("SHUTDOWN");
+    server.ended();
+    server.start_again().unwrap();
+    until("it has loaded", || !server.loads());
+    check(&server, "from the AOF");
+
+    let replica = Server::in_folder(&folders[1], &options);
+    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", server.port));
+    until("it is in sync", || field(&replica, "master_link_status").is_some_and(|it| it == "up"));
+    replica.ask("REPLICAOF NO ONE");
+    check(&replica, "from the RDB file of a full sync");
+}

@@ -37,6 +37,12 @@ pub(super) static ROWS: &[Row] = &[
         "0",
         "Most memory of all clients together, in bytes or as a share of maxmemory; 0 = no limit (the default of Redis is kept: a limit that nobody asked for would close clients by surprise).",
     ),
+    Row::new(
+        "snapshot-memory-limit",
+        Kind::MemoryOrPercent,
+        "15%",
+        "Most memory that saves, AOF rewrites, full syncs and slot moves may add. Near it, writes wait. A percentage means that share of maxmemory plus 30 MB, and no limit without maxmemory. A size below 16mb counts as 16mb; 0 = no limit. Redis does not know it.",
+    ),
     Row::new("lfu-log-factor", Kind::Integer(0, INT), "10", "Larger counts accesses more slowly."),
     Row::new(
         "lfu-decay-time",

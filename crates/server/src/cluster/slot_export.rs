@@ -291,9 +291,15 @@ impl<'s> Export<'s> {
         self.job.enter(Stage::Snapshotting);
         let slots = self.job.about.slots.clone();
         let from = reader.as_ref().map_or(Offset(0), Reader::position);
+        let transfer = server.budget.begin_transfer();
+        let set_budgeted = |is| reader.iter().for_each(|reader| reader.set_budgeted(is));
+        set_budgeted(true);
         let mut wire = Wire { export: self, from, end: None };
-        let written = aof_base::write_slots(server, &mut snapshot, &slots, &mut wire);
+        let progress = |seen, all| transfer.advance(seen, all);
+        let written = aof_base::write_slots(server, &mut snapshot, &slots, &mut wire, progress);
         let end = wire.end.take();
+        set_budgeted(false);
+        server.journal.trim();
         rdb_file::finish(&**server, snapshot);
         written.map_err(|error| end.unwrap_or_else(|| End::Failed(error.to_string())))?;
         reader.ok_or_else(|| End::Failed("Nothing is recorded here".to_owned()))
@@ -525,9 +531,18 @@ impl<'s> Export<'s> {
 
     /// The journal keeps what is yet to be sent: no more of it than for a replica.
     fn check_lag(&mut self, from: Offset) -> Result<(), End> {
+        self.check_budget(Duration::ZERO)?;
         let behind = self.server.journal.end().since(from);
         match self.lag.is_too_long(&self.server.config(), behind, now()) {
             true => End::failed("The target node is too slow (client-output-buffer-limit replica)"),
+            false => Ok(()),
+        }
+    }
+
+    /// Ends a move whose snapshot keeps writes waiting. The target has taken nothing for `stalled`.
+    fn check_budget(&self, stalled: Duration) -> Result<(), End> {
+        match self.job.stage() == Stage::Snapshotting && self.server.drops_transfer(stalled) {
+            true => End::failed("The target node is too slow (snapshot-memory-limit)"),
             false => Ok(()),
         }
     }
@@ -562,6 +577,7 @@ impl<'s> Export<'s> {
                         return Err(End::Cancelled);
                     }
                     self.check_pause()?;
+                    self.check_budget(moved.elapsed())?;
                     if moved.elapsed() > patience {
                         return End::failed("The target node takes nothing (repl-timeout)");
                     }

@@ -348,8 +348,9 @@ impl<'s> Import<'s> {
 
     /// While writes are held back here nothing changes.
     fn wait_for_pause(&mut self) -> Result<(), End> {
-        while self.server.restrictions.has(Restriction::Paused)
-            && self.server.is_paused(true, now())
+        while self.server.must_wait_for_budget()
+            || (self.server.restrictions.has(Restriction::Paused)
+                && self.server.is_paused(true, now()))
         {
             std::thread::sleep(Duration::from_millis(1));
             self.check()?;

@@ -20,6 +20,9 @@ use crate::client::view::ClientView;
 use crate::request::Request;
 use crate::server::Server;
 
+/// The restrictions under which requests may have to wait.
+const HOLDING: [Restriction; 2] = [Restriction::Paused, Restriction::Throttled];
+
 /// Why a request does not run now.
 pub(super) enum Stop {
     /// It waits for the end of a pause.
@@ -90,7 +93,7 @@ impl CommandRunner<'_> {
 pub(super) enum Gate {
     /// The client has not authenticated.
     Login,
-    /// CLIENT PAUSE, a failover or a slot move holds requests back.
+    /// CLIENT PAUSE, a failover, a slot move or the bound on snapshots holds requests back.
     Pause,
     /// The user's ACL rules.
     Rights,
@@ -151,9 +154,7 @@ impl Gate {
         match self {
             Gate::Login => gates::check_login(session, entry)?,
             Gate::Pause => {
-                if server.restrictions.has(Restriction::Paused)
-                    && server.holds(session, entry, args, now)
-                {
+                if server.restrictions.has_any(HOLDING) && server.holds(session, entry, args, now) {
                     return Err(Stop::Paused);
                 }
             }
@@ -183,7 +184,7 @@ impl Gate {
     fn opening(self, server: &Server, session: &Session, restrictions: RestrictionSet) -> Opening {
         match self {
             Gate::Login => Opening::unless(!session.login.authenticated),
-            Gate::Pause => Opening::unless(restrictions.has_any([Restriction::Paused])),
+            Gate::Pause => Opening::unless(restrictions.has_any(HOLDING)),
             // The rights of a limited user depend on each request.
             Gate::Rights => Opening::ReadsAndWrites,
             // ASKING holds for one request, and only the usual path ends it.

@@ -160,7 +160,7 @@ impl CommandRunner<'_> {
     pub(super) fn make_room(&mut self, session: &mut Session, token: u64) -> bool {
         let CommandRunner { server, now, rng, stats, ready, .. } = self;
         let gone = stats.evicted + stats.expired;
-        let made = server.make_room(*now, rng, stats, ready);
+        let made = server.find_room(*now, rng, stats, ready);
         // It hears of what it cached before the reply of the command that made others go.
         if session.tracker.is_some()
             && stats.evicted + stats.expired > gone

@@ -86,7 +86,7 @@ impl<'r> SimpleRun<'r> {
 mod tests {
     use larder_commands::Args;
     use larder_engine::restrictions::Restriction::{
-        AofFailing, Loading, Monitored, Paused, ReadOnly, Stale, TooFewReplicas,
+        AofFailing, Loading, Monitored, Paused, ReadOnly, Stale, Throttled, TooFewReplicas,
     };
 
     use super::*;
@@ -154,6 +154,7 @@ mod tests {
             (TooFewReplicas, true),
             (AofFailing, true),
             (Paused, false),
+            (Throttled, false),
             (Monitored, false),
             (Loading, false),
             (Stale, false),

@@ -37,7 +37,7 @@ pub fn write(
     sink: &mut dyn Write,
     mut progress: impl FnMut(usize, usize) -> io::Result<()>,
 ) -> Result<(), SaveError> {
-    let mut base = Base::new(&server.staged);
+    let mut base = Base::new(&server.budget.staged);
     let mut pace = Pace::of(server.config().rdb_key_save_delay);
     let step = if pace.is_slow() { 1 } else { STEP };
     if let Some([settings, marks]) = &snapshot.region_state {
@@ -63,7 +63,8 @@ pub fn write(
     }
 }
 
-/// Writes the keys of some slots as commands. The sink is flushed after each step, between two commands.
+/// Writes the keys of some slots as commands. The sink is flushed after each step, between two commands. `progress` gets the
+/// number of keys that were visited, and that of all keys.
 ///
 /// # Errors
 /// If the sink fails.
@@ -72,8 +73,9 @@ pub fn write_slots(
     snapshot: &mut Snapshot,
     slots: &SlotSet,
     sink: &mut dyn Write,
+    progress: impl Fn(usize, usize),
 ) -> Result<(), SaveError> {
-    let mut base = Base::new(&server.staged);
+    let mut base = Base::new(&server.budget.staged);
     let mut pace = Pace::of(server.config().rdb_key_save_delay);
     let (step, staged) = if pace.is_slow() { (1, 0) } else { (STEP, STAGED) };
     let mut wanted = false;
@@ -91,6 +93,8 @@ pub fn write_slots(
         });
         base.failure.take().map_or(Ok(()), Err)?;
         base.out.pour(sink, if more { staged } else { 0 })?;
+        let (seen, all) = snapshot.progress();
+        progress(seen, all);
         sink.flush()?;
         if !more {
             return Ok(());

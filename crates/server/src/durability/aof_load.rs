@@ -30,6 +30,7 @@ use super::save_state::SaveError;
 use super::{databases, region_state, save};
 use crate::config::Config;
 use crate::config::folder::sync_folder;
+use crate::node::compression::Arrivals;
 use crate::system::clock::now;
 use crate::system::log::{escaped, notice, warning};
 
@@ -126,11 +127,21 @@ fn repeat_files(
         total += len;
     }
     server.durability().load_progress.begin(total);
-    let mut repeater =
-        Repeater { server, applier, applier_state, shares, since_turn: 0, told: begun, places };
+    let arrivals = Arrivals::new(server, &server.keyspace);
+    let mut repeater = Repeater {
+        server,
+        applier,
+        arrivals,
+        applier_state,
+        shares,
+        since_turn: 0,
+        told: begun,
+        places,
+    };
     let loaded = repeat_all(set, config.aof_load_truncated, &mut repeater);
     let database = repeater.applier.database();
     let loaded = loaded.map_err(|error| format!("{}/{error}", config.appenddirname))?;
+    repeater.arrivals.finish();
     if let Some(text) = &loaded.warning {
         warning(&format!("!!! Warning: short read while loading the AOF file !!! {text}"));
     }
@@ -271,6 +282,7 @@ pub fn refusal(error: &ApplyError) -> String {
 struct Repeater<'s, 'a, 'g> {
     server: &'s dyn DurabilityHost,
     applier: Applier<'s>,
+    arrivals: Arrivals<'s>,
     applier_state: &'a mut ApplierGuard<'g>,
     shares: bool,
     since_turn: u64,
@@ -297,6 +309,7 @@ impl Repeat for Repeater<'_, '_, '_> {
                 MutexGuard::bump(self.applier_state);
             }
         }
+        self.arrivals.note(args.iter().map(Vec::len).sum());
         let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         match self.applier.apply(self.applier_state, Args::new(&words), &[]) {
             Ok(_) => Ok(()),

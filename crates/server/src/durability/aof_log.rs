@@ -57,6 +57,7 @@ pub struct Log {
 impl Log {
     pub(super) fn new(started: Started, server: &dyn DurabilityHost) -> Log {
         let Started { set, reader, before } = started;
+        reader.set_budgeted(true);
         let position = reader.position();
         server.durability().gate.reach(Watermark::Disk, position);
         let begun = (Instant::now(), now().0);

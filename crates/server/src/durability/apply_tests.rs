@@ -203,8 +203,16 @@ fn changed_keys_alone_bring_a_copy_up_to_date() {
     let mut snapshot = ours.exclusively(|_| ours.keyspace.begin_snapshot()).expect("a lane");
     let options = Options { version: Version::DEFAULT, compress: false, checksum: true };
     let mut wire = Vec::new();
-    rdb_file::write_changes(&ours, &mut snapshot, &tags, options, &[("a", "b")], &mut wire)
-        .expect("written");
+    rdb_file::write_changes(
+        &ours,
+        &mut snapshot,
+        &tags,
+        options,
+        &[("a", "b")],
+        &mut wire,
+        |_, _| {},
+    )
+    .expect("written");
     assert!(wire.len() < 400, "{} bytes for five of two thousand keys", wire.len());
     let loaded = rdb_file::load_changes(&copy, wire.as_slice()).expect("loaded");
     assert_eq!((loaded.keys, loaded.note("a")), (4, Some(&b"b"[..])));

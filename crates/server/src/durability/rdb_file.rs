@@ -19,7 +19,7 @@ use larder_regions::Settings;
 use larder_script::Functions;
 use larder_store::keyspace::Located;
 use larder_store::snapshot::{self, Snapshot};
-use larder_store::{DbIndex, ExpiryMode, Keyspace, Text};
+use larder_store::{DbIndex, ExpiryMode, Keyspace, Text, Value};
 use parking_lot::Mutex;
 
 use super::changed::KeyFingerprint;
@@ -29,6 +29,7 @@ use super::point::Point;
 use super::region_state;
 use super::save_state::SaveError;
 use super::staged::{Held, Staged};
+use crate::node::compression::Arrivals;
 use crate::node::functions;
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
@@ -90,8 +91,12 @@ pub fn write_changes(
     options: Options,
     notes: &[(&str, &str)],
     sink: &mut dyn Write,
+    progress: impl Fn(usize, usize),
 ) -> Result<(), SaveError> {
-    write_keys(server, snapshot, Some(only), options, notes, sink, |_, _| Ok(()))
+    write_keys(server, snapshot, Some(only), options, notes, sink, |seen, all| {
+        progress(seen, all);
+        Ok(())
+    })
 }
 
 fn write_keys(
@@ -103,7 +108,7 @@ fn write_keys(
     sink: &mut dyn Write,
     mut progress: impl FnMut(usize, usize) -> io::Result<()>,
 ) -> Result<(), SaveError> {
-    let staging = Staging(Arc::new(Mutex::new(Staged::new(&server.staged))));
+    let staging = Staging(Arc::new(Mutex::new(Staged::new(&server.budget.staged))));
     let refusals = server.durability().saves.refusals();
     let mut writer = Writer::new(staging.clone(), options)?;
     for (name, note) in region_state::NOTES.iter().zip(snapshot.region_state.iter().flatten()) {
@@ -129,7 +134,7 @@ fn write_keys(
             }
             if wanted
                 && failed.is_none()
-                && let Err(error) = put(&mut writer, &mut selected, item, &server.staged)
+                && let Err(error) = put(&mut writer, &mut selected, item, &server.budget.staged)
             {
                 failed = Some(error);
             }
@@ -326,8 +331,13 @@ fn load_keys(
     let helpers = server.workers.len().clamp(1, HELPERS_MAX + 1) - 1;
     let putting =
         Putting { server, keyspace, failed: Mutex::default(), expected: AtomicUsize::new(0) };
+    let mut arrivals = Arrivals::new(server, keyspace);
     let result = if helpers == 0 {
-        read(server, source, due, changes, &putting, &mut |batch| putting.put_all(batch))
+        read(server, source, due, changes, &putting, &mut |batch| {
+            let bytes = string_bytes(batch);
+            putting.put_all(batch);
+            arrivals.note(bytes);
+        })
     } else {
         let (queue, batches) = sync_channel::<Vec<Entry>>(2 * helpers);
         let batches = Mutex::new(batches);
@@ -342,6 +352,7 @@ fn load_keys(
                 });
             }
             let result = read(server, source, due, changes, &putting, &mut |batch| {
+                let bytes = string_bytes(batch);
                 let next = std::mem::replace(batch, Vec::with_capacity(BATCH));
                 // Putting takes longer than reading: while all of them are busy, whoever reads puts too.
                 if let Err(TrySendError::Full(mut mine) | TrySendError::Disconnected(mut mine)) =
@@ -349,6 +360,7 @@ fn load_keys(
                 {
                     putting.put_all(&mut mine);
                 }
+                arrivals.note(bytes);
             });
             // They end when the queue does.
             drop(queue);
@@ -356,10 +368,17 @@ fn load_keys(
         })
     };
     let loaded = putting.failed.into_inner().map_or(result, Err)?;
+    arrivals.finish();
     if std::ptr::eq(keyspace, &server.keyspace) {
         region_state::load(server, loaded.region_notes())?;
     }
     Ok(loaded)
+}
+
+/// The bytes of a batch that compression may apply to.
+fn string_bytes(batch: &[Entry]) -> usize {
+    let len = |entry: &Entry| if let Value::Text(text) = &entry.value { text.len() } else { 0 };
+    batch.iter().map(len).sum()
 }
 
 /// Reads a source to its end, and hands its entries on in batches.

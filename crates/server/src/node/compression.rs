@@ -1,14 +1,18 @@
 //! The thread that looks after compressed strings: it trains dictionaries, and runs the passes of `store::compression`.
 
+mod catching_up;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use larder_store::DbIndex;
+use larder_compression::Samples;
 use larder_store::compression::{Census, Outcome, Pass, Plan};
 use larder_store::settings::Compression;
+use larder_store::{DbIndex, Keyspace};
 
+pub use self::catching_up::{Arrivals, FirstTraining};
 use super::Node;
 use super::chores::{self, HOLD};
 use crate::system::log::notice;
@@ -60,19 +64,18 @@ impl Keeper {
         let options = node.settings.compression;
         let are_new = std::mem::replace(&mut self.options, options) != options;
         let Some(options) = options else { return };
+        node.budget.first_training.look(node, options);
         let used = larder_heap::used();
         if are_new || used / 2 > self.trained.1 {
             self.train_every = TRAIN_EVERY[0];
         }
         let trains =
             are_new || (self.trained.0.elapsed() >= self.train_every && used != self.trained.1);
-        let databases = (0..=u8::MAX).take(node.keyspace.databases());
-        let keys: usize = databases.map(|db| node.keyspace.len(DbIndex(db))).sum();
         let plan = Plan {
             cools: self.census.is_warm()
                 || (self.census.hot > 0 && self.cooled.elapsed() >= COOL_EVERY),
             retries: std::mem::take(&mut self.has_new_dictionary) || are_new,
-            samples_one_in: trains.then_some((keys / SAMPLED_KEYS).max(1) as u64),
+            samples_one_in: trains.then(|| samples_one_in(&node.keyspace)),
         };
         if !(node.keyspace.take_heated() || plan.cools || plan.retries || trains) {
             return;
@@ -85,21 +88,36 @@ impl Keeper {
             self.cooled = Instant::now();
         }
         if trains {
-            self.has_new_dictionary = outcome.samples.train(options.method);
+            self.has_new_dictionary = train(&outcome.samples, options);
             self.trained = (Instant::now(), used);
             self.train_every = (2 * self.train_every).min(TRAIN_EVERY[1]);
-            if self.has_new_dictionary {
-                notice("Trained a new dictionary for value compression");
-            }
         }
         larder_compression::retire_unused();
     }
+}
+
+/// The share of the strings that gives enough samples.
+fn samples_one_in(keyspace: &Keyspace) -> u64 {
+    let databases = (0..=u8::MAX).take(keyspace.databases());
+    let keys: usize = databases.map(|db| keyspace.len(DbIndex(db))).sum();
+    (keys / SAMPLED_KEYS).max(1) as u64
+}
+
+/// Returns whether there is a new dictionary.
+fn train(samples: &Samples, options: Compression) -> bool {
+    let is_new = samples.train(options.method);
+    if is_new {
+        notice("Trained a new dictionary for value compression");
+    }
+    is_new
 }
 
 /// `None` if the options changed meanwhile. A pass for samples hurries, because memory waits for its dictionary.
 fn run(node: &Node, mut pass: Pass, options: Compression, hurries: bool) -> Option<Outcome> {
     let is_wanted = || node.settings.compression == Some(options) && !node.stopping.load(Relaxed);
     while is_wanted() {
+        // Writes may be waiting for it, and this pass can take minutes.
+        node.budget.first_training.look(node, options);
         let (begun, before) = (Instant::now(), pass.outcome().worked_on);
         while begun.elapsed() < 4 * HOLD {
             let until = Instant::now() + HOLD;

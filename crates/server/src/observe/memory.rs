@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::observe::metric::Metric;
-use crate::observe::metric::Unit::{Bytes, Number, Percentage, Ratio};
+use crate::observe::metric::Unit::{Bytes, Milliseconds, Number, Percentage, Ratio};
 use crate::observe::metric::Value::{self, Count, Decimal, Percent, Signed, Size, Word};
 use crate::observe::snapshot::{Snapshot, percent, ratio};
 
@@ -198,6 +198,36 @@ pub const MEMORY: &[Metric] = &[
         Bytes,
         "Bytes that the limit does not count: what replicas and the log have yet to take, the list of changed keys, and what is there only for a save or a replica's copy that runs: what changed or went, and what is on its way.",
         |s| of(s.server.uncounted()),
+    ),
+    Metric::gauge(
+        "snapshot_memory_limit",
+        Bytes,
+        "The most memory that snapshots and a lagging AOF may add; 0 means no limit.",
+        |s| of(s.server.budget.limit.load(Ordering::Relaxed)),
+    ),
+    Metric::gauge(
+        "snapshot_memory",
+        Bytes,
+        "Bytes that count against snapshot-memory-limit.",
+        |s| of(s.server.budget_used()),
+    ),
+    Metric::gauge(
+        "snapshot_memory_peak",
+        Bytes,
+        "The most bytes that have counted against snapshot-memory-limit.",
+        |s| of(s.server.budget.peak.load(Ordering::Relaxed)),
+    ),
+    Metric::counter(
+        "snapshot_write_wait_time",
+        Milliseconds,
+        "Time for which writes have waited because of snapshot-memory-limit.",
+        |s| Count(u64::try_from(s.server.budget.waited().as_millis()).unwrap_or(u64::MAX)),
+    ),
+    Metric::counter(
+        "snapshot_transfers_dropped",
+        Number,
+        "Full syncs, backups and slot moves that were dropped because of snapshot-memory-limit.",
+        |s| Count(s.server.budget.dropped.load(Ordering::Relaxed)),
     ),
     Metric::gauge("mem_replication_backlog", Bytes, "Bytes of history kept for replicas.", |s| {
         of(kept_for_replicas(s).min(s.options.repl_backlog_size))

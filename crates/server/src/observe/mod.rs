@@ -96,6 +96,7 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
     server.slot_stats.reset();
     server.cluster.tell(larder_cluster::membership::Event::ResetStats);
     server.evictions.reset();
+    server.budget.reset();
     server.background.reset();
     server.defragmentation.reset();
     server.users.log.reset_counts();

@@ -249,6 +249,9 @@ impl Node for Primary<'_> {
 
     fn receive(&mut self, key: &[u8], new: State, how: Arrival) -> Result<Received, LinkError> {
         let regions = &self.server.regions;
+        while self.server.must_wait_for_budget() && is_serving(self.server) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
         if self.server.is_out_of_memory() && new.has_value() {
             self.make_room(key)?;
         }

@@ -30,6 +30,7 @@ use crate::client::connection::Client;
 use crate::client::session::Role;
 use crate::durability::journal::{OutOfReach, Reader};
 use crate::durability::save_state::SaveError;
+use crate::node::budget::Transfer;
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
 use sharing::Waiting;
@@ -50,6 +51,8 @@ enum End {
     Silent,
     #[error("it is too far behind (client-output-buffer-limit replica)")]
     Behind,
+    #[error("its sync keeps writes waiting for memory (snapshot-memory-limit)")]
+    OverBudget,
     #[error("the history began anew")]
     OutOfReach,
     #[error("this server has lost its own primary")]
@@ -133,6 +136,8 @@ struct ReplicaSender<'s> {
     /// When something could be sent last.
     moved: Instant,
     field_ttls: FieldTtlWarning,
+    /// Set from the cut of a snapshot until the replica has loaded it.
+    transfer: Option<Arc<Transfer>>,
 }
 
 impl<'s> ReplicaSender<'s> {
@@ -141,7 +146,14 @@ impl<'s> ReplicaSender<'s> {
             true => FieldTtlWarning::pending(),
             false => FieldTtlWarning::default(),
         };
-        ReplicaSender { server, replica, lag: Lag::default(), moved: Instant::now(), field_ttls }
+        ReplicaSender {
+            server,
+            replica,
+            lag: Lag::default(),
+            moved: Instant::now(),
+            field_ttls,
+            transfer: None,
+        }
     }
 
     fn run(&mut self, request: &SyncRequest, before: &[u8]) -> End {
@@ -183,6 +195,10 @@ impl<'s> ReplicaSender<'s> {
                 None => self.full_sync(request)?,
             },
         };
+        // From here on only `client-output-buffer-limit` bounds its lag: no write waits for a replica that is online.
+        reader.set_budgeted(false);
+        self.transfer = None;
+        self.server.journal.trim();
         let mut replica_state = self.replica.replica_state.lock();
         replica_state.stage = Stage::Online;
         // It counts as near from now on.
@@ -246,7 +262,12 @@ impl<'s> ReplicaSender<'s> {
             self.field_ttls.log(&self.replica.client.connection.stream);
         }
         let waiting = sharing::wait(&**server, recipe, replica_state.is_larder);
-        let Ticket { position, reader, pieces } = self.wait_for_copy(&waiting)?;
+        let Ticket { position, reader, pieces, transfer } = self.wait_for_copy(&waiting)?;
+        self.transfer = Some(transfer);
+        reader.set_budgeted(true);
+        if replica_state.snapshot_only {
+            reader.release();
+        }
         server.replication().counts.full.fetch_add(1, Ordering::Relaxed);
         if request.position.is_some() {
             server.replication().counts.refused.fetch_add(1, Ordering::Relaxed);
@@ -415,6 +436,7 @@ impl<'s> ReplicaSender<'s> {
                 WriteOutcome::Bytes(0) => {
                     stream.wait(Until::Writable, LOOK);
                     self.judge(reader)?;
+                    self.check_budget(self.moved.elapsed())?;
                 }
                 WriteOutcome::Bytes(count) => {
                     rest = rest.get(count..).unwrap_or(&[]);
@@ -431,11 +453,20 @@ impl<'s> ReplicaSender<'s> {
         Ok(())
     }
 
+    /// Ends a sync that keeps writes waiting. The replica has taken nothing for `stalled`.
+    fn check_budget(&self, stalled: Duration) -> Result<(), End> {
+        match self.transfer.is_some() && self.server.drops_transfer(stalled) {
+            true => Err(End::OverBudget),
+            false => Ok(()),
+        }
+    }
+
     /// Whether the link may go on.
     fn judge(&mut self, reader: Option<&Reader>) -> Result<(), End> {
         if self.replica.is_gone() {
             return Err(End::Gone);
         }
+        self.check_budget(Duration::ZERO)?;
         let (config, moment) = (self.server.config(), now());
         if let Some(reader) = reader {
             let behind = self.server.journal.end().since(reader.position());

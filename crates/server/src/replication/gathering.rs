@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use crate::config::Config;
 use crate::durability::journal::Reader;
+use crate::node::budget::Transfer;
 
 /// What a copy must be for a replica: those who agree can share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +53,8 @@ pub(crate) struct Ticket {
     /// Reads the journal from there.
     pub reader: Reader,
     pub pieces: Receiver<Piece>,
+    /// Its share of the memory budget, to be kept until the replica has loaded the data.
+    pub transfer: Arc<Transfer>,
 }
 
 /// A replica that waits.

@@ -446,11 +446,13 @@ impl<'s, 'a> Call<'s, 'a> {
             self.held_back && self.input.len() > server.config().client_query_buffer_limit;
         // Only the stream adds to what the log has yet to take. (And who hands over must hear that it may follow.)
         let adds = wire.link.phase() == Phase::Streaming;
-        let must_wait = is_full || (adds && server.durability().log_lags(&server.journal));
+        let is_throttled = adds && server.must_wait_for_budget();
+        let must_wait =
+            is_full || is_throttled || (adds && server.durability().log_lags(&server.journal));
         if must_wait && !self.is_draining() {
             self.send_deferred(wire)?;
             // The rest stays on its way: memory would have to keep it. That is no silence of the primary.
-            std::thread::sleep(LOOK);
+            std::thread::sleep(if is_throttled { Duration::from_millis(1) } else { LOOK });
             return Ok(wire.link.received(now(), &[])?);
         }
         match wire.peer.connection.stream.read(&mut wire.buffer) {

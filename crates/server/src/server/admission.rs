@@ -20,7 +20,7 @@ use crate::node::script_flags::declares_writes;
 use crate::server::Server;
 
 impl Server {
-    /// Whether CLIENT PAUSE holds this request back. What would be refused anyway is refused at once.
+    /// Whether a pause or the throttle holds this request back. What would be refused anyway is refused at once.
     pub fn holds(&self, session: &Session, entry: Entry, args: Args<'_>, now: Millis) -> bool {
         let RegisteredCommand { command, is_exec, .. } = entry;
         // The client that would end the pause must not have to wait for its end.
@@ -34,7 +34,9 @@ impl Server {
             self.registry.find(args.at(0)).is_some_and(|entry| self.may_write(entry.command, args))
         };
         let writes = self.may_write(command, args) || *is_exec && queued().any(queued_writes);
-        self.is_paused(writes, now) || self.cluster.slot_jobs.pauses_reads(now)
+        self.is_paused(writes, now)
+            || (writes && self.is_throttled())
+            || self.cluster.slot_jobs.pauses_reads(now)
     }
 
     /// Whether a request may add to the journal.

@@ -164,6 +164,6 @@ impl ClusterHost for Server {
         stats: &mut Stats,
         ready: &mut Vec<Ready>,
     ) -> bool {
-        Server::make_room(self, now, rng, stats, ready)
+        Server::find_room(self, now, rng, stats, ready)
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use larder_base::time::Millis;
+use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 use parking_lot::MutexGuard;
 
@@ -22,6 +23,8 @@ use crate::telemetry::stats::Stats;
 const BEAT: Duration = Duration::from_millis(90);
 /// Between two tries of requests whose slots somebody holds for long, at least.
 const BARRED_REST: Duration = Duration::from_millis(1);
+/// Between two checks whether throttled writes may go on.
+const THROTTLED_REST: Duration = Duration::from_millis(1);
 /// Others get so many times as long as such tries take.
 const BARRED_SHARE: u32 = 4;
 
@@ -65,6 +68,10 @@ impl Worker {
             Some(again) => again.saturating_duration_since(Instant::now()),
             None => Duration::ZERO,
         };
+        // Nothing announces that a snapshot or the AOF has released memory.
+        let is_throttled =
+            !self.queues.paused.is_empty() && self.server.restrictions.has(Restriction::Throttled);
+        let barred = if is_throttled { barred.min(THROTTLED_REST) } else { barred };
         let Some(when) = next else { return barred };
         let left = when.since(crate::system::clock::now());
         Duration::from_millis(u64::try_from(left).unwrap_or(0)).min(barred)
@@ -106,7 +113,10 @@ impl Worker {
                 self.timers.0.insert((now.saturating_add(5), token));
             }
         }
-        if !self.queues.paused.is_empty() && !self.server.is_paused(true, self.now) {
+        if !self.queues.paused.is_empty()
+            && !self.server.is_paused(true, self.now)
+            && !self.server.is_throttled()
+        {
             self.queues.again.append(&mut self.queues.paused);
         }
         if !self.queues.barred.tokens.is_empty()

@@ -1,30 +1,71 @@
 //! What a record weighs for a snapshot: in memory, as long as it is there for that alone, and in time, as long as it is
 //! written down under a lock. It knows no lane and no slot.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use crate::keyspace::Keyspace;
 use crate::record::{RecordMut, RecordRef};
 use crate::value::ValueRef;
+
+/// The sum of all weights, with an alarm for when it grows too large.
+pub(crate) struct Total {
+    bytes: AtomicUsize,
+    limit: AtomicUsize,
+    alarm: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl Default for Total {
+    fn default() -> Total {
+        let (bytes, limit) = (AtomicUsize::new(0), AtomicUsize::new(usize::MAX));
+        Total { bytes, limit, alarm: OnceLock::new() }
+    }
+}
+
+impl Keyspace {
+    /// Bytes that changed or went since a cut, and are there only until snapshots have saved them: never more than that.
+    pub fn snapshot_bytes(&self) -> usize {
+        self.snapshots().aside_bytes.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Sets the function that is called when [`Keyspace::snapshot_bytes`] grows beyond its limit. It runs under the lock of
+    /// a slot.
+    pub fn set_snapshot_alarm(&self, alarm: Box<dyn Fn() + Send + Sync>) {
+        assert!(self.snapshots().aside_bytes.alarm.set(alarm).is_ok(), "a keyspace has one alarm");
+    }
+
+    /// Sets the limit of that alarm.
+    pub fn limit_snapshot_bytes(&self, bytes: usize) {
+        let limit = &self.snapshots().aside_bytes.limit;
+        if limit.load(Ordering::Relaxed) != bytes {
+            limit.store(bytes, Ordering::Relaxed);
+        }
+    }
+}
 
 /// Bytes that are there for snapshots alone: they count in the sum of all for as long as this lives.
 pub(crate) struct Weight {
     bytes: usize,
-    sum: Arc<AtomicUsize>,
+    sum: Arc<Total>,
 }
 
 impl Weight {
-    pub fn new(sum: &Arc<AtomicUsize>) -> Weight {
+    pub fn new(sum: &Arc<Total>) -> Weight {
         Weight { bytes: 0, sum: Arc::clone(sum) }
     }
 
     pub fn add(&mut self, bytes: usize) {
         self.bytes += bytes;
-        self.sum.fetch_add(bytes, Ordering::Relaxed);
+        let total = self.sum.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if total > self.sum.limit.load(Ordering::Relaxed)
+            && let Some(alarm) = self.sum.alarm.get()
+        {
+            alarm();
+        }
     }
 
     pub fn clear(&mut self) {
-        self.sum.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
+        self.sum.bytes.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
     }
 }
 

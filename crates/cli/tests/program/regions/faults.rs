@@ -130,3 +130,23 @@ fn three_regions_converge_after_cuts_crashes_and_a_slot_move() {
         assert_eq!(ask(&regions[2], &format!("GET {key}")), count.to_string(), "{key}");
     }
 }
+
+#[test]
+fn expired_keys_that_wait_for_a_cut_link_give_way_before_writes_are_refused() {
+    let (a, b) = super::pair("--shared s:");
+    (0..40).for_each(|key| _ = a.ask(&format!("SETRANGE s:{key} 50000 x")));
+    b.until("DBSIZE", "40");
+    super::set_cut(&[&a, &b], true);
+    (0..40).for_each(|key| assert_eq!(a.ask(&format!("PEXPIRE s:{key} 100")), "1"));
+    (0..40).for_each(|key| a.until(&format!("EXISTS s:{key}"), "0"));
+    assert_eq!(a.ask("DBSIZE"), "40");
+    let [used, uncounted] =
+        ["used_memory", "mem_not_counted_for_evict"].map(|it| a.field(it).parse::<u64>().unwrap());
+    a.ask(&format!("CONFIG SET maxmemory {}", used - uncounted - 500_000));
+    assert_eq!(a.ask("SET local 1"), "OK");
+    assert!(a.ask("DBSIZE").parse::<usize>().unwrap() < 41);
+    a.ask("CONFIG SET maxmemory 0");
+    super::set_cut(&[&a, &b], false);
+    a.until("DBSIZE", "1");
+    b.until("DBSIZE", "0");
+}

@@ -45,6 +45,8 @@ impl ReplicaSender<'_> {
         let Cut { mut snapshot, offset, database, reader } = taken;
         let sent = match reader {
             Some(reader) => {
+                self.transfer = Some(server.budget.begin_transfer());
+                reader.set_budgeted(true);
                 let at = Position { id, offset };
                 let database = database.map_or(0, |db| db.0).to_string();
                 self.send_changes(at, &tags, &database, &mut snapshot, &reader).map(|()| reader)
@@ -110,9 +112,12 @@ impl ReplicaSender<'_> {
             ("cluster-slot-states", &*open_slots),
             ("larder-slot-imports", &*imports),
         ];
+        let transfer = self.transfer.clone();
+        let progress = |seen, all| transfer.iter().for_each(|it| it.advance(seen, all));
         let mut wire = Wire { feed: self, reader, end: None };
-        let written =
-            rdb_file::write_changes(&**server, snapshot, tags, options, &notes, &mut wire);
+        let written = rdb_file::write_changes(
+            &**server, snapshot, tags, options, &notes, &mut wire, progress,
+        );
         let end = wire.end.take();
         written.map_err(|error| end.unwrap_or_else(|| failed(&**server, &error)))?;
         self.send(&mark, Some(reader))

@@ -22,6 +22,7 @@ use crate::durability::cut::{Cut, cut};
 use crate::durability::journal::Reader;
 use crate::durability::save_state::SaveError;
 use crate::durability::{leftovers, rdb_file};
+use crate::node::budget::Transfer;
 use crate::replication::gathering::{Piece, Recipe, SyncRequest, Temporary, Ticket};
 use crate::replication::history::keep_history;
 use crate::replication::host::ReplicationHost;
@@ -97,12 +98,13 @@ pub(super) fn begin_due(server: &Arc<dyn ReplicationHost>) {
     let Cut { snapshot, offset, database, reader } = taken;
     drop(reader);
     let position = Position { id, offset };
-    let mut takers = Vec::new();
+    let (mut takers, transfer) = (Vec::new(), server.budget.begin_transfer());
     for (request, reader) in due.into_iter().zip(readers) {
         let (sink, pieces) = sync_channel(AHEAD);
+        let transfer = Arc::clone(&transfer);
         // A replica that has none, or is gone, finds out by itself.
         if let Some(reader) = reader
-            && request.answer.send(Ticket { position, reader, pieces }).is_ok()
+            && request.answer.send(Ticket { position, reader, pieces, transfer }).is_ok()
         {
             takers.push(Taker { sink, gone: request.gone });
         }
@@ -113,6 +115,7 @@ pub(super) fn begin_due(server: &Arc<dyn ReplicationHost>) {
         position,
         database: database.map_or(0, |db| db.0),
         takers,
+        transfer,
     };
     gathering.copies.fetch_add(1, Ordering::AcqRel);
     spawn(server, copy, snapshot);
@@ -155,6 +158,7 @@ struct Copy {
     position: Position,
     database: u8,
     takers: Vec<Taker>,
+    transfer: Arc<Transfer>,
 }
 
 impl Copy {
@@ -243,9 +247,18 @@ impl Copy {
         };
         if self.recipe.without_data {
             let none = HashSet::new();
-            return rdb_file::write_changes(&*self.server, snapshot, &none, options, &notes, sink);
+            return rdb_file::write_changes(
+                &*self.server,
+                snapshot,
+                &none,
+                options,
+                &notes,
+                sink,
+                |_, _| {},
+            );
         }
-        rdb_file::write(&*self.server, snapshot, options, &notes, sink, |_, _| {
+        rdb_file::write(&*self.server, snapshot, options, &notes, sink, |seen, all| {
+            self.transfer.advance(seen, all);
             match watched.iter().all(|gone| gone.load(Ordering::Relaxed)) {
                 true => Err(nobody()),
                 false => Ok(()),

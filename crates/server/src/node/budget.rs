@@ -1,0 +1,319 @@
+//! The bound on the memory that snapshots add to a server (`snapshot-memory-limit`), and the throttle that keeps it.
+//!
+//! Three things count: the old values that snapshots have yet to save, flushed data that they keep beyond `maxmemory`, and the
+//! part of the journal that waits for the AOF or for the end of a [`Transfer`]. Near the bound, `Restriction::Throttled` makes
+//! writes wait until some of that is gone. Reads go on. A disk is always waited for. A transfer to another server is dropped
+//! instead if it keeps writes waiting for long, because that server can try again.
+//!
+//! Writes also wait while a cache fills faster than its first compression dictionary is trained (`node::compression`).
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use larder_engine::restrictions::Restriction;
+use parking_lot::Mutex;
+
+use super::Node;
+use super::compression::FirstTraining;
+use crate::config::{Config, MemoryLimit};
+
+/// What a percentage of `maxmemory` gets in addition, so that small caches have room for buffers of a fixed size.
+const BASE_BYTES: u64 = 30_000_000;
+/// The AOF alone keeps a few megabytes between two fsyncs, so a lower bound would throttle a healthy server.
+const LIMIT_BYTES_MIN: u64 = 16 << 20;
+/// Waiting writes resume once this much is free, so that they run in batches.
+const RESUME_BYTES: usize = 256 << 10;
+/// A transfer is dropped if writes wait and its receiver has taken nothing for this long.
+const STALL: Duration = Duration::from_secs(1);
+/// It is also dropped if the journal that it keeps has made writes wait for this long without a break.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// The share of the budget, in thousandths, that a transfer reserves at its start and at the end of its snapshot. The rest
+/// is for the time in which the receiver loads.
+const RESERVED_AT_START: usize = 500;
+const RESERVED_AT_END: usize = 200;
+
+/// The state of the throttle.
+#[derive(Default)]
+pub struct Budget {
+    /// Bytes that snapshots were written to and that no disk or replica has taken yet.
+    pub staged: AtomicUsize,
+    /// The bound in bytes; 0 = none.
+    pub limit: AtomicUsize,
+    /// The most that was counted against the bound.
+    pub peak: AtomicUsize,
+    /// Transfers that were dropped to keep the bound.
+    pub dropped: AtomicU64,
+    /// Whether compression needs a dictionary before more data arrives.
+    pub first_training: FirstTraining,
+    transfers: Mutex<Vec<Weak<Transfer>>>,
+    /// The number of running transfers, so that the list is locked only while there is one.
+    running: Arc<AtomicUsize>,
+    waits: Mutex<Waits>,
+}
+
+/// How long writes have waited for the bound.
+#[derive(Default)]
+struct Waits {
+    since: Option<Instant>,
+    before: Duration,
+}
+
+/// A snapshot on its way to another server: a full sync, a backup or a slot move. The journal from its cut on can only grow
+/// until it ends. So it reserves a part of the budget, and releases that as it advances: writes then slow down to the rate
+/// at which it can finish, instead of stopping when the budget is used up.
+pub struct Transfer {
+    /// Thousandths of the budget.
+    reserved: AtomicUsize,
+    running: Arc<AtomicUsize>,
+}
+
+impl Transfer {
+    /// Notes that `seen` of `all` keys are written.
+    pub fn advance(&self, seen: usize, all: usize) {
+        let released = (RESERVED_AT_START - RESERVED_AT_END) * seen.min(all) / all.max(1);
+        self.reserved.store(RESERVED_AT_START - released, Relaxed);
+    }
+}
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        self.running.fetch_sub(1, Relaxed);
+    }
+}
+
+/// The bound in bytes under a configuration; 0 = none.
+pub fn limit_of(option: MemoryLimit, maxmemory: u64) -> u64 {
+    let base = if matches!(option, MemoryLimit::Percent(_)) { BASE_BYTES } else { 0 };
+    option.resolve(maxmemory).map_or(0, |bytes| bytes.saturating_add(base).max(LIMIT_BYTES_MIN))
+}
+
+impl Budget {
+    /// Registers a transfer for as long as the result lives.
+    pub fn begin_transfer(&self) -> Arc<Transfer> {
+        self.running.fetch_add(1, Relaxed);
+        let reserved = AtomicUsize::new(RESERVED_AT_START);
+        let transfer = Arc::new(Transfer { reserved, running: Arc::clone(&self.running) });
+        let mut transfers = self.transfers.lock();
+        transfers.retain(|other| other.strong_count() > 0);
+        transfers.push(Arc::downgrade(&transfer));
+        transfer
+    }
+
+    /// For how long writes have waited for the bound in all.
+    pub fn waited(&self) -> Duration {
+        let waits = self.waits.lock();
+        waits.before + waits.since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// CONFIG RESETSTAT.
+    pub fn reset(&self) {
+        self.peak.store(0, Relaxed);
+        self.dropped.store(0, Relaxed);
+        self.waits.lock().before = Duration::ZERO;
+    }
+
+    /// Where writes begin to wait. The last quarter of the bound is for the snapshots' buffers, for the allocator's
+    /// overhead, and for writes that have already begun.
+    fn threshold(&self) -> usize {
+        self.limit.load(Relaxed) / 4 * 3
+    }
+
+    fn reserved_bytes(&self) -> usize {
+        if self.running.load(Relaxed) == 0 {
+            return 0;
+        }
+        let transfers = self.transfers.lock();
+        let shares = transfers.iter().filter_map(Weak::upgrade).map(|it| it.reserved.load(Relaxed));
+        self.threshold() / 1000 * shares.max().unwrap_or(0)
+    }
+}
+
+impl Node {
+    /// Lets the options of the bound take effect.
+    pub fn configure_budget(&self, config: &Config) {
+        let limit = limit_of(config.snapshot_memory_limit, config.maxmemory);
+        self.budget.limit.store(usize::try_from(limit).unwrap_or(usize::MAX), Relaxed);
+        self.budget.first_training.configure(self.settings.compression, config.maxmemory);
+        self.review_budget();
+    }
+
+    /// The bytes that count against the bound.
+    pub fn budget_used(&self) -> usize {
+        self.keyspace.snapshot_bytes() + self.flushed_excess() + self.budgeted_journal()
+    }
+
+    /// Starts the throttle if that is due. Workers call it once per loop turn.
+    #[inline]
+    pub fn watch_budget(&self) {
+        if self.journal.budgeted_bytes() > 0
+            || self.keyspace.has_snapshot()
+            || self.restrictions.has(Restriction::Throttled)
+            || self.budget.first_training.is_on()
+        {
+            self.review_budget();
+        }
+    }
+
+    /// Whether the caller's write must wait. The caller holds no slot.
+    #[inline]
+    pub fn is_throttled(&self) -> bool {
+        self.restrictions.has(Restriction::Throttled) && self.note_waiting_write()
+    }
+
+    /// The same for a thread that changes data and is no worker.
+    pub fn must_wait_for_budget(&self) -> bool {
+        self.watch_budget();
+        self.is_throttled()
+    }
+
+    /// Whether a transfer must be dropped to keep the bound, which is then counted. Its receiver has taken nothing for
+    /// `stalled`.
+    pub fn drops_transfer(&self, stalled: Duration) -> bool {
+        let Some(since) = self.budget.waits.lock().since else { return false };
+        let keeps_much = self.budgeted_journal() >= self.budget.threshold() / 4;
+        let drops = stalled >= STALL || (keeps_much && since.elapsed() >= PATIENCE);
+        self.budget.dropped.fetch_add(u64::from(drops), Relaxed);
+        drops
+    }
+
+    #[cold]
+    fn note_waiting_write(&self) -> bool {
+        let is_near_bound = self.review_budget();
+        if is_near_bound {
+            let mut waits = self.budget.waits.lock();
+            // Under the lock, because another thread may have ended the throttle meanwhile.
+            if self.restrictions.has(Restriction::Throttled) {
+                waits.since.get_or_insert_with(Instant::now);
+            }
+        }
+        self.restrictions.has(Restriction::Throttled)
+    }
+
+    /// Starts or ends the throttle. Returns whether the bound is a reason for it.
+    fn review_budget(&self) -> bool {
+        let was_throttled = self.restrictions.has(Restriction::Throttled);
+        if was_throttled {
+            // Only writes release what the journal's readers have taken.
+            self.journal.trim();
+        }
+        let is_near_bound = self.is_near_bound(if was_throttled { RESUME_BYTES } else { 0 });
+        if is_near_bound || self.budget.first_training.holds_writes(self) {
+            self.restrictions.set(Restriction::Throttled, true);
+        } else if was_throttled {
+            let mut waits = self.budget.waits.lock();
+            let waited = waits.since.take().map_or(Duration::ZERO, |since| since.elapsed());
+            waits.before += waited;
+            self.restrictions.set(Restriction::Throttled, false);
+            drop(waits);
+            self.workers.iter().for_each(|worker| worker.mailbox.wake());
+        }
+        is_near_bound
+    }
+
+    /// Whether less than `wanted` bytes are left. The keyspace learns how much is left for old values, because a few
+    /// short commands can preserve many large values within one loop turn.
+    fn is_near_bound(&self, wanted: usize) -> bool {
+        let threshold = self.budget.threshold();
+        if threshold == 0 {
+            self.keyspace.limit_snapshot_bytes(usize::MAX);
+            return false;
+        }
+        let (preserved, flushed) = (self.keyspace.snapshot_bytes(), self.flushed_excess());
+        let (journal, reserved) = (self.budgeted_journal(), self.budget.reserved_bytes());
+        if preserved + flushed + journal > self.budget.peak.load(Relaxed) {
+            self.budget.peak.fetch_max(preserved + flushed + journal, Relaxed);
+        }
+        // The journal and the values have different allocators, and each keeps its free memory for a while. So an AOF that
+        // lags counts twice, and gets half of the budget at most.
+        let others = flushed + journal + if reserved > 0 { reserved } else { journal };
+        // Rounded, so that the workers seldom write to a word that all of them read.
+        let left = threshold.saturating_sub(others) / RESUME_BYTES * RESUME_BYTES;
+        self.keyspace.limit_snapshot_bytes(left);
+        preserved + wanted >= left
+    }
+
+    /// While the AOF's disk fails, writes must get their error instead of waiting.
+    fn budgeted_journal(&self) -> usize {
+        match self.restrictions.has(Restriction::AofFailing) {
+            true => 0,
+            false => self.journal.budgeted_bytes(),
+        }
+    }
+
+    /// Flushed data stays until the running snapshots have saved it. It counts as far as new data has taken its place.
+    fn flushed_excess(&self) -> usize {
+        let waiting = self.background.waiting_bytes();
+        if waiting == 0 || !self.keyspace.has_snapshot() {
+            return 0;
+        }
+        let maxmemory = usize::try_from(self.config().maxmemory).unwrap_or(usize::MAX);
+        let counted = (self.memory.used)().saturating_sub(self.uncounted());
+        if maxmemory == 0 { 0 } else { waiting.min(counted.saturating_sub(maxmemory)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_engine::journal::Mode;
+    use larder_store::DbIndex;
+
+    use super::*;
+    use crate::durability::apply::tests::{play, server_with};
+    use crate::server::Server;
+
+    const MIB: usize = 1 << 20;
+
+    /// Writes wait from 12 MiB on.
+    fn bounded() -> Server {
+        let options: [(&[u8], &[u8]); 1] = [(b"snapshot-memory-limit", b"16mb")];
+        server_with(Config::default().set(&options).expect("options").0)
+    }
+
+    #[test]
+    fn a_percentage_needs_maxmemory_and_gets_the_base() {
+        let default = Config::default().snapshot_memory_limit;
+        assert_eq!(limit_of(default, 1_000_000_000), 180_000_000);
+        assert_eq!(limit_of(default, 0), 0);
+        assert_eq!(limit_of(MemoryLimit::Bytes(50_000_000), 0), 50_000_000);
+        assert_eq!(limit_of(MemoryLimit::Bytes(1), 0), LIMIT_BYTES_MIN);
+        assert_eq!(limit_of(MemoryLimit::Bytes(0), 1 << 30), 0);
+    }
+
+    #[test]
+    fn the_write_that_reaches_the_bound_starts_the_throttle_and_saving_ends_it() {
+        let server = bounded();
+        (0..20).for_each(|key| _ = play(&server, &[&format!("SETRANGE {key} 1000000 x")]));
+        let mut snapshot = server.keyspace.begin_snapshot().expect("a lane");
+        let written = (0..20).take_while(|key| {
+            play(&server, &[&format!("SET {key} new")]);
+            !server.is_throttled()
+        });
+        assert!(written.count() < 13);
+        assert!((11 * MIB..15 * MIB).contains(&server.budget_used()));
+        assert!(!server.drops_transfer(Duration::ZERO) && server.drops_transfer(STALL));
+        while server.is_throttled() {
+            assert!(snapshot.step(&server.keyspace, 1, &mut |_| {}));
+        }
+        assert!(server.budget_used() > 8 * MIB, "writes resume long before the snapshot ends");
+        assert!(!server.drops_transfer(STALL), "no write waits");
+    }
+
+    #[test]
+    fn a_transfer_releases_room_as_it_advances_and_other_readers_do_not_count() {
+        let server = bounded();
+        server.set_journal(Mode::Own, None);
+        let join = || server.journal.join(server.journal.end()).expect("the end");
+        let (_replica, syncing, transfer) = (join(), join(), server.budget.begin_transfer());
+        syncing.set_budgeted(true);
+        (0..8).for_each(|_| _ = server.journal.append(DbIndex(0), &vec![b'x'; MIB]));
+        assert!(server.must_wait_for_budget());
+        transfer.advance(9, 10);
+        assert!(!server.must_wait_for_budget());
+        (0..8).for_each(|_| _ = server.journal.append(DbIndex(0), &vec![b'x'; MIB]));
+        assert!(server.must_wait_for_budget());
+        drop((syncing, transfer));
+        assert!(!server.must_wait_for_budget());
+    }
+}
