@@ -99,8 +99,9 @@ spec:
             - $(LARDER_PASSWORD)
             - --appendonly
             - "yes"
+            # The rest is for snapshots (15% of maxmemory plus 30 MB), client buffers and the program.
             - --maxmemory
-            - 75%
+            - 70%
             - --maxmemory-policy
             - allkeys-lru
             - --http-port
