@@ -5,10 +5,11 @@ mod cluster;
 mod copies;
 mod faults;
 pub mod regions;
+pub mod snapshots;
 
 use anyhow::Result;
 
-use super::features::{AOF, CLUSTER, LONE, NO_LOSS, REGIONS, Row, THREE_SHARDS, USERS};
+use super::features::{AOF, CLUSTER, FULL, LONE, NO_LOSS, REGIONS, Row, THREE_SHARDS, USERS};
 use super::world::World;
 
 /// Something that happens to the servers.
@@ -53,6 +54,7 @@ pub const EVENTS: &[Event] = &[
     event("cluster-no-loss", &[], cluster::no_loss),
     event("cluster-config", &[], cluster::config),
     event("cluster-rotate-password", &[&[USERS]], cluster::rotate_password),
+    event("slow-snapshots", &[FULL], snapshots::slow),
     event("cluster-backup", &[], copies::backup),
     Event { is_idle_with: ALWAYS, ..event("cluster-restore", &[], copies::restore) },
     Event { is_idle_with: ALWAYS, ..event("geo-create", &[&[REGIONS]], regions::create_again) },

@@ -1,0 +1,51 @@
+//! The bound on the memory that snapshots add to a full cache.
+
+use anyhow::{Result, ensure};
+
+use super::super::features::FULL;
+use super::super::stage::HOME;
+use super::super::world::{Shard, World};
+
+/// Reports every node whose snapshots have taken more than their limit, whatever has caused them.
+pub fn check_bound(world: &World) -> Result<()> {
+    for port in world.ports(HOME).into_iter().filter(|_| world.features.has_any(FULL)) {
+        let info = world.info(port, "memory")?;
+        let limit: u64 = info.get("snapshot_memory_limit").parse()?;
+        let peak: u64 = info.get("snapshot_memory_peak").parse()?;
+        if limit > 0 && peak > limit {
+            let text = format!("the snapshots of node {port} took {peak} of {limit} bytes");
+            world.stage.report("snapshot-outgrows-bound", text);
+        }
+    }
+    Ok(())
+}
+
+/// Every node saves to a slow disk while the clients go on, so that evicted and overwritten values must be kept.
+pub fn slow(world: &mut World) -> Result<()> {
+    let shards = world.heal()?;
+    let nodes =
+        shards.into_iter().flat_map(|Shard { primary, replicas }| [vec![primary], replicas]);
+    let ports: Vec<u16> = nodes.flatten().collect();
+    for port in &ports {
+        world.ask(*port, "CONFIG SET rdb-key-save-delay 3000")?;
+        // A save point or a rewrite may have begun a snapshot already, which serves as well.
+        world.stage.admin(*port)?.call("BGSAVE")?;
+    }
+    for port in &ports {
+        // A running save keeps its pace.
+        world.eventually("save-does-not-end", |world| {
+            let info = world.info(*port, "persistence")?;
+            let has_begun = info.get("current_save_keys_processed") != "0";
+            ensure!(has_begun || info.get("rdb_bgsave_in_progress") == "0", "node {port}");
+            Ok(())
+        })?;
+        world.ask(*port, "CONFIG SET rdb-key-save-delay 0")?;
+    }
+    world.eventually("save-does-not-end", |world| {
+        for port in &ports {
+            let info = world.info(*port, "persistence")?;
+            ensure!(info.get("rdb_bgsave_in_progress") == "0", "node {port} still saves");
+        }
+        Ok(())
+    })
+}
