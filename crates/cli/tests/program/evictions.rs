@@ -28,6 +28,8 @@ fn no_key_goes_because_a_replica_does_not_read() {
         &["--replicaof", &format!("127.0.0.1 {}", primary.port), "--workers", "1"],
     );
     until("they are linked", || replica.ask("INFO replication")[0].contains("link_status:up"));
+    // Until then the sync counts against `snapshot-memory-limit`.
+    until("it is online", || primary.ask("INFO replication")[0].contains("state=online"));
     replica.signal("-STOP");
     let limit = figure(&primary, "used_memory") + (2 << 20);
     assert_eq!(primary.ask(&format!("CONFIG SET maxmemory {limit}")), ["OK"]);
