@@ -302,6 +302,8 @@ impl Server {
     /// is repeated: it may have been prolonged further on in it.
     pub fn refresh_pause(&self) {
         self.enact_pause(&self.pause.lock());
+        // An idle worker would leave its paused clients waiting until its next tick.
+        self.workers.iter().for_each(|worker| worker.mailbox.wake());
     }
 
     /// The caller holds the pause: of several who see something end or begin, the last knows of all.

@@ -396,7 +396,7 @@ impl Bus {
                 server.refresh_pause();
             }
             Action::AwaitOffset(offset) => {
-                server.cluster().awaited_offset.store(offset, Ordering::Relaxed);
+                server.cluster().awaited_offset.store(offset, Ordering::SeqCst);
             }
             Action::Deliver { channel, message, sharded } => {
                 match sharded {

@@ -325,6 +325,13 @@ impl Cluster {
         }
     }
 
+    /// This replica has applied its primary's stream up to `offset`. A manual failover may be waiting for that.
+    pub fn note_applied(&self, offset: u64) {
+        if offset >= self.awaited_offset.load(Ordering::SeqCst) {
+            self.send(Request::Look);
+        }
+    }
+
     /// Whether the cluster bus runs. It starts when the data is loaded.
     pub fn is_started(&self) -> bool {
         self.inbox.get().is_some()

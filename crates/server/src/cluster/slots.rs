@@ -143,7 +143,6 @@ pub fn delete_all(server: &dyn ClusterHost) {
 pub fn pause_clients(server: &dyn ClusterHost, job: &SlotJob, until: Millis) {
     server.cluster().slot_jobs.pause(job, until);
     server.refresh_pause();
-    server.workers.iter().for_each(|worker| worker.mailbox.wake());
 }
 
 /// Takes a new routing table over, and tells clients which it concerns. In the exclusive section.

@@ -42,6 +42,9 @@ pub trait ReplicationHost: DurabilityHost {
     /// A replica has acknowledged an offset.
     fn note_acknowledged(&self);
 
+    /// This replica has applied more of its primary's stream.
+    fn note_applied(&self);
+
     /// The link to the primary broke or was established.
     fn link_changed(&self);
 

@@ -601,6 +601,7 @@ impl<'s, 'a> Call<'s, 'a> {
         server.replication().held_back.store(waits, Ordering::Relaxed);
         server.wake_all();
         server.journal.wake();
+        server.note_applied();
         result
     }
 

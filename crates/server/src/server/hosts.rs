@@ -125,6 +125,10 @@ impl ReplicationHost for Server {
         self.cluster.note_acknowledged();
     }
 
+    fn note_applied(&self) {
+        self.cluster.note_applied(self.journal.end().0);
+    }
+
     fn link_changed(&self) {
         reporting::replication_changed(self);
     }
