@@ -64,10 +64,14 @@ groups:
           description: "Check the network, repl-backlog-size and client-output-buffer-limit."
 
       - alert: LarderMemoryAlmostFull
-        # A cache that evicts is full by design.
+        # A cache that evicts is full by design. A volatile policy evicts nothing while no key has a TTL.
         expr: >-
           (redis_memory_used_bytes - redis_mem_not_counted_for_eviction_bytes) / (redis_memory_max_bytes > 0) > 0.9
-          and on (job, instance) redis_instance_info{job=~"larder.*", maxmemory_policy="noeviction"}
+          and on (job, instance) (
+            redis_instance_info{job=~"larder.*", maxmemory_policy="noeviction"}
+            or (redis_instance_info{job=~"larder.*", maxmemory_policy=~"volatile-.*"}
+              unless on (job, instance) redis_db_keys_expiring > 0)
+          )
         for: 5m
         labels:
           severity: warning

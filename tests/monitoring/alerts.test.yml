@@ -24,6 +24,23 @@ tests:
           - exp_labels: { severity: warning, job: larder, instance: store }
             exp_annotations: { summary: store uses 95% of maxmemory and does not evict. }
 
+  - name: a volatile policy raises the alert once no key has a TTL
+    interval: 1m
+    input_series:
+      - { series: 'redis_instance_info{job="larder", instance="a", maxmemory_policy="volatile-lru"}', values: 1+0x20 }
+      - { series: 'redis_memory_used_bytes{job="larder", instance="a"}', values: 95+0x20 }
+      - { series: 'redis_mem_not_counted_for_eviction_bytes{job="larder", instance="a"}', values: 0+0x20 }
+      - { series: 'redis_memory_max_bytes{job="larder", instance="a"}', values: 100+0x20 }
+      - { series: 'redis_db_keys_expiring{job="larder", instance="a", db="db0"}', values: 7+0x9 0+0x10 }
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: LarderMemoryAlmostFull
+      - eval_time: 18m
+        alertname: LarderMemoryAlmostFull
+        exp_alerts:
+          - exp_labels: { severity: warning, job: larder, instance: a }
+            exp_annotations: { summary: a uses 95% of maxmemory and does not evict. }
+
   - name: one node that is cut off does not count as the cluster being down
     interval: 1m
     input_series:

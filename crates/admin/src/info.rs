@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use larder_cluster::layout::Address;
 
+use crate::memory::Evicts;
+
 /// The fields of INFO, by name.
 #[derive(Debug, Default, Clone)]
 pub struct Info(HashMap<String, String>);
@@ -31,10 +33,18 @@ impl Info {
     /// The number of keys in all databases.
     #[must_use]
     pub fn keys(&self) -> u64 {
+        self.in_all_databases("keys")
+    }
+
+    pub(crate) fn keys_with_ttl(&self) -> u64 {
+        self.in_all_databases("expires")
+    }
+
+    fn in_all_databases(&self, figure: &str) -> u64 {
         let databases = self.0.iter().filter(|(name, _)| {
             name.strip_prefix("db").is_some_and(|rest| rest.parse::<u32>().is_ok())
         });
-        databases.filter_map(|(_, line)| part(line, "keys")?.parse::<u64>().ok()).sum()
+        databases.filter_map(|(_, line)| part(line, figure)?.parse::<u64>().ok()).sum()
     }
 
     /// Whether this is the reply of a cluster node on its forwarding port. Only cluster nodes count forwarded requests.
@@ -113,10 +123,31 @@ impl Info {
         bytes("used_memory").saturating_sub(bytes("mem_not_counted_for_evict"))
     }
 
-    /// Whether the server is within a hundredth of `maxmemory` and may not evict.
+    /// The size that the replication backlog grows to; 0 if the server keeps none.
+    pub(crate) fn backlog_bytes(&self) -> u64 {
+        let is_kept = self.text("repl_backlog_active") == "1";
+        self.number("repl_backlog_size").filter(|_| is_kept).unwrap_or(0)
+    }
+
+    pub(crate) fn evicts(&self) -> Evicts {
+        Evicts::of(self.text("maxmemory_policy"))
+    }
+
+    /// Whether the server holds a key that its `maxmemory-policy` may evict.
+    #[must_use]
+    pub fn can_evict(&self) -> bool {
+        match self.evicts() {
+            Evicts::Nothing => false,
+            Evicts::KeysWithTtl => self.keys_with_ttl() > 0,
+            Evicts::AnyKey => self.keys() > 0,
+        }
+    }
+
+    /// Whether the server is a primary within a hundredth of `maxmemory` that has nothing to evict, and so refuses writes.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.text("maxmemory_policy") == "noeviction"
+        !self.is_replica()
+            && !self.can_evict()
             && self.memory_limit().is_some_and(|limit| self.counted_memory() >= limit - limit / 100)
     }
 }

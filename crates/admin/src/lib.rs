@@ -10,6 +10,7 @@
 pub mod backup;
 mod discovery;
 mod info;
+mod memory;
 pub mod operation;
 pub mod plan;
 mod pool;

@@ -73,7 +73,7 @@ struct Target {
 
 #[derive(Args)]
 struct Moves {
-    /// Move slots key by key, which lets a full target evict keys
+    /// Move slots key by key, for a slot that does not fit into its target at once
     #[arg(long)]
     key_by_key: bool,
 }

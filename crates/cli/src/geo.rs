@@ -183,6 +183,12 @@ fn table(status: &Status) -> String {
     for region in &status.regions {
         let waiting = |reason| format!("For newer rules, {} waits for {reason}.", region.name);
         lines.extend(region.rules_wait_for.as_ref().map(waiting));
+        lines.extend(region.full.iter().map(|address| {
+            format!(
+                "Primary {address} of {} has reached maxmemory and refuses writes.",
+                region.name
+            )
+        }));
     }
     let problems = status.problems();
     lines.extend(problems.is_empty().then(|| "All links are up.".to_owned()));

@@ -3,7 +3,7 @@
 /** @import { Details, Point, Status } from "./types" */
 
 const KEPT_MS = 10 * 60_000;
-const STORAGE_KEY = "larder-points-1";
+const STORAGE_KEY = "larder-points-2";
 
 export class History {
   /** @type {Point[]} */
@@ -25,6 +25,10 @@ export class History {
     }
     const hits = sum(pairs.map(({ before, after }) => growth(before.hits, after.hits))) ?? 0;
     const misses = sum(pairs.map(({ before, after }) => growth(before.misses, after.misses))) ?? 0;
+    const rateOf = (/** @type {"evictions" | "errors" | "oom_errors"} */ counter) => {
+      const added = sum(pairs.map(({ before, after }) => growth(before[counter], after[counter])));
+      return added !== null && seconds > 0 ? added / seconds : null;
+    };
     const { nodes } = status.survey;
     const lags = nodes.flatMap((node) => node.lag_bytes ?? []);
     const latencies = latencyGrowth(pairs);
@@ -37,6 +41,9 @@ export class History {
       p99: percentile(latencies, 0.99),
       memory: sum(nodes.map((node) => node.used_memory)),
       lag: lags.length > 0 ? Math.max(...lags) : null,
+      evictions: rateOf("evictions"),
+      errors: rateOf("errors"),
+      oomErrors: rateOf("oom_errors"),
     });
     store(this.points);
   }

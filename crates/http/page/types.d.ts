@@ -16,6 +16,7 @@ export interface ClusterNode {
   keys: number | null;
   used_memory: number | null;
   maxmemory: number | null;
+  full: boolean;
   lag_bytes: number | null;
   keeper: boolean;
   member: boolean | null;
@@ -60,6 +61,9 @@ export interface Details {
   hits: number | null;
   misses: number | null;
   requests: number | null;
+  evictions: number | null;
+  errors: number | null;
+  oom_errors: number;
   latency: Record<string, number> | null;
   keys: KeyStats | null;
   slow: SlowCommand[];
@@ -92,6 +96,9 @@ export interface Point {
   p99: number | null;
   memory: number | null;
   lag: number | null;
+  evictions: number | null;
+  errors: number | null;
+  oomErrors: number | null;
 }
 
 export interface Shard {

@@ -97,7 +97,7 @@ impl Site {
             "/metrics" => {
                 let scrape = move || {
                     let mut samples = admitted.viewer.samples();
-                    let layout = status::local::layout(&*host, &*admitted.viewer);
+                    let layout = status::local::layout_with_memory(&*host, &*admitted.viewer);
                     samples.extend(layout.iter().flat_map(metrics::of_layout));
                     metrics::encode(samples).ok()
                 };

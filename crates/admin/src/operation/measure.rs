@@ -12,8 +12,8 @@ use super::failure::Failure;
 use super::session::Session;
 use crate::replies;
 
-/// The keys per slot whose size is asked for.
-const SAMPLE: &str = "8";
+/// The keys per slot whose size is asked for. Where only a few slots have keys, each gets a larger sample.
+const SAMPLE: usize = 8;
 /// The slots per pipeline. A short one does not hold up the node's clients.
 const BATCH: usize = 128;
 /// Load is what the nodes do during this time.
@@ -68,7 +68,13 @@ pub(super) fn bytes(
     wanted: &SlotSet,
 ) -> Result<BTreeMap<Slot, u64>, Failure> {
     let mut sizes = BTreeMap::new();
-    for owner in session.layout().owners().cloned().collect::<Vec<_>>() {
+    for owner in session
+        .layout()
+        .owners()
+        .filter(|it| it.slots.intersects(wanted))
+        .cloned()
+        .collect::<Vec<_>>()
+    {
         session.operator.progress(&format!("Measuring the slots of {}.", owner.address));
         let slots = owner.slots.intersection(wanted);
         in_each_database(session.pool.connection(&owner.address)?, |connection, _| {
@@ -84,8 +90,9 @@ pub(super) fn bytes(
 }
 
 fn mean_sizes(connection: &mut Connection, slots: &[(Slot, u64)]) -> Result<Vec<u64>, Error> {
+    let sample = (SAMPLE * BATCH / slots.len().max(1)).to_string();
     let list = |(slot, _): &(Slot, u64)| {
-        ["CLUSTER", "GETKEYSINSLOT", &slot.get().to_string(), SAMPLE].map(str::to_owned).to_vec()
+        ["CLUSTER", "GETKEYSINSLOT", &slot.get().to_string(), &sample].map(str::to_owned).to_vec()
     };
     let samples = connection.pipeline(&slots.iter().map(list).collect::<Vec<_>>())?;
     let samples: Vec<Value> =

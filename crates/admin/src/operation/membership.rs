@@ -171,8 +171,9 @@ pub fn add(
     } else {
         plan::add(&mut draft, &new, options.replicas);
     }
-    steps::check(session, &draft)?;
-    let plan = steps::plan_of(session.layout(), &draft);
+    let evictions = steps::check(session, &draft)?;
+    let mut plan = steps::plan_of(session.layout(), &draft);
+    plan.warnings.extend(evictions);
     steps::execute_and_settle(session, &plan)
 }
 
@@ -283,8 +284,9 @@ pub fn remove(
         keepers::require_enough_nodes(draft.layout.nodes.len(), advice)?;
         draft.layout.place_keepers();
     }
-    steps::check(session, &draft)?;
+    let evictions = steps::check(session, &draft)?;
     let mut plan = steps::plan_of(session.layout(), &draft);
+    plan.warnings.extend(evictions);
 
     old.sort_by_key(|node| node.id == first_seed);
     let (running, silent): (Vec<Node>, Vec<Node>) = old.into_iter().partition(|node| {

@@ -14,6 +14,7 @@ mod measure;
 mod membership;
 mod repair;
 mod restart;
+mod room;
 mod session;
 mod settings;
 mod slot_moves;

@@ -35,8 +35,9 @@ pub fn rebalance(session: &mut Session) -> Result<Outcome, Failure> {
     }
     let bytes = measure::bytes(session, &SlotSet::all())?;
     plan::rebalance(&mut draft, &Weights { bytes, load: load.unwrap_or_default() });
-    steps::check(session, &draft)?;
-    let plan = steps::plan_of(session.layout(), &draft);
+    let evictions = steps::check(session, &draft)?;
+    let mut plan = steps::plan_of(session.layout(), &draft);
+    plan.warnings.extend(evictions);
     steps::execute_and_settle(session, &plan)
 }
 

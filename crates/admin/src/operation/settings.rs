@@ -3,9 +3,9 @@
 
 use larder_cluster::NodeId;
 
-use super::conditions;
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
+use super::{conditions, room};
 use crate::replies;
 
 const DEFAULT_USER: &str = "default";
@@ -66,6 +66,7 @@ pub fn set_config(session: &mut Session, options: &[(String, String)]) -> Result
                 false => format!("{name} to '{value}' (now '{old}')"),
             });
         }
+        plan.warnings.extend(room::check_options(session, id, options)?);
         let text = format!("On {}, set {}", session.layout().name(id), changes.join(", "));
         plan.tasks.push(Task::new(text, move |session| {
             let pairs = options.iter().flat_map(|(name, value)| [name.as_str(), value.as_str()]);

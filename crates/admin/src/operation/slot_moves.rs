@@ -8,7 +8,7 @@ use larder_cluster::{NodeId, SlotSet};
 
 use super::failure::Failure;
 use super::session::Session;
-use super::{conditions, key_moves};
+use super::{conditions, key_moves, room};
 use crate::info::Info;
 use crate::replies::{self, Migration};
 use crate::survey::Survey;
@@ -106,7 +106,8 @@ fn move_some(
     }
     let is_able = |id| survey.state(id).is_some_and(|state| state.moves_whole_slots);
     if is_able(from) && is_able(to) && !session.options.key_by_key {
-        return move_atomically(session, from, to, &slots.iter().take(ATOMIC_BATCH).collect());
+        let batch = room::batch(session, to, slots.iter().take(ATOMIC_BATCH).collect())?;
+        return move_atomically(session, from, to, &batch);
     }
     let slots: Vec<_> = slots.iter().take(KEY_BY_KEY_BATCH * BATCHES_PER_SURVEY).collect();
     slots.chunks(KEY_BY_KEY_BATCH).try_for_each(|batch| {

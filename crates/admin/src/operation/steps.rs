@@ -10,9 +10,9 @@ use larder_cluster::{NodeId, SlotSet};
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
-use super::{conditions, key_moves, measure, slot_moves};
+use super::{conditions, key_moves, room, slot_moves};
 use crate::info::Info;
-use crate::plan::{Draft, FailoverMode, Step, Weights, close_open_slots};
+use crate::plan::{Draft, FailoverMode, Step, close_open_slots};
 use crate::survey::Survey;
 
 /// Time for what an interrupted run has set in motion, such as a failover, to come to its end.
@@ -116,8 +116,9 @@ pub(super) fn execute_and_settle(
     Ok(outcome)
 }
 
-/// Refuses a plan that would fill a node, or whose replicas could not log in to their primaries.
-pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<(), Failure> {
+/// Refuses a plan that would fill a node, or whose replicas could not log in to their primaries. Returns a warning for
+/// each node that will evict keys.
+pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<Vec<String>, Failure> {
     if let Some(reason) =
         slot_moves::whole_slots_only(session.survey()).filter(|_| session.options.key_by_key)
     {
@@ -132,7 +133,10 @@ pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<(), Failure>
             check_replication_login(session, *node, *primary)?;
         }
     }
-    incoming.into_iter().try_for_each(|(to, slots)| check_memory(session, to, &slots))
+    incoming
+        .iter()
+        .filter_map(|(to, slots)| room::check_move(session, *to, slots).transpose())
+        .collect()
 }
 
 fn check_replication_login(
@@ -151,36 +155,6 @@ fn check_replication_login(
         return Err(Failure::new(problem).advise(advice));
     }
     Ok(())
-}
-
-fn check_memory(session: &mut Session, to: NodeId, slots: &SlotSet) -> Result<(), Failure> {
-    let Some(info) = session.survey().info(to) else { return Ok(()) };
-    let (used, evicts) = (info.counted_memory(), info.text("maxmemory_policy") != "noeviction");
-    let Some(limit) = info.memory_limit().filter(|_| !(evicts && session.options.key_by_key))
-    else {
-        return Ok(());
-    };
-    let needed =
-        Weights { bytes: measure::bytes(session, slots)?, ..Weights::default() }.bytes_of(slots);
-    // An atomic move fails at 98 %, and the estimate is rough.
-    let free = (limit - limit / 20).saturating_sub(used);
-    if needed <= free && free > 0 {
-        return Ok(());
-    }
-    let mib = |bytes: u64| format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20));
-    let problem = format!(
-        "Node {} is too full: its new slots hold about {}, and it has {} left below maxmemory.",
-        session.layout().name(to),
-        mib(needed),
-        mib(free)
-    );
-    let other = if evicts && slot_moves::whole_slots_only(session.survey()).is_none() {
-        ", or add --key-by-key to let it evict keys"
-    } else {
-        ""
-    };
-    Err(Failure::new(problem)
-        .advise(format!("Raise its maxmemory and run the command again{other}.")))
 }
 
 fn take(session: &mut Session, step: &Step) -> Result<(), Failure> {

@@ -166,6 +166,7 @@ fn give(layout: &mut Layout, owner: NodeId, slots: &SlotSet) {
             node.slots = node.slots.union(slots);
         } else if node.slots.intersects(slots) {
             node.slots = node.slots.difference(slots);
+            node.is_full = false;
         }
     }
 }

@@ -32,6 +32,8 @@ pub struct RegionStatus {
     pub error: Option<String>,
     /// The keys of all its primaries.
     pub keys: u64,
+    /// The primaries that refuse writes for lack of memory.
+    pub full: Vec<String>,
     /// The keys with tombstones.
     pub tombstones: u64,
     /// The oldest version of the merge rules that one of its primaries uses.
@@ -107,6 +109,7 @@ impl RegionStatus {
     fn read(&mut self, primaries: &[Primary]) {
         for Primary { address, info, settings } in primaries {
             self.keys += info.keys();
+            self.full.extend(info.is_full().then(|| address.to_string()));
             self.tombstones += info.number("region_tombstones").unwrap_or(0);
             // A new node without slots gets the settings with its first slot.
             let is_spare = info.text("cluster_enabled") == "1" && info.keys() == 0;

@@ -6,15 +6,19 @@ use larder_remote::Connection;
 use larder_store::Thresholds;
 
 use super::source::Source;
-use super::{in_batches, primaries, values};
+use super::{Existing, in_batches, primaries, values};
 use crate::backup::{counted, total};
-use crate::info::Info;
+use crate::memory::{Amount, Room, mib, raise_limit};
 use crate::operation::{Failure, Session};
 use crate::replies;
 
-/// Refuses a target that would reject or drop some of the keys.
-pub fn require_fit(session: &mut Session, source: &Source) -> Result<(), Failure> {
-    let survey = session.survey().clone();
+/// Refuses a target that would reject some of the keys. Returns a warning for each primary that will evict keys.
+pub fn require_fit(
+    session: &mut Session,
+    source: &Source,
+    existing: Existing,
+) -> Result<Vec<String>, Failure> {
+    let (survey, mut warnings) = (session.survey().clone(), Vec::new());
     for owner in survey.layout.owners() {
         let address = &owner.address;
         if survey.layout.is_standalone && survey.seed != owner.id {
@@ -24,26 +28,56 @@ pub fn require_fit(session: &mut Session, source: &Source) -> Result<(), Failure
                 failure.advise("Name the primary, or promote the replica with REPLICAOF NO ONE.")
             );
         }
-        require_room(session, source, owner)?;
+        warnings.extend(require_room(session, source, owner, existing)?);
+        require_lengths(session, source, owner)?;
         require_features(session.pool.connection(address)?, source)?;
     }
-    Ok(())
+    Ok(warnings)
 }
 
-fn require_room(session: &mut Session, source: &Source, owner: &Node) -> Result<(), Failure> {
+fn require_room(
+    session: &mut Session,
+    source: &Source,
+    owner: &Node,
+    existing: Existing,
+) -> Result<Option<String>, Failure> {
     let address = &owner.address;
-    let needed: u64 =
-        owner.slots.iter().filter_map(|slot| source.slot_bytes.get(slot.index())).sum();
-    let limit = session.survey().info(owner.id).and_then(Info::memory_limit);
+    let Some(info) = session.survey().info(owner.id).cloned() else { return Ok(None) };
+    let Some(room) = Room::of(&info, session.pool.connection(address)?)? else { return Ok(None) };
+    let sizes = owner.slots.iter().filter_map(|slot| source.slot_bytes.get(slot.index()));
+    let incoming = sizes.copied().fold(Amount::default(), Amount::plus);
+    let (size, limit) = (mib(incoming.all), mib(room.limit));
+    let is_merge = existing == Existing::Merge;
+    // Even a merge may overwrite every key that the target holds.
+    let emptied = Room { held: Amount::default(), ..room };
     // The files hold the original bytes, which say nothing about the size of compressed values.
     let compression = session.option(owner.id, "value-compression").ok().flatten();
     let is_plain = compression.is_none_or(|method| method == "no");
-    if let Some(limit) = limit.filter(|limit| is_plain && *limit < needed) {
+    let needed = match is_merge && info.is_full() {
+        true => room.limit_needed(incoming, 0),
+        false => emptied.limit_needed(if is_plain { incoming } else { Amount::default() }, 0),
+    };
+    if let Some(needed) = needed {
         let problem = format!(
-            "The keys for {address} need more than {needed} bytes, and its maxmemory is {limit}."
+            "The keys for {address} need about {size}. They do not fit below its maxmemory of {limit}, and its maxmemory-policy cannot evict enough."
         );
-        return Err(Failure::new(problem).advise("Raise maxmemory, or add shards."));
+        return Err(Failure::new(problem).advise(raise_limit(needed)));
     }
+    let room = if is_merge { room } else { emptied };
+    if room.limit_needed(incoming, 0).is_some() {
+        return Ok(Some(format!(
+            "Unless compression or overwritten keys make room, the {size} for {address} exceed its maxmemory, and the restore stops halfway."
+        )));
+    }
+    let (evicted, bound) =
+        (room.evicted(incoming), if is_merge || !is_plain { "up to" } else { "about" });
+    Ok((evicted > 0).then(|| {
+        format!("Node {address} will evict {bound} {} while it takes {size}.", mib(evicted))
+    }))
+}
+
+fn require_lengths(session: &mut Session, source: &Source, owner: &Node) -> Result<(), Failure> {
+    let address = &owner.address;
     let (longest, key) = (source.longest.0, values::shown(&source.longest.1));
     for option in ["proto-max-bulk-len", "client-query-buffer-limit"] {
         // A server may refuse CONFIG. It then reports a string that is too long when the string arrives.

@@ -9,6 +9,7 @@ mod source;
 mod values;
 mod whole;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use larder_base::Slot;
@@ -56,7 +57,7 @@ pub fn restore(
     session.lock()?;
     stamp::await_steady(session)?;
     session.require_inspected(|_| true)?;
-    checks::require_fit(session, source)?;
+    let evictions = checks::require_fit(session, source, existing)?;
     let region_warnings = region::check(session, source, existing)?;
     if existing == Existing::Refuse {
         checks::require_nothing_else(session, source)?;
@@ -68,6 +69,7 @@ pub fn restore(
 
     let mut plan = Plan { tasks: Vec::new(), warnings: source.warnings.iter().cloned().collect() };
     plan.warnings.extend(region_warnings);
+    plan.warnings.extend(evictions);
     if source.expired > 0 {
         plan.warnings.push(format!(
             "Left out because their TTL has passed: {}.",
@@ -80,6 +82,17 @@ pub fn restore(
             counted(held, "key")
         );
         plan.tasks.push(Task::new(text, flush));
+    }
+    // Before the keys, because a full node refuses FUNCTION LOAD.
+    if !source.libraries.is_empty() {
+        let names = source
+            .libraries
+            .keys()
+            .map(|name| name.escape_debug().to_string())
+            .collect::<Vec<_>>()
+            .join(", ");
+        let text = format!("Load these function libraries on each primary: {names}");
+        plan.tasks.push(Task::new(text, |session| load_libraries(session, source)));
     }
     let keys = counted(source.keys - source.expired, "key");
     let overwriting = if existing == Existing::Merge { ", over keys of the same name" } else { "" };
@@ -95,17 +108,7 @@ pub fn restore(
         }
         write_keys(session, source, existing)
     }));
-    if !source.libraries.is_empty() {
-        let names = source
-            .libraries
-            .keys()
-            .map(|name| name.escape_debug().to_string())
-            .collect::<Vec<_>>()
-            .join(", ");
-        let text = format!("Load these function libraries on each primary: {names}");
-        plan.tasks.push(Task::new(text, |session| load_libraries(session, source)));
-    }
-    let text = "Wait for the replicas, and check that no key was lost meanwhile";
+    let text = "Wait for the replicas, and check that no primary has changed meanwhile";
     plan.tasks.push(Task::new(text, move |session| confirm(session, &terms, evicted)));
     session.execute(&plan)
 }
@@ -170,17 +173,32 @@ fn load_libraries(session: &mut Session, source: &Source) -> Result<(), Failure>
 fn write_keys(session: &mut Session, source: &Source, existing: Existing) -> Result<(), Failure> {
     let begun = now();
     in_batches(session, source, "Written", |connection, entries| {
-        let (mut commands, mut keys) = (Vec::new(), Vec::new());
+        let (mut commands, mut keys, mut checks) = (Vec::new(), Vec::new(), BTreeMap::new());
         for entry in entries {
             if !values::has_expired(entry, begun) {
-                commands.extend(values::commands(entry).map_err(Failure::new)?);
+                let own = values::commands(entry).map_err(Failure::new)?;
+                if let Some(check) =
+                    values::LengthCheck::among(&own, entry).map_err(Failure::new)?
+                {
+                    checks.insert(commands.len() + check.position, check.length);
+                }
+                commands.extend(own);
             } else if existing == Existing::Refuse {
                 // An interrupted run may have written it without its TTL.
                 commands.push(vec![b"UNLINK".to_vec(), entry.key.clone()]);
             }
             keys.resize(commands.len(), &entry.key);
         }
-        for (reply, key) in connection.pipeline(&commands)?.into_iter().zip(keys) {
+        let replies = connection.pipeline(&commands)?;
+        for (position, length) in checks {
+            let found = replies.get(position).and_then(|reply| reply.as_integer());
+            let is_short = found.is_some_and(|found| found.unsigned_abs() < length as u64);
+            // The key was evicted between two pieces, and must not stay with only the later ones.
+            if let Some(key) = keys.get(position).filter(|_| is_short) {
+                connection.call(&[b"UNLINK".as_slice(), key])?;
+            }
+        }
+        for (reply, key) in replies.into_iter().zip(keys) {
             connection.checked(reply).map_err(|error| {
                 let problem = format!("The key '{}' was refused by {error}", values::shown(key));
                 Failure { problem, ..error.into() }
@@ -270,12 +288,12 @@ fn confirm(
             "A primary has changed during the restore, so keys may be missing.",
         ));
     }
-    match total(session.survey(), |info| info.number("evicted_keys")).saturating_sub(evicted) {
-        0 => Ok(()),
-        count => Err(Failure::new(format!(
-            "The target is too small: it has evicted {} meanwhile.",
-            counted(count, "key")
-        ))
-        .advise("Raise maxmemory or add shards, and run the command again.")),
+    let count = total(session.survey(), |info| info.number("evicted_keys")).saturating_sub(evicted);
+    if count > 0 {
+        let keys = counted(count, "key");
+        session
+            .operator
+            .note(&format!("The target is at maxmemory: it has evicted {keys} meanwhile."));
     }
+    Ok(())
 }

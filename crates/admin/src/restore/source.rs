@@ -12,7 +12,11 @@ use larder_persist::rdb::Entry;
 use super::{values, whole};
 use crate::backup::files::{self, Content, Snapshot};
 use crate::backup::manifest::{self, Manifest, Shard};
+use crate::memory::Amount;
 use crate::operation::Failure;
+
+/// The memory that a key takes besides its name and its value: the head of its record, and its place in a table.
+const KEY_OVERHEAD: usize = 48;
 
 /// Verified files, and what a target must offer to hold them.
 pub struct Source {
@@ -22,8 +26,8 @@ pub struct Source {
     /// The number of keys, with those that have expired.
     pub keys: u64,
     pub expired: u64,
-    /// For each slot, the least memory that its keys take.
-    pub slot_bytes: Vec<u64>,
+    /// For each slot, about the memory that its keys take.
+    pub slot_bytes: Vec<Amount>,
     pub databases: BTreeSet<u64>,
     pub has_field_ttl: bool,
     /// The length of the longest argument that cannot be split, and its key.
@@ -50,7 +54,7 @@ impl Source {
             _locks: locks,
             keys: 0,
             expired: 0,
-            slot_bytes: vec![0; Slot::COUNT],
+            slot_bytes: vec![Amount::default(); Slot::COUNT],
             databases: BTreeSet::new(),
             has_field_ttl: false,
             longest: (0, Vec::new()),
@@ -145,7 +149,9 @@ impl Source {
         }
         let size = values::Size::of(&entry)?;
         if let Some(bytes) = self.slot_bytes.get_mut(Slot::of_key(&entry.key).index()) {
-            *bytes += (entry.key.len() + size.bytes) as u64;
+            let all = (entry.key.len() + size.bytes + KEY_OVERHEAD) as u64;
+            let without_ttl = if entry.deadline.is_none() { all } else { 0 };
+            *bytes = bytes.plus(Amount { all, without_ttl });
         }
         self.databases.insert(entry.db);
         self.has_field_ttl |= values::has_field_ttl(&entry.value);

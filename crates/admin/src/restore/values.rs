@@ -104,6 +104,7 @@ pub fn commands(entry: &Entry) -> Result<Vec<Words>, String> {
                 piece.extend(element);
             }
         }
+        all.extend(length_of(&entry.value).map(|(name, _)| command(name, &[])));
         // Last, because a key that expired between two pieces would come back incomplete and without a TTL.
         all.extend(deadline.map(|deadline| command("PEXPIREAT", &[&deadline])));
     }
@@ -116,6 +117,36 @@ pub fn commands(entry: &Entry) -> Result<Vec<Words>, String> {
         }
     }
     Ok(all)
+}
+
+/// The command that counts a collection after its last piece, and the reply if no piece is missing.
+pub struct LengthCheck {
+    pub position: usize,
+    pub length: usize,
+}
+
+impl LengthCheck {
+    /// Finds the check among the [`commands`] of a key. Only a collection that is sent in pieces has one.
+    pub fn among(commands: &[Words], entry: &Entry) -> Result<Option<LengthCheck>, String> {
+        let Some((_, length)) = length_of(&entry.value).filter(|_| commands.len() > 1) else {
+            return Ok(None);
+        };
+        // UNLINK comes first, and no other command has only the key as its argument.
+        let position = commands.iter().rposition(|words| words.len() == 2);
+        let is_split = Size::of(entry)?.is_split;
+        Ok(position.filter(|_| is_split).map(|position| LengthCheck { position, length }))
+    }
+}
+
+/// The command that counts the elements of a collection, and their number.
+fn length_of(value: &Value) -> Option<(&'static str, usize)> {
+    match value.as_ref() {
+        ValueRef::List(list) => Some(("LLEN", list.len())),
+        ValueRef::Set(set) => Some(("SCARD", set.len())),
+        ValueRef::SortedSet(sorted) => Some(("ZCARD", sorted.len())),
+        ValueRef::Hash(hash) => Some(("HLEN", hash.entries().count())),
+        ValueRef::Text(_) | ValueRef::Stream(_) | ValueRef::Module(_) => None,
+    }
 }
 
 /// The value as a payload of RESTORE, without the TTLs of fields.
@@ -233,7 +264,7 @@ mod tests {
         let (small, big) = (list(3), list(1000));
         assert_eq!(
             (names(&small), names(&big)),
-            ("RESTORE".into(), "UNLINK RPUSH RPUSH PEXPIREAT".into())
+            ("RESTORE".into(), "UNLINK RPUSH RPUSH LLEN PEXPIREAT".into())
         );
         let holds = |elements, entry| is_restored_from(&list(elements).value, entry).unwrap();
         assert_eq!([2, 3, 4].map(|elements| holds(elements, &small)), [false, true, false]);

@@ -123,6 +123,9 @@ fn role(node: &Node) -> Cell {
     if sample.info.text("loading") == "1" {
         return (Style::Alarm, "loading".to_owned());
     }
+    if sample.info.is_full() {
+        return (Style::Alarm, "full".to_owned());
+    }
     match sample.info.text("role") {
         "master" => (Style::Bold, "primary".to_owned()),
         "slave" => (Style::Plain, "replica".to_owned()),
@@ -141,7 +144,7 @@ fn limit(info: &Info) -> Cell {
     };
     let share = info.number("used_memory").unwrap_or(0) as f64 / limit as f64;
     // Where nothing is evicted, a full memory refuses writes.
-    let is_full = share > 0.9 && info.text("maxmemory_policy") == "noeviction";
+    let is_full = share > 0.9 && !info.can_evict();
     (if is_full { Style::Alarm } else { Style::Plain }, percent(share))
 }
 

@@ -292,17 +292,24 @@ fn a_stored_backup_of_the_first_version_is_restored() {
 }
 
 #[test]
-fn a_target_that_evicts_restored_keys_fails_the_restore() {
+fn a_target_that_evicts_restored_keys_says_so() {
     let (from, to) = (Folder::new("backup-many"), Folder::new("backup-evicting"));
     let source = lone(&from, &[]);
     let script = "for i = 1, 800 do redis.call('SET', i, string.rep('x', 10000)) end";
     assert_eq!(source.ask(&format!("EVAL \"{script}\" 0")), ["nil"]);
     assert_eq!(source.ask("SAVE"), ["OK"]);
-    // The values alone would fit, so only the eviction shows that the server needs more.
     let target = lone(
         &to,
         &["--maxmemory", "8100000", "--maxmemory-policy", "allkeys-lru", "--workers", "1"],
     );
-    let said = tool("restore", target.port, &from.0, &[]).unwrap_err();
-    assert!(said.contains("it has evicted"), "{said}");
+    let said = tool("restore", target.port, &from.0, &[]).unwrap();
+    assert!(said.contains("will evict about") && said.contains("it has evicted"), "{said}");
+
+    // This list is evicted between its pieces.
+    let script = "for i = 1, 900 do redis.call('RPUSH', 'list', string.rep('x', 10000)) end";
+    source.ask("FLUSHALL");
+    source.ask(&format!("EVAL \"{script}\" 0"));
+    assert_eq!(source.ask("SAVE"), ["OK"]);
+    tool("restore", target.port, &from.0, &["--replace"]).unwrap();
+    assert_eq!(target.ask("LLEN list"), ["0"]);
 }

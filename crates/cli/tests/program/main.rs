@@ -23,6 +23,7 @@ mod evictions;
 mod failover;
 mod first_steps;
 mod forwarding;
+mod full_cache;
 mod harness;
 mod http;
 mod manual;

@@ -187,7 +187,7 @@ fn keys_that_move_with_their_slot_raise_no_keyspace_events() {
 }
 
 #[test]
-fn a_target_that_is_too_small_evicts_nothing() {
+fn a_target_that_is_too_small_keeps_its_keys_under_noeviction() {
     let (folder, source) = (Folder::new("move-small"), free_ports(2));
     let (_nodes, target) = (join(&folder, source, 2), source + 1);
     let fill = |port: u16, tag: &str, count: usize| {
@@ -199,7 +199,7 @@ fn a_target_that_is_too_small_evicts_nothing() {
     let info = ask(target, "INFO memory");
     let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap();
     let limit = used.parse::<usize>().unwrap() + (4 << 20);
-    let line = format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru");
+    let line = format!("CONFIG SET maxmemory {limit} maxmemory-policy noeviction");
     assert_eq!(ask(target, &line), "OK");
     begin(source, "3300 3300", target);
     assert_eq!(wait_for_end(source).0, "failed");

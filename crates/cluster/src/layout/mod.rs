@@ -53,7 +53,7 @@ pub struct Node {
     pub health: Health,
     /// False with `cluster-replica-no-failover yes`.
     pub may_fail_over: bool,
-    /// It is at `maxmemory` and evicts nothing, so it refuses writes.
+    /// It is at `maxmemory` and has nothing to evict, so it refuses writes.
     pub is_full: bool,
     /// Its own table of slot owners differs from this layout.
     pub disagrees: bool,

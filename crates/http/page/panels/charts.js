@@ -1,4 +1,4 @@
-// Requests, hit ratio, latency, memory and replication lag since the page was opened, for at most ten minutes.
+// Requests, hit ratio, latency, memory, evictions, errors and replication lag since the page was opened, for at most ten minutes.
 
 import { chart, roundUp } from "../chart.js";
 import { html } from "../dom.js";
@@ -19,6 +19,8 @@ const FIGURES = [
   { title: "Hit ratio", series: [["hitRatio", ""]], format: format.percent, top: () => 1 },
   { title: "Latency", series: [["p99", "p99"], ["p50", "p50"]], format: format.micros, top: (most) => roundUp(Math.max(most, 10), 1000) },
   { title: "Memory", series: [["memory", "all nodes"]], format: format.bytes, top: (most) => roundUp(most * 1.05, 1024) },
+  { title: "Evictions", series: [["evictions", "keys"]], format: format.rate, top: (most) => roundUp(Math.max(most, 10), 1000) },
+  { title: "Errors", series: [["errors", "all"], ["oomErrors", "OOM"]], format: format.rate, top: (most) => roundUp(Math.max(most, 10), 1000) },
   { title: "Replication lag", series: [["lag", "largest"]], format: format.bytes, top: (most) => roundUp(Math.max(most, 1024), 1024) },
 ];
 

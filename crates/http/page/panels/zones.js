@@ -54,7 +54,7 @@ function shardHead(shard, { status }) {
 function stateOf(node) {
   switch (node.health) {
     case "up":
-      return ["good", "up"];
+      return node.full ? ["warn", "full"] : ["good", "up"];
     case "unready":
       return ["warn", node.role === "replica" ? "not in sync" : "not ready"];
     case "unknown":

@@ -29,6 +29,11 @@ pub struct Details {
     hits: Option<u64>,
     misses: Option<u64>,
     requests: Option<u64>,
+    evictions: Option<u64>,
+    /// Error replies other than redirects.
+    errors: Option<u64>,
+    /// The errors that were refusals for lack of memory.
+    oom_errors: u64,
     /// Requests by the upper bound of their run time in microseconds.
     latency: Option<BTreeMap<u64, u64>>,
     keys: Option<KeyStats>,
@@ -97,11 +102,20 @@ impl Details {
             line.strip_prefix("calls=")?.split(',').next()?.parse::<u64>().ok()
         });
         let slow = slow.iter().flat_map(items).filter_map(|entry| slow_command(entry, viewer));
+        let errors = |code: &str| {
+            let count = info.part(&format!("errorstat_{code}"), "count");
+            count.and_then(|count| count.parse::<u64>().ok()).unwrap_or(0)
+        };
         Details {
             run_id: info.text("run_id").to_owned(),
             clients: info.number("connected_clients"),
             hits: info.number("keyspace_hits"),
             misses: info.number("keyspace_misses"),
+            evictions: info.number("evicted_keys"),
+            errors: info
+                .number("total_error_replies")
+                .map(|all| all.saturating_sub(errors("MOVED")).saturating_sub(errors("ASK"))),
+            oom_errors: errors("OOM"),
             requests: sections.as_ref().map(|_| calls.fold(0, u64::saturating_add)),
             latency: latency.as_ref().map(|reply| latencies(reply, is_counted)),
             keys: keys.as_ref().map(|reply| key_stats(reply, viewer)),

@@ -37,6 +37,16 @@ pub fn layout(host: &dyn Host, viewer: &dyn Viewer) -> Option<Layout> {
     Some(layout)
 }
 
+/// The same, and whether this node is full. Gossip does not tell that of the others.
+pub fn layout_with_memory(host: &dyn Host, viewer: &dyn Viewer) -> Option<Layout> {
+    let mut layout = layout(host, viewer)?;
+    let info = viewer.read(&["INFO", "memory", "keyspace"]);
+    if let Some(own) = host.id().and_then(|id| layout.node_mut(id)) {
+        own.is_full = info.is_some_and(|reply| Info::parse(text(&reply)).is_full());
+    }
+    Some(layout)
+}
+
 fn read_roster(layout: &mut Layout, roster: &Value) {
     let names = |map: &Value, list: &str, id: NodeId| {
         field(map, list).map(items).unwrap_or_default().iter().any(|one| text(one) == id.as_str())

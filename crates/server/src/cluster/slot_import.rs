@@ -45,7 +45,9 @@ const BEAT: Duration = Duration::from_secs(1);
 const HURRY: Duration = Duration::from_micros(200);
 /// Clients wait this long at most for the source's decision, so that they are not redirected back and forth.
 const DECISION_MS: i64 = 1000;
-/// An import stops when less than this part of `maxmemory` is free, before anything has to be evicted.
+/// An import goes on evicting until memory is at most this far above `maxmemory`.
+const EXCESS_BYTES_MAX: usize = 64 << 10;
+/// Without an evicting policy, an import stops when less than this part of `maxmemory` is free, so that clients can still write.
 const HEADROOM_SHARE: usize = 50;
 /// Replicas that say a lower version do not know these words.
 const FIRST_VERSION: u32 = 0x0009_0000;
@@ -328,9 +330,35 @@ impl<'s> Import<'s> {
         })
     }
 
-    /// An import never evicts: imported keys cannot be evicted yet, so a target that is too small would lose all its own keys and
-    /// fail all the same.
-    fn check_room(&self, bytes: usize) -> Result<(), End> {
+    /// Evicts the target's own keys as a client's write would. The imported ones cannot be evicted before the move is complete.
+    fn make_room(&mut self) -> Result<(), End> {
+        let server = self.server;
+        while server.is_out_of_memory() {
+            let (mut state, mut ready) = (server.applier_state.lock(), Vec::new());
+            let has_room = server.make_room(now(), &mut self.rng, &mut state.stats, &mut ready);
+            server.serve_ready(&mut ready, now(), &mut state.stats, &mut self.rng);
+            drop(state);
+            if !has_room {
+                return End::because(
+                    "OOM command not allowed when used memory > 'maxmemory'. The target has no key left to evict: raise its maxmemory, or move fewer slots.",
+                );
+            }
+            if server.memory_excess() <= EXCESS_BYTES_MAX {
+                break;
+            }
+            // The source's messages are not read meanwhile.
+            self.job.heard();
+            self.check()?;
+            self.wait_for_pause()?;
+        }
+        Ok(())
+    }
+
+    /// Makes sure that a command of so many bytes may be applied.
+    fn check_room(&mut self, bytes: usize) -> Result<(), End> {
+        if self.server.settings.eviction.is_some() {
+            return self.make_room();
+        }
         let server = self.server;
         let limit = server.maxmemory.load(Ordering::Relaxed);
         if limit == 0 {
@@ -340,7 +368,7 @@ impl<'s> Import<'s> {
         // The value is stored, and copied into the replication backlog.
         if used.saturating_add(bytes.saturating_mul(2)) > limit - limit / HEADROOM_SHARE {
             return End::because(
-                "OOM command not allowed when used memory > 'maxmemory'. An import evicts no keys: raise maxmemory on the target, or move fewer slots.",
+                "OOM command not allowed when used memory > 'maxmemory'. The policy is noeviction: raise maxmemory on the target, or move fewer slots.",
             );
         }
         Ok(())

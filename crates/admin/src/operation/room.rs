@@ -1,0 +1,149 @@
+//! What slot moves and changed options do to nodes that have `maxmemory`: a warning for what is evicted, and a refusal for what
+//! cannot fit. It must never change a node.
+
+use larder_base::number::parse_memory;
+use larder_cluster::{NodeId, SlotSet};
+
+use super::failure::Failure;
+use super::session::Session;
+use super::{measure, slot_moves};
+use crate::info::Info;
+use crate::memory::{Amount, Evicts, Room, mib, raise_limit};
+
+/// One atomic move brings at most this part of what an evicting target can hold, because arriving keys cannot be evicted.
+const BATCH_SHARE: u64 = 4;
+
+fn room_of(session: &mut Session, id: NodeId) -> Result<Option<Room>, Failure> {
+    let Some(info) = session.survey().info(id).cloned() else { return Ok(None) };
+    let address = session.node(id)?.address.clone();
+    Ok(Room::of(&info, session.pool.connection(&address)?)?)
+}
+
+/// Refuses slots that cannot fit into their target. Returns a warning if the target evicts keys for them.
+pub(super) fn check_move(
+    session: &mut Session,
+    to: NodeId,
+    slots: &SlotSet,
+) -> Result<Option<String>, Failure> {
+    let Some(room) = room_of(session, to)? else { return Ok(None) };
+    let (survey, sizes) = (session.survey().clone(), measure::bytes(session, slots)?);
+    let mut incoming = Amount::default();
+    for owner in survey.layout.owners().filter(|owner| owner.slots.intersects(slots)) {
+        let own = sizes.iter().filter(|(slot, _)| owner.slots.contains(**slot));
+        let all = own.map(|(_, bytes)| bytes).sum();
+        incoming = incoming.plus(match survey.info(owner.id) {
+            Some(info) if room.evicts == Evicts::KeysWithTtl => {
+                Amount::sampled(all, info, session.pool.connection(&owner.address)?)?
+            }
+            _ => Amount { all, without_ttl: all },
+        });
+    }
+    let is_whole =
+        !session.options.key_by_key && survey.state(to).is_some_and(|it| it.moves_whole_slots);
+    // Larder 0.1 evicts nothing for an atomic move.
+    let is_old = survey.info(to).is_some_and(|it| it.text("larder_version").starts_with("0.1."));
+    let at_once = match is_whole {
+        true if is_old => room.held.all + incoming.all,
+        true => sizes.values().copied().max().unwrap_or(0),
+        false => 0,
+    };
+    let name = survey.layout.name(to);
+    if let Some(needed) = room.limit_needed(incoming, at_once) {
+        let is_for_whole = room.limit_needed(incoming, 0).is_none();
+        let reason = match (is_for_whole, is_old) {
+            (true, true) => "Larder 0.1 evicts no keys for an atomic move",
+            (true, false) => "the largest slot does not fit at once",
+            (false, _) => "its maxmemory-policy cannot evict enough",
+        };
+        let mut advice = raise_limit(needed);
+        if is_for_whole && slot_moves::whole_slots_only(&survey).is_none() {
+            advice += " Or add --key-by-key.";
+        }
+        let size = mib(incoming.all);
+        let problem =
+            format!("Node {name} is too full: its new slots hold about {size}, and {reason}.");
+        return Err(Failure::new(problem).advise(advice));
+    }
+    let evicted = room.evicted(incoming);
+    Ok((evicted > 0).then(|| {
+        format!(
+            "Node {name} will evict about {} to make room for the {} of its new slots.",
+            mib(evicted),
+            mib(incoming.all)
+        )
+    }))
+}
+
+/// The first of `slots` that an evicting target can take in one atomic move; at least one.
+pub(super) fn batch(session: &mut Session, to: NodeId, slots: SlotSet) -> Result<SlotSet, Failure> {
+    let Some(room) = room_of(session, to)?.filter(|room| room.evicts != Evicts::Nothing) else {
+        return Ok(slots);
+    };
+    let most = room.limit.saturating_sub(room.fixed + room.unevictable(room.held)) / BATCH_SHARE;
+    let (sizes, mut sum) = (measure::bytes(session, &slots)?, 0);
+    let fitting = slots.iter().take_while(|slot| {
+        let (before, size) = (sum, sizes.get(slot).copied().unwrap_or(0));
+        sum += size;
+        before == 0 || sum <= most
+    });
+    Ok(fitting.collect())
+}
+
+/// Refuses options that leave a node no room for any key. Returns a warning if it would evict keys or refuse writes.
+pub(super) fn check_options(
+    session: &mut Session,
+    id: NodeId,
+    options: &[(String, String)],
+) -> Result<Option<String>, Failure> {
+    let new = |name: &str| {
+        options.iter().find(|(it, _)| it.eq_ignore_ascii_case(name)).map(|(_, value)| &**value)
+    };
+    let (limit, policy) = (new("maxmemory"), new("maxmemory-policy"));
+    let backlog = new("repl-backlog-size").and_then(|text| parse_memory(text.as_bytes()));
+    let ignores = new("replica-ignore-maxmemory").or(new("slave-ignore-maxmemory"));
+    let changes_size = limit.is_some() || backlog.is_some();
+    let is_concerned = changes_size || policy.is_some() || ignores.is_some();
+    let Some(info) = session.survey().info(id).filter(|_| is_concerned).cloned() else {
+        return Ok(None);
+    };
+    // The node itself refuses a value that cannot be read.
+    let limit = limit.map_or(info.memory_limit(), |text| limit_in_bytes(text, &info));
+    let Some(limit) = limit.filter(|limit| *limit > 0) else { return Ok(None) };
+    let (evicts, address) =
+        (policy.map_or(info.evicts(), Evicts::of), session.node(id)?.address.clone());
+    let mut room = Room::measure(limit, evicts, &info, session.pool.connection(&address)?)?;
+    if let Some(backlog) = backlog.filter(|_| info.backlog_bytes() > 0) {
+        room.fixed = (room.fixed - info.backlog_bytes()).saturating_add(backlog.min(1 << 60));
+    }
+    if changes_size && room.fixed >= limit {
+        let problem = format!(
+            "A maxmemory of {limit} bytes leaves node {address} no room for keys: it needs about {} for itself and its replication backlog.",
+            mib(room.fixed)
+        );
+        return Err(
+            Failure::new(problem).advise("Give sizes with their unit, as in `maxmemory 4gb`.")
+        );
+    }
+    if info.is_replica() {
+        let present = session.option(id, "replica-ignore-maxmemory")?;
+        if !ignores.or(present.as_deref()).is_some_and(|it| it.eq_ignore_ascii_case("no")) {
+            return Ok(None);
+        }
+    }
+    // A full cache is always within a hundredth of its limit.
+    let (evicted, noise) = (room.evicted(Amount::default()), limit / 100);
+    let eviction = (evicted > noise)
+        .then(|| format!("evict about {} of its {} of data", mib(evicted), mib(room.held.all)));
+    let refusal = (room.fixed + room.unevictable(room.held) + noise >= limit)
+        .then(|| "refuse writes, because its maxmemory-policy cannot evict enough".to_owned());
+    let effects: Vec<String> = eviction.into_iter().chain(refusal).collect();
+    Ok((!effects.is_empty()).then(|| format!("Node {address} will {}.", effects.join(", and "))))
+}
+
+/// INFO lacks the limit of a control group, so a percentage may stand for less than this.
+fn limit_in_bytes(text: &str, info: &Info) -> Option<u64> {
+    match text.strip_suffix('%') {
+        Some(share) => (info.number("total_system_memory")? / 100).checked_mul(share.parse().ok()?),
+        None => parse_memory(text.as_bytes()),
+    }
+}
