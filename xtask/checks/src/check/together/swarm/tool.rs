@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::features::{FULL, MAXMEMORY, TLS, USERS};
+use super::features::{MAXMEMORY, NOEVICTION, TLS, USERS};
 use super::stage::{Finding, HOME, PASSWORD, nap};
 use super::world::World;
 use crate::process::Patience;
@@ -96,13 +96,8 @@ impl World {
                 return Ok(run);
             }
             let lacks_memory = ["memory", "evict", "OOM"].iter().any(|it| run.output.contains(it));
-            if lacks_memory && self.features.has_any(FULL) && !is_unlimited {
-                let last =
-                    run.output.lines().rfind(|it| it.contains("memory") || it.contains("evict"));
-                self.stage.report(
-                    "job-fails-on-full-cache",
-                    format!("{line}: {}", last.unwrap_or("OOM")),
-                );
+            // Data that may not be evicted needs more memory, as the tool advises. With any other policy the job must work.
+            if lacks_memory && self.features.has(NOEVICTION) && !is_unlimited {
                 self.set_maxmemory("0")?;
                 is_unlimited = true;
                 continue;
