@@ -55,15 +55,15 @@ impl Amount {
         let asks: Vec<Vec<&[u8]>> = keys
             .flat_map(|key| [vec![b"MEMORY".as_slice(), b"USAGE", key], vec![b"PTTL", key]])
             .collect();
-        let (mut seen, mut without_ttl) = (0.0, 0.0);
+        let (mut seen, mut without_ttl) = (0_u128, 0_u128);
         for [size, ttl] in connection.pipeline(&asks)?.as_chunks().0 {
             // A key may have expired or moved since it was drawn.
-            let size = size.as_integer().unwrap_or(0) as f64;
+            let size = u128::from(size.as_integer().unwrap_or(0).unsigned_abs());
             seen += size;
-            without_ttl += if ttl.as_integer() == Some(-1) { size } else { 0.0 };
+            without_ttl += if ttl.as_integer() == Some(-1) { size } else { 0 };
         }
-        let share = without_ttl / f64::max(seen, 1.0);
-        Ok(Amount { all, without_ttl: (all as f64 * share) as u64 })
+        let part = u128::from(all).saturating_mul(without_ttl) / seen.max(1);
+        Ok(Amount { all, without_ttl: u64::try_from(part).unwrap_or(all) })
     }
 }
 
