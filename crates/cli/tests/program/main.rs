@@ -26,6 +26,7 @@ mod forwarding;
 mod full_cache;
 mod harness;
 mod http;
+mod large_values;
 mod manual;
 mod memcached;
 mod memcached_copies;

@@ -123,3 +123,32 @@ fn a_replica_explains_xgroup_but_refuses_its_writes() {
     assert!(replica.ask("XGROUP HELP")[0].starts_with("XGROUP"));
     assert!(replica.ask("XGROUP CREATE key group 0 MKSTREAM")[0].starts_with("READONLY"));
 }
+
+#[test]
+fn the_short_paths_check_each_request_of_a_limited_user() {
+    let folder = Folder::new("paths-rights");
+    let server = Server::in_folder(&folder, &[]);
+    assert_eq!(server.ask("MSET own 1 readable 2 secret 3"), ["OK"]);
+    assert_eq!(server.ask("ACL SETUSER app on >example ~own %R~readable +get +set +incr"), ["OK"]);
+    let mut client = server.connect();
+    assert_eq!(client.ask("AUTH app example"), ["OK"]);
+    let exchanges = [
+        ("GET own", "$1"),
+        ("GET secret", "-NOPERM"),
+        ("GET readable", "$1"),
+        ("INCR own", ":2"),
+        ("INCR readable", "-NOPERM"),
+        ("SET own 5", "+OK"),
+        ("DECR own", "-NOPERM"),
+    ];
+    let pipeline: String = exchanges.iter().map(|(line, _)| format!("{line}\r\n")).collect();
+    std::io::Write::write_all(client.0.get_mut(), pipeline.as_bytes()).unwrap();
+    let lines = std::io::BufRead::lines(&mut client.0).map(Result::unwrap);
+    let heads = lines.filter(|line| line.starts_with(['$', '-', ':', '+']));
+    for ((request, wanted), reply) in exchanges.iter().zip(heads) {
+        assert!(reply.starts_with(wanted), "{request}: {reply}");
+    }
+    assert_eq!(server.ask("MGET own readable"), ["5", "2"]);
+    assert_eq!(server.ask("ACL SETUSER app resetkeys"), ["OK"]);
+    assert!(client.ask("GET own")[0].starts_with("NOPERM"));
+}
