@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::names::OperandNames;
 use super::number::floor;
-use super::value::Value;
 
 /// A register of the running function.
 pub type Reg = u8;
@@ -20,15 +19,6 @@ impl Operand {
     /// The operand for a constant, if its number is small enough.
     pub fn constant(number: u32) -> Option<Operand> {
         u16::try_from(number).ok()?.checked_add(Operand::FIRST_CONSTANT).map(Operand)
-    }
-
-    /// The value among the registers and constants of a function.
-    #[inline(always)]
-    pub fn value<'v>(self, registers: &'v [Value], constants: &'v [Value]) -> Option<&'v Value> {
-        match self.0.checked_sub(Operand::FIRST_CONSTANT) {
-            None => registers.get(usize::from(self.0)),
-            Some(constant) => constants.get(usize::from(constant)),
-        }
     }
 
     /// `None` for a constant.

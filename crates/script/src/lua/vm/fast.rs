@@ -226,7 +226,7 @@ impl Window<'_> {
 
     #[inline(always)]
     fn operand(&self, operand: Operand) -> Option<&Value> {
-        operand.value(self.registers, self.constants)
+        read(operand, self.registers, self.constants)
     }
 
     #[inline(always)]
@@ -268,8 +268,8 @@ impl Window<'_> {
     #[inline(always)]
     fn set_element(&mut self, table: Reg, key: Operand, value: Operand) -> Option<()> {
         let &Value::Table(id) = self.register(table)? else { return None };
-        let key = key.value(self.registers, self.constants)?;
-        let value = value.value(self.registers, self.constants)?;
+        let key = read(key, self.registers, self.constants)?;
+        let value = read(value, self.registers, self.constants)?;
         let table = self.tables.get_mut(id.0).filter(|table| table.is_plain())?;
         let element = match *key {
             Value::Number(index) => table.element_mut(index)?,
@@ -329,5 +329,14 @@ impl Window<'_> {
         }
         strings.charge(WORK_PER_ITERATION);
         Some(self.branch(next, true))
+    }
+}
+
+/// The value of an operand among the registers and constants of a function.
+#[inline(always)]
+fn read<'v>(operand: Operand, registers: &'v [Value], constants: &'v [Value]) -> Option<&'v Value> {
+    match operand.0.checked_sub(Operand::FIRST_CONSTANT) {
+        None => registers.get(usize::from(operand.0)),
+        Some(constant) => constants.get(usize::from(constant)),
     }
 }
