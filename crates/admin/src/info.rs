@@ -4,7 +4,23 @@ use std::collections::HashMap;
 
 use larder_cluster::layout::Address;
 
-use crate::memory::Evicts;
+/// The keys that a `maxmemory-policy` may evict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evicts {
+    Nothing,
+    KeysWithTtl,
+    AnyKey,
+}
+
+impl Evicts {
+    pub fn of(policy: &str) -> Evicts {
+        match policy.to_ascii_lowercase().split('-').next() {
+            Some("allkeys") => Evicts::AnyKey,
+            Some("volatile") => Evicts::KeysWithTtl,
+            _ => Evicts::Nothing,
+        }
+    }
+}
 
 /// The fields of INFO, by name.
 #[derive(Debug, Default, Clone)]

@@ -2,7 +2,7 @@
 
 use larder_remote::{Connection, Error};
 
-use crate::info::Info;
+use crate::info::{Evicts, Info};
 
 /// The keys whose size and TTL stand for all keys of a node.
 const SAMPLE: usize = 512;
@@ -11,24 +11,6 @@ const TABLE_BYTES: u64 = 2 << 20;
 const WORKER_BYTES: u64 = 1 << 20;
 /// Estimates are rough, so data that cannot be evicted must leave this part of `maxmemory` free.
 const MARGIN_SHARE: u64 = 20;
-
-/// The keys that a `maxmemory-policy` may evict.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Evicts {
-    Nothing,
-    KeysWithTtl,
-    AnyKey,
-}
-
-impl Evicts {
-    pub fn of(policy: &str) -> Evicts {
-        match policy.to_ascii_lowercase().split('-').next() {
-            Some("allkeys") => Evicts::AnyKey,
-            Some("volatile") => Evicts::KeysWithTtl,
-            _ => Evicts::Nothing,
-        }
-    }
-}
 
 /// The memory of some keys, in bytes.
 #[derive(Clone, Copy, Debug, Default)]

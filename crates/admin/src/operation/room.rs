@@ -5,10 +5,10 @@ use larder_base::number::parse_memory;
 use larder_cluster::{NodeId, SlotSet};
 
 use super::failure::Failure;
+use super::measure;
 use super::session::Session;
-use super::{measure, slot_moves};
-use crate::info::Info;
-use crate::memory::{Amount, Evicts, Room, mib, raise_limit};
+use crate::info::{Evicts, Info};
+use crate::memory::{Amount, Room, mib, raise_limit};
 
 /// One atomic move brings at most this part of what an evicting target can hold, because arriving keys cannot be evicted.
 const BATCH_SHARE: u64 = 4;
@@ -24,6 +24,7 @@ pub(super) fn check_move(
     session: &mut Session,
     to: NodeId,
     slots: &SlotSet,
+    allows_key_by_key: bool,
 ) -> Result<Option<String>, Failure> {
     let Some(room) = room_of(session, to)? else { return Ok(None) };
     let (survey, sizes) = (session.survey().clone(), measure::bytes(session, slots)?);
@@ -56,7 +57,7 @@ pub(super) fn check_move(
             (false, _) => "its maxmemory-policy cannot evict enough",
         };
         let mut advice = raise_limit(needed);
-        if is_for_whole && slot_moves::whole_slots_only(&survey).is_none() {
+        if is_for_whole && allows_key_by_key {
             advice += " Or add --key-by-key.";
         }
         let size = mib(incoming.all);

@@ -133,9 +133,12 @@ pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<Vec<String>,
             check_replication_login(session, *node, *primary)?;
         }
     }
+    let allows_key_by_key = slot_moves::whole_slots_only(session.survey()).is_none();
     incoming
         .iter()
-        .filter_map(|(to, slots)| room::check_move(session, *to, slots).transpose())
+        .filter_map(|(to, slots)| {
+            room::check_move(session, *to, slots, allows_key_by_key).transpose()
+        })
         .collect()
 }
 
