@@ -559,8 +559,10 @@ impl<'k> View<'k> {
     }
 
     /// Stores a record whose key is absent. `None` if its slot is not locked: see [`View::take_strayed`].
-    fn add(&mut self, mut record: Record, impact: Impact) -> Option<Spot> {
-        let at = self.locate(record.key());
+    /// `key` is the caller's copy of the key, whose place is usually known without hashing it again.
+    fn add(&mut self, key: &[u8], mut record: Record, impact: Impact) -> Option<Spot> {
+        debug_assert!(key == record.key(), "a record is stored under its own key");
+        let at = self.locate(key);
         let Some(guard) = self.guard(at.slot) else {
             (self.strayed, self.has_refused_write) = (true, true);
             return None;
@@ -573,8 +575,7 @@ impl<'k> View<'k> {
         record.as_mut().set_eviction_bits(bits);
         record.as_mut().set_lanes(self.keyspace.lanes().saved());
         if self.keyspace.observed() {
-            let key = record.key().to_vec();
-            self.notify(&key, EventClass::New, "new");
+            self.notify(key, EventClass::New, "new");
         }
         let (db, now, keyspace) = (self.db, self.now, self.keyspace);
         let (when, wake) = (record.deadline(), wake(record.as_ref()));

@@ -47,6 +47,12 @@ impl Codec {
         matches!(self, Codec::Resp(codec) if codec.split.is_some())
     }
 
+    /// See [`RespCodec::last_long`].
+    #[inline]
+    pub fn last_long(&self) -> usize {
+        if let Codec::Resp(codec) = self { codec.last_long } else { 0 }
+    }
+
     /// Bytes that the first request of the input still lacks, at least.
     pub fn wanted(&self) -> usize {
         match self {
@@ -97,6 +103,8 @@ pub struct RespCodec {
     pub parser: RequestParser,
     /// What stands before the input in that request, if the input begins with a long argument.
     pub split: Option<Box<SplitRequest>>,
+    /// The length of the long argument of the last request; 0 if it had none. The next request is likely to be similar.
+    pub last_long: usize,
     /// Bytes that the request still lacks, at least.
     pub wanted: usize,
 }

@@ -2,6 +2,7 @@
 //! What is said, `cluster::replication::Link` knows; how requests are repeated, `durability::apply` knows.
 
 mod copying;
+mod prefetch;
 
 use std::io;
 use std::net::ToSocketAddrs;
@@ -22,6 +23,7 @@ use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::request::{RequestLimits, RequestParser, Step};
 use larder_store::DbIndex;
 use parking_lot::MutexGuard;
+use smallvec::SmallVec;
 
 use super::host::ReplicationHost;
 use super::primary::{Intake, LinkState, Primary};
@@ -622,12 +624,15 @@ impl<'s, 'a> Call<'s, 'a> {
         let max_bulk = usize::try_from(TEXT_BYTES_MAX).unwrap_or(usize::MAX);
         let limits =
             RequestLimits { max_bulk, max_args: usize::MAX >> 2, ..RequestLimits::default() };
-        let (mut ranges, mut used) = (Vec::new(), 0);
+        let (mut ranges, mut used, mut fetched) = (Vec::new(), 0, 0);
         let mut applier_state = server.applier_state.lock();
         let mut result = Ok(());
         self.held_back = false;
         loop {
             let text = self.input.get(used..).unwrap_or(&[]);
+            if used >= fetched {
+                fetched = used + prefetch::fetch(&server.keyspace, self.applier.database(), text);
+            }
             let step = self.parser.next(text, &limits, &mut ranges);
             let (consumed, source) = match step {
                 Ok(Step::Request { consumed }) => (consumed, text),
@@ -643,7 +648,7 @@ impl<'s, 'a> Call<'s, 'a> {
                 result = Err(End::Changed);
                 break;
             }
-            let words: Vec<&[u8]> = ranges.iter().map(|range| range.of(source)).collect();
+            let words: SmallVec<[&[u8]; 8]> = ranges.iter().map(|range| range.of(source)).collect();
             if server.restrictions.has(Restriction::Paused) && self.holds(Args::new(&words)) {
                 self.held_back = true;
                 break;

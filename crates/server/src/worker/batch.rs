@@ -42,6 +42,8 @@ const ARENA: usize = 16 * READ_MAX;
 /// A read is not worth its system call with less room than this.
 const ROOM_MIN: usize = 16 * 1024;
 
+/// Bytes read at first from a connection that is likely to send a long argument, which has to be copied as far as it is in them.
+const HEAD_READ_MAX: usize = 2048;
 /// Room behind a long argument for the options of its request. A read that leaves some of it free has emptied the socket.
 const TAIL_ROOM: usize = 128;
 /// A socket is read straight into a long argument's buffer while that has at most this much room, which bounds one read.
@@ -273,11 +275,12 @@ impl Batch {
 
     /// Bytes that the next read from this connection takes at most.
     pub fn room_for(&self, client: &Client) -> usize {
-        if reads_directly(client) { client.connection.input.room() } else { self.room() }
-    }
-
-    fn room(&self) -> usize {
-        READ_MAX.min(self.arena.len() - self.filled)
+        let connection = &client.connection;
+        if reads_directly(client) {
+            return connection.input.room();
+        }
+        let expects_long = connection.codec.last_long() > 0 && connection.input.is_empty();
+        (self.arena.len() - self.filled).min(if expects_long { HEAD_READ_MAX } else { READ_MAX })
     }
 
     /// Reads from a connection and parses what came. The caller has seen that it is not full.
@@ -292,7 +295,7 @@ impl Batch {
             return outcome;
         }
         let from = self.filled;
-        let until = from + self.room();
+        let until = from + self.room_for(client);
         let Some(room) = self.arena.get_mut(from..until) else { return ReadOutcome::WouldBlock };
         let outcome = client.connection.read(room);
         if let ReadOutcome::Bytes(count) = outcome {
@@ -561,6 +564,10 @@ impl Batch {
         client.connection.batched = false;
         let Some(piece) = self.pieces.get_mut(number) else { return };
         client.connection.codec.resp().wanted = piece.wanted;
+        if !piece.requests.is_empty() {
+            client.connection.codec.resp().last_long =
+                piece.long.as_ref().map_or(0, |long| long.len());
+        }
         if piece.split.is_some() && !piece.requests.is_empty() {
             return Self::give_long_back(piece, &self.requests, &self.ranges, client, used);
         }
@@ -573,7 +580,9 @@ impl Batch {
         {
             let (head, begun) = rest.split_at(len);
             codec.split = Some(Box::new(SplitRequest { bytes: head.to_vec(), args }));
-            let mut input = Vec::with_capacity(begun.len() + room_ahead(begun.len(), piece.wanted));
+            // A client that has just sent such an argument is trusted to send this one too.
+            let shown = begun.len().max(codec.last_long.min(DIRECT_READ_MAX) / 8);
+            let mut input = Vec::with_capacity(begun.len() + room_ahead(shown, piece.wanted));
             input.extend_from_slice(begun);
             client.connection.input = input.into();
             return;

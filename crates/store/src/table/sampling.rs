@@ -1,5 +1,4 @@
 //! Reads runs of neighbouring buckets, for eviction. In a run, the first bucket follows the last.
-#![expect(clippy::cast_possible_truncation, reason = "an address fits a word")]
 
 use std::ops::Range;
 

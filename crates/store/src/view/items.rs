@@ -85,7 +85,7 @@ impl View<'_> {
         };
         match spot {
             Some(spot) => self.replace(spot, record, Impact::Changed),
-            None => drop(self.add(record, Impact::Changed)),
+            None => drop(self.add(key, record, Impact::Changed)),
         }
     }
 

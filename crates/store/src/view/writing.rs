@@ -62,7 +62,7 @@ impl View<'_> {
                 spot
             }
             None => self
-                .add(Record::boxed(key, T::fresh().wrap(), None), Impact::Changed)
+                .add(key, Record::boxed(key, T::fresh().wrap(), None), Impact::Changed)
                 .ok_or(WrongType)?,
         };
         self.edit(spot, key, found.is_none())
@@ -114,7 +114,7 @@ impl View<'_> {
             return self.replace(spot, Record::integer(key, value, when), Impact::Changed);
         }
         let when = deadline_of_new(deadline);
-        self.add(Record::integer(key, value, when), Impact::Changed);
+        self.add(key, Record::integer(key, value, when), Impact::Changed);
     }
 
     /// Writes the integer that `change` makes of the string at a key, or of `None` if the key is absent. The deadline stays, and
@@ -130,7 +130,7 @@ impl View<'_> {
     ) -> Result<i64, E> {
         let Some(spot) = self.live(key) else {
             let value = change(None)?;
-            self.add(Record::integer(key, value, None), Impact::Changed);
+            self.add(key, Record::integer(key, value, None), Impact::Changed);
             return Ok(value);
         };
         let value = change(Some(self.text_at(spot)?))?;
@@ -174,7 +174,7 @@ impl View<'_> {
             let (result, impact) = edit(&mut text);
             if !text.is_empty() {
                 assert!(impact >= Impact::Quiet, "a new key is a change");
-                self.add(self.new_text(key, &text, None, true), impact);
+                self.add(key, self.new_text(key, &text, None, true), impact);
             }
             return Ok(result);
         };
@@ -218,7 +218,11 @@ impl View<'_> {
                 self.replace(spot, Record::boxed(key, value, when), Impact::Changed);
             }
             None => {
-                self.add(Record::boxed(key, value, deadline_of_new(deadline)), Impact::Changed);
+                self.add(
+                    key,
+                    Record::boxed(key, value, deadline_of_new(deadline)),
+                    Impact::Changed,
+                );
             }
         }
     }
@@ -238,7 +242,7 @@ impl View<'_> {
             }
             other => Record::boxed(key, other, when),
         };
-        self.add(record, Impact::Changed);
+        self.add(key, record, Impact::Changed);
         true
     }
 
@@ -260,7 +264,7 @@ impl View<'_> {
                 self.notify(&key, EventClass::New, "new");
             }
             None => {
-                self.add(record, Impact::Changed);
+                self.add(&key, record, Impact::Changed);
             }
         }
     }
@@ -367,7 +371,11 @@ impl View<'_> {
     /// however short it is.
     pub fn set_text(&mut self, key: &[u8], text: &[u8], deadline: Deadline, raw: bool) {
         let Some(spot) = self.live(key) else {
-            self.add(self.new_text(key, text, deadline_of_new(deadline), raw), Impact::Changed);
+            self.add(
+                key,
+                self.new_text(key, text, deadline_of_new(deadline), raw),
+                Impact::Changed,
+            );
             return;
         };
         let when = self.resolve(spot, deadline);

@@ -1,0 +1,37 @@
+//! Fetches the memory that the next commands of a primary's stream will touch. One by one, their cache misses would take
+//! two fifths of a replica's time, and in no-loss mode every write waits for that.
+
+use larder_protocol::request::{RequestLimits, RequestParser, Step};
+use larder_store::keyspace::Located;
+use larder_store::{DbIndex, Keyspace};
+use smallvec::SmallVec;
+
+/// Commands whose misses overlap.
+const GROUP: usize = 16;
+/// Bounds the work that is spent twice on parsing.
+const WINDOW_BYTES: usize = 16 << 10;
+
+/// Prefetches for the first commands of `stream`, and returns their length. It takes the first argument of each for its key:
+/// a wrong guess only wastes a fetch.
+pub(super) fn fetch(keyspace: &Keyspace, db: DbIndex, stream: &[u8]) -> usize {
+    let slots = keyspace.ahead(db);
+    let window = stream.get(..WINDOW_BYTES).unwrap_or(stream);
+    let (mut parser, limits) = (RequestParser::default(), RequestLimits::default());
+    let (mut words, mut places, mut used) = (Vec::new(), SmallVec::<[Located; GROUP]>::new(), 0);
+    while places.len() < GROUP
+        && let Some(rest) = window.get(used..)
+        && let Ok(Step::Request { consumed }) = parser.next(rest, &limits, &mut words)
+    {
+        if let Some(key) = words.get(1) {
+            let at = keyspace.locate(key.of(rest));
+            slots.slot(at);
+            places.push(at);
+        }
+        used += consumed;
+    }
+    if places.len() > 1 {
+        places.iter().for_each(|at| slots.bucket(*at));
+        places.iter().for_each(|at| slots.record(*at));
+    }
+    used
+}
