@@ -114,10 +114,10 @@ impl Budget {
         self.waits.lock().before = Duration::ZERO;
     }
 
-    /// Where writes begin to wait. The last quarter of the bound is for the snapshots' buffers, for the allocator's
-    /// overhead, and for writes that have already begun.
+    /// Where writes begin to wait. The rest of the bound is for the snapshots' buffers, for the free memory that
+    /// both allocators keep, and for writes that have already begun.
     fn threshold(&self) -> usize {
-        self.limit.load(Relaxed) / 4 * 3
+        self.limit.load(Relaxed) / 8 * 5
     }
 
     fn reserved_bytes(&self) -> usize {
@@ -265,7 +265,7 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Writes wait from 12 MiB on.
+    /// Writes wait from 10 MiB on.
     fn bounded() -> Server {
         let options: [(&[u8], &[u8]); 1] = [(b"snapshot-memory-limit", b"16mb")];
         server_with(Config::default().set(&options).expect("options").0)
@@ -290,13 +290,13 @@ mod tests {
             play(&server, &[&format!("SET {key} new")]);
             !server.is_throttled()
         });
-        assert!(written.count() < 13);
-        assert!((11 * MIB..15 * MIB).contains(&server.budget_used()));
+        assert!(written.count() < 11);
+        assert!((9 * MIB..13 * MIB).contains(&server.budget_used()));
         assert!(!server.drops_transfer(Duration::ZERO) && server.drops_transfer(STALL));
         while server.is_throttled() {
             assert!(snapshot.step(&server.keyspace, 1, &mut |_| {}));
         }
-        assert!(server.budget_used() > 8 * MIB, "writes resume long before the snapshot ends");
+        assert!(server.budget_used() > 6 * MIB, "writes resume long before the snapshot ends");
         assert!(!server.drops_transfer(STALL), "no write waits");
     }
 
@@ -307,11 +307,11 @@ mod tests {
         let join = || server.journal.join(server.journal.end()).expect("the end");
         let (_replica, syncing, transfer) = (join(), join(), server.budget.begin_transfer());
         syncing.set_budgeted(true);
-        (0..8).for_each(|_| _ = server.journal.append(DbIndex(0), &vec![b'x'; MIB]));
+        (0..7).for_each(|_| _ = server.journal.append(DbIndex(0), &vec![b'x'; MIB]));
         assert!(server.must_wait_for_budget());
-        transfer.advance(9, 10);
+        transfer.advance(10, 10);
         assert!(!server.must_wait_for_budget());
-        (0..8).for_each(|_| _ = server.journal.append(DbIndex(0), &vec![b'x'; MIB]));
+        (0..7).for_each(|_| _ = server.journal.append(DbIndex(0), &vec![b'x'; MIB]));
         assert!(server.must_wait_for_budget());
         drop((syncing, transfer));
         assert!(!server.must_wait_for_budget());
