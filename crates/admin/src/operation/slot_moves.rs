@@ -9,7 +9,7 @@ use larder_cluster::{NodeId, SlotSet};
 use super::failure::Failure;
 use super::session::Session;
 use super::{conditions, key_moves, room};
-use crate::info::Info;
+use crate::info::{Evicts, Info};
 use crate::replies::{self, Migration};
 use crate::survey::Survey;
 
@@ -54,8 +54,13 @@ pub(super) fn move_slots(
         };
         let progress = format!("{} of {} slots moved.", slots.len() - rest.len(), slots.len());
         session.operator.progress(&progress);
+        let earlier = imports_without_room(session, to);
         match move_some(session, from, to, &batch) {
             Ok(()) => failures = 0,
+            // Each further try would cost the target all keys that it can evict.
+            Err(_) if imports_without_room(session, to).iter().any(|it| !earlier.contains(it)) => {
+                avoid_atomic_moves(session, to)?;
+            }
             Err(failure) if failures + 1 == ATTEMPTS => return Err(failure),
             Err(failure) => {
                 failures += 1;
@@ -64,6 +69,32 @@ pub(super) fn move_slots(
             }
         }
     }
+}
+
+/// The names of the atomic moves that a target has ended for lack of memory. Their source only sees the connection close.
+fn imports_without_room(session: &mut Session, to: NodeId) -> Vec<String> {
+    // A node that cannot be asked leaves the failure of the move as it is.
+    let Ok(reply) = session.call(to, &["CLUSTER", "GETSLOTMIGRATIONS"]) else { return Vec::new() };
+    let failed = Migration::list(&reply).into_iter().filter(|it| it.message.starts_with("OOM"));
+    failed.map(|migration| migration.name).collect()
+}
+
+/// Goes on key by key where the target can then evict the keys that have arrived, and fails otherwise.
+fn avoid_atomic_moves(session: &mut Session, to: NodeId) -> Result<(), Failure> {
+    let survey = session.survey();
+    let problem = format!(
+        "Node {} has too little memory: what one atomic move brings does not fit at once.",
+        survey.layout.name(to)
+    );
+    let evicts = survey.info(to).is_some_and(|info| info.evicts() != Evicts::Nothing);
+    if !evicts || session.options.key_by_key || whole_slots_only(survey).is_some() {
+        return Err(Failure::new(problem).advise(
+            "Raise its maxmemory, and run the command again. It continues where it stopped.",
+        ));
+    }
+    session.options.key_by_key = true;
+    session.operator.note(&format!("{problem} The other slots move key by key."));
+    Ok(())
 }
 
 /// Why the nodes refuse to move slots key by key, if they do.

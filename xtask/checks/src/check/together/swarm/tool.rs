@@ -96,8 +96,11 @@ impl World {
                 return Ok(run);
             }
             let lacks_memory = ["memory", "evict", "OOM"].iter().any(|it| run.output.contains(it));
-            // Data that may not be evicted needs more memory, as the tool advises. With any other policy the job must work.
-            if lacks_memory && self.features.has(NOEVICTION) && !is_unlimited {
+            // Data that may not be evicted needs more memory, as the tool advises. So does a slot that must move whole: the clients
+            // use six hash tags, so one slot can fill a node. In any other case the job must work.
+            let needs_more = lacks_memory && self.features.has(NOEVICTION)
+                || run.output.contains("does not fit at once");
+            if needs_more && !is_unlimited {
                 self.set_maxmemory("0")?;
                 is_unlimited = true;
                 continue;
