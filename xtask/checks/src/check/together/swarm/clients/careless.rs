@@ -46,9 +46,10 @@ impl Client for Deaf {
 pub struct SlowScripts(Tally);
 
 const COUNTER: &str = "l:{g}scripted";
-/// Takes 15 ms. Its words are separated by tabs, because spaces separate arguments.
+/// Takes 15 ms, or less if the clock steps either way. Its words are separated by tabs, because spaces separate arguments.
 const SLOW: &str = "local\tfunction\tnow()local\tt=redis.call('TIME')return\tt[1]*1e6+t[2]end\t\
-                    local\tover=now()+15e3\twhile\tnow()<over\tdo\tend\treturn\tredis.call('INCR',KEYS[1])";
+                    local\tbegan=now()\twhile\tmath.abs(now()-began)<15e3\tdo\tend\t\
+                    return\tredis.call('INCR',KEYS[1])";
 
 impl Client for SlowScripts {
     fn step(&mut self, app: &mut App<'_>) {
