@@ -79,8 +79,10 @@ async fn a_cluster_that_changes() {
         role.starts_with("master") || role.lines().any(|line| line == "connected")
     };
     until("all replicas are in sync", || async { cluster.servers.iter().all(linked) }).await;
-    let replicas = || cluster.servers[0].cli(&["cluster", "nodes"]).matches(" slave ").count();
-    until("the seed knows all replicas", || async { replicas() == 3 }).await;
+    // A refresh may ask any node, and nothing would correct an answer that lacks a replica.
+    let knows_all =
+        |server: &Server| server.cli(&["cluster", "nodes"]).matches("slave ").count() == 3;
+    until("all nodes know all replicas", || async { cluster.servers.iter().all(knows_all) }).await;
     // Without periodic refreshes this client learns of every change by a redirect or an error.
     let client = Client::connect(cluster.config().refresh(Duration::MAX)).await.unwrap();
     over_all_slots(&client).await;
