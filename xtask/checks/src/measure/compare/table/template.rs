@@ -1,4 +1,5 @@
-//! Requests with numbers that are drawn anew for each sending. A template is encoded once, with room for their digits.
+//! Request templates for the benchmark. A template is encoded once, and its fixed-width placeholders are filled with new
+//! numbers each time it is sent.
 //!
 //! | In a template | Meaning |
 //! |---|---|
