@@ -54,24 +54,18 @@ impl Listener {
     /// # Errors
     /// When the name cannot be resolved or the address cannot be bound.
     pub fn tcp(host: &str, port: u16, backlog: i32) -> io::Result<Listener> {
-        let host = match host {
-            "*" => "0.0.0.0",
-            "::*" => "::",
-            other => other,
-        };
-        let six = host.contains(':');
-        let address = (host, port).to_socket_addrs()?.find(|address| address.is_ipv6() == six);
-        let address = address.ok_or_else(|| io::Error::other("the name has no address"))?;
-        let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
-        let fd = socket::open(family)?;
-        sockopt::set_socket_reuseaddr(&fd, true)?;
-        if address.is_ipv6() {
-            // IPv4 has a listener of its own.
-            sockopt::set_ipv6_v6only(&fd, true)?;
-        }
-        bind(&fd, &address)?;
+        let fd = bind_tcp(host, port)?;
         listen(&fd, backlog)?;
         Ok(Listener { fd, kind: Kind::Tcp, tls: None })
+    }
+
+    /// Checks that [`Listener::tcp`] could listen on this address. It only binds, because a listener would accept a client that
+    /// waits for the real server, and then reset its connection.
+    ///
+    /// # Errors
+    /// As for [`Listener::tcp`].
+    pub fn check_free(host: &str, port: u16) -> io::Result<()> {
+        bind_tcp(host, port).map(drop)
     }
 
     /// Listens on a unix socket with these permissions (octal mode) and this group, replacing a stale socket file.
@@ -140,6 +134,26 @@ impl Listener {
     }
 }
 
+fn bind_tcp(host: &str, port: u16) -> io::Result<OwnedFd> {
+    let host = match host {
+        "*" => "0.0.0.0",
+        "::*" => "::",
+        other => other,
+    };
+    let six = host.contains(':');
+    let address = (host, port).to_socket_addrs()?.find(|address| address.is_ipv6() == six);
+    let address = address.ok_or_else(|| io::Error::other("the name has no address"))?;
+    let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
+    let fd = socket::open(family)?;
+    sockopt::set_socket_reuseaddr(&fd, true)?;
+    if address.is_ipv6() {
+        // IPv4 has a listener of its own.
+        sockopt::set_ipv6_v6only(&fd, true)?;
+    }
+    bind(&fd, &address)?;
+    Ok(fd)
+}
+
 fn to_socket_addr(addr: SocketAddrAny) -> Option<SocketAddr> {
     SocketAddr::try_from(addr).ok()
 }
@@ -199,6 +213,16 @@ mod tests {
         drop(client);
         reactor.poll(Wait::Forever, &mut events).unwrap();
         assert!(matches!(stream.read(&mut buffer), ReadOutcome::Closed));
+    }
+
+    #[test]
+    fn a_port_is_checked_without_accepting_anyone() {
+        let bound = bind_tcp("127.0.0.1", 0).unwrap();
+        let port = to_socket_addr(getsockname(&bound).unwrap()).unwrap().port();
+        assert!(std::net::TcpStream::connect(("127.0.0.1", port)).is_err());
+        listen(&bound, 1).unwrap();
+        let error = Listener::check_free("127.0.0.1", port).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     }
 
     #[test]

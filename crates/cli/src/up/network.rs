@@ -141,7 +141,7 @@ impl Network {
                     ));
                 }
                 for host in &self.bind {
-                    Listener::tcp(host, port, 1).map_err(|error| {
+                    Listener::check_free(host, port).map_err(|error| {
                         format!("Port {port} cannot be had ({error}); choose others with --{name}")
                     })?;
                 }
@@ -157,7 +157,7 @@ impl Network {
             let Ports { plain, tls, bus } = self.ports(index)?;
             used.extend([plain, tls, bus]);
         }
-        let is_free = |port| self.bind.iter().all(|host| Listener::tcp(host, port, 1).is_ok());
+        let is_free = |port| self.bind.iter().all(|host| Listener::check_free(host, port).is_ok());
         let mut notices = Vec::new();
         for Extra { kind, first, open } in self.extra.iter_mut().filter(|extra| extra.first != 0) {
             let mut taken = Vec::new();

@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use larder_testing::free_ports;
+use larder_testing::{Probe, free_ports, probe};
 
 use crate::harness::nodes::{ask, id_of};
 use crate::harness::{Client, Folder, PROGRAM, Server, until};
@@ -154,9 +154,8 @@ fn copy_cluster(stored: &Path, folder: &Folder, first: u16) {
 
 /// Whether the node has loaded its data, serves, and is linked to its primary if it has one.
 fn is_ready(port: u16) -> bool {
-    std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
+    probe(port) == Probe::Serving
         && ask(port, "CLUSTER INFO").contains("cluster_state:ok")
-        && ask(port, "DBSIZE").parse::<u64>().is_ok()
         && !ask(port, "INFO replication").contains("master_link_status:down")
 }
 
