@@ -13,6 +13,7 @@ pub mod seeds;
 pub mod split;
 pub mod text;
 mod typed;
+pub mod user_limits;
 pub mod values;
 
 /// The version of Redis whose commands and replies this server has: clients and tools choose by it.

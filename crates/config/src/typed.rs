@@ -7,6 +7,7 @@ use larder_base::glob;
 
 use super::options::{self, Change, Kind, OptionId, Row, Support};
 use super::split::split_words;
+use super::user_limits::{self, LimitsByUser, UserLimits};
 use super::values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, FromValue,
     KeyspaceEvents, LogLevel, MemcachedProtocol, MemoryLimit, OomScoreAdj, OutputLimits,
@@ -207,6 +208,8 @@ config! {
     acl_pubsub_default: PubsubDefault = "acl-pubsub-default",
     /// Entries.
     acllog_max_len: usize = "acllog-max-len",
+    /// The limits of the users that have some.
+    user_limits: LimitsByUser = "user-limits",
     /// 1 to 16.
     databases: u16 = "databases",
     /// Whether protected options may be set over the wire.
@@ -584,6 +587,14 @@ impl Config {
         let found = options::find("dir");
         let value = found.and_then(|(id, row, _)| self.read(id, row, dir.as_bytes()).ok());
         value.map_or_else(|| self.clone(), |value| self.with("dir", value))
+    }
+
+    /// The same configuration with other limits for one user.
+    #[must_use]
+    pub fn with_user_limits(&self, name: &[u8], limits: UserLimits) -> Config {
+        let mut all = self.user_limits.clone();
+        all.set(name, limits);
+        self.with(user_limits::OPTION, Value::UserLimits(all))
     }
 
     fn with(&self, name: &str, value: Value) -> Config {

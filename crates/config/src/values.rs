@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::options::{Announced, Kind};
+use crate::user_limits::LimitsByUser;
 use crate::{machine, seeds};
 
 /// Why a value was refused, as CONFIG SET says it after the dash.
@@ -324,6 +325,7 @@ pub(super) enum Value {
     Save(Vec<(u64, u64)>),
     Bind(Vec<String>),
     Output(OutputLimits),
+    UserLimits(LimitsByUser),
     Oom([i64; 3]),
     Events(KeyspaceEvents),
     Percentiles(Vec<f64>),
@@ -358,6 +360,7 @@ from_value! {
     Secret: Value::Secret(secret) => Some(secret.clone());
     Vec<String>: Value::Bind(addresses) => Some(addresses.clone());
     OutputLimits: Value::Output(limits) => Some(*limits);
+    LimitsByUser: Value::UserLimits(limits) => Some(limits.clone());
     KeyspaceEvents: Value::Events(events) => Some(*events);
     Vec<(u64, u64)>: Value::Save(points) => Some(points.clone());
     Vec<f64>: Value::Percentiles(list) => Some(list.clone());
@@ -386,6 +389,10 @@ pub(super) fn parse(kind: Kind, base: &Value, words: &[&str]) -> Result<Value, R
         Kind::Save => parse_save(base, words),
         Kind::Bind => parse_bind(words),
         Kind::Seeds => seeds::parse_list(words).map(Value::Bind).map_err(Reason::from),
+        Kind::UserLimits => {
+            let before = LimitsByUser::from_value(base).unwrap_or_default();
+            before.extended(words).map(Value::UserLimits).map_err(Reason::from)
+        }
         Kind::OutputLimits => parse_output_limits(base, words),
         Kind::OomScores => parse_oom_scores(words),
         Kind::Percentiles => parse_percentiles(words),
@@ -715,6 +722,7 @@ impl Value {
                 let classes = classes.into_iter().chain([("pubsub", limits.pubsub)]);
                 join(classes.map(|(name, limit)| class(name, &limit)))
             }
+            Value::UserLimits(limits) => limits.to_string(),
             Value::Oom(scores) => join(scores.iter().map(i64::to_string)),
             Value::Events(events) => events.render(),
             Value::Percentiles(list) => join(list.iter().map(f64::to_string)),
@@ -743,6 +751,7 @@ impl Value {
                 };
                 classes.map(line).collect()
             }
+            Value::UserLimits(limits) => limits.lines(),
             Value::Events(events) => vec![super::split::quote(&events.render())],
             Value::ReplicaOf(None) => vec!["no one".to_owned()],
             other => {

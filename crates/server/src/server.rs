@@ -34,6 +34,7 @@ use crate::client::reply_budget::Unread;
 use crate::client::session::{Session, Via};
 use crate::cluster::Cluster;
 use crate::config::Config;
+use crate::config::user_limits::UserLimits;
 use crate::durability::host::Durability;
 use crate::durability::journal::Mode;
 use crate::events::EventFlags;
@@ -238,6 +239,12 @@ impl Server {
         let differs = self.replication.state().differs;
         self.cluster.configure(&self.config(), differs);
         self.observe();
+    }
+
+    /// Replaces the limits of one user, also on its open connections. Like every change of the configuration, it belongs
+    /// into the exclusive section.
+    pub fn set_user_limits(&self, name: &[u8], limits: UserLimits) {
+        self.configure(self.config().with_user_limits(name, limits));
     }
 
     /// Bytes of output above which a connection is closed: known of ordinary ones only, whose replies grow.

@@ -54,6 +54,8 @@ pub enum Kind {
     Bind,
     /// Hosts of other cluster nodes, each with optional ports.
     Seeds,
+    /// Names of users, each followed by its limits.
+    UserLimits,
     /// Three numbers for a class of clients.
     OutputLimits,
     /// Three numbers from -2000 to 2000.
@@ -189,6 +191,7 @@ impl Row {
             | Kind::Save
             | Kind::Bind
             | Kind::Seeds
+            | Kind::UserLimits
             | Kind::OutputLimits
             | Kind::OomScores
             | Kind::Percentiles

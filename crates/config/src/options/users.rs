@@ -19,4 +19,10 @@ pub(super) static ROWS: &[Row] = &[
         "Channels that a new user may use.",
     ),
     Row::new("acllog-max-len", Kind::Integer(0, i64::MAX), "128", "Entries kept by ACL LOG."),
+    Row::new(
+        "user-limits",
+        Kind::UserLimits,
+        "",
+        "Connections and requests a second that a user may have on this node; one line for each user. CONFIG SET replaces all lines.",
+    ),
 ];
