@@ -22,6 +22,7 @@ fn messages() -> Vec<Vec<u8>> {
     let slots = SlotSet::from_bitmap(&[1; SlotSet::BYTES]).unwrap();
     let header = Header {
         roster: Default::default(),
+        settings: Default::default(),
         current_epoch: 3,
         config_epoch: 2,
         offset: 1,

@@ -285,6 +285,11 @@ impl RawConfig {
         secret.flat_map(|line| line.words.iter().skip(1).map(String::as_str)).collect()
     }
 
+    /// The words of each option on the command line, its name first.
+    pub fn command_line(&self) -> impl Iterator<Item = &[String]> {
+        self.lines.iter().filter(|line| line.source == COMMAND_LINE).map(|line| &*line.words)
+    }
+
     fn take_option(&mut self, words: Vec<String>, number: usize) -> Result<(), LoadError> {
         let mut text = words.first().cloned().unwrap_or_default();
         for word in words.iter().skip(1) {

@@ -25,5 +25,5 @@ pub use typed::{Config, SetError};
 pub use values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, KeyspaceEvents,
     LogLevel, MemcachedProtocol, MemoryLimit, OomScoreAdj, OutputLimit, OutputLimits, Permission,
-    PubsubDefault, Secret, Supervision, TlsAuthClients, TlsUser, ValueCompression,
+    PubsubDefault, Secret, StoredSettings, Supervision, TlsAuthClients, TlsUser, ValueCompression,
 };

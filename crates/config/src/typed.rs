@@ -11,8 +11,8 @@ use super::user_limits::{self, LimitsByUser, UserLimits};
 use super::values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, FromValue,
     KeyspaceEvents, LogLevel, MemcachedProtocol, MemoryLimit, OomScoreAdj, OutputLimits,
-    Permission, PubsubDefault, Reason, Secret, Supervision, TlsAuthClients, TlsUser, Value,
-    ValueCompression, parse,
+    Permission, PubsubDefault, Reason, Secret, StoredSettings, Supervision, TlsAuthClients,
+    TlsUser, Value, ValueCompression, parse,
 };
 
 macro_rules! config {
@@ -336,6 +336,10 @@ config! {
     cluster_slot_stats_enabled: bool = "cluster-slot-stats-enabled",
     /// Moves of slots that are remembered once they have ended.
     cluster_slot_migration_log_max_len: usize = "cluster-slot-migration-log-max-len",
+    /// What a starting node does with the settings in its data folder.
+    stored_settings: StoredSettings = "stored-settings",
+    /// Their file; `None` = the usual one.
+    settings_file: Option<String> = "settings-file",
     /// Least important lines that are logged.
     loglevel: LogLevel = "loglevel",
     /// `None` = standard output.

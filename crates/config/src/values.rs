@@ -234,6 +234,17 @@ choice! {
     }
 }
 choice! {
+    /// `stored-settings`.
+    StoredSettings {
+        /// They are applied, and compared with the other nodes before this one serves.
+        Compare = "compare",
+        /// They are applied, and the node serves at once.
+        Trust = "trust",
+        /// They are not applied.
+        Ignore = "ignore",
+    }
+}
+choice! {
     /// `loglevel`.
     LogLevel {
         /// Everything.

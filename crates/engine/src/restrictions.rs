@@ -29,6 +29,10 @@ pub enum Restriction {
     Region,
     /// Writes wait until snapshots or the AOF have released memory, or until compression has a dictionary.
     Throttled,
+    /// Commands on data are refused: the node may lack the newest settings.
+    Comparing,
+    /// Logins and commands on data wait for a moment, while the node compares its settings.
+    BrieflyComparing,
 }
 
 impl Restriction {

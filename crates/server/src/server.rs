@@ -6,6 +6,7 @@ pub mod admission;
 pub mod client_limits;
 pub mod delayed_flush;
 pub mod eviction;
+pub mod held_settings;
 mod hosts;
 mod kept_keys;
 pub mod leaving;
@@ -183,6 +184,12 @@ impl Server {
         self.myself.get()?.upgrade()
     }
 
+    /// The users and options that the cluster holds.
+    #[inline]
+    pub fn held_settings(&self) -> &held_settings::HeldSettings {
+        &self.users.held
+    }
+
     /// Lets a configuration take effect: what the hot path reads is kept apart from it.
     pub fn configure(&self, config: Config) {
         let settings = Settings {
@@ -238,6 +245,7 @@ impl Server {
         self.configure_budget(&self.config());
         let differs = self.replication.state().differs;
         self.cluster.configure(&self.config(), differs);
+        self.held_settings().wake();
         self.observe();
     }
 

@@ -20,7 +20,7 @@ use larder_net::{Mailbox, Reactor, TlsConfig};
 use self::memcached::AsMemcached;
 use crate::cluster;
 use crate::config::{Config, RawConfig, Supervision};
-use crate::control::table;
+use crate::control::{settings, table};
 use crate::durability::leftovers::{self, warn_unless_writable};
 use crate::durability::{aof, aof_load, save};
 use crate::node::certificates;
@@ -29,7 +29,7 @@ use crate::node::memory::MemoryProbe;
 use crate::node::worker_messages::WorkerHandle;
 use crate::regions;
 use crate::replication::lifecycle;
-use crate::server::{Server, acl_file, shutdown};
+use crate::server::{Server, acl_file, held_settings, shutdown};
 use crate::system::descriptors::clients_possible;
 use crate::system::log::{notice, warning};
 use crate::system::supervisor::Supervisor;
@@ -91,8 +91,10 @@ fn run(
     mut memcached: Option<AsMemcached>,
 ) -> Result<(), String> {
     let tls = memcached.as_mut().and_then(AsMemcached::take_certificates);
-    let (server, reactors) = open(raw, config, memory, tls)?;
-    acl_file::load_at_start(&server, raw)?;
+    let stored = held_settings::start::read(raw, config)?;
+    let (server, reactors) = open(raw, stored.config(), memory, tls)?;
+    acl_file::load_at_start(&server, raw, stored.files())?;
+    stored.install(&server);
     let pid_file = PidFile::write(server.config().pidfile.clone(), background);
     settle(&server, supervisor);
     if !memcached.as_ref().is_some_and(AsMemcached::is_pure_cache) {
@@ -131,13 +133,13 @@ fn run(
             .is_on()
             .then(|| cluster::bus::start(&(Arc::clone(&server) as _)))
             .transpose()?;
+        settings::runtime::start(&server)?;
         lifecycle::begin(&(Arc::clone(&server) as _))
             .map_err(|error| format!("No thread to follow a primary: {error}"))?;
         workers.start(&server)?;
         announce(&server);
-        supervisor.ready();
         crate::startup::launcher::start_reports(&server)?;
-        keep_running(&server, &signalled, memcached);
+        keep_running(&server, &signalled, supervisor, memcached);
     }
     supervisor.stopping();
     workers.join()?;
@@ -282,11 +284,21 @@ fn keep_data(server: &Arc<Server>) {
 }
 
 /// What is due from time to time, until the end.
-fn keep_running(server: &Arc<Server>, signalled: &AtomicUsize, mut memcached: Option<AsMemcached>) {
+fn keep_running(
+    server: &Arc<Server>,
+    signalled: &AtomicUsize,
+    supervisor: Supervisor,
+    mut memcached: Option<AsMemcached>,
+) {
     /// Each round costs an idle server a waking.
     const ROUND: Duration = Duration::from_millis(100);
     let mut rounds = 0u32;
+    let mut unaware = Some(supervisor);
     while !server.stopping.load(Ordering::Acquire) {
+        let serves = !server.restrictions.has(Restriction::Comparing);
+        if let Some(supervisor) = unaware.take_if(|_| serves) {
+            supervisor.ready();
+        }
         rounds = rounds.wrapping_add(1);
         if rounds.is_multiple_of(10) {
             save::tick(&**server);

@@ -219,6 +219,13 @@ pub const LONG: Tier = Tier {
             ],
         ),
         step(
+            "simulator-settings",
+            &[],
+            &[Cargo(
+                "LARDER_SIM_SEEDS=3000|30000 test --release --package larder-settings --lib -- random_faults",
+            )],
+        ),
+        step(
             "client-tls",
             &[REDIS_70],
             &[Cargo(

@@ -25,6 +25,7 @@ mod first_steps;
 mod forwarding;
 mod full_cache;
 mod harness;
+mod held_settings;
 mod http;
 mod large_values;
 mod manual;

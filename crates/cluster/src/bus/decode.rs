@@ -6,7 +6,7 @@ use super::extensions::Extensions;
 use super::introduction::{INTRODUCTION_VERSION, Introduction};
 use super::{
     Address, Body, Decoded, GOSSIP_BYTES, Gossip, Header, Kind, LIGHT, LIGHT_HEADER_BYTES, Message,
-    ROSTER, SIGNATURE, VERSION,
+    ROSTER, SETTINGS, SIGNATURE, VERSION,
 };
 use crate::node_id::NodeId;
 use crate::roster::Stamp;
@@ -59,11 +59,9 @@ fn read_header(port: u16, bytes: &mut Bytes<'_>) -> Option<(Header, u16)> {
     };
     let ip = Address::from_field(bytes.array()?)?.as_str().to_owned();
     let extensions = bytes.u16()?;
-    let roster = Stamp {
-        founding: bytes.u64()?,
-        number: bytes.u64()?,
-        is_active: bytes.take(14)?.first() == Some(&1),
-    };
+    let roster =
+        Stamp { founding: bytes.u64()?, number: bytes.u64()?, is_active: bytes.array()? == [1] };
+    let settings = bytes.array()?;
     let other_port = bytes.u16()?;
     let bus_port = bytes.u16()?;
     let flags = bytes.u16()?;
@@ -86,6 +84,7 @@ fn read_header(port: u16, bytes: &mut Bytes<'_>) -> Option<(Header, u16)> {
         reads_extensions: marks & 4 != 0,
         status,
         roster,
+        settings,
     };
     // The count means something only to those who know extensions.
     let extensions = if header.reads_extensions { extensions } else { 0 };
@@ -95,6 +94,9 @@ fn read_header(port: u16, bytes: &mut Bytes<'_>) -> Option<(Header, u16)> {
 fn read_body(kind: u16, count: u16, extensions: u16, mut bytes: Bytes<'_>) -> Option<Body> {
     if kind == ROSTER {
         return Some(Body::Roster(bytes.0.to_vec()));
+    }
+    if kind == SETTINGS {
+        return Some(Body::Settings(bytes.0.to_vec()));
     }
     let Some(known) = Kind::from_number(kind) else { return Some(Body::Other(kind)) };
     let body = match known {

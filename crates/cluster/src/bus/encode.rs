@@ -61,6 +61,7 @@ impl Body {
             Body::Update { .. } => Kind::Update,
             Body::ManualFailover => Kind::ManualFailover,
             Body::Roster(_) => return super::ROSTER,
+            Body::Settings(_) => return super::SETTINGS,
             Body::Other(number) => return *number,
         };
         kind.number()
@@ -94,7 +95,7 @@ fn write_header(header: &Header, kind: u16, count: u16, out: &mut Vec<u8>) {
     out.extend(header.roster.founding.to_be_bytes());
     out.extend(header.roster.number.to_be_bytes());
     out.push(header.roster.is_active.into());
-    out.extend([0; 13]);
+    out.extend(header.settings);
     out.extend(header.other_port.to_be_bytes());
     out.extend(header.bus_port.to_be_bytes());
     out.extend(header.flags.to_be_bytes());
@@ -117,7 +118,7 @@ fn write_body(body: &Body, known: ExtensionSet, out: &mut Vec<u8>) -> u16 {
             return extensions.encode(known, out);
         }
         Body::Fail(id) => out.extend(id.as_bytes()),
-        Body::Roster(bytes) => out.extend(bytes),
+        Body::Roster(bytes) | Body::Settings(bytes) => out.extend(bytes),
         Body::Publish { channel, message, .. } => write_publish(channel, message, out),
         Body::Update { owner, config_epoch, slots } => {
             out.extend(config_epoch.to_be_bytes());

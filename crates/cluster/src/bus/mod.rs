@@ -50,8 +50,13 @@ const SIGNATURE: &[u8; 4] = b"RCmb";
 const VERSION: u16 = 1;
 /// The type of [`Body::Roster`], far from the numbers of Redis and Valkey.
 const ROSTER: u16 = 0x4C10;
+/// The type of [`Body::Settings`].
+const SETTINGS: u16 = 0x4C11;
 /// Bit of the type field that announces a light header.
 const LIGHT: u16 = 0x8000;
+
+/// The summary of a node's settings. Servers without settings send zeros.
+pub type SettingsSummary = [u8; 13];
 
 /// Flags of a node, as they stand in headers and gossip entries.
 pub mod flags {
@@ -221,6 +226,8 @@ pub struct Header {
     pub status: u8,
     /// The sender's roster, in bytes that other servers leave empty and ignore.
     pub roster: Stamp,
+    /// The summary of the sender's settings, in such bytes too.
+    pub settings: SettingsSummary,
 }
 
 /// The text of an address, held in place: a heartbeat of a large cluster has hundreds.
@@ -341,6 +348,8 @@ pub enum Body {
     ManualFailover,
     /// An encoded [`roster::Message`](crate::roster::Message). Only Larder nodes get one.
     Roster(Vec<u8>),
+    /// A message in the exchange of settings. Only nodes that send a summary get one.
+    Settings(Vec<u8>),
     /// A kind that asks nothing of this node: a module's message, a refused vote, or one that is not known.
     Other(u16),
 }

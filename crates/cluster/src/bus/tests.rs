@@ -7,6 +7,7 @@ use super::*;
 
 fn header() -> Header {
     Header {
+        settings: [7; 13],
         roster: Stamp { founding: 3, number: 4, is_active: true },
         current_epoch: 7,
         config_epoch: 3,

@@ -63,8 +63,18 @@ pub enum Action {
     DropImport(SlotImport),
     /// Delete all data (CLUSTER RESET on a replica).
     DeleteAll,
-    /// The node is no longer part of its cluster (CLUSTER RESET), so it is not part of that cluster's region either.
+    /// The node is no longer part of its cluster (CLUSTER RESET), so it is not part of that cluster's region either, and it
+    /// discards the cluster's settings.
     LeaveRegion,
+    /// A member has sent another summary of its settings: see [`Core::settings_peers`](super::Core::settings_peers).
+    SettingsSummaryChanged,
+    /// A member has sent a message in the exchange of settings.
+    SettingsReceived {
+        /// The member.
+        from: NodeId,
+        /// The message.
+        bytes: Vec<u8>,
+    },
     /// Answer no write before this moment; then resume by itself. Report with [`Event::Data`](super::Event::Data) once the
     /// last write is part of the offset.
     PauseWrites {

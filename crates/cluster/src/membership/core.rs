@@ -207,6 +207,10 @@ impl Core {
             Event::PrimaryEndsImport { name, complete } => self.primary_ends_import(name, complete),
             Event::PrimaryDeparted(slots) => self.slots_departed(&slots),
             Event::ImportDropped(name) => self.import_dropped(name),
+            Event::AnnounceSettings { summary, is_urgent } => {
+                self.announce_summary(summary, is_urgent);
+            }
+            Event::SendSettings { to, bytes } => self.send_settings(to, bytes),
             Event::ResetStats => self.stats = Stats::default(),
             Event::Fault(fault) => self.begin_fault(&fault),
             Event::Report(report) => self.keeping.agent.take_report(self.now, &report),

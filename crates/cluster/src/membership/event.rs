@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use larder_base::time::Millis;
 
 use super::settings::Settings;
+use crate::bus::SettingsSummary;
 use crate::node_id::NodeId;
 use crate::replication::{Position, ReplicationId, Source};
 use crate::roster::Report;
@@ -92,6 +93,20 @@ pub enum Event {
     PrimaryDeparted(SlotSet),
     /// The keys of [`Action::DropImport`](super::Action::DropImport) are deleted.
     ImportDropped(NodeId),
+    /// The summary of this node's settings, for all further messages.
+    AnnounceSettings {
+        /// The summary.
+        summary: SettingsSummary,
+        /// All members get a heartbeat now.
+        is_urgent: bool,
+    },
+    /// A message in the exchange of settings is to be sent. It is lost if there is no link.
+    SendSettings {
+        /// The member.
+        to: NodeId,
+        /// The message.
+        bytes: Vec<u8>,
+    },
     /// A test wants something to go wrong.
     Fault(Fault),
     /// CONFIG RESETSTAT.

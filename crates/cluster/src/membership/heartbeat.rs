@@ -43,6 +43,7 @@ impl Core {
             reads_extensions: true,
             status: self.status(),
             roster: self.keeping.agent.stamp(),
+            settings: me.settings_summary.unwrap_or_default(),
         }
     }
 

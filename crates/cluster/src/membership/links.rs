@@ -352,7 +352,7 @@ fn kind_of(body: &Body) -> Kind {
         Body::Vote => Kind::Vote,
         Body::Update { .. } => Kind::Update,
         Body::ManualFailover => Kind::ManualFailover,
-        Body::Roster(_) => Kind::Module,
+        Body::Roster(_) | Body::Settings(_) => Kind::Module,
         Body::Other(number) => Kind::from_number(*number).unwrap_or(Kind::Module),
     }
 }

@@ -39,6 +39,7 @@ mod following;
 mod gossip;
 mod handover;
 mod heartbeat;
+mod held_settings;
 mod keepers;
 mod keeping;
 mod links;
@@ -77,6 +78,7 @@ pub use event::{
     Command, DataReport, Event, FailoverKind, Fault, LinkId, ShutdownStep, SlotChange,
 };
 pub use following::SyncRefusal;
+pub use held_settings::SettingsPeer;
 pub use keeping::RosterStatus;
 pub use query::{Asker, Query, Value};
 pub use recovery::NotReady;

@@ -6,7 +6,7 @@ use larder_base::time::Millis;
 
 use super::event::LinkId;
 use super::settings::{EndpointType, Settings};
-use crate::bus::{Address, ExtensionSet, Extensions, UpkeepNotice, flags, status};
+use crate::bus::{Address, ExtensionSet, Extensions, SettingsSummary, UpkeepNotice, flags, status};
 use crate::node_id::NodeId;
 use crate::roster::Stamp;
 use crate::routing::{Ports, RoutingNode};
@@ -118,6 +118,8 @@ pub(super) struct Node {
     pub keeper: Option<bool>,
     /// The roster that it had at its last message.
     pub stamp: Stamp,
+    /// The summary of its settings at its last message.
+    pub settings_summary: Option<SettingsSummary>,
 }
 
 impl Node {
@@ -163,6 +165,7 @@ impl Node {
             former_host: Address::default(),
             keeper: None,
             stamp: Stamp::default(),
+            settings_summary: None,
             reports: Vec::new(),
             reporters: 0,
             reported_since: now,

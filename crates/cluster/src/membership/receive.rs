@@ -63,6 +63,9 @@ impl Core {
                 self.stats.count_received(kind);
                 self.heartbeat_received(link, sender, header, kind, &gossip, extensions);
             }
+            (Body::Settings(bytes), Some(_)) => {
+                self.push(Action::SettingsReceived { from: header.sender, bytes });
+            }
             (body, Some(key)) => self.receive_body(key, Some(header), body),
             (_, None) => {}
         }
@@ -97,6 +100,7 @@ impl Core {
             self.save_soon();
         }
         self.members.take_status(key, header);
+        self.summary_received(key, header);
         let Some(node) = self.members.get(key) else { return };
         let newer = header.replica_of.is_none() && header.config_epoch > node.config_epoch;
         let no_failover = header.flags & flags::NOFAILOVER != 0;
@@ -160,6 +164,7 @@ impl Core {
                 | Body::VoteRequest
                 | Body::Vote
                 | Body::Roster(_)
+                | Body::Settings(_)
                 | Body::Other(_)
                 | Body::Heartbeat { .. },
                 _,
@@ -205,6 +210,8 @@ impl Core {
             // Only its answer clears the failure, and it may be waiting for that.
             self.send_ping(key, Kind::Ping);
         }
+        // A node that has just completed its handshake was no member when its header was read.
+        self.summary_received(key, header);
         self.learn_about(key, extensions);
         let followed = self.members.get(key).and_then(Node::primary);
         if !self.awaits_heir(key, header) {
@@ -272,6 +279,7 @@ impl Core {
         {
             self.add_handshake(host, header.port, header.bus_port, false);
         }
+        self.greeter_summary_received(host, header);
     }
 
     /// The address of the sender: what it announces, or where it connects from.

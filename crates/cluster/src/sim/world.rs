@@ -381,7 +381,9 @@ impl World {
                     core.handle(clock, Event::ImportDropped(import.name));
                 }
             }
-            Action::LeaveRegion => {}
+            Action::LeaveRegion
+            | Action::SettingsSummaryChanged
+            | Action::SettingsReceived { .. } => {}
             Action::DeleteAll => self.nodes[node].data = Data::empty(&mut self.rng),
             Action::PauseWrites { until } => {
                 let until = self.now + until.since(clock);

@@ -193,7 +193,9 @@ impl Node {
             Action::ResumeWrites => self.data.writes_paused = false,
             Action::Log(_, line) => self.log.push(format!("{} {line}", self.now().get())),
             Action::Reply { result, .. } => self.replies.push(result),
-            Action::LeaveRegion => {}
+            Action::LeaveRegion
+            | Action::SettingsSummaryChanged
+            | Action::SettingsReceived { .. } => {}
             Action::DeleteSlots(_) | Action::DropImport(_) | Action::DeleteAll => {
                 self.data.slots_with_keys = SlotSet::new()
             }

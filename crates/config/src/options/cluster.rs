@@ -103,7 +103,7 @@ pub(super) static ROWS: &[Row] = &[
         "cluster-secret",
         Kind::Secret,
         "",
-        "Secret that a node and its seeds prove to each other. It is never sent.",
+        "Secret that nodes prove to each other, as seeds and before they exchange settings. It is never sent.",
     ),
     Row::new("cluster-allow-reads-when-down", Kind::Bool, "no", "Reads while the cluster is down."),
     Row::new(

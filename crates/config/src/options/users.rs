@@ -1,6 +1,6 @@
 //! Rows: passwords and users. They must never know sessions.
 
-use super::super::values::PubsubDefault;
+use super::super::values::{PubsubDefault, StoredSettings};
 use super::{Kind, Row};
 
 pub(super) static ROWS: &[Row] = &[
@@ -18,6 +18,20 @@ pub(super) static ROWS: &[Row] = &[
         "resetchannels",
         "Channels that a new user may use.",
     ),
+    Row::new(
+        "stored-settings",
+        Kind::Choice(StoredSettings::NAMES),
+        "compare",
+        "Whether the node compares its stored users and options with the cluster's before it serves, trusts them, or ignores them.",
+    )
+    .immutable(),
+    Row::new(
+        "settings-file",
+        Kind::Text,
+        "",
+        "File of the users and options that the cluster holds; empty = settings.larder, with the name of a cluster-config-file other than nodes.conf in front.",
+    )
+    .immutable(),
     Row::new("acllog-max-len", Kind::Integer(0, i64::MAX), "128", "Entries kept by ACL LOG."),
     Row::new(
         "user-limits",

@@ -29,7 +29,7 @@ use super::outbox::Published;
 use super::reporting::report;
 use super::resolver::{Attempt, Resolver};
 use super::settings::{port, settings};
-use super::{Request, no_loss, slot_import, slots};
+use super::{Request, held_settings, no_loss, slot_import, slots};
 use crate::blocking::Waiter;
 use crate::node::worker_messages::WorkerMessage;
 use crate::replication::primary::Primary;
@@ -117,12 +117,14 @@ pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
     let mut data = report(&**server);
     data.loaded.take_if(|_| no_loss::has_lost_its_aof(&**server, text.as_deref()));
     let start = Start { nodes_conf: text, data, ..random_start()? };
-    let core = Core::new(settings(&config), start, cluster.clock()).map_err(|error| {
+    let mut core = Core::new(settings(&config), start, cluster.clock()).map_err(|error| {
         format!(
             "Unrecoverable error: corrupted cluster config file {}: {error}",
             config.cluster_config_file
         )
     })?;
+    let summary = server.first_settings_summary().encode();
+    core.handle(cluster.clock(), Event::AnnounceSettings { summary, is_urgent: false });
     // A client that asks before the first turn is told what the node knows already.
     *cluster.core.lock() = Some(core);
     let _ = cluster.inbox.set(Mailbox::new(reactor.waker()));
@@ -147,6 +149,7 @@ pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
         is_unsaved: false,
     };
     bus.obey();
+    held_settings::observe(&**server);
     notice(&format!("The cluster bus listens on port {port}"));
     let thread = std::thread::Builder::new().name("cluster".to_owned());
     thread.spawn(move || bus.run()).map_err(|error| format!("No thread for the cluster: {error}"))
@@ -208,6 +211,7 @@ impl Bus {
                 self.events.extend(no_loss::report(&*server));
                 self.tell(Event::Data(report(&*server)));
                 self.tell(Event::Tick);
+                held_settings::observe(&*server);
             }
             self.send_messages();
             server.wake_all();
@@ -380,6 +384,12 @@ impl Bus {
             Action::DeleteAll => slots::delete_all(&*server),
             Action::LeaveRegion => {
                 server.exclusively(|_| crate::durability::region_state::leave(&*server));
+                held_settings::observe(&*server);
+                server.discard_settings();
+            }
+            Action::SettingsSummaryChanged => held_settings::observe(&*server),
+            Action::SettingsReceived { from, bytes } => {
+                server.receive_settings(*from.as_bytes(), bytes);
             }
             Action::PauseWrites { until } => {
                 let left = until.since(server.cluster().clock());
@@ -413,6 +423,8 @@ impl Bus {
                 LogLevel::Warning => warning(&line),
             },
             Action::Route(table) => {
+                // First, so that a node which lacks the settings never serves by the new table.
+                held_settings::observe(&*server);
                 server.exclusively(|states| slots::reroute(&*server, states, table));
             }
             Action::Reply { ticket, result } => {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_engine::reporting::Ready;
+use larder_settings::{NodeName, Summary, View};
 
 use super::Cluster;
 use crate::replication::host::ReplicationHost;
@@ -17,6 +18,18 @@ pub trait ClusterHost: ReplicationHost {
 
     /// The server, to be handed to a thread; `None` if it is not shared (in tests).
     fn myself(&self) -> Option<Arc<dyn ClusterHost>>;
+
+    /// The summary of the settings with which the node starts.
+    fn first_settings_summary(&self) -> Summary;
+
+    /// Reports the members, and what they have said about their settings.
+    fn observe_members(&self, view: View);
+
+    /// Passes on a member's message in the exchange of settings.
+    fn receive_settings(&self, from: NodeName, message: Vec<u8>);
+
+    /// Discards the settings, because the node has left its cluster.
+    fn discard_settings(&self);
 
     /// Evicts keys to make room for imported ones; false if no key can go.
     fn make_room(

@@ -13,6 +13,7 @@
 //! - [`slots`]: what happens to data and clients when slots leave;
 //! - [`handover`]: a replica takes over before this node ends;
 //! - [`operators`]: balancing waits while an operator's command is connected;
+//! - `held_settings`: the members, as the settings' state machine needs them;
 //! - [`no_loss`]: keepers and no-loss mode;
 //! - [`conf_file`]: nodes.conf on disk.
 
@@ -20,6 +21,7 @@ pub mod bus;
 pub mod conf_file;
 pub mod connections;
 pub mod handover;
+mod held_settings;
 pub mod host;
 pub mod in_flight;
 pub mod judge;

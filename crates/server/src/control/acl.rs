@@ -396,7 +396,8 @@ fn load(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
         crate::system::log::warning(&format!("ACL LOAD changed nothing. {reason}"));
         CommandError::new(format!("ERR {reason}"))
     })?;
-    user_changes::enact(call, all);
+    server.held_settings().note_file_users(&all);
+    user_changes::enact(call, crate::server::held_settings::users::over_files(server, all));
     call.reply().ok();
     Ok(())
 }

@@ -158,7 +158,7 @@ fn absolute(dir: &[u8]) -> Vec<u8> {
 }
 
 /// Lets a configuration take effect, or changes nothing.
-fn enact(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<(), SetError> {
+pub(super) fn enact(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<(), SetError> {
     let moves = changed.iter().any(|id| options::row(*id).is_some_and(|row| row.name == "dir"));
     if !moves {
         return enact_here(server, fresh, changed);
@@ -175,6 +175,11 @@ fn enact(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<(), Set
     if writes && there != before {
         return Err(refuse("Files are being written in the present directory".to_owned()));
     }
+    if there != before && !server.held_settings().state().stored.map.is_empty() {
+        return Err(refuse(
+            "The stored settings would stay behind in the present directory".to_owned(),
+        ));
+    }
     std::env::set_current_dir(there).map_err(failed)?;
     enact_here(server, fresh, changed).inspect_err(|_| drop(std::env::set_current_dir(before)))?;
     leftovers::warn_unless_writable(&server.config().dir);
@@ -182,7 +187,7 @@ fn enact(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<(), Set
 }
 
 /// Whether this machine gives what the options ask for.
-fn check_here(server: &Server, fresh: &Config, names: &[&str]) -> Result<(), SetError> {
+pub(super) fn check_here(server: &Server, fresh: &Config, names: &[&str]) -> Result<(), SetError> {
     check_no_loss(server, fresh, names)?;
     if names.contains(&"maxclients") {
         let possible = descriptors::clients_possible(fresh.maxclients, server.workers.len());

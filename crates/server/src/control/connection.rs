@@ -149,6 +149,7 @@ fn authenticate(
     password: &[u8],
 ) -> Result<(), CommandError> {
     let (server, now) = (call.runner.server, call.runner.now);
+    server.held_settings().check_login()?;
     if let Some(user) = server.users.log_in(user, password) {
         call.session.login.authenticated = true;
         call.session.log_in(user);
@@ -167,6 +168,7 @@ fn authenticate(
 fn auth(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     match args.len() {
         2 if call.runner.server.users.default_user().needs_no_password() => {
+            call.runner.server.held_settings().check_login()?;
             return Err(CommandError::text(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",

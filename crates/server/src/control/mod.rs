@@ -25,6 +25,7 @@ mod regions;
 pub mod replication;
 pub mod scripting;
 pub mod server;
+pub mod settings;
 pub mod table;
 pub mod transactions;
 pub mod user_changes;

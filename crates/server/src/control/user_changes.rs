@@ -11,6 +11,7 @@ use larder_store::DbIndex;
 use crate::client::session::Session;
 use crate::config::Config;
 use crate::dispatch::runner::Call;
+use crate::node::client_slots::Others;
 use crate::node::handed_over::HandedOver;
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Space};
@@ -22,10 +23,25 @@ use crate::server::{Server, leaving};
 pub fn enact(call: &mut Call<'_, '_, '_>, users: Users) {
     let server = call.runner.server;
     let users = Arc::new(users);
-    server.users.set(Arc::clone(&users));
+    enact_for(server, call.others.as_deref_mut(), &users, |_| false);
+    if !refresh(server, &users, call.session) {
+        // It reads the reply first.
+        call.session.close();
+    }
+    call.session.login.authenticated |= crate::server::users::is_open(users.default_user());
+}
+
+/// The same for the connections in `others`. Those whose login `is_outdated` are closed as well.
+pub fn enact_for(
+    server: &Server,
+    others: Option<&mut Others<'_>>,
+    users: &Arc<Users>,
+    is_outdated: impl Fn(&Session) -> bool,
+) {
+    server.users.set(Arc::clone(users));
     let open = crate::server::users::is_open(users.default_user());
     server.protected.store(!open, Ordering::Release);
-    if let Some(others) = &mut call.others {
+    if let Some(others) = others {
         for (worker, state) in others.iter_mut().enumerate() {
             for (at, client_slot) in state.clients.iter_mut().enumerate() {
                 let token = u64::from(client_slot.generation()) << 32 | at as u64;
@@ -34,7 +50,7 @@ pub fn enact(call: &mut Call<'_, '_, '_>, users: Users) {
                 else {
                     continue;
                 };
-                if refresh(server, &users, &mut client.session) {
+                if !is_outdated(&client.session) && refresh(server, users, &mut client.session) {
                     client.session.login.authenticated |= open;
                 } else {
                     leaving::dismiss(server, Address { worker, token }, client);
@@ -42,11 +58,6 @@ pub fn enact(call: &mut Call<'_, '_, '_>, users: Users) {
             }
         }
     }
-    if !refresh(server, &users, call.session) {
-        // It reads the reply first.
-        call.session.close();
-    }
-    call.session.login.authenticated |= open;
     for replica in server.replication.replicas.all() {
         let user = replica.client.session.login.user.as_ref();
         if user.is_some_and(|user| users.find(user.name()).is_none()) {
@@ -54,7 +65,7 @@ pub fn enact(call: &mut Call<'_, '_, '_>, users: Users) {
         }
     }
     for connection in server.connected.handed_over.all() {
-        if !may_stay(server, &users, &connection) {
+        if !may_stay(server, users, &connection) {
             connection.close();
         }
     }

@@ -21,7 +21,8 @@ use crate::request::Request;
 use crate::server::Server;
 
 /// The restrictions under which requests may have to wait.
-const HOLDING: [Restriction; 2] = [Restriction::Paused, Restriction::Throttled];
+const HOLDING: [Restriction; 3] =
+    [Restriction::Paused, Restriction::Throttled, Restriction::BrieflyComparing];
 
 /// Why a request does not run now.
 pub(super) enum Stop {
@@ -152,7 +153,7 @@ impl Gate {
     ) -> Result<Option<Verdict>, Stop> {
         let (session, entry, args) = (client.session, request.entry, request.args);
         match self {
-            Gate::Login => gates::check_login(session, entry)?,
+            Gate::Login => gates::check_login(session, entry, args)?,
             Gate::Pause => {
                 if server.restrictions.has_any(HOLDING) && server.holds(session, entry, args, now) {
                     return Err(Stop::Paused);

@@ -33,8 +33,8 @@ const NOT_SAVED: CommandError = CommandError::text(
 pub const OUT_OF_MEMORY: CommandError = CommandError::OUT_OF_MEMORY;
 
 /// The restrictions under which reads may be refused, as well as writes.
-pub(super) const REFUSING_READS: [Restriction; 3] =
-    [Restriction::Loading, Restriction::LoadingBeside, Restriction::Stale];
+pub(super) const REFUSING_READS: [Restriction; 4] =
+    [Restriction::Loading, Restriction::LoadingBeside, Restriction::Stale, Restriction::Comparing];
 /// The restrictions under which writes may be refused.
 pub(super) const REFUSING_WRITES: [Restriction; 4] = [
     Restriction::ReadOnly,
@@ -51,8 +51,8 @@ pub(super) fn flags_of(entry: Entry, args: Args<'_>) -> Flags {
 
 /// A client that has not authenticated may send only the commands that need no login.
 #[inline]
-pub fn check_login(session: &Session, entry: Entry) -> Result<(), CommandError> {
-    match session.login.authenticated || entry.command.flags.has(Flags::NO_AUTH) {
+pub fn check_login(session: &Session, entry: Entry, args: Args<'_>) -> Result<(), CommandError> {
+    match session.login.authenticated || flags_of(entry, args).has(Flags::NO_AUTH) {
         true => Ok(()),
         false => Err(NO_AUTH),
     }
@@ -132,6 +132,12 @@ pub fn check_state(
     }
     let writes = is_write || ended.is_some_and(|multi| multi.writes);
     let fresh = !flags.has(Flags::STALE) || ended.is_some_and(|multi| multi.needs_fresh);
+    if fresh
+        && restrictions.has_any([Restriction::Comparing])
+        && !entry.command.rules.has(Special::HealthCheck)
+    {
+        return Err(server.held_settings().refusal().into());
+    }
     routing::redirect(server, session, entry, writes)?;
     if stores {
         server.replication.check_replicas()?;

@@ -16,6 +16,9 @@ pub fn of(server: &Server) -> Result<(), &'static str> {
     if server.restrictions.has(Restriction::Loading) {
         return Err("The server is loading its data.");
     }
+    if server.restrictions.has(Restriction::Comparing) {
+        return Err("This node may lack the newest users and options of its cluster or primary.");
+    }
     let table = server.cluster.table();
     let link = {
         let state = server.replication.state();

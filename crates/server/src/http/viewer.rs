@@ -32,6 +32,7 @@ pub struct UserView {
 /// Finds the user as the client ports do: by password, otherwise by certificate, otherwise the default user if that is open.
 pub fn log_in(server: &Arc<Server>, login: &Login<'_>) -> Option<UserView> {
     let view = |user, proof| UserView { server: Arc::clone(server), user, proof, peer: login.peer };
+    server.held_settings().check_login().ok()?;
     if let Some(credentials) = login.credentials {
         let Some(user) = server.users.log_in(&credentials.user, &credentials.password) else {
             note_wrong_password(server, &credentials.user, login);

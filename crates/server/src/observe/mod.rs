@@ -20,6 +20,7 @@ pub mod regions;
 pub mod replication;
 pub mod replication_status;
 pub mod sections;
+mod settings;
 pub mod sizing;
 pub mod snapshot;
 #[cfg(test)]

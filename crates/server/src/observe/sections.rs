@@ -4,7 +4,7 @@ use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
     caching, forwarding, lists, memcached, memory, metrics, no_loss, persistence, regions,
-    replication, sizing, turns,
+    replication, settings, sizing, turns,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -66,6 +66,7 @@ pub const SECTIONS: &[Section] = &[
     section("Latencystats", Shown::WithAll, &[&lists::LATENCIES]),
     section("Cluster", Shown::Usually, &[&metrics::CLUSTER, &no_loss::NO_LOSS]),
     section("Regions", Shown::Usually, &[&regions::REGION, &regions::PEERS]),
+    section("Settings", Shown::Usually, &[&settings::SETTINGS]),
     section("Keyspace", Shown::Usually, &[&lists::DATABASES]),
     section("TLS", Shown::WithAll, &[&lists::CERTIFICATES]),
     section("Eviction", Shown::WithAll, &[&lists::EVICTIONS, &sizing::ESTIMATES]),

@@ -38,20 +38,19 @@ pub fn check_lines(catalog: &Catalog, raw: &RawConfig, config: &Config) -> Resul
     Ok(users)
 }
 
-/// The users of the configuration or of the ACL file, before anybody connects.
+/// The users of the configuration or of the ACL file, before anybody connects. `config` is that of the files, without the settings.
 ///
 /// # Errors
 /// A text that says which line cannot be used, or why the file cannot be read.
-pub fn load_at_start(server: &Server, raw: &RawConfig) -> Result<(), String> {
+pub fn load_at_start(server: &Server, raw: &RawConfig, config: &Config) -> Result<(), String> {
     let catalog = server.users.catalog;
-    let config = server.config();
-    let mut users = check_lines(catalog, raw, &config)?;
+    let mut users = check_lines(catalog, raw, config)?;
     if let Some(path) = &config.aclfile {
-        users = read(catalog, &config, path, users.default_user())
+        users = read(catalog, config, path, users.default_user())
             .map_err(|reason| format!("The ACL file cannot be used. {reason}"))?;
         notice(&format!("{} users are loaded from {path}", users.iter().count()));
     }
-    if let Some(line) = overridden_password(&config, &users) {
+    if let Some(line) = overridden_password(config, &users) {
         warning(&line);
     }
     server.protected.store(!super::users::is_open(users.default_user()), Ordering::Release);

@@ -5,11 +5,13 @@ use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
 use larder_commands::rules::{Replay, Special};
-use larder_commands::{Args, Command};
+use larder_commands::{Args, Command, Flags};
 use larder_engine::registry::{Entry, RegisteredCommand};
 use larder_engine::request::may_write;
+use larder_engine::restrictions::Restriction;
 use larder_net::Stream;
 
+use super::held_settings::needs_settings;
 use crate::client::codec::Codec;
 use crate::client::connection::{Admitted, Client, Connection, Service};
 use crate::client::memcached::MemcachedCodec;
@@ -26,6 +28,11 @@ impl Server {
         // The client that would end the pause must not have to wait for its end.
         if command.row(args).rules.has(Special::EndsPause) {
             return false;
+        }
+        if self.restrictions.has(Restriction::BrieflyComparing)
+            && (command.flags.has(Flags::NO_AUTH) || needs_settings(command.row(args)))
+        {
+            return true;
         }
         let queued = || session.multi.iter().flat_map(|multi| &multi.queue);
         let queued_writes = |words: &Vec<Vec<u8>>| {

@@ -13,6 +13,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_commands::Args;
 use larder_engine::journal::Mode;
 use larder_engine::reporting::Ready;
+use larder_settings::{Machine, NodeName, Peer, Summary, View};
 
 use super::Server;
 use crate::cluster::host::ClusterHost;
@@ -159,6 +160,22 @@ impl ClusterHost for Server {
 
     fn myself(&self) -> Option<Arc<dyn ClusterHost>> {
         Server::myself(self).map(|server| server as _)
+    }
+
+    fn first_settings_summary(&self) -> Summary {
+        Machine::first_summary(&self.held_settings().state().stored.map)
+    }
+
+    fn observe_members(&self, view: View) {
+        self.held_settings().observe(&self.restrictions, view);
+    }
+
+    fn receive_settings(&self, from: NodeName, message: Vec<u8>) {
+        self.held_settings().receive(Peer::Member(from), message);
+    }
+
+    fn discard_settings(&self) {
+        self.held_settings().request_reset();
     }
 
     fn make_room(

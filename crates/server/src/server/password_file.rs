@@ -78,6 +78,7 @@ impl PasswordFile {
                 .set(server.users.catalog, defaults, name.as_bytes(), &rules)
                 .map_err(|error| format!("{}: {error}", self.path.display()))?;
         }
+        let users = super::held_settings::users::over_files(server, users);
         server.protected.store(!is_open(users.default_user()), Ordering::Release);
         server.users.set(Arc::new(users));
         Ok(())

@@ -116,6 +116,7 @@ impl Worker {
         if !self.queues.paused.is_empty()
             && !self.server.is_paused(true, self.now)
             && !self.server.is_throttled()
+            && !self.server.restrictions.has(Restriction::BrieflyComparing)
         {
             self.queues.again.append(&mut self.queues.paused);
         }

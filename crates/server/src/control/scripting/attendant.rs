@@ -287,7 +287,7 @@ impl Counter<'_> {
         let reply_mode = client.session.modes.reply_mode;
         let entry = server.registry.find(args.at(0));
         let done = gates::recognize(&client.session, entry, args).and_then(|entry| {
-            gates::check_login(&client.session, entry)?;
+            gates::check_login(&client.session, entry, args)?;
             let request = Request::resolve(&server.keyspace, entry, args, None);
             rights::check_request(server, client.view(), &request, now())?;
             if !is_served(&client.session, entry, args) {

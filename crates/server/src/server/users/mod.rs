@@ -14,6 +14,7 @@ use larder_acl::{
 use larder_store::DbIndex;
 use parking_lot::RwLock;
 
+use super::held_settings::HeldSettings;
 use crate::config::{Config, PubsubDefault};
 use crate::telemetry::commandlog::ARG_BYTES_MAX;
 
@@ -24,13 +25,16 @@ pub struct Accounts {
     pub catalog: &'static Catalog,
     /// ACL LOG.
     pub log: log::AclLog,
+    /// The settings that the cluster holds, which override the users of the files.
+    pub(super) held: HeldSettings,
 }
 
 impl Accounts {
     /// The user `default` alone, with the password of the configuration.
     pub fn new(config: &Config, catalog: &'static Catalog) -> Accounts {
         let users = with_default_password(Users::new(catalog), catalog, config);
-        Accounts { users: RwLock::new(Arc::new(users)), catalog, log: log::AclLog::default() }
+        let (log, held) = (log::AclLog::default(), HeldSettings::default());
+        Accounts { users: RwLock::new(Arc::new(users)), catalog, log, held }
     }
 
     /// The users now.

@@ -5,6 +5,7 @@ mod cluster;
 mod copies;
 mod faults;
 pub mod regions;
+mod settings;
 pub mod snapshots;
 
 use anyhow::Result;
@@ -54,6 +55,8 @@ pub const EVENTS: &[Event] = &[
     event("cluster-no-loss", &[], cluster::no_loss),
     event("cluster-config", &[], cluster::config),
     event("cluster-rotate-password", &[&[USERS]], cluster::rotate_password),
+    event("settings-while-down", &[], settings::change_while_down),
+    event("settings-while-cut-off", &[CLUSTER], settings::change_while_cut_off),
     event("slow-snapshots", &[FULL], snapshots::slow),
     event("cluster-backup", &[], copies::backup),
     Event { is_idle_with: ALWAYS, ..event("cluster-restore", &[], copies::restore) },

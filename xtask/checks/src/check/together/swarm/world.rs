@@ -204,14 +204,27 @@ impl World {
         self.stage.state().sites = self.sites.iter().enumerate().map(listing).collect();
     }
 
-    /// Starts nodes with the files that they have, and waits until they have loaded them.
-    pub fn start(&mut self, ports: &[u16]) -> Result<()> {
+    /// Starts nodes with the files that they have, and returns at once.
+    pub fn launch(&mut self, ports: &[u16]) -> Result<()> {
         self.log(&format!("start {ports:?}"));
         for node in self.sites.iter_mut().flatten().filter(|node| ports.contains(&node.port)) {
             node.launch(&self.recipe)?;
         }
+        Ok(())
+    }
+
+    /// Starts nodes with the files that they have, and waits until they have loaded them.
+    pub fn start(&mut self, ports: &[u16]) -> Result<()> {
+        self.launch(ports)?;
+        let are_some_down = self.sites.iter().flatten().any(|node| !node.is_running());
         for port in ports {
-            self.eventually("does-not-start", |world| world.ask(*port, "PING"))?;
+            // A node with settings refuses logins until it reaches the majority, which may be down too.
+            let is_comparing =
+                |error: &anyhow::Error| error.to_string().contains("waits to compare");
+            self.eventually("does-not-start", |world| match world.stage.admin(*port) {
+                Err(error) if are_some_down && is_comparing(&error) => Ok(()),
+                admin => admin?.expect("PING").map(drop).with_context(|| format!("node {port}")),
+            })?;
             self.stage.state().absent.remove(port);
         }
         Ok(())

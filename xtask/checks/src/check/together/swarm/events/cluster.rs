@@ -34,7 +34,7 @@ fn add_shard(world: &mut World) -> Result<Vec<Shard>> {
 }
 
 /// Adds a replica to a random shard, and returns the nodes of that shard.
-fn add_replica(world: &mut World) -> Result<Vec<u16>> {
+pub fn add_replica(world: &mut World) -> Result<Vec<u16>> {
     let (shard, seed) = (any_shard(world)?, world.address(HOME));
     let new = world.add_nodes(HOME, 1)?[0];
     world.tool(&format!(

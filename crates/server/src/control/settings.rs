@@ -1,0 +1,191 @@
+//! SETTINGS: the users and options that the cluster holds. `larder cluster` sends these subcommands, and replicas outside a
+//! cluster send EXCHANGE. Whatever needs the disk or other nodes goes to the thread in [`runtime`].
+
+mod applying;
+mod changes;
+mod follower;
+mod lockout;
+pub mod runtime;
+
+use larder_commands::rules::{Rules, Secrets};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
+
+use super::{bad_subcommand, named};
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::server::held_settings::{Caller, Input, Request, conflicts, options};
+
+const ADMIN: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_MULTI);
+const BASE: Draft = Command { since: "0.2.0", ..Command::control(Group::Server) };
+const WITH_SECRETS: Rules = Rules::LOCAL.secrets(Secrets::From(2));
+/// The largest message that a client without a login can make the thread hold. A caller's messages are far shorter.
+const EXCHANGE_BYTES_MAX: usize = 256;
+const BUSY: &str = "TRYAGAIN Too many requests for the settings are waiting";
+
+/// The rows. The command is Larder's own, and `since` is its version.
+pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
+    Command {
+        name: "settings",
+        arity: -2,
+        complexity: "Depends on subcommand.",
+        summary: "The users and options that the cluster holds.",
+        subcommands: SETTINGS,
+        ..BASE.with(WITH_SECRETS)
+    },
+    run,
+)];
+
+const SETTINGS: &[Command] = &[
+    Command {
+        name: "change",
+        arity: -4,
+        flags: ADMIN,
+        complexity: "O(N) where N is the size of the settings.",
+        summary: "Changes users and options on all nodes, and returns the new digest once a majority has stored them.",
+        usage: "change [change ...]",
+        ..BASE.with(WITH_SECRETS)
+    },
+    Command {
+        name: "check",
+        arity: -4,
+        flags: ADMIN,
+        complexity: "O(N) where N is the size of the settings.",
+        summary: "Checks changes on this node without making them, and returns warnings.",
+        usage: "change [change ...]",
+        ..BASE.with(WITH_SECRETS)
+    },
+    Command {
+        name: "conflicts",
+        arity: 2,
+        flags: ADMIN.or(Flags::LOADING),
+        complexity: "O(N) where N is the size of the settings.",
+        summary: "Lists the settings that are not in force on this node.",
+        ..BASE.with(Rules::LOCAL)
+    },
+    Command {
+        name: "exchange",
+        arity: 3,
+        flags: ADMIN.or(Flags::NO_AUTH),
+        summary: "Internal: a replica proves the secret and reads its primary's settings.",
+        usage: "message",
+        ..BASE.with(WITH_SECRETS)
+    },
+    Command::help(Group::Server, "0.2.0"),
+    Command {
+        name: "list",
+        arity: -2,
+        flags: ADMIN.or(Flags::LOADING),
+        complexity: "O(N) where N is the size of the settings.",
+        summary: "Lists the settings with their versions.",
+        usage: "[WITHSECRETS]",
+        ..BASE.with(Rules::LOCAL)
+    },
+    Command {
+        name: "secret",
+        arity: -2,
+        flags: ADMIN,
+        summary: "Returns or stores the secret that nodes prove before they exchange settings.",
+        usage: "[secret [REPLACE]]",
+        ..BASE.with(WITH_SECRETS)
+    },
+];
+
+fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    if call.in_exec {
+        return Err(CommandError::text("ERR Command not allowed inside a transaction"));
+    }
+    match (named(args, SETTINGS), args.len()) {
+        ("change", _) => {
+            // A syntax error must not wait for a majority.
+            changes::parse(args)?;
+            let caller = caller(call);
+            hand_over(call, args, Request::Change(caller))
+        }
+        ("check", _) => check(call, args),
+        ("conflicts", _) => list_conflicts(call),
+        ("exchange", _) if args.at(2).len() <= EXCHANGE_BYTES_MAX => {
+            hand_over(call, args, Request::Exchange)
+        }
+        ("list", 2) => list(call, false),
+        ("list", 3) if args.is(2, "WITHSECRETS") => list(call, true),
+        ("secret", 2) => show_secret(call),
+        ("secret", 3) => hand_over(call, args, Request::Secret),
+        ("secret", 4) if args.is(3, "REPLACE") => hand_over(call, args, Request::Secret),
+        _ => Err(bad_subcommand(args)),
+    }
+}
+
+fn caller(call: &Call<'_, '_, '_>) -> Caller {
+    Caller {
+        user: call.session.username().to_vec(),
+        is_local: call.session.remote.address.is_local(),
+    }
+}
+
+/// Lets the client wait for the thread's answer.
+fn hand_over(
+    call: &mut Call<'_, '_, '_>,
+    args: Args<'_>,
+    request: Request,
+) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    let Some(entry) = server.registry.find(args.at(0)) else { return Err(bad_subcommand(args)) };
+    let waiter = super::waiter(call, entry, args, None);
+    if server.held_settings().push(Input::Request(request, waiter)) {
+        return Ok(());
+    }
+    call.session.waiting = None;
+    Err(CommandError::text(BUSY))
+}
+
+fn check(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    let state = server.held_settings().state();
+    let plan = changes::plan(server, &state.stored.map, args, &caller(call))?;
+    let mut reply = call.reply();
+    reply.array(plan.warnings.len());
+    plan.warnings.iter().for_each(|warning| reply.bulk(warning.as_bytes()));
+    Ok(())
+}
+
+fn list(call: &mut Call<'_, '_, '_>, with_secrets: bool) -> Result<(), CommandError> {
+    let state = call.runner.server.held_settings().state();
+    let mut reply = call.reply();
+    reply.array(state.stored.map.iter().len());
+    for (key, entry) in state.stored.map.iter() {
+        reply.array(5);
+        reply.bulk(key.kind.as_str().as_bytes());
+        reply.bulk(&key.name);
+        match &entry.value {
+            Some(_) if options::is_secret(key) && !with_secrets => reply.bulk(b"(redacted)"),
+            Some(value) => reply.bulk(value),
+            None => reply.null(),
+        }
+        reply.count(usize::try_from(entry.counter).unwrap_or(usize::MAX));
+        reply.bulk(&entry.writer);
+    }
+    Ok(())
+}
+
+fn list_conflicts(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
+    let conflicts = conflicts::find(call.runner.server);
+    let mut reply = call.reply();
+    reply.array(conflicts.len());
+    for conflict in &*conflicts {
+        reply.array(4);
+        reply.bulk(conflict.key.kind.as_str().as_bytes());
+        reply.bulk(&conflict.key.name);
+        reply.bulk(conflict.cause.name().as_bytes());
+        reply.bulk(conflict.text.as_bytes());
+    }
+    Ok(())
+}
+
+fn show_secret(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    let stored = || server.held_settings().state().stored.secret.clone();
+    match runtime::configured_secret(server).or_else(stored) {
+        Some(secret) => call.reply().bulk(secret.reveal()),
+        None => call.reply().null(),
+    }
+    Ok(())
+}

@@ -1,0 +1,177 @@
+//! Turns the arguments of SETTINGS CHANGE and CHECK into edits of the map, and refuses what this node could not apply. It changes
+//! nothing.
+
+use std::collections::BTreeMap;
+
+use larder_acl::{DEFAULT, Users};
+use larder_commands::{Args, CommandError};
+use larder_settings::map::ClusterId;
+use larder_settings::{Edit, Key, Kind, Map};
+
+use super::lockout::{self, Setup};
+use crate::config::options::{Kind as OptionKind, row};
+use crate::control::config::check_here;
+use crate::server::Server;
+use crate::server::held_settings::{Caller, conflicts, options, users};
+use crate::server::users::defaults;
+
+const SYNTAX: CommandError = CommandError::text(
+    "ERR Each change is USER name count rule..., DELUSER name, OPTION name value, UNSET name or LIMITS name text",
+);
+
+/// One change of a request.
+pub enum Change<'a> {
+    User { name: &'a [u8], rules: &'a [&'a [u8]] },
+    DeleteUser { name: &'a [u8] },
+    Option { name: &'a [u8], value: Option<&'a [u8]> },
+    Limits { name: &'a [u8], text: &'a [u8] },
+}
+
+/// A request that this node accepts.
+pub struct Plan {
+    pub edits: Vec<Edit>,
+    /// What will not be in force here.
+    pub warnings: Vec<String>,
+}
+
+/// Reads the changes of a request. An error quotes no argument, because that could be a password.
+pub fn parse(args: Args<'_>) -> Result<Vec<Change<'_>>, CommandError> {
+    let (mut changes, mut rest) = (Vec::new(), args.from(2));
+    while !rest.is_empty() {
+        let is = |word: &str| Args::new(rest).is(0, word);
+        let (change, tail) = match rest {
+            [_, name, count, tail @ ..] if is("USER") => {
+                let count = str::from_utf8(count).ok().and_then(|count| count.parse().ok());
+                let (rules, tail) = count.and_then(|it| tail.split_at_checked(it)).ok_or(SYNTAX)?;
+                (Change::User { name, rules }, tail)
+            }
+            [_, name, tail @ ..] if is("DELUSER") => (Change::DeleteUser { name }, tail),
+            [_, name, value, tail @ ..] if is("OPTION") => {
+                (Change::Option { name, value: Some(value) }, tail)
+            }
+            [_, name, tail @ ..] if is("UNSET") => (Change::Option { name, value: None }, tail),
+            [_, name, text, tail @ ..] if is("LIMITS") => (Change::Limits { name, text }, tail),
+            _ => return Err(SYNTAX),
+        };
+        changes.push(change);
+        rest = tail;
+    }
+    Ok(changes)
+}
+
+/// Computes the edits of a request on top of `map`, and checks the result.
+pub fn plan(
+    server: &Server,
+    map: &Map,
+    args: Args<'_>,
+    caller: &Caller,
+) -> Result<Plan, CommandError> {
+    let refused = |reason: String| CommandError::new(format!("ERR {reason}"));
+    let mut draft = Draft { server, map, values: BTreeMap::new() };
+    for change in parse(args)? {
+        draft.add(&change).map_err(refused)?;
+    }
+    let edits: Vec<Edit> =
+        draft.values.into_iter().map(|(key, value)| Edit { key, value }).collect();
+    let next = map.edited(edits.clone(), [0; 40], 0, ClusterId::MIN);
+    let origins = server.held_settings().origins();
+    let before =
+        Setup { config: (*server.config()).clone(), users: Users::clone(&server.users.all()) };
+    let (mut after, mut warnings) = (before.clone(), Vec::new());
+    // Options sort before users, which depend on `requirepass`.
+    for Edit { key, value } in &edits {
+        let changed = options::with_entry(&after.config, origins, &next, key).map_err(refused)?;
+        let names: Vec<&str> =
+            changed.options.iter().filter_map(|id| Some(row(*id)?.name)).collect();
+        check_here(server, &changed.config, &names).map_err(options::explain).map_err(refused)?;
+        if !origins.pinned.contains(key) {
+            after.config = changed.config;
+            users::apply_entry(server, &mut after.users, &after.config, &next, key)
+                .map_err(refused)?;
+        } else if key.kind == Kind::USER || (value.is_some() && changed.config != after.config) {
+            warnings.push(conflicts::overridden(key));
+        }
+    }
+    lockout::check(server, &before, &after, caller, args)
+        .map_err(|reason| CommandError::new(format!("LOCKOUT {reason}")))?;
+    Ok(Plan { edits, warnings })
+}
+
+/// The values that the changes so far have produced.
+struct Draft<'d> {
+    server: &'d Server,
+    map: &'d Map,
+    values: BTreeMap<Key, Option<Vec<u8>>>,
+}
+
+impl Draft<'_> {
+    /// The entry's value after the changes so far: `None` if there is no entry, and `Some(None)` if it is deleted.
+    fn value(&self, key: &Key) -> Option<Option<&[u8]>> {
+        self.values.get(key).or_else(|| Some(&self.map.get(key)?.value)).map(Option::as_deref)
+    }
+
+    fn add(&mut self, change: &Change<'_>) -> Result<(), String> {
+        match *change {
+            Change::User { name, rules } => self.set_user(name, rules)?,
+            Change::DeleteUser { name } if name == DEFAULT => {
+                return Err("The 'default' user cannot be removed".to_owned());
+            }
+            Change::DeleteUser { name } => {
+                self.values.insert(Kind::USER.key(name), None);
+                let limits = Kind::LIMITS.key(name);
+                if self.value(&limits).is_some()
+                    || !self.server.config().user_limits.get(name).is_none()
+                {
+                    self.values.insert(limits, None);
+                }
+            }
+            Change::Option { name, value } => self.set_option(name, value)?,
+            Change::Limits { name, text } => {
+                let text = options::parse_limits(text)?.to_string().into_bytes();
+                self.values.insert(Kind::LIMITS.key(name), Some(text).filter(|it| !it.is_empty()));
+            }
+        }
+        Ok(())
+    }
+
+    fn set_user(&mut self, name: &[u8], rules: &[&[u8]]) -> Result<(), String> {
+        let (catalog, key) = (self.server.users.catalog, Kind::USER.key(name));
+        let mut all = Users::clone(&self.server.users.all());
+        match self.value(&key) {
+            // After a rule that this node does not know, only rules that begin with `reset` give a useful result.
+            Some(Some(value)) => drop(users::define(&mut all, catalog, name, value)),
+            Some(None) => drop(all.remove(name)),
+            None => {}
+        }
+        let failed = |error| format!("The {key} is refused. {error}");
+        all.set(catalog, defaults(&self.server.config()), name, rules).map_err(failed)?;
+        let value = all.find(name).map(|user| user.describe(catalog));
+        self.values.insert(key, value);
+        Ok(())
+    }
+
+    fn set_option(&mut self, name: &[u8], value: Option<&[u8]>) -> Result<(), String> {
+        let row = options::shared_row(name)?;
+        let key = Kind::OPTION.key(row.name.as_bytes());
+        let whole = match value {
+            // Classes of clients that the value does not name keep their limits, but an entry must hold all of them.
+            Some(value) if row.kind == OptionKind::OutputLimits => {
+                let earlier = self.value(&key).flatten().map(|it| [it, b" "].concat());
+                let value = [&earlier.unwrap_or_default(), value].concat();
+                let set = self.server.config().set(&[(&key.name, &value)]);
+                Some(options::value_in(&set.map_err(options::explain)?.0, &key.name))
+            }
+            value => value.map(<[u8]>::to_vec),
+        };
+        // A stored default user would take the place of this password.
+        if let Some(password) = value.filter(|_| key == users::requirepass())
+            && self.value(&Kind::USER.key(DEFAULT)).is_some()
+        {
+            let rule =
+                if password.is_empty() { b"nopass".to_vec() } else { [b">", password].concat() };
+            self.set_user(DEFAULT, &[b"resetpass", &rule])?;
+        }
+        self.values.insert(key, whole);
+        Ok(())
+    }
+}

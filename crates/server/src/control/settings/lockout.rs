@@ -1,0 +1,100 @@
+//! Refuses a change after which the operator could not change the settings again, or the nodes could not log in to each other.
+//! Only a login that works before the change counts.
+
+use larder_acl::{DEFAULT, Digest, User, Users};
+use larder_commands::Args;
+use larder_store::DbIndex;
+
+use crate::config::Config;
+use crate::dispatch::rights;
+use crate::request::Request;
+use crate::server::Server;
+use crate::server::held_settings::Caller;
+use crate::server::users::is_open;
+
+/// The options and users of this node, before or after a change.
+#[derive(Clone)]
+pub struct Setup {
+    pub config: Config,
+    pub users: Users,
+}
+
+/// Checks a change. `request` is the caller's own.
+pub fn check(
+    server: &Server,
+    before: &Setup,
+    after: &Setup,
+    caller: &Caller,
+    request: Args<'_>,
+) -> Result<(), String> {
+    let breaks = |works: &dyn Fn(&Setup) -> bool| works(before) && !works(after);
+    let again = [request.at(0), b"CHANGE", b"UNSET", b"maxmemory"];
+    let is_usable = |user: &User| user.is_enabled() && may_run(server, user, &again);
+    let has_login = |user: &User| user.needs_no_password() || !user.passwords().is_empty();
+    if breaks(&|setup| setup.user(&caller.user).is_some_and(is_usable))
+        || breaks(&|setup| setup.user(&caller.user).is_some_and(has_login))
+    {
+        return Err(format!(
+            "The change would lock out the user '{}', who is making it. Make it as another administrator",
+            caller.user.escape_ascii()
+        ));
+    }
+    let replicas = server.replication.replicas.all();
+    let is_remote = !caller.is_local
+        || replicas.iter().any(|replica| !replica.client.session.remote.address.is_local());
+    if is_remote && breaks(&|it| !(it.config.protected_mode && is_open(it.users.default_user()))) {
+        return Err("Without a password for the default user, protected mode would refuse all other hosts. Keep a \
+                    password, or set protected-mode no in the same change"
+            .to_owned());
+    }
+    let may_replicate = |user: &User| {
+        user.is_enabled()
+            && may_run(server, user, &[b"PSYNC", b"?", b"-1"])
+            && may_run(server, user, &[b"REPLCONF", b"capa", b"eof"])
+    };
+    let is_replicated = !replicas.is_empty()
+        || server.replication.is_replica()
+        || (server.cluster.is_on() && !before.config.primaryauth.is_empty());
+    if is_replicated && breaks(&|setup| setup.replication_user().is_some_and(may_replicate)) {
+        return Err("Replicas could no longer log in with masteruser and masterauth. Set those in the same change, and \
+                    remove them from the command line if they are there"
+            .to_owned());
+    }
+    // A primary's own masteruser may differ from that of its replicas, which the change can give another one.
+    let names = replicas.iter().map(|replica| replica.client.session.username());
+    let mut names = names.filter(|_| before.config.primaryuser == after.config.primaryuser);
+    let own = before.config.primaryuser.as_deref().map_or(DEFAULT, str::as_bytes);
+    match names.find(|name| *name != own && breaks(&|it| it.user(name).is_some_and(may_replicate)))
+    {
+        Some(name) if !server.cluster.is_on() => Err(format!(
+            "A replica is logged in as the user '{}', who could no longer replicate. Change its masteruser first",
+            name.escape_ascii()
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+impl Setup {
+    fn user(&self, name: &[u8]) -> Option<&User> {
+        self.users.find(name).map(|user| &**user)
+    }
+
+    /// The user as which a node with these options would log in to a node with these users.
+    fn replication_user(&self) -> Option<&User> {
+        let password = self.config.primaryauth.reveal();
+        if password.is_empty() {
+            return self.user(DEFAULT).filter(|user| is_open(user));
+        }
+        let name = self.config.primaryuser.as_deref().map_or(DEFAULT, str::as_bytes);
+        self.user(name).filter(|user| user.admits(&Digest::of(password.as_bytes())))
+    }
+}
+
+/// A command that `rename-command` has taken away needs no right.
+fn may_run(server: &Server, user: &User, words: &[&[u8]]) -> bool {
+    let args = Args::new(words);
+    server.registry.find(args.at(0)).is_none_or(|entry| {
+        let request = Request::resolve(&server.keyspace, entry, args, None);
+        rights::judge(user, &request, DbIndex(0)).is_ok()
+    })
+}

@@ -1,0 +1,334 @@
+//! The thread `settings`: it drives the state machine of the crate `settings`, and does the I/O that the machine asks for.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
+use std::time::Duration;
+
+use larder_base::limits::MIB;
+use larder_base::time::Millis;
+use larder_cluster::NodeId;
+use larder_cluster::membership::Event;
+use larder_commands::{Args, CommandError};
+use larder_protocol::reply::Reply;
+use larder_settings::map::MAP_BYTES_MAX;
+use larder_settings::{
+    ChangeError, Edit, Host, Machine, Map, Peer, Place, Secret, SecretError, Standing, Stored,
+    Summary,
+};
+
+use super::{BUSY, applying, changes, follower};
+use crate::blocking::Waiter;
+use crate::config::rewrite::replace_file;
+use crate::node::worker_messages::WorkerMessage;
+use crate::server::Server;
+use crate::server::held_settings::{Caller, Input, News, Request, State};
+use crate::system::clock::{now, uptime};
+use crate::system::log::{notice, warning};
+
+const TICK: Duration = Duration::from_millis(100);
+const CHANGES_MAX: usize = 64;
+const SECRET_BYTES_MIN: usize = 16;
+const SECRET_BYTES_MAX: usize = 1024;
+
+/// The server as the state machine sees it.
+struct Runtime {
+    server: Arc<Server>,
+    /// The clients whose changes wait, the oldest first.
+    changes: VecDeque<(Caller, Arc<Waiter>)>,
+    /// The answer to the SETTINGS EXCHANGE that is being handled.
+    answer: Option<Vec<u8>>,
+    to_primary: Option<SyncSender<Vec<u8>>>,
+    /// The state that was logged last.
+    standing: Option<Standing>,
+}
+
+/// Takes the first step, so that clients are let in only as far as the machine allows, and starts the thread. The bus runs already.
+///
+/// # Errors
+/// What to tell the operator.
+pub fn start(server: &Arc<Server>) -> Result<(), String> {
+    let mut nonce_key = [0; 32];
+    getrandom::fill(&mut nonce_key)
+        .map_err(|error| format!("The system gives no randomness: {error}"))?;
+    let held = server.held_settings();
+    let mut news = held.wait(Some(Duration::ZERO));
+    let place = news.view.take().map_or_else(|| place_outside_cluster(server), Place::Cluster);
+    let mut machine = Machine::new(held.state().stored.clone(), place, nonce_key, clock());
+    let server = Arc::clone(server);
+    let mut runtime = Runtime {
+        server,
+        changes: VecDeque::new(),
+        answer: None,
+        to_primary: None,
+        standing: None,
+    };
+    runtime.step(&mut machine, news);
+    let thread = std::thread::Builder::new().name("settings".to_owned());
+    let run = move || {
+        while !runtime.server.is_stopping() {
+            let news = runtime.server.held_settings().wait((!machine.is_idle()).then_some(TICK));
+            runtime.step(&mut machine, news);
+        }
+    };
+    thread.spawn(run).map(drop).map_err(|error| format!("No thread for the settings: {error}"))
+}
+
+/// `cluster-secret`, if it is set.
+pub(super) fn configured_secret(server: &Server) -> Option<Secret> {
+    Secret::new(server.config().cluster_secret.reveal().as_bytes())
+}
+
+/// A clock that never jumps.
+fn clock() -> Millis {
+    Millis(i64::try_from(uptime().as_millis()).unwrap_or(i64::MAX))
+}
+
+fn place_outside_cluster(server: &Server) -> Place {
+    let mut digits = server.run_id.bytes();
+    match server.config().replicaof {
+        Some(_) => Place::Replica,
+        None => Place::Primary(std::array::from_fn(|_| digits.next().unwrap_or(b'0'))),
+    }
+}
+
+impl Runtime {
+    fn step(&mut self, machine: &mut Machine, news: News) {
+        let server = Arc::clone(&self.server);
+        machine.configure(configured_secret(&server));
+        if let Some(view) = news.view {
+            machine.observe(Place::Cluster(view));
+        } else if !server.cluster.is_on() {
+            let place = place_outside_cluster(&server);
+            self.to_primary.take_if(|_| place != Place::Replica);
+            machine.observe(place);
+        }
+        if news.must_reset {
+            machine.reset(self);
+        }
+        machine.advance(self, clock());
+        if let Some(input) = news.input {
+            match input {
+                Input::Message(from, message) => machine.receive(self, from, &message),
+                Input::PrimaryUnsupported => machine.primary_is_unsupported(),
+                Input::Request(request, waiter) => self.handle(machine, request, waiter),
+            }
+            machine.advance(self, clock());
+        }
+        let (held, access) = (server.held_settings(), machine.access());
+        if held.set_access(&server.restrictions, access, !machine.is_comparing()) {
+            // Wakes the workers, whose clients may have waited.
+            server.refresh_pause();
+            self.log_standing(access.standing);
+        }
+    }
+
+    fn log_standing(&mut self, standing: Standing) {
+        match (self.standing.replace(standing), standing) {
+            (Some(before), _) if before == standing => {}
+            (_, Standing::Comparing) => {
+                notice(
+                    "Clients are refused until this node has compared its settings with its cluster or primary",
+                );
+            }
+            (_, Standing::NoSecret) => warning(
+                "The cluster holds users and options, but this node lacks the secret to get them, so it serves no data. \
+                 Set cluster-secret, or give it the secret with SETTINGS SECRET",
+            ),
+            (Some(Standing::Comparing | Standing::NoSecret), _) => {
+                notice("The settings are compared, and clients are served");
+            }
+            _ => {}
+        }
+    }
+
+    fn handle(&mut self, machine: &mut Machine, request: Request, waiter: Arc<Waiter>) {
+        let argument = waiter.args.get(2).map_or(&[][..], Vec::as_slice);
+        match request {
+            Request::Change(_) if self.changes.len() >= CHANGES_MAX => self.refuse(&waiter, BUSY),
+            Request::Change(caller) => {
+                self.changes.push_back((caller, waiter));
+                machine.request_change(clock());
+            }
+            Request::Secret => match self.set_secret(machine, argument, waiter.args.len() > 3) {
+                Ok(()) => self.reply(&waiter, |reply| reply.ok()),
+                Err(error) => self.refuse(&waiter, &error),
+            },
+            Request::Exchange => {
+                machine.receive(self, Peer::Client, argument);
+                match self.answer.take() {
+                    Some(answer) => self.reply(&waiter, |reply| reply.bulk(&answer)),
+                    None => self.refuse(
+                        &waiter,
+                        "TRYAGAIN The message belongs to no exchange that this node can answer",
+                    ),
+                }
+            }
+        }
+    }
+
+    fn set_secret(
+        &mut self,
+        machine: &mut Machine,
+        text: &[u8],
+        replaces: bool,
+    ) -> Result<(), String> {
+        let is_usable = |secret: &Secret| {
+            // With REPLACE a tool passes on the secret that the other nodes have configured, however short.
+            ((replaces || text.len() >= SECRET_BYTES_MIN) && text.len() <= SECRET_BYTES_MAX)
+                || configured_secret(&self.server).as_ref() == Some(secret)
+        };
+        let secret = Secret::new(text).filter(is_usable).ok_or_else(|| {
+            format!("ERR A secret needs {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes. Use a long random text")
+        })?;
+        machine.set_secret(self, secret, replaces).map_err(|error| match error {
+            SecretError::Configured => {
+                "SECRETDIFFERS This node's cluster-secret is another one. Change its configuration"
+                    .to_owned()
+            }
+            SecretError::Stored => {
+                "SECRETDIFFERS This node has stored another secret. REPLACE overwrites it"
+                    .to_owned()
+            }
+            SecretError::Disk(reason) => format!("IOERR {reason}"),
+        })
+    }
+
+    fn refuse(&self, waiter: &Waiter, error: &str) {
+        self.server.count_error(error);
+        self.reply(waiter, |reply| reply.error(error));
+    }
+
+    fn reply(&self, waiter: &Waiter, write: impl FnOnce(&mut Reply<'_>)) {
+        if waiter.end() {
+            let mut out = Vec::new();
+            write(&mut Reply::new(&mut out, waiter.version));
+            let address = waiter.address;
+            self.server.post(address.worker, WorkerMessage::Served(address.token, out, None));
+            self.server.wake_all();
+        }
+    }
+
+    fn send_to_primary(&mut self, message: Vec<u8>) {
+        if self.to_primary.is_none() {
+            let started = follower::start(Arc::clone(&self.server));
+            self.to_primary = started
+                .inspect_err(|error| {
+                    warning(&format!("No thread to read the primary's settings: {error}"))
+                })
+                .ok();
+        }
+        // A full queue loses the message, and the machine tries again.
+        drop(self.to_primary.as_ref().map(|sender| sender.try_send(message)));
+    }
+}
+
+impl Host for Runtime {
+    fn store(&mut self, stored: &Stored) -> Result<(), String> {
+        let held = self.server.held_settings();
+        let path = &held.origins().path;
+        make_private(path).and_then(|()| replace_file(path, |_| Ok(stored.encode()))).map_err(
+            |error| {
+                format!(
+                    "Cannot write the settings file {}: {error}. Check the folder that 'dir' names",
+                    path.display()
+                )
+            },
+        )?;
+        // The map is published when it is applied.
+        let mut state = State::clone(&held.state());
+        state.stored.secret.clone_from(&stored.secret);
+        held.set_state(state);
+        Ok(())
+    }
+
+    fn apply(&mut self, map: &Map, is_first: bool) {
+        applying::apply(&self.server, map, is_first);
+    }
+
+    fn announce(&mut self, summary: Summary, is_urgent: bool) {
+        self.server.cluster.tell(Event::AnnounceSettings { summary: summary.encode(), is_urgent });
+    }
+
+    fn send(&mut self, to: Peer, bytes: Vec<u8>) {
+        match to {
+            Peer::Member(name) => {
+                let Some(to) = NodeId::parse(&name) else {
+                    unreachable!("the bus has named this member")
+                };
+                self.server.cluster.tell(Event::SendSettings { to, bytes });
+            }
+            Peer::Primary => self.send_to_primary(bytes),
+            Peer::Client => self.answer = Some(bytes),
+        }
+    }
+
+    fn prepare(&mut self, map: &Map) -> Option<Vec<Edit>> {
+        let (caller, waiter) = self.changes.front()?;
+        let words: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
+        let args = Args::new(&words);
+        // The first round may have brought the deletion of the caller's own user.
+        let plan = match self.server.users.all().find(&caller.user) {
+            Some(_) => changes::plan(&self.server, map, args, caller),
+            None => Err(CommandError::text("NOPERM The user has been deleted")),
+        };
+        match plan {
+            Ok(plan) => Some(plan.edits),
+            Err(error) => {
+                self.refuse(waiter, &String::from_utf8_lossy(error.as_bytes()));
+                self.changes.pop_front();
+                None
+            }
+        }
+    }
+
+    fn finish(&mut self, result: Result<(), ChangeError>) {
+        let Some((_, waiter)) = self.changes.pop_front() else { return };
+        let digest = self.server.held_settings().state().stored.map.digest().to_string();
+        match result {
+            Ok(()) => self.reply(&waiter, |reply| reply.bulk(digest.as_bytes())),
+            Err(error) => self.refuse(&waiter, &explain(&error)),
+        }
+    }
+
+    fn warn(&mut self, line: &str) {
+        warning(line);
+    }
+
+    fn wall_clock(&self) -> i64 {
+        now().0
+    }
+}
+
+/// A new file takes over the mode of the old one, which an operator may have copied here with a wider mode.
+fn make_private(path: &std::path::Path) -> std::io::Result<()> {
+    use std::os::unix::fs::PermissionsExt;
+    match std::fs::metadata(path) {
+        Ok(found) if found.permissions().mode() & 0o777 != 0o600 => {
+            std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+fn explain(error: &ChangeError) -> String {
+    match error {
+        ChangeError::NoSecret => "NOSECRET This node has no secret. Set cluster-secret on all nodes, or give them one with \
+                                  SETTINGS SECRET"
+            .to_owned(),
+        ChangeError::Unsupported(name) => format!(
+            "MIXED The node {} is Redis, Valkey or Larder 0.1, and cannot hold settings. Change each node by itself",
+            name.escape_ascii()
+        ),
+        ChangeError::Replica => "READONLY A replica follows the settings of its primary. Change them there".to_owned(),
+        ChangeError::NoVoters => "NOQUORUM The cluster has no slots yet. Create it first".to_owned(),
+        ChangeError::NoMajority => "NOQUORUM The majority of the keepers or primaries did not answer, or has another \
+                                    secret. Nothing has changed"
+            .to_owned(),
+        ChangeError::TooLarge => format!("ERR The settings may take {} MiB at most", MAP_BYTES_MAX / MIB),
+        ChangeError::Disk(reason) => format!("IOERR {reason}"),
+        ChangeError::Uncertain => "UNCERTAIN This node has stored the change, but the majority has not confirmed it. It may \
+                                   still spread. Repeat it when the nodes are back"
+            .to_owned(),
+    }
+}

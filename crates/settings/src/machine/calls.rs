@@ -1,0 +1,329 @@
+//! Both sides of the exchange: which nodes this one calls, when it tries again, and what it does with each message.
+
+use larder_base::time::Millis;
+
+use super::{Host, Machine, Peer};
+use crate::exchange::{Message, Nonce, Session, Step};
+use crate::file::Stored;
+use crate::map::{Digest, Map, NodeName};
+use crate::view::{Heard, Member, Place, Summary};
+
+/// The time that the first attempt may take for each step. It doubles with each failure, up to eight times as much.
+const STEP_MS: i64 = 500;
+/// The time between two calls of a replica to its primary outside a cluster.
+const POLL_MS: i64 = 500;
+/// The most calls at one time that only catch up. A change calls all voters.
+const CATCH_UP_CALLS_MAX: usize = 8;
+/// The most exchanges that this node answers at one time. The oldest one gives way.
+const ANSWERING_MAX: usize = 2048;
+/// The responder's name in an exchange on the client port.
+const UNNAMED: NodeName = [0; 40];
+
+/// What this node knows from its calls to one peer.
+#[derive(Default)]
+pub(super) struct Contact {
+    call: Option<Call>,
+    /// When the call is given up, or when the next one may begin.
+    due: Option<Millis>,
+    failures: u32,
+    /// The peer has said that it lacks this node's secret.
+    pub has_refused: bool,
+    /// The result of the last call that was made for a change.
+    pub confirmed: Option<Confirmation>,
+}
+
+/// A peer has stored a map of this node.
+#[derive(Clone, Copy)]
+pub(super) struct Confirmation {
+    /// The round of the change in which the call began.
+    pub round: u64,
+    /// The digest of that map.
+    pub digest: Digest,
+}
+
+struct Call {
+    nonce: Nonce,
+    /// The round of the change that it serves, if any.
+    round: Option<u64>,
+    awaited: Step,
+    session: Option<Session>,
+    /// The digest of this node's map when it last sent that digest or the map.
+    sent: Digest,
+    /// The peer's summary when the call began.
+    announced: Summary,
+}
+
+/// An exchange that another node has begun.
+pub(super) struct Answering {
+    from: Peer,
+    call: Nonce,
+    awaited: Step,
+    session: Session,
+}
+
+impl Contact {
+    fn wait_from(&mut self, now: Millis) {
+        self.due = Some(now.saturating_add(STEP_MS << self.failures.min(3)));
+    }
+}
+
+impl Machine {
+    /// Takes a message from a peer.
+    pub fn receive(&mut self, host: &mut dyn Host, from: Peer, bytes: &[u8]) {
+        let Some(message) = Message::decode(bytes) else { return };
+        match message.step {
+            Step::Hello => self.challenge(host, from, message.call),
+            Step::Proof | Step::Offer => self.answer(host, from, &message),
+            Step::Challenge | Step::Welcome | Step::Stored | Step::Refused => {
+                self.continue_call(host, from, &message);
+            }
+        }
+    }
+
+    /// The primary of this replica does not support settings, so there is nothing to compare with.
+    pub fn primary_is_unsupported(&mut self) {
+        if self.place == Place::Replica {
+            self.comparing = None;
+        }
+    }
+
+    pub(super) fn forget_exchanges(&mut self) {
+        self.contacts.clear();
+        self.answering.clear();
+    }
+
+    /// Whether a member has settings that this node lacks and would take.
+    pub(super) fn lacks_settings_of(&self, member: &Member) -> bool {
+        let (own, theirs) = (self.stored.map.id(), member.summary());
+        !self.contains(theirs) && (own.is_none() || own == theirs.id)
+    }
+
+    /// The peers that this node has a reason to call.
+    pub(super) fn wanted_peers(&self) -> Vec<Peer> {
+        match &self.place {
+            _ if self.secret().is_none() => Vec::new(),
+            Place::Primary(_) => Vec::new(),
+            Place::Replica => vec![Peer::Primary],
+            Place::Cluster(view) => {
+                let is_wanted = |member: &&Member| {
+                    matches!(member.heard, Heard::Summary(_))
+                        && (self.lacks_settings_of(member) || self.awaits_confirmation(member))
+                };
+                view.others.iter().filter(is_wanted).map(|it| Peer::Member(it.name)).collect()
+            }
+        }
+    }
+
+    pub(super) fn start_calls(&mut self, host: &mut dyn Host) {
+        let (now, round) = (self.now, self.changes.round());
+        let mut wanted = self.wanted_peers();
+        wanted.sort_unstable();
+        self.contacts.retain(|peer, contact| {
+            let is_due = contact.due.is_none_or(|due| due <= now);
+            if is_due && contact.call.take().is_some() {
+                contact.failures = contact.failures.saturating_add(1);
+            }
+            contact.call.is_some() || round.is_some() || wanted.binary_search(peer).is_ok()
+        });
+        // Peers that do not answer must not keep the others from their turn.
+        wanted.sort_by_key(|peer| self.contacts.get(peer).map_or(0, |contact| contact.failures));
+        let mut running = self.contacts.values().filter(|contact| contact.call.is_some()).count();
+        for peer in wanted {
+            let is_busy = self.contacts.get(&peer).is_some_and(|it| it.due > Some(now));
+            if is_busy || (round.is_none() && running >= CATCH_UP_CALLS_MAX) {
+                continue;
+            }
+            running += 1;
+            let (nonce, sent) = (self.draw_nonce(), Digest::default());
+            let mut members = self.view().into_iter().flat_map(|view| &view.others);
+            let member = members.find(|member| Peer::Member(member.name) == peer);
+            let announced = member.map(Member::summary).unwrap_or_default();
+            let (awaited, session) = (Step::Challenge, None);
+            let contact = self.contacts.entry(peer).or_default();
+            contact.call = Some(Call { nonce, round, awaited, session, sent, announced });
+            contact.wait_from(now);
+            host.send(peer, Message { step: Step::Hello, call: nonce, content: &[] }.encode());
+        }
+    }
+
+    /// Lets the calls of a new round begin at once.
+    pub(super) fn restart_calls(&mut self) {
+        for contact in self.contacts.values_mut() {
+            (contact.call, contact.due) = (None, None);
+        }
+    }
+
+    fn continue_call(&mut self, host: &mut dyn Host, peer: Peer, message: &Message<'_>) {
+        let is_awaited = |call: &mut Call| {
+            call.nonce == message.call && [call.awaited, Step::Refused].contains(&message.step)
+        };
+        let Some(contact) = self.contacts.get_mut(&peer) else { return };
+        let Some(mut call) = contact.call.take_if(is_awaited) else { return };
+        // Whatever goes wrong from here on, the next call waits.
+        contact.failures = contact.failures.saturating_add(1);
+        let outcome = match message.step {
+            Step::Refused => return self.note_refusal(host, peer),
+            Step::Challenge => self.prove(host, peer, &mut call, message.content),
+            _ => {
+                let plain = call.session.as_ref().and_then(|session| session.open(message));
+                plain.and_then(|plain| self.take_answer(host, peer, &mut call, &plain))
+            }
+        };
+        let (Some(progress), Some(contact)) = (outcome, self.contacts.get_mut(&peer)) else {
+            return;
+        };
+        match progress {
+            Progress::Continues => {
+                contact.failures -= 1;
+                contact.wait_from(self.now);
+                contact.call = Some(call);
+            }
+            Progress::Done => {
+                let confirmed = call.round.map(|round| Confirmation { round, digest: call.sent });
+                let due = call.round.is_none().then(|| self.now.saturating_add(POLL_MS));
+                *contact = Contact { due, confirmed, ..Contact::default() };
+            }
+        }
+    }
+
+    fn note_refusal(&mut self, host: &mut dyn Host, peer: Peer) {
+        self.contacts.entry(peer).or_default().has_refused = true;
+        let subject = match peer {
+            Peer::Member(name) => format!("The node {}", name.escape_ascii()),
+            Peer::Primary | Peer::Client => {
+                self.primary_is_unsupported();
+                "The primary".to_owned()
+            }
+        };
+        let line = format!(
+            "{subject} does not have this node's secret, so the two exchange no settings. Check cluster-secret on both"
+        );
+        self.warn_seldom(host, &line);
+    }
+
+    fn prove(
+        &mut self,
+        host: &mut dyn Host,
+        peer: Peer,
+        call: &mut Call,
+        challenge: &[u8],
+    ) -> Option<Progress> {
+        let responder = if let Peer::Member(name) = peer { name } else { UNNAMED };
+        let challenge = challenge.try_into().ok()?;
+        let session = Session::new(self.secret()?, call.nonce, challenge, &responder);
+        call.sent = self.stored.map.digest();
+        host.send(peer, session.seal(Step::Proof, &call.sent.0));
+        (call.session, call.awaited) = (Some(session), Step::Welcome);
+        Some(Progress::Continues)
+    }
+
+    /// Handles the content of `Welcome` or `Stored`, which proves that the peer has the secret.
+    fn take_answer(
+        &mut self,
+        host: &mut dyn Host,
+        peer: Peer,
+        call: &mut Call,
+        plain: &[u8],
+    ) -> Option<Progress> {
+        if peer == Peer::Primary {
+            return self.follow(host, plain);
+        }
+        if call.awaited == Step::Stored || plain.is_empty() {
+            return Some(Progress::Done);
+        }
+        let theirs = Map::decode(plain)?;
+        self.merge(host, &theirs)?;
+        // The peer's last summary may be that of an earlier map, which this one contains.
+        if call.announced.id == theirs.id() {
+            self.note_contained(call.announced);
+        }
+        call.sent = self.stored.map.digest();
+        if call.round.is_none() || call.sent == theirs.digest() {
+            return Some(Progress::Done);
+        }
+        host.send(peer, call.session.as_ref()?.seal(Step::Offer, &self.stored.map.encode()));
+        call.awaited = Step::Stored;
+        Some(Progress::Continues)
+    }
+
+    /// Takes the map of the primary as it is. A primary without settings has lost its file or has not got them yet, which must
+    /// not take the protections of its replicas away.
+    fn follow(&mut self, host: &mut dyn Host, plain: &[u8]) -> Option<Progress> {
+        let map = if plain.is_empty() { Map::default() } else { Map::decode(plain)? };
+        if self.place != Place::Replica {
+            return None;
+        }
+        if !map.is_empty() && map != self.stored.map {
+            let stored = Stored { secret: self.stored.secret.clone(), map };
+            let result = self.replace(host, stored);
+            self.check_stored(host, result)?;
+        }
+        self.comparing = None;
+        Some(Progress::Done)
+    }
+
+    fn merge(&mut self, host: &mut dyn Host, theirs: &Map) -> Option<()> {
+        let merged = self.stored.map.merged(theirs)?;
+        let result = self.extend(host, merged);
+        self.check_stored(host, result)?;
+        self.note_contained(Summary::of(theirs));
+        Some(())
+    }
+
+    pub(super) fn check_stored(
+        &mut self,
+        host: &mut dyn Host,
+        result: Result<(), String>,
+    ) -> Option<()> {
+        let warn = |reason| self.warn_seldom(host, &format!("Newer settings must wait: {reason}"));
+        result.map_err(warn).ok()
+    }
+
+    fn challenge(&mut self, host: &mut dyn Host, from: Peer, call: Nonce) {
+        // A replica that has not compared yet has nothing to vouch for.
+        if from == Peer::Client && self.comparing.is_some() {
+            return;
+        }
+        let nonce = self.draw_nonce();
+        let Some(secret) = self.secret() else { return refuse(host, from, call) };
+        let me = self.view().filter(|_| from != Peer::Client).map_or(UNNAMED, |view| view.me);
+        let session = Session::new(secret, call, &nonce, &me);
+        self.answering.truncate(ANSWERING_MAX - 1);
+        self.answering.push_front(Answering { from, call, awaited: Step::Proof, session });
+        host.send(from, Message { step: Step::Challenge, call, content: &nonce }.encode());
+    }
+
+    fn answer(&mut self, host: &mut dyn Host, from: Peer, message: &Message<'_>) {
+        let is_it = |it: &Answering| {
+            it.call == message.call && it.from == from && it.awaited == message.step
+        };
+        let found = self.answering.iter().position(is_it);
+        let Some(answering) = found.and_then(|at| self.answering.remove(at)) else { return };
+        let Some(plain) = answering.session.open(message) else {
+            return refuse(host, from, message.call);
+        };
+        if message.step == Step::Offer {
+            if Map::decode(&plain).and_then(|theirs| self.merge(host, &theirs)).is_some() {
+                host.send(from, answering.session.seal(Step::Stored, &[]));
+            }
+            return;
+        }
+        let empty = Map::default();
+        let map = if self.hides_map() { &empty } else { &self.stored.map };
+        let content = if plain == map.digest().0 { Vec::new() } else { map.encode() };
+        host.send(from, answering.session.seal(Step::Welcome, &content));
+        if matches!(from, Peer::Member(_)) {
+            self.answering.push_front(Answering { awaited: Step::Offer, ..answering });
+        }
+    }
+}
+
+/// How a call stands after a message that was in order.
+enum Progress {
+    Continues,
+    Done,
+}
+
+fn refuse(host: &mut dyn Host, to: Peer, call: Nonce) {
+    host.send(to, Message { step: Step::Refused, call, content: &[] }.encode());
+}

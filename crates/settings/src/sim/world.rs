@@ -1,0 +1,391 @@
+//! The nodes and the network of the simulator. Membership is only a model: a numbered list of voters that messages spread.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use larder_base::Rng;
+use larder_base::time::Millis;
+
+use crate::{
+    ChangeError, Edit, Entry, Heard, Host, Key, Kind, Machine, Map, Member, NodeName, Peer, Place,
+    Secret, Standing, Stored, Summary, View,
+};
+
+pub const SECRET: &[u8] = b"the secret of the cluster";
+const PASSWORD: &[u8] = b"password";
+const STEP_MS: i64 = 10;
+const HEARTBEAT_MS: i64 = 1000;
+const SUSPECT_MS: i64 = 2500;
+
+/// The voters as one node knows them.
+#[derive(Clone, Default)]
+pub struct Electorate {
+    epoch: u64,
+    voters: Vec<usize>,
+}
+
+/// A change that an operator has asked for.
+pub struct Change {
+    edit: Edit,
+    begun: i64,
+    ended: Option<i64>,
+    entry: Option<Entry>,
+    pub result: Option<Result<(), ChangeError>>,
+}
+
+/// What the machine did to a change.
+enum Report {
+    Stored(usize, Entry),
+    Ended(usize, Result<(), ChangeError>),
+}
+
+/// The disk and the output of one node.
+#[derive(Default)]
+pub struct SimHost {
+    pub disk: Stored,
+    pub is_disk_full: bool,
+    pub crashes_after_store: bool,
+    has_crashed: bool,
+    summary: Summary,
+    is_urgent: bool,
+    outbox: Vec<(usize, Summary, Vec<u8>)>,
+    waiting: VecDeque<(usize, Edit)>,
+    is_writing: bool,
+    reports: Vec<Report>,
+    clock: i64,
+}
+
+pub struct Node {
+    pub host: SimHost,
+    pub machine: Option<Machine>,
+    /// It survives restarts, as nodes.conf does.
+    pub electorate: Electorate,
+    /// Nodes reach each other if this is equal.
+    pub side: u64,
+    heard: BTreeMap<usize, (Summary, i64)>,
+    started: i64,
+    has_compared: bool,
+}
+
+struct Packet {
+    due: i64,
+    electorate: Electorate,
+    summary: Summary,
+    /// Empty in a heartbeat.
+    message: Vec<u8>,
+}
+
+pub struct World {
+    pub rng: Rng,
+    pub nodes: Vec<Node>,
+    pub changes: Vec<Change>,
+    seed: u64,
+    now: i64,
+    /// Each link delivers in order, as TCP does.
+    links: BTreeMap<(usize, usize), VecDeque<Packet>>,
+}
+
+fn name(node: usize) -> NodeName {
+    [u8::try_from(node).unwrap(); 40]
+}
+
+impl Host for SimHost {
+    fn store(&mut self, stored: &Stored) -> Result<(), String> {
+        let is_writing = std::mem::take(&mut self.is_writing);
+        if self.is_disk_full || self.has_crashed {
+            return Err("the disk is full".to_owned());
+        }
+        self.disk = Stored::decode(&stored.encode()).unwrap();
+        if let Some((number, edit)) = self.waiting.front().filter(|_| is_writing) {
+            self.reports.push(Report::Stored(*number, stored.map.get(&edit.key).unwrap().clone()));
+        }
+        self.has_crashed = std::mem::take(&mut self.crashes_after_store);
+        Ok(())
+    }
+
+    fn apply(&mut self, map: &Map, _: bool) {
+        assert_eq!(*map, self.disk.map, "a map is stored before it is applied");
+    }
+
+    fn announce(&mut self, summary: Summary, is_urgent: bool) {
+        self.summary = Summary::decode(&summary.encode()).unwrap();
+        self.is_urgent |= is_urgent;
+    }
+
+    fn send(&mut self, to: Peer, message: Vec<u8>) {
+        let shows = |text: &[u8]| message.windows(text.len()).any(|window| window == text);
+        assert!(!shows(PASSWORD) && !shows(SECRET), "a message shows a secret");
+        let Peer::Member([to, ..]) = to else { panic!("a cluster node sends to {to:?}") };
+        if !self.has_crashed {
+            self.outbox.push((to.into(), self.summary, message));
+        }
+    }
+
+    fn prepare(&mut self, _: &Map) -> Option<Vec<Edit>> {
+        self.is_writing = true;
+        Some(vec![self.waiting.front().unwrap().1.clone()])
+    }
+
+    fn finish(&mut self, result: Result<(), ChangeError>) {
+        if !self.has_crashed {
+            self.reports.push(Report::Ended(self.waiting.pop_front().unwrap().0, result));
+        }
+    }
+
+    fn warn(&mut self, _: &str) {}
+
+    fn wall_clock(&self) -> i64 {
+        self.clock
+    }
+}
+
+impl World {
+    /// A running cluster whose first nodes are its voters.
+    pub fn new(seed: u64, voters: usize, nodes: usize) -> World {
+        let node = |_| Node {
+            host: SimHost {
+                disk: Stored { secret: Secret::new(SECRET), map: Map::default() },
+                ..SimHost::default()
+            },
+            machine: None,
+            electorate: Electorate { epoch: 1, voters: (0..voters).collect() },
+            side: 0,
+            heard: BTreeMap::new(),
+            started: 0,
+            has_compared: false,
+        };
+        let (nodes, links) = ((0..nodes).map(node).collect(), BTreeMap::new());
+        let mut world =
+            World { rng: Rng::new(seed), nodes, changes: Vec::new(), seed, now: 0, links };
+        (0..world.nodes.len()).for_each(|node| world.start(node));
+        world.run(200);
+        world
+    }
+
+    pub fn machine(&self, node: usize) -> &Machine {
+        self.nodes[node].machine.as_ref().unwrap()
+    }
+
+    pub fn map(&self, node: usize) -> &Map {
+        &self.nodes[node].host.disk.map
+    }
+
+    pub fn start(&mut self, at: usize) {
+        if self.nodes[at].machine.is_some() {
+            return;
+        }
+        self.links.retain(|(_, to), _| *to != at);
+        self.nodes[at].heard.clear();
+        let key = std::array::from_fn(|_| self.rng.next_u64().to_le_bytes()[0]);
+        let place = self.place(at);
+        let node = &mut self.nodes[at];
+        node.machine = Some(Machine::new(node.host.disk.clone(), place, key, Millis(self.now)));
+        (node.started, node.has_compared) = (self.now, false);
+        node.host.summary = Machine::first_summary(&node.host.disk.map);
+        node.host.is_urgent = true;
+        self.drive(at, None);
+    }
+
+    pub fn crash(&mut self, at: usize) {
+        let node = &mut self.nodes[at];
+        (node.machine, node.host.has_crashed) = (None, false);
+        for (number, _) in node.host.waiting.drain(..) {
+            self.changes[number].ended = Some(self.now);
+        }
+    }
+
+    pub fn split(&mut self) {
+        for node in &mut self.nodes {
+            node.side = self.rng.below(2);
+        }
+    }
+
+    pub fn mend_network(&mut self) {
+        self.nodes.iter_mut().for_each(|node| node.side = 0);
+    }
+
+    pub fn change(&mut self, at: usize, user: &str, deletes: bool) {
+        let node = &mut self.nodes[at];
+        let Some(machine) = &mut node.machine else { return };
+        let value = [PASSWORD, &self.changes.len().to_be_bytes()].concat();
+        let edit =
+            Edit { key: Kind::USER.key(user.as_bytes()), value: (!deletes).then_some(value) };
+        node.host.waiting.push_back((self.changes.len(), edit.clone()));
+        self.changes.push(Change { edit, begun: self.now, ended: None, entry: None, result: None });
+        machine.request_change(Millis(self.now));
+        self.drive(at, None);
+    }
+
+    /// A node replaces a voter that it cannot reach, if a majority of the voters elects it.
+    pub fn fail_over(&mut self, heir: usize) {
+        let newest = self.nodes.iter().map(|node| &node.electorate).max_by_key(|it| it.epoch);
+        let mut electorate = newest.unwrap().clone();
+        let (electors, lost): (Vec<usize>, Vec<usize>) =
+            electorate.voters.iter().partition(|voter| self.are_connected(**voter, heir));
+        if electors.contains(&heir)
+            || lost.is_empty()
+            || electors.len() <= electorate.voters.len() / 2
+        {
+            return;
+        }
+        electorate.epoch += 1;
+        electorate.voters.retain(|voter| *voter != lost[0]);
+        electorate.voters.push(heir);
+        for elector in electors {
+            // A vote comes after the earlier messages on its link, and carries a summary like them.
+            self.links.remove(&(elector, heir));
+            let summary = self.nodes[elector].host.summary;
+            self.nodes[heir].heard.insert(elector, (summary, self.now));
+            self.nodes[elector].electorate = electorate.clone();
+        }
+        self.nodes[heir].electorate = electorate;
+        self.drive(heir, None);
+    }
+
+    /// Ends all faults, and lets the nodes converge.
+    pub fn heal(&mut self) {
+        self.mend_network();
+        for node in 0..self.nodes.len() {
+            let host = &mut self.nodes[node].host;
+            (host.is_disk_full, host.crashes_after_store) = (false, false);
+            self.start(node);
+        }
+        self.run(15_000);
+    }
+
+    pub fn run(&mut self, millis: i64) {
+        for _ in 0..millis / STEP_MS {
+            self.now += STEP_MS;
+            let links: Vec<(usize, usize)> = self.links.keys().copied().collect();
+            links.into_iter().for_each(|(from, to)| self.deliver(from, to));
+            self.links.retain(|_, link| !link.is_empty());
+            for at in 0..self.nodes.len() {
+                let age = self.now - self.nodes[at].started;
+                self.nodes[at].host.is_urgent |= age % HEARTBEAT_MS == 0;
+                if age % 100 == 0 {
+                    self.drive(at, None);
+                }
+            }
+        }
+    }
+
+    fn are_connected(&self, one: usize, other: usize) -> bool {
+        let (one, other) = (&self.nodes[one], &self.nodes[other]);
+        one.machine.is_some() && other.machine.is_some() && one.side == other.side
+    }
+
+    fn deliver(&mut self, from: usize, to: usize) {
+        let now = self.now;
+        while let Some(link) = self.links.get_mut(&(from, to))
+            && let Some(packet) = link.pop_front_if(|packet| packet.due <= now)
+        {
+            if self.nodes[from].side != self.nodes[to].side {
+                continue;
+            }
+            let node = &mut self.nodes[to];
+            node.heard.insert(from, (packet.summary, now));
+            if packet.electorate.epoch > node.electorate.epoch {
+                node.electorate = packet.electorate;
+            }
+            self.drive(to, Some((from, &packet.message)));
+        }
+    }
+
+    fn place(&self, at: usize) -> Place {
+        let node = &self.nodes[at];
+        let member = |other: usize| Member {
+            name: name(other),
+            is_voter: node.electorate.voters.contains(&other),
+            is_reachable: node.heard.get(&other).is_some_and(|(_, at)| self.now - at < SUSPECT_MS),
+            primary: None,
+            heard: node.heard.get(&other).map_or(Heard::Nothing, |(it, _)| Heard::Summary(*it)),
+        };
+        let others = (0..self.nodes.len()).filter(|other| *other != at).map(member).collect();
+        Place::Cluster(View {
+            me: name(at),
+            is_voter: node.electorate.voters.contains(&at),
+            others,
+        })
+    }
+
+    /// Runs one node as the server's thread does, and carries out what it has produced.
+    fn drive(&mut self, at: usize, input: Option<(usize, &[u8])>) {
+        let (place, now, count) = (self.place(at), self.now, self.nodes.len());
+        let Node { host, machine: Some(machine), .. } = &mut self.nodes[at] else { return };
+        // Wall clocks differ by seconds.
+        host.clock = now + i64::from(name(at)[0] % 3) * 5000;
+        machine.observe(place);
+        machine.advance(host, Millis(now));
+        if let Some((from, message)) = input.filter(|(_, message)| !message.is_empty()) {
+            machine.receive(host, Peer::Member(name(from)), message);
+            machine.advance(host, Millis(now));
+        }
+        let mut outbox = std::mem::take(&mut host.outbox);
+        if std::mem::take(&mut host.is_urgent) && !host.has_crashed {
+            outbox
+                .extend((0..count).filter(|to| *to != at).map(|to| (to, host.summary, Vec::new())));
+        }
+        for report in std::mem::take(&mut host.reports) {
+            match report {
+                Report::Stored(number, entry) => self.changes[number].entry = Some(entry),
+                Report::Ended(number, result) => {
+                    (self.changes[number].result, self.changes[number].ended) =
+                        (Some(result), Some(now));
+                }
+            }
+        }
+        for (to, summary, message) in outbox {
+            let due = now + [1, 1, 1, 30, 200][self.rng.below_usize(5)];
+            let packet =
+                Packet { due, electorate: self.nodes[at].electorate.clone(), summary, message };
+            self.links.entry((at, to)).or_default().push_back(packet);
+        }
+        if self.nodes[at].host.has_crashed {
+            self.crash(at);
+        } else if !self.nodes[at].has_compared && !self.machine(at).is_comparing() {
+            self.nodes[at].has_compared = true;
+            self.check_has_changes_before(at, self.nodes[at].started);
+        }
+    }
+
+    fn succeeded(&self) -> impl Iterator<Item = &Change> {
+        self.changes.iter().filter(|change| change.result == Some(Ok(())))
+    }
+
+    fn check_has_changes_before(&self, at: usize, moment: i64) {
+        for change in self.succeeded().filter(|change| change.ended < Some(moment)) {
+            let (key, entry): (&Key, _) = (&change.edit.key, change.entry.as_ref().unwrap());
+            assert!(
+                self.map(at).get(key).is_some_and(|own| !entry.supersedes(own)),
+                "seed {} at {}: node {at} lacks {key} {entry:?}",
+                self.seed,
+                self.now
+            );
+        }
+    }
+
+    /// The checks after the faults have ended.
+    pub fn check_outcome(&self) {
+        let seed = self.seed;
+        for at in 0..self.nodes.len() {
+            assert_eq!(self.map(at), self.map(0), "seed {seed}: node {at} differs");
+            let standing =
+                if self.map(at).is_empty() { Standing::Unused } else { Standing::Current };
+            assert_eq!(self.machine(at).access().standing, standing, "seed {seed}: node {at}");
+            assert!(self.machine(at).is_idle(), "seed {seed}: node {at} goes on calling");
+            self.check_has_changes_before(at, i64::MAX);
+        }
+        for later in self.succeeded() {
+            let must_lose = |it: &&Change| {
+                it.edit.key == later.edit.key
+                    && it.ended < Some(later.begun)
+                    && (it.result == Some(Ok(()))
+                        || (later.edit.value.is_none() && it.edit.value.is_some()))
+            };
+            for earlier in self.changes.iter().filter(must_lose).filter_map(|it| it.entry.as_ref())
+            {
+                let is_final = self.map(0).get(&later.edit.key) == Some(earlier);
+                assert!(!is_final, "seed {seed}: {earlier:?} wins over {:?}", later.entry);
+            }
+        }
+    }
+}
