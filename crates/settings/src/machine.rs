@@ -242,6 +242,8 @@ impl Machine {
     fn replace(&mut self, host: &mut dyn Host, stored: Stored) -> Result<(), String> {
         self.install(host, stored)?;
         self.contained.clear();
+        self.changes.start_over();
+        self.restart_calls();
         Ok(())
     }
 

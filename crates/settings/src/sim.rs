@@ -5,7 +5,7 @@
 //! - A change that succeeds wins over those that succeeded before it began, and a deletion also over those that failed.
 //! - A map is stored before it is applied, and no message shows a value.
 //!
-//! `LARDER_SIM_SEEDS` sets the number of seeds, and `LARDER_SIM_SEED` repeats one.
+//! `LARDER_SIM_SEEDS` sets the number of seeds, and `LARDER_SIM_SEED` repeats one with its log.
 
 mod world;
 

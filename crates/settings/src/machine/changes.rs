@@ -53,6 +53,11 @@ impl Changes {
         self.deadlines.is_empty()
     }
 
+    /// The map that the running change was made in is gone, so the change must be made again.
+    pub fn start_over(&mut self) {
+        self.phase = None;
+    }
+
     /// The number of the round that is running.
     pub fn round(&self) -> Option<u64> {
         self.phase.map(|_| self.rounds)

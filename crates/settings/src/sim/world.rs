@@ -52,6 +52,8 @@ pub struct SimHost {
     is_writing: bool,
     reports: Vec<Report>,
     clock: i64,
+    /// The state that was printed last.
+    traced: String,
 }
 
 pub struct Node {
@@ -79,13 +81,15 @@ pub struct World {
     pub nodes: Vec<Node>,
     pub changes: Vec<Change>,
     seed: u64,
+    /// Each new state of a node is printed.
+    is_traced: bool,
     now: i64,
     /// Each link delivers in order, as TCP does.
     links: BTreeMap<(usize, usize), VecDeque<Packet>>,
 }
 
 fn name(node: usize) -> NodeName {
-    [u8::try_from(node).unwrap(); 40]
+    [b'0' + u8::try_from(node).unwrap(); 40]
 }
 
 impl Host for SimHost {
@@ -116,7 +120,7 @@ impl Host for SimHost {
         assert!(!shows(PASSWORD) && !shows(SECRET), "a message shows a secret");
         let Peer::Member([to, ..]) = to else { panic!("a cluster node sends to {to:?}") };
         if !self.has_crashed {
-            self.outbox.push((to.into(), self.summary, message));
+            self.outbox.push(((to - b'0').into(), self.summary, message));
         }
     }
 
@@ -154,8 +158,16 @@ impl World {
             has_compared: false,
         };
         let (nodes, links) = ((0..nodes).map(node).collect(), BTreeMap::new());
-        let mut world =
-            World { rng: Rng::new(seed), nodes, changes: Vec::new(), seed, now: 0, links };
+        let is_traced = std::env::var_os("LARDER_SIM_SEED").is_some();
+        let mut world = World {
+            rng: Rng::new(seed),
+            is_traced,
+            nodes,
+            changes: Vec::new(),
+            seed,
+            now: 0,
+            links,
+        };
         (0..world.nodes.len()).for_each(|node| world.start(node));
         world.run(200);
         world
@@ -230,6 +242,9 @@ impl World {
         electorate.epoch += 1;
         electorate.voters.retain(|voter| *voter != lost[0]);
         electorate.voters.push(heir);
+        if self.is_traced {
+            println!("{} voters: {:?}", self.now, electorate.voters);
+        }
         for elector in electors {
             // A vote comes after the earlier messages on its link, and carries a summary like them.
             self.links.remove(&(elector, heir));
@@ -323,6 +338,13 @@ impl World {
         if std::mem::take(&mut host.is_urgent) && !host.has_crashed {
             outbox
                 .extend((0..count).filter(|to| *to != at).map(|to| (to, host.summary, Vec::new())));
+        }
+        if self.is_traced {
+            let standing = machine.access().standing;
+            let state = format!("{standing:?} {:?} {:?}", host.summary, host.disk.map);
+            if std::mem::replace(&mut host.traced, state.clone()) != state {
+                println!("{now} node {at}: {state}");
+            }
         }
         for report in std::mem::take(&mut host.reports) {
             match report {
