@@ -25,18 +25,14 @@ const WRONG_ARGUMENTS: u8 = 2;
 const UNREACHABLE: u8 = 3;
 
 #[derive(clap::Args)]
-#[command(disable_help_flag = true)]
 #[command(
     after_help = "Without a command it opens a prompt, or reads one command a line from a pipe. It follows the redirects of a cluster.\n\
     Exit status: 0 without errors, 1 after an error reply, 2 for wrong arguments, 3 without a connection or a reply."
 )]
 pub struct Arguments {
-    /// The host of the server
-    #[arg(short, long, default_value = "127.0.0.1")]
-    host: String,
-    /// The port of the server
-    #[arg(short, long, default_value_t = 6379, value_parser = clap::value_parser!(u16).range(1..))]
-    port: u16,
+    /// The server, as HOST:PORT or a redis:// URL; it may also be the first argument
+    #[arg(short = 'u', long = "url", value_name = "ADDRESS", default_value = "127.0.0.1:6379")]
+    address: Address,
     /// The database to select
     #[arg(short = 'n', long, value_name = "NUMBER")]
     db: Option<u32>,
@@ -61,9 +57,6 @@ pub struct Arguments {
     /// Flags of redis-cli that ask for what this command always does
     #[arg(short = 'c', short_alias = 'e', long = "no-auth-warning", hide = true)]
     _implied: bool,
-    /// Print help
-    #[arg(long, action = clap::ArgAction::Help)]
-    help: Option<bool>,
     /// The command and its arguments
     #[arg(trailing_var_arg = true)]
     command: Vec<OsString>,
@@ -85,8 +78,8 @@ pub fn run(arguments: Arguments) -> ExitCode {
             return ExitCode::from(WRONG_ARGUMENTS);
         }
     };
-    let address = Address::new(arguments.host, arguments.port);
-    let mut session = Session::new(address, access, arguments.timeout, !arguments.no_redirect);
+    let mut session =
+        Session::new(arguments.address, access, arguments.timeout, !arguments.no_redirect);
     if arguments.resp3 {
         session.remember(&[b"HELLO".to_vec(), b"3".to_vec()]);
     }

@@ -65,7 +65,7 @@ enum Action {
 
 #[derive(Args)]
 struct Target {
-    /// Any node of the cluster, as HOST:PORT
+    /// Any node of the cluster, as HOST:PORT or a redis:// URL
     address: Address,
     #[command(flatten)]
     conduct: Conduct,
@@ -125,7 +125,7 @@ struct Remove {
     #[command(flatten)]
     target: Target,
     /// The nodes to take out, as HOST:PORT or node ID
-    #[arg(required = true)]
+    #[arg(required = true, value_name = "NODE")]
     old: Vec<String>,
     /// The number of shards to keep [default: as many as have nodes and replicas left]
     #[arg(long, value_name = "N")]
@@ -147,9 +147,10 @@ struct Failover {
     #[command(flatten)]
     target: Target,
     /// The replica to promote, as HOST:PORT or node ID [default: the node at ADDRESS]
+    #[arg(value_name = "NODE")]
     replica: Option<String>,
     /// Promote the best replica of this primary instead
-    #[arg(long, value_name = "PRIMARY", conflicts_with = "replica")]
+    #[arg(long, value_name = "NODE", conflicts_with = "replica")]
     from: Option<String>,
     /// Do not wait for the primary, which is down; its latest writes may be lost
     #[arg(long)]

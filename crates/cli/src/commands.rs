@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 
+use crate::{address, complain};
 use crate::{check, cli, cluster, finish, geo, manual, memcached, tls_init, top, up};
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
@@ -47,7 +48,8 @@ enum Command {
 
 /// The whole tree of subcommands.
 pub fn tree() -> clap::Command {
-    Command::command().mut_subcommands(|command| command.help_template(HELP))
+    Command::command()
+        .mut_subcommands(|command| address::with_host_and_port(command).help_template(HELP))
 }
 
 /// Runs the subcommand that `args` begin with. Returns `None` if the arguments are for the server.
@@ -57,7 +59,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     let tree = tree();
     let subcommand = tree.find_subcommand(name)?;
     if let Some(first) = rest.first_mut().filter(|first| *first == "help")
-        && matches!(name, "up" | "top" | "tls-init")
+        && matches!(name, "up" | "top" | "keys" | "tls-init")
     {
         *first = "--help".into();
     }
@@ -71,14 +73,25 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     if name == "memcached" {
         rest = memcached::split_flags(&rest);
     }
+    let rest = match address::normalize(subcommand, rest) {
+        Ok(rest) => rest,
+        Err(reason) => {
+            complain(&reason);
+            return Some(ExitCode::from(usage_status(name)));
+        }
+    };
     let words = ["larder", name].map(OsString::from).into_iter().chain(rest);
     let parsed = tree.try_get_matches_from(words);
     let command = match parsed.and_then(|found| clap::FromArgMatches::from_arg_matches(&found)) {
         Ok(command) => command,
-        Err(error) => {
+        Err(error) if error.use_stderr() => {
+            complain(&error.to_string().trim_end());
+            return Some(ExitCode::from(usage_status(name)));
+        }
+        Err(help) => {
             // The reader may have closed the pipe.
-            let _ = error.print();
-            return Some(ExitCode::from(if error.use_stderr() { usage_status(name) } else { 0 }));
+            let _ = help.print();
+            return Some(ExitCode::SUCCESS);
         }
     };
     Some(match command {

@@ -41,7 +41,7 @@ enum Action {
     },
     /// Show links, lag and tombstones; exit with 0 if all links are up, 1 if some sync, 2 if some are down
     Status {
-        /// Any server of any region, as HOST:PORT
+        /// Any server of any region, as HOST:PORT or a redis:// URL
         address: Address,
         /// Print JSON
         #[arg(long)]
@@ -49,7 +49,7 @@ enum Action {
     },
     /// Add an empty region, or change the addresses of a region
     AddRegion {
-        /// Any server of any region, as HOST:PORT
+        /// Any server of any region, as HOST:PORT or a redis:// URL
         address: Address,
         /// The new region, with the address that other regions dial
         #[arg(value_name = "NAME=HOST:PORT")]
@@ -59,7 +59,7 @@ enum Action {
     },
     /// Take regions out of their group, even if they are unreachable
     RemoveRegion {
-        /// Any server of any region, as HOST:PORT
+        /// Any server of any region, as HOST:PORT or a redis:// URL
         address: Address,
         /// The names of the regions to take out
         #[arg(required = true)]

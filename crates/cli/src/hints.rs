@@ -4,28 +4,58 @@ use std::path::Path;
 
 use larder_server::config::meant;
 
-/// The commands of the program, and what other programs call the same.
-const COMMANDS: &[(&str, &str)] = &[
-    ("cli", "cli"),
+use crate::address::Endpoint;
+use crate::commands;
+
+/// What other programs call our commands.
+const SYNONYMS: &[(&str, &str)] = &[
     ("client", "cli"),
     ("shell", "cli"),
-    ("top", "top"),
-    ("up", "up"),
-    ("cluster", "cluster"),
-    ("server", "server"),
     ("serve", "server"),
     ("start", "server"),
     ("run", "server"),
-    ("check", "check"),
     ("verify", "check"),
     ("fix", "check --fix"),
     ("monitor", "top"),
+    ("bigkeys", "keys"),
+    ("memkeys", "keys"),
     ("tls", "tls-init"),
     ("completion", "completions"),
     ("manual", "man"),
     ("help", "--help"),
     ("version", "--version"),
 ];
+
+/// The error for a first argument that is no command, no option and no file. `None` leaves the argument to the server, which
+/// also reports a missing file whose name looks like one.
+pub fn unknown_command(word: &str) -> Option<String> {
+    let is_known = matches!(word, "server" | "help" | "version") || word.ends_with("-server");
+    if is_known || word.starts_with('-') || Path::new(word).exists() {
+        return None;
+    }
+    if word.contains("://") || (word.contains(':') && word.parse::<Endpoint>().is_ok()) {
+        return Some("An address needs a command before it, such as 'larder cli ADDRESS'.".into());
+    }
+    if word.contains(['.', '/']) {
+        return None;
+    }
+    let hint = of(word).unwrap_or_else(|| "'larder --help' lists the commands.".to_owned());
+    Some(format!("'{word}' is neither a command of larder nor a file.\n{hint}"))
+}
+
+/// The command that a word is nearest to. The commands of `cluster` and `geo` count too, after the others.
+fn nearest_command(word: &str) -> Option<String> {
+    let tree = commands::tree();
+    let outer = tree.get_subcommands().map(|it| (it.get_name(), it.get_name().to_owned()));
+    let synonyms = SYNONYMS.iter().map(|(name, command)| (*name, (*command).to_owned()));
+    let inner = tree.get_subcommands().flat_map(|outer| {
+        let names = outer.get_subcommands().map(clap::Command::get_name);
+        names.map(|name| (name, format!("{} {name}", outer.get_name())))
+    });
+    let commands: Vec<(&str, String)> = outer.chain(synonyms).chain(inner).collect();
+    let nearest = meant::nearest(word, commands.iter().map(|(name, _)| *name))?;
+    commands.into_iter().find(|(name, _)| *name == nearest).map(|(_, command)| command)
+}
 
 /// What to say besides that the configuration file cannot be opened; `None` if it is there, or looks like one.
 pub fn of(word: &str) -> Option<String> {
@@ -46,8 +76,7 @@ pub fn of(word: &str) -> Option<String> {
     if word.bytes().all(|byte| byte.is_ascii_digit()) && !word.is_empty() {
         return Some(format!("Did you mean 'larder server --port {word}'?"));
     }
-    if let Some(name) = meant::nearest(word, COMMANDS.iter().map(|(name, _)| *name)) {
-        let (_, command) = COMMANDS.iter().find(|(known, _)| *known == name)?;
+    if let Some(command) = nearest_command(word) {
         return Some(format!("Did you mean 'larder {command}'?"));
     }
     let option = meant::option(word).filter(|_| !word.contains(['.', '/']))?;

@@ -8,6 +8,8 @@ use larder_net::{KeyFile, TlsConfig};
 use larder_server::system::arguments::blot_out;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
+use crate::address::Endpoint;
+
 /// The environment variables that may hold the password. The first one that is set counts.
 const PASSWORD_VARIABLES: [&str; 2] = ["LARDER_PASSWORD", "REDISCLI_AUTH"];
 
@@ -39,6 +41,9 @@ pub struct Login {
     /// The passphrase of an encrypted private key
     #[arg(long, global = true, value_name = "PHRASE", allow_hyphen_values = true)]
     key_pass: Option<String>,
+    /// The URL among the addresses, which `address::normalize` passes on here
+    #[arg(long, global = true, hide = true)]
+    login_url: Option<Endpoint>,
 }
 
 impl Login {
@@ -47,24 +52,39 @@ impl Login {
     /// # Errors
     /// The options contradict each other, or a file cannot be used.
     pub fn access(&self) -> Result<Access, String> {
+        self.access_with(self.login_url.as_ref())
+    }
+
+    /// Like [`Login::access`], for a subcommand whose servers have different logins.
+    ///
+    /// # Errors
+    /// Those of [`Login::access`].
+    #[allow(dead_code)]
+    pub fn access_to(&self, endpoint: &Endpoint) -> Result<Access, String> {
+        self.access_with(Some(endpoint))
+    }
+
+    /// Options override the URL, and the URL overrides the environment.
+    fn access_with(&self, url: Option<&Endpoint>) -> Result<Access, String> {
         for secret in self.pass.iter().chain(&self.key_pass) {
             hide_argument(secret);
         }
-        let password = match self.askpass {
-            true => Some(ask_secret("Password: ")?),
-            false => self.pass.clone().or_else(|| {
-                let mut values = PASSWORD_VARIABLES.iter().filter_map(|it| std::env::var(it).ok());
-                values.find(|value| !value.is_empty())
-            }),
-        };
-        if self.user.is_some() && password.is_none() {
+        let given = if self.askpass { Some(ask_secret("Password: ")?) } else { self.pass.clone() };
+        let mut variables = PASSWORD_VARIABLES.iter().filter_map(|it| std::env::var(it).ok());
+        let inherited = variables.find(|value| !value.is_empty());
+        let has_password = given.is_some() || inherited.is_some();
+        let in_url = url.map(|url| url.credentials(has_password)).unwrap_or_default();
+        let user = self.user.clone().or(in_url.user);
+        let password = given.or(in_url.password).or(inherited);
+        if user.is_some() && password.is_none() {
             return Err("--user needs a password: set LARDER_PASSWORD, or give --askpass".into());
         }
-        Ok(Access { user: self.user.clone(), password, tls: self.tls()? })
+        let tls = self.tls(self.tls || url.is_some_and(|url| url.is_tls))?;
+        Ok(Access { user, password, tls })
     }
 
-    fn tls(&self) -> Result<Option<TlsConfig>, String> {
-        if !self.tls {
+    fn tls(&self, is_wanted: bool) -> Result<Option<TlsConfig>, String> {
+        if !is_wanted {
             let given = [
                 ("--cacert", self.cacert.is_some()),
                 ("--cert", self.cert.is_some()),
@@ -78,10 +98,10 @@ impl Login {
         }
         // Names in certificates are not compared, since nodes are found by their addresses. The system's CAs would therefore
         // vouch for anybody.
-        let trusted = self
-            .cacert
-            .as_ref()
-            .ok_or("--tls needs --cacert FILE, the CA that issued the servers' certificates")?;
+        let trusted = self.cacert.as_ref().ok_or_else(|| {
+            let asker = if self.tls { "--tls" } else { "A rediss:// URL" };
+            format!("{asker} needs --cacert FILE, the CA that issued the servers' certificates")
+        })?;
         let shown = match (&self.cert, &self.key) {
             (None, None) if self.key_pass.is_none() => None,
             (Some(certificate), key) => Some(KeyFile {
@@ -113,7 +133,8 @@ pub fn hide_argument(secret: &str) {
         std::env::args_os().filter_map(|it| it.into_string().ok()).collect();
     let holds_it = |argument: &&str| {
         argument.strip_suffix(secret).is_some_and(|option| {
-            matches!(option, "" | "-a") || (option.starts_with('-') && option.ends_with('='))
+            matches!(option, "" | "-a" | "-u" | "-h")
+                || (option.starts_with('-') && option.ends_with('='))
         })
     };
     // If the system refuses, others on this machine can see the secret, as with redis-cli.

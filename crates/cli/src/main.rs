@@ -1,6 +1,7 @@
 //! The `larder` program: one binary for every part. Started with a configuration file as its first argument, or under the name of
 //! redis-server, it is the server.
 
+mod address;
 mod alloc;
 mod broken;
 mod check;
@@ -56,6 +57,10 @@ fn main() -> ExitCode {
     }
     if let Some(code) = commands::run(&args) {
         return code;
+    }
+    let first = args.first().and_then(|first| first.to_str());
+    if let Some(reason) = first.filter(|_| !is_called("-server")).and_then(hints::unknown_command) {
+        return finish(Err(reason));
     }
     if args.first().is_some_and(|first| first == "server") {
         args.remove(0);
@@ -122,5 +127,5 @@ fn finish(result: Result<(), String>) -> ExitCode {
 
 /// Says why it ends, where that can be said: the disk that is full may be this one, too.
 fn complain(reason: &dyn std::fmt::Display) {
-    let _ = writeln!(std::io::stderr(), "{reason}");
+    let _ = writeln!(std::io::stderr(), "{}", address::redact(&reason.to_string()));
 }

@@ -29,33 +29,27 @@ const DEFAULT_PORT: u16 = 6379;
 const PLAIN_WIDTH: usize = 200;
 
 #[derive(clap::Args)]
-#[command(disable_help_flag = true)]
 #[command(
     after_help = "The screen is renewed each second; q or Ctrl-C ends it. Without a terminal it prints one table."
 )]
 pub struct Arguments {
-    /// The host of any node [default: 127.0.0.1]
-    #[arg(short, long)]
-    host: Option<String>,
-    /// The port of that node [default: 6379, or else that of larder up]
-    #[arg(short, long, value_parser = clap::value_parser!(u16).range(1..))]
-    port: Option<u16>,
-    /// Print help
-    #[arg(long, action = clap::ArgAction::Help)]
-    help: Option<bool>,
+    /// Any node, as HOST:PORT or a redis:// URL [default: port 6379, or else that of larder up]
+    address: Option<Address>,
     #[command(flatten)]
     login: Login,
 }
 
 /// Runs until the user ends it.
-pub fn run(Arguments { host, port, login, .. }: &Arguments) -> Result<(), String> {
+pub fn run(Arguments { address, login }: &Arguments) -> Result<(), String> {
     let mut pool = Pool::new(login.access()?, TIMEOUT);
-    let mut ports = vec![port.unwrap_or(DEFAULT_PORT)];
-    if host.is_none() && port.is_none() {
-        ports.extend(up::ports_in(Path::new(up::DEFAULT_FOLDER)));
-    }
-    let host = host.as_deref().unwrap_or("127.0.0.1");
-    let candidates: Vec<Address> = ports.iter().map(|port| Address::new(host, *port)).collect();
+    let candidates: Vec<Address> = match address {
+        Some(address) => vec![address.clone()],
+        None => {
+            let ports =
+                [DEFAULT_PORT].into_iter().chain(up::ports_in(Path::new(up::DEFAULT_FOLDER)));
+            ports.map(|port| Address::new("127.0.0.1", port)).collect()
+        }
+    };
     let seed = find(&mut pool, &candidates).map_err(|error| match (&error.cause, &*candidates) {
         (Cause::Refused, [first, second, ..]) => format!(
             "No server runs at {first}, and the cluster of larder up at {second} is down. Name another server with -h and -p."

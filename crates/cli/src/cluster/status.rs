@@ -18,7 +18,7 @@ const TITLES: [&str; 10] =
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Any node of the cluster, as HOST:PORT
+    /// Any node of the cluster, as HOST:PORT or a redis:// URL
     address: Address,
     /// Print JSON
     #[arg(long)]
