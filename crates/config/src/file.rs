@@ -67,6 +67,20 @@ pub struct RawConfig {
     pub input: Vec<u8>,
     /// Patterns of includes that matched no file.
     unmatched: Vec<String>,
+    /// What was read, in order, without the files that it includes.
+    sources: Vec<Source>,
+    /// The working directory when the first source was read. The server leaves it afterwards.
+    first_folder: PathBuf,
+    /// Where relative includes are looked for; empty for the working directory.
+    include_folder: PathBuf,
+}
+
+/// One thing that the program was told to read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Source {
+    File(PathBuf),
+    Text { name: String, text: Vec<u8> },
+    Options(Vec<String>),
 }
 
 /// A line that cannot be used.
@@ -148,11 +162,11 @@ impl RawConfig {
             if let Err(error) = std::io::stdin().read_to_end(&mut text) {
                 return Err(whole("stdin", format!("Can't read it: {error}")));
             }
-            raw.read_text("stdin", &text, 0)?;
+            raw.read(Source::Text { name: "stdin".to_owned(), text: text.clone() })?;
             raw.input = text;
             rest = others;
         }
-        raw.read_options(rest)?;
+        raw.read(Source::Options(rest.to_vec()))?;
         Ok(raw)
     }
 
@@ -172,14 +186,39 @@ impl RawConfig {
     /// If a line has open quotes or a bad include.
     pub fn from_text(source: &str, text: &[u8]) -> Result<RawConfig, LoadError> {
         let mut raw = RawConfig::default();
-        raw.read_text(source, text, 0)?;
+        raw.read(Source::Text { name: source.to_owned(), text: text.to_vec() })?;
+        Ok(raw)
+    }
+
+    /// Reads the same arguments with the files as they are now, as a restart would.
+    ///
+    /// # Errors
+    /// As [`RawConfig::from_arguments`].
+    pub fn read_again(&self) -> Result<RawConfig, LoadError> {
+        let include_folder = self.first_folder.clone();
+        let mut raw = RawConfig { include_folder, ..RawConfig::default() };
+        self.sources.iter().try_for_each(|source| raw.read(source.clone()))?;
+        raw.first_folder.clone_from(&self.first_folder);
         Ok(raw)
     }
 
     fn read_main_file(&mut self, path: &Path) -> Result<(), LoadError> {
-        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        self.read_file(&path, 0)?;
-        self.path = Some(path);
+        self.read(Source::File(std::path::absolute(path).unwrap_or_else(|_| path.to_owned())))
+    }
+
+    fn read(&mut self, source: Source) -> Result<(), LoadError> {
+        if self.sources.is_empty() {
+            self.first_folder = std::env::current_dir().unwrap_or_default();
+        }
+        match &source {
+            Source::File(path) => {
+                self.read_file(path, 0)?;
+                self.path = Some(path.clone());
+            }
+            Source::Text { name, text } => self.read_text(name, text, 0)?,
+            Source::Options(arguments) => self.read_options(arguments)?,
+        }
+        self.sources.push(source);
         Ok(())
     }
 
@@ -226,7 +265,8 @@ impl RawConfig {
                 if depth >= NESTING_MAX {
                     return Err(line.fault("Includes are nested too deeply".to_owned()));
                 }
-                let paths = included(Path::new(pattern)).map_err(|reason| line.fault(reason))?;
+                let paths = included(&self.include_folder.join(pattern));
+                let paths = paths.map_err(|reason| line.fault(reason))?;
                 if paths.is_empty() {
                     self.unmatched.push(pattern.clone());
                 }
@@ -356,6 +396,18 @@ impl RawConfig {
             }
         }
         Ok(())
+    }
+
+    /// The users that an included file, the standard input or the command line declares, each with that source.
+    pub fn users_outside_main_file(&self) -> impl Iterator<Item = (&str, &str)> {
+        let main = self.path.as_ref().map(|path| path.display().to_string());
+        let lines = self.lines.iter().filter(move |line| Some(&line.source) != main.as_ref());
+        lines.filter_map(|line| match line.words.as_slice() {
+            [directive, name, ..] if directive.eq_ignore_ascii_case("user") => {
+                Some((name.as_str(), line.source.as_str()))
+            }
+            _ => None,
+        })
     }
 
     /// Lines for the log about directives that were passed over.

@@ -729,7 +729,7 @@ impl Config {
 
     /// For CONFIG REWRITE: an option's lines without the name, and whether it has its default. A text that is
     /// empty by default and now needs no line.
-    pub(super) fn file_lines(&self, id: OptionId, row: &Row) -> (Vec<String>, bool) {
+    pub fn file_lines(&self, id: OptionId, row: &Row) -> (Vec<String>, bool) {
         let Some(value) = self.values.get(id.0) else { return (Vec::new(), true) };
         if self.cluster_enabled && row.kind == Kind::ReplicaOf {
             // The file of the nodes says whom a node of a cluster follows.

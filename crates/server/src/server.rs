@@ -15,7 +15,6 @@ pub mod shutdown_state;
 pub mod users;
 
 use std::ops::Deref;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -33,8 +32,8 @@ use self::users::Accounts;
 use crate::client::reply_budget::Unread;
 use crate::client::session::{Session, Via};
 use crate::cluster::Cluster;
-use crate::config::Config;
 use crate::config::user_limits::UserLimits;
+use crate::config::{Config, RawConfig};
 use crate::durability::host::Durability;
 use crate::durability::journal::Mode;
 use crate::events::EventFlags;
@@ -86,8 +85,8 @@ pub struct Server {
     pub unread: Arc<Unread>,
     /// Requests that wait until their clients have read replies.
     pub unrun: Arc<Unread>,
-    /// The configuration file, for CONFIG REWRITE.
-    pub config_path: Option<PathBuf>,
+    /// The files and arguments as they were read at the start.
+    pub sources: RawConfig,
     /// Where the server listens; the first worker accepts.
     pub listeners: BoundListeners,
     /// `maxclients`, for whoever accepts.
@@ -129,7 +128,7 @@ impl Server {
     /// A server over these workers.
     pub fn new(
         config: Config,
-        config_path: Option<PathBuf>,
+        sources: RawConfig,
         commands: CommandSet,
         listeners: BoundListeners,
         workers: Vec<WorkerHandle>,
@@ -162,7 +161,7 @@ impl Server {
             clients_memory: AtomicUsize::new(0),
             unread: Arc::new(Unread::replies()),
             unrun: Arc::new(Unread::requests()),
-            config_path,
+            sources,
             listeners,
         };
         server.configure(config);

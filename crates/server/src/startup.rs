@@ -196,7 +196,7 @@ fn open(
     }
     let seed = [random()?, random()?];
     let commands = table::command_set(&config.renamed_commands);
-    let server = Server::new(config, raw.path.clone(), commands, listeners, workers, memory, seed);
+    let server = Server::new(config, raw.clone(), commands, listeners, workers, memory, seed);
     server.certificates.set(&mut server.certificates.hold(), stamps, tls);
     Ok((server.share(), reactors))
 }

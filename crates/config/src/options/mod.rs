@@ -13,7 +13,10 @@ mod persistence;
 mod redis8;
 mod regions;
 mod replication;
+mod scope;
 mod users;
+
+pub use scope::{is_per_node, is_shared};
 
 /// A place in the table; stable while the program runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

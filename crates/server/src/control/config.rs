@@ -291,18 +291,30 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
 /// CONFIG REWRITE; `everything`: options that have their default are written, too.
 pub fn rewrite(call: &mut Call<'_, '_, '_>, everything: bool) -> Result<(), CommandError> {
     let server = call.runner.server;
-    let Some(path) = &server.config_path else {
+    let Some(path) = &server.sources.path else {
         return Err(CommandError::text("ERR The server is running without a config file"));
     };
+    let outside = acl_file::declared_outside(server);
     let current = || {
         let config = server.config();
-        let users = acl_file::lines_for_config(server, &config)?;
+        let users = acl_file::lines_for_config(server, &config, &outside)?;
         Ok((config, users))
     };
     crate::config::rewrite::rewrite_file(path, current, everything).map_err(|error| {
         crate::system::log::warning(&format!("CONFIG REWRITE failed: {error}"));
         CommandError::new(format!("ERR Rewriting config file: {error}"))
     })?;
+    // The rest is saved first, because a Sentinel relies on that and reads no error.
+    if let Some(user) = outside.iter().find(|user| user.has_changed) {
+        let acl_file::OutsideUser { name, source, .. } = user;
+        let reason = format!(
+            "The file was rewritten, but the change of user '{}' is not saved, because its declaration is in {source}. Change it \
+             there, or with larder cluster user set",
+            name.escape_debug()
+        );
+        crate::system::log::warning(&format!("CONFIG REWRITE: {reason}"));
+        return Err(CommandError::new(format!("ERR {reason}")));
+    }
     crate::system::log::notice("CONFIG REWRITE executed with success.");
     call.reply().ok();
     Ok(())

@@ -26,7 +26,15 @@ pub(crate) fn server_with(config: Config) -> Server {
         make_huge: || (),
     };
     let commands = table::command_set(&config.renamed_commands);
-    Server::new(config, None, commands, BoundListeners::default(), Vec::new(), memory, [1, 2])
+    Server::new(
+        config,
+        Default::default(),
+        commands,
+        BoundListeners::default(),
+        Vec::new(),
+        memory,
+        [1, 2],
+    )
 }
 
 /// Repeats these lines; returns what each was, and the bytes that it was in the stream.

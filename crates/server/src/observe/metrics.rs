@@ -88,7 +88,7 @@ pub const SERVER: &[Metric] = &[
     }),
     Metric::text("executable", "Path of the program.", |_| Text(executable())),
     Metric::text("config_file", "Path of the configuration, if it was read from a file.", |s| {
-        Text(s.server.config_path.as_ref().map_or_else(String::new, |p| p.display().to_string()))
+        Text(s.server.sources.path.as_ref().map_or_else(String::new, |p| p.display().to_string()))
     }),
     Metric::text("availability_zone", "The configured availability zone.", |s| {
         Text(s.options.availability_zone.clone())

@@ -108,12 +108,42 @@ pub fn save(server: &Server, path: &str) -> io::Result<()> {
     rewrite::replace_file(Path::new(path), |_| Ok(write_file(catalog, &server.users.all())))
 }
 
-/// The lines `user` of the configuration file, for CONFIG REWRITE. None where an ACL file has them, nor for a default user who has
-/// all rights, and whose password `requirepass` tells.
+/// A user that an included file, the standard input or the command line declares. A second declaration in the main file would
+/// keep the server from starting.
+pub struct OutsideUser {
+    /// Its name.
+    pub name: String,
+    /// Where it is declared.
+    pub source: String,
+    /// A command has changed or deleted it, and a restart would undo that.
+    pub has_changed: bool,
+}
+
+/// The users that CONFIG REWRITE must leave to other sources. Files that cannot be used now count as they were at the start.
+pub fn declared_outside(server: &Server) -> Vec<OutsideUser> {
+    let (catalog, running) = (server.users.catalog, server.users.all());
+    let declared = |raw: &RawConfig| check_lines(catalog, raw, &raw.parse().ok()?).ok();
+    let again = server.sources.read_again().ok();
+    let (at_start, now) = (declared(&server.sources), again.as_ref().and_then(declared));
+    let outside = again.as_ref().unwrap_or(&server.sources).users_outside_main_file();
+    let user = |(name, source): (&str, &str)| {
+        let rules = |users: &Users| users.find(name.as_bytes()).map(|user| user.describe(catalog));
+        let is_declared = at_start.iter().chain(&now).any(|users| rules(users) == rules(&running));
+        OutsideUser { name: name.to_owned(), source: source.to_owned(), has_changed: !is_declared }
+    };
+    outside.map(user).collect()
+}
+
+/// The lines `user` of the configuration file, for CONFIG REWRITE. None where an ACL file has them, nor for the users `outside`,
+/// nor for a default user who has all rights, and whose password `requirepass` tells.
 ///
 /// # Errors
 /// If a name or pattern is no UTF-8: the configuration is, and what was put in its place would be another right.
-pub fn lines_for_config(server: &Server, config: &Config) -> io::Result<Vec<String>> {
+pub fn lines_for_config(
+    server: &Server,
+    config: &Config,
+    outside: &[OutsideUser],
+) -> io::Result<Vec<String>> {
     let catalog = server.users.catalog;
     if config.aclfile.is_some() {
         return Ok(Vec::new());
@@ -123,6 +153,7 @@ pub fn lines_for_config(server: &Server, config: &Config) -> io::Result<Vec<Stri
     let users = server.users.all();
     let told =
         users.iter().filter(|user| user.name() != DEFAULT || user.describe(catalog) != usual);
+    let told = told.filter(|user| outside.iter().all(|it| it.name.as_bytes() != user.name()));
     let line = |user: &Arc<User>| {
         let text = [user.name(), b" ", &user.describe(catalog)].concat();
         let text = String::from_utf8(text).map_err(|error| {

@@ -32,7 +32,8 @@ pub fn with<R>(memory: MemoryProbe, work: impl FnOnce(&mut dyn Rehearsal) -> R) 
     let mut config = Config::default();
     config.databases = 255;
     let (commands, listeners) = (table::command_set(&[]), BoundListeners::default());
-    let server = Server::new(config, None, commands, listeners, Vec::new(), memory, [1, 2]);
+    let server =
+        Server::new(config, Default::default(), commands, listeners, Vec::new(), memory, [1, 2]);
     let applier = Applier::rehearsing(&server);
     work(&mut Replay { server: &server, applier, written: HashSet::new(), bytes: 0 })
 }
