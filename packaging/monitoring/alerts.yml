@@ -38,6 +38,36 @@ groups:
           summary: "{{ $labels.job }} is at risk: {{ $labels.kind }}."
           description: "`larder cluster status` and the status page explain the finding."
 
+      - alert: LarderNodeDiffers
+        # The median is the digest of the majority. Without a majority, all nodes may be named.
+        expr: >-
+          redis_definitions_digest{job=~"larder.*"}
+          != on (job, kind) group_left () quantile by (job, kind) (0.5, redis_definitions_digest{job=~"larder.*"})
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.kind }} of {{ $labels.instance }} differ from those of the other nodes."
+          description: "`larder cluster status` names what differs."
+
+      - alert: LarderSettingNotInForce
+        expr: redis_settings_conflicts{job=~"larder.*"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} does not apply all of the cluster's settings."
+          description: "SETTINGS CONFLICTS on that node gives the names and the reasons."
+
+      - alert: LarderReplicaNeverSynced
+        expr: redis_replica_never_synced{job=~"larder.*"} == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Replica {{ $labels.instance }} has never synced with its primary."
+          description: "Its log gives the reason, such as a wrong masterauth."
+
       - alert: LarderNodeNotReady
         expr: redis_ready{job=~"larder.*"} == 0
         for: 10m

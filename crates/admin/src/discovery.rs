@@ -153,6 +153,7 @@ fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
     Ok(NodeState {
         info: Some(info),
         error: None,
+        is_refusing: false,
         view,
         is_serving,
         moves_whole_slots: migrations.is_some(),
@@ -172,15 +173,18 @@ fn view(connection: &mut Connection) -> Result<Vec<NodeLine>, Error> {
 
 /// Checks that an answer comes from the node that was asked for.
 fn accept(node: &mut Node, answer: Result<NodeState, Error>) -> NodeState {
-    let (error, is_gone) = match answer {
+    let (state, is_gone) = match answer {
         Ok(state) if state.myself().is_some_and(|line| line.id == node.id) => return state,
-        Ok(_) => ("another node answers at its address".to_owned(), true),
-        Err(error) => (error.cause.to_string(), matches!(error.cause, Cause::Refused)),
+        Ok(_) => {
+            let error = Some("another node answers at its address".to_owned());
+            (NodeState { error, ..NodeState::default() }, true)
+        }
+        Err(error) => (NodeState::failed(&error), matches!(error.cause, Cause::Refused)),
     };
     if is_gone && node.health == Health::Unknown {
         node.health = Health::Suspected;
     }
-    NodeState { error: Some(error), ..NodeState::default() }
+    state
 }
 
 /// Fills in all but the slots. `line` is the node's own if it answered.
@@ -195,6 +199,7 @@ fn describe(node: &mut Node, line: &NodeLine, state: &NodeState) {
         node.health = if is_ready { Health::Up } else { Health::Unready };
         node.zone = info.zone();
         node.is_full = info.is_full();
+        node.has_never_synced = info.has_never_synced();
     }
 }
 

@@ -22,6 +22,19 @@ impl Evicts {
     }
 }
 
+/// How a node stands to the settings that its cluster holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SettingsState {
+    /// It applies them, or there are none.
+    Current,
+    /// It has started or joined, and waits for the others' copies.
+    Comparing,
+    /// It lacks the secret that the exchange needs.
+    NoSecret,
+    /// It was started to store them without applying them.
+    Ignored,
+}
+
 /// The fields of INFO, by name.
 #[derive(Debug, Default, Clone)]
 pub struct Info(HashMap<String, String>);
@@ -124,6 +137,33 @@ impl Info {
     pub fn is_ready(&self) -> bool {
         self.text("loading") != "1"
             && (!self.is_replica() || self.text("master_link_status") == "up")
+    }
+
+    /// Whether the server is a replica whose link to its primary has never been up.
+    #[must_use]
+    pub fn has_never_synced(&self) -> bool {
+        self.text("replica_never_synced") == "1"
+            || self.text("master_link_down_since_seconds") == "-1"
+    }
+
+    /// `None` for a product or version without cluster settings.
+    pub(crate) fn settings_state(&self) -> Option<SettingsState> {
+        match self.text("settings_state") {
+            "" => None,
+            "comparing" => Some(SettingsState::Comparing),
+            "no-secret" => Some(SettingsState::NoSecret),
+            "ignored" => Some(SettingsState::Ignored),
+            _ => Some(SettingsState::Current),
+        }
+    }
+
+    pub(crate) fn has_cluster_secret(&self) -> bool {
+        !["", "none"].contains(&self.text("settings_secret"))
+    }
+
+    /// Replaces a field, to ask what the node would do with that value.
+    pub(crate) fn assume(&mut self, name: &str, value: String) {
+        self.0.insert(name.to_owned(), value);
     }
 
     /// `maxmemory`, if one is set.

@@ -8,6 +8,7 @@
 //! - [`regions`]: the commands that join servers and clusters into active-active regions.
 
 pub mod backup;
+mod definitions;
 mod discovery;
 mod info;
 mod memory;
@@ -21,6 +22,7 @@ pub mod restore;
 mod standalone;
 mod survey;
 
+pub use definitions::is_secret_option;
 pub use info::Info;
 pub use larder_cluster::layout::Address;
 pub use larder_protocol::response::Value;

@@ -9,6 +9,8 @@ use larder_remote::{Access, Cause, Connection, Error};
 
 /// At most so many nodes are asked at the same time.
 const THREADS_MAX: usize = 32;
+/// The timeout for a node that is expected not to answer.
+const SILENT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Connections to the nodes of one cluster.
 pub struct Pool {
@@ -22,8 +24,10 @@ pub struct Pool {
 struct Dialer {
     access: Access,
     timeout: Duration,
-    /// Tried where the password of `access` is refused.
-    second_password: Option<String>,
+    /// Tried in turn where the login of `access` is refused.
+    other_logins: Vec<Access>,
+    /// The nodes that are expected not to answer.
+    silent: Vec<Address>,
     /// Given to every connection with CLIENT SETNAME.
     name: Option<String>,
     /// Tried where the address that a node announces cannot be reached.
@@ -34,8 +38,8 @@ impl Pool {
     /// A pool without connections. `timeout` bounds each silence of a node.
     #[must_use]
     pub fn new(access: Access, timeout: Duration) -> Pool {
-        let alternatives = BTreeMap::new();
-        let dialer = Dialer { access, timeout, second_password: None, name: None, alternatives };
+        let (other_logins, silent, alternatives) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let dialer = Dialer { access, timeout, other_logins, silent, name: None, alternatives };
         Pool { dialer, connections: BTreeMap::new(), members: Vec::new() }
     }
 
@@ -47,7 +51,18 @@ impl Pool {
 
     /// Sets a password to try on nodes that refuse the first one.
     pub fn set_second_password(&mut self, password: String) {
-        self.dialer.second_password = Some(password);
+        self.add_login(self.access().user.clone(), Some(password));
+    }
+
+    /// Adds a login to try on nodes that refuse the earlier ones.
+    pub(crate) fn add_login(&mut self, user: Option<String>, password: Option<String>) {
+        let login = Access { user, password, ..self.access().clone() };
+        self.dialer.other_logins.push(login);
+    }
+
+    /// Waits only briefly for these nodes to accept a connection and to answer its first request.
+    pub(crate) fn expect_silence(&mut self, nodes: Vec<Address>) {
+        self.dialer.silent = nodes;
     }
 
     /// Sets the client name of all connections. Open connections with another name are closed.
@@ -150,17 +165,23 @@ impl Dialer {
     }
 
     fn log_in(&self, address: &Address) -> Result<Connection, Error> {
-        let first = Connection::open(address, &self.access, self.timeout);
-        let Some(password) = &self.second_password else { return first };
-        // Without a password, only a command shows whether the node wants one.
-        match first
-            .and_then(|mut connection| connection.call(&["INFO", "cluster"]).map(|_| connection))
-        {
-            Err(error) if error.is_login() => {
-                let access = Access { password: Some(password.clone()), ..self.access.clone() };
-                Connection::open(address, &access, self.timeout)
+        let is_silent = self.silent.contains(address);
+        let open = |access| {
+            let timeout = if is_silent { SILENT_TIMEOUT } else { self.timeout };
+            let mut connection = Connection::open(address, access, timeout)?;
+            // Without a password, only a command shows whether the node wants one, or answers at all.
+            if is_silent || !self.other_logins.is_empty() {
+                connection.call(&["INFO", "cluster"])?;
             }
-            result => result,
+            connection.set_timeout(self.timeout);
+            Ok(connection)
+        };
+        let is_refused =
+            |result: &Result<Connection, Error>| result.as_ref().is_err_and(Error::is_login);
+        let first = open(&self.access);
+        if !is_refused(&first) {
+            return first;
         }
+        self.other_logins.iter().map(open).find(|result| !is_refused(result)).unwrap_or(first)
     }
 }

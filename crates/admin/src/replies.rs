@@ -15,6 +15,12 @@ pub fn text(value: &Value) -> &str {
     value.as_bytes().and_then(|bytes| std::str::from_utf8(bytes).ok()).unwrap_or_default()
 }
 
+/// A reply as text, with a replacement for bytes that are not UTF-8.
+#[must_use]
+pub fn lossy(value: &Value) -> String {
+    String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
+}
+
 /// The value of a field of a map.
 #[must_use]
 pub fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {

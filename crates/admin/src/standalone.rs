@@ -54,15 +54,17 @@ pub(crate) fn survey(pool: &mut Pool, seed: &Address, first: NodeState) -> Surve
 fn ask(pool: &mut Pool, addresses: Vec<Address>) -> Vec<(Address, NodeState, Health)> {
     let answers = pool.each(&addresses, |connection| connection.text(&["INFO"]));
     let found = addresses.into_iter().zip(answers).map(|(address, answer)| {
-        let (info, error, health) = match answer {
-            Ok(text) => (Some(Info::parse(&text)), None, Health::Up),
+        let (state, health) = match answer {
+            Ok(text) => {
+                (NodeState { info: Some(Info::parse(&text)), ..NodeState::default() }, Health::Up)
+            }
             Err(error) => {
                 let answers = matches!(error.cause, Cause::Reply(_));
                 let health = if answers { Health::Unknown } else { Health::Suspected };
-                (None, Some(error.cause.to_string()), health)
+                (NodeState::failed(&error), health)
             }
         };
-        (address, NodeState { info, error, ..NodeState::default() }, health)
+        (address, state, health)
     });
     found.collect()
 }
@@ -88,6 +90,7 @@ fn assign_roles(survey: &mut Survey, ids: &BTreeMap<Address, NodeId>) {
             node.health = if info.is_ready() { Health::Up } else { Health::Unready };
             node.zone = info.zone();
             node.is_full = info.is_full();
+            node.has_never_synced = info.has_never_synced();
         }
     }
 }

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use larder_cluster::NodeId;
 use larder_cluster::bus::flags;
-use larder_cluster::layout::Layout;
+use larder_cluster::layout::{Layout, Node};
 use larder_cluster::nodes_conf::NodeLine;
+use larder_remote::Error;
 
-use crate::info::Info;
+use crate::info::{Info, SettingsState};
 use crate::replies::Migration;
 
 /// A cluster, or a standalone primary with its replicas. It serialises as the output of `larder cluster status --json`.
@@ -28,6 +29,8 @@ pub struct NodeState {
     pub info: Option<Info>,
     /// Why it did not answer.
     pub error: Option<String>,
+    /// It runs, and refuses the login or the questions for good.
+    pub is_refusing: bool,
     /// Its reply to CLUSTER NODES.
     pub view: Vec<NodeLine>,
     /// Whether it reports `cluster_state:ok`.
@@ -51,6 +54,19 @@ impl Survey {
         self.state(id)?.info.as_ref()
     }
 
+    /// The nodes that answered, the owners of slots first.
+    pub(crate) fn answering(&self) -> Vec<&Node> {
+        let mut nodes: Vec<&Node> =
+            self.layout.nodes.iter().filter(|node| self.info(node.id).is_some()).collect();
+        nodes.sort_by_key(|node| !node.owns_slots());
+        nodes
+    }
+
+    /// `None` for a node that did not answer, or that cannot hold the cluster's settings.
+    pub(crate) fn settings_state(&self, id: NodeId) -> Option<SettingsState> {
+        self.info(id)?.settings_state()
+    }
+
     /// How many bytes of its primary's stream a replica lacks; `None` unless both answered and share a history.
     #[must_use]
     pub fn lag(&self, id: NodeId) -> Option<u64> {
@@ -65,6 +81,12 @@ impl Survey {
 }
 
 impl NodeState {
+    /// The state of a node that could not be inspected.
+    pub(crate) fn failed(error: &Error) -> NodeState {
+        let is_refusing = error.reply().is_some() && !error.has_code("LOADING");
+        NodeState { error: Some(error.cause.to_string()), is_refusing, ..NodeState::default() }
+    }
+
     /// The node's own line of CLUSTER NODES.
     #[must_use]
     pub fn myself(&self) -> Option<&NodeLine> {

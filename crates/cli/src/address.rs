@@ -66,6 +66,9 @@ pub fn normalize(subcommand: &Command, words: Vec<OsString>) -> Result<Vec<OsStr
     subcommand.build();
     let mut line = Line::split(&subcommand, words);
     line.insert_host_and_port()?;
+    if line.takes_rules() {
+        line.move_rules_to_end();
+    }
     line.finish()
 }
 
@@ -117,6 +120,8 @@ impl<'c> Line<'c> {
             } else if let Some(inner) = line.command.find_subcommand(&word) {
                 line.words.push(Word::Other(word));
                 (line.command, line.start) = (inner, line.words.len());
+            } else if line.is_rule(&text) {
+                line.words.push(Word::Positional(word));
             } else if text.starts_with('-') && text.len() > 1 {
                 line.push_option(word, &text, &mut words);
             } else if let Some(option) = line.address_option().filter(|_| is_address(&text)) {
@@ -199,6 +204,24 @@ impl<'c> Line<'c> {
                 || arg.get_all_aliases().is_some_and(|all| all.contains(&name))
                 || arg.get_short().is_some_and(|short| name.chars().eq([short]))
         })
+    }
+
+    /// Whether the last argument is a list of words such as the ACL rule `-flushall`, with options between and after them.
+    fn takes_rules(&self) -> bool {
+        self.command.get_positionals().any(|arg| arg.get_id() == "rules")
+    }
+
+    /// A short option stands alone among rules, so any longer word with one dash is a rule.
+    fn is_rule(&self, text: &str) -> bool {
+        let is_dashed = text.len() > 2 && text.starts_with('-') && !text.starts_with("--");
+        is_dashed && self.takes_rules() && self.positionals() > 0
+    }
+
+    /// Clap takes a word with a dash for an argument only after `--`, so the options go first.
+    fn move_rules_to_end(&mut self) {
+        self.words.retain(|word| !matches!(word, Word::Other(text) if text == "--"));
+        self.words.push(Word::Other("--".into()));
+        self.words.sort_by_key(|word| matches!(word, Word::Positional(_)));
     }
 
     /// The address of a subcommand such as `cli`, whose positional arguments are something else.

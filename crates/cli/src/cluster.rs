@@ -4,13 +4,14 @@
 mod backup;
 pub mod console;
 mod exec;
+mod settings;
 mod status;
 
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use larder_admin::operation::{
-    self, AddOptions, CreateOptions, Promotion, RestartOptions, Rotation,
+    self, AddOptions, CreateOptions, NodeLogin, Promotion, RestartOptions,
 };
 use larder_admin::plan::FailoverMode;
 use larder_admin::{Access, Address};
@@ -20,7 +21,7 @@ use crate::finish;
 use crate::login::{self, Login};
 use console::Conduct;
 
-const NEW_PASSWORD_VARIABLE: &str = "LARDER_NEW_PASSWORD";
+const NODE_PASSWORD_VARIABLE: &str = "LARDER_NODE_PASSWORD";
 
 #[derive(Args)]
 pub struct Arguments {
@@ -52,11 +53,14 @@ enum Action {
     Keepers(Switch),
     /// Acknowledge a write only when every in-sync replica has it
     NoLoss(Switch),
-    /// Change the configuration of all nodes
+    /// Show or change the users of all nodes
     #[command(subcommand)]
-    Config(Config),
+    User(settings::User),
+    /// Show or change the options of all nodes
+    #[command(subcommand)]
+    Config(settings::Config),
     /// Change a password on all nodes without interrupting replication
-    RotatePassword(RotatePassword),
+    RotatePassword(settings::RotatePassword),
     /// Save a snapshot of each shard in a folder, from replicas where possible
     Backup(backup::Backup),
     /// Write a backup or plain RDB files into a cluster of any shape, or into a single server
@@ -76,13 +80,6 @@ struct Moves {
     /// Move slots key by key, for a slot that does not fit into its target at once
     #[arg(long)]
     key_by_key: bool,
-}
-
-#[derive(Args)]
-struct Saving {
-    /// Change only the running nodes, not their files; for nodes whose files are read-only
-    #[arg(long)]
-    no_save: bool,
 }
 
 #[derive(Args)]
@@ -116,6 +113,12 @@ struct Add {
     /// Make all new nodes replicas in the shard of this node
     #[arg(long, value_name = "NODE", conflicts_with = "replicas")]
     replica_of: Option<String>,
+    /// The user to log in as on new nodes that refuse the cluster's login
+    #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
+    node_user: Option<String>,
+    /// The password in the files of those nodes; prefer the environment variable LARDER_NODE_PASSWORD
+    #[arg(long, value_name = "PASSWORD", allow_hyphen_values = true)]
+    node_pass: Option<String>,
     #[command(flatten)]
     moves: Moves,
 }
@@ -193,40 +196,6 @@ struct Switch {
     state: String,
 }
 
-#[derive(Subcommand)]
-enum Config {
-    /// Set options on all nodes, and save them in their configuration files
-    Set(ConfigSet),
-}
-
-#[derive(Args)]
-struct ConfigSet {
-    #[command(flatten)]
-    target: Target,
-    /// Each option's name, followed by its value
-    #[arg(required = true, value_name = "NAME VALUE", allow_negative_numbers = true)]
-    words: Vec<String>,
-    #[command(flatten)]
-    saving: Saving,
-}
-
-#[derive(Args)]
-struct RotatePassword {
-    #[command(flatten)]
-    target: Target,
-    /// The new password; prefer the environment variable LARDER_NEW_PASSWORD, or the prompt
-    #[arg(long, value_name = "PASSWORD", allow_hyphen_values = true)]
-    new_pass: Option<String>,
-    /// The user whose password changes [default: the user that logs in]
-    #[arg(long, value_name = "NAME")]
-    for_user: Option<String>,
-    /// Keep accepting the old password, until the command is run without this option
-    #[arg(long)]
-    keep_old: bool,
-    #[command(flatten)]
-    saving: Saving,
-}
-
 /// Runs the subcommand.
 pub fn run(arguments: &Arguments) -> ExitCode {
     let access = arguments.login.access();
@@ -252,7 +221,8 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         Action::NoLoss(Switch { target, state }) => access.and_then(|access| {
             target.conduct.run(access, &target.address, |it| operation::no_loss(it, state == "on"))
         }),
-        Action::Config(Config::Set(set)) => access.and_then(|access| set.run(access)),
+        Action::User(user) => access.and_then(|access| user.run(access)),
+        Action::Config(config) => access.and_then(|access| config.run(access)),
         Action::RotatePassword(rotate) => access.and_then(|access| rotate.run(access)),
         Action::Backup(backup) => access.and_then(|access| backup.run(access)),
         Action::Restore(restore) => access.and_then(|access| restore.run(access)),
@@ -277,9 +247,13 @@ impl Create {
 impl Add {
     fn run(&self, access: Access) -> Result<(), String> {
         let (replicas, replica_of) = (self.replicas.map(usize::from), self.replica_of.clone());
+        self.node_pass.iter().for_each(|secret| login::hide_argument(secret));
+        let password =
+            self.node_pass.clone().or_else(|| std::env::var(NODE_PASSWORD_VARIABLE).ok());
+        let login = NodeLogin { user: self.node_user.clone(), password };
         self.target.conduct.run(access, &self.target.address, |session| {
             session.options.key_by_key = self.moves.key_by_key;
-            operation::add(session, &self.new, &AddOptions { replicas, replica_of })
+            operation::add(session, &self.new, &AddOptions { replicas, replica_of, login })
         })
     }
 }
@@ -319,55 +293,5 @@ impl Restart {
             starts_over: self.start_over,
         };
         self.target.conduct.run(access, &self.target.address, |it| operation::restart(it, options))
-    }
-}
-
-impl ConfigSet {
-    fn run(&self, access: Access) -> Result<(), String> {
-        let (pairs, []) = self.words.as_chunks::<2>() else {
-            return Err(
-                "Give each option one value, and quote a value of several words.".to_owned()
-            );
-        };
-        let options: Vec<(String, String)> = pairs.iter().cloned().map(Into::into).collect();
-        for (_, secret) in options.iter().filter(|(name, _)| operation::is_secret_option(name)) {
-            login::hide_argument(secret);
-        }
-        let Target { address, conduct } = &self.target;
-        conduct.run(access, address, |session| {
-            session.options.saves_files = !self.saving.no_save;
-            operation::set_config(session, &options)
-        })
-    }
-}
-
-impl RotatePassword {
-    fn run(&self, access: Access) -> Result<(), String> {
-        let password = self.new_password()?;
-        let own = access.user.clone().unwrap_or_else(|| "default".to_owned());
-        let user = self.for_user.as_deref().unwrap_or(&own);
-        let mut pool = console::pool(access);
-        if user == own {
-            pool.set_second_password(password.clone());
-        }
-        let rotation = Rotation { user, password: &password, keeps_old: self.keep_old };
-        let Target { address, conduct } = &self.target;
-        conduct.run_with(pool, address, |session| {
-            session.options.saves_files = !self.saving.no_save;
-            operation::rotate_password(session, rotation)
-        })
-    }
-
-    fn new_password(&self) -> Result<String, String> {
-        self.new_pass.iter().for_each(|secret| login::hide_argument(secret));
-        let given = self.new_pass.clone().or_else(|| std::env::var(NEW_PASSWORD_VARIABLE).ok());
-        let password = match given {
-            Some(password) => password,
-            None => console::ask_new_password()?,
-        };
-        match password.is_empty() {
-            true => Err(format!("The new password is empty. Set {NEW_PASSWORD_VARIABLE}.")),
-            false => Ok(password),
-        }
     }
 }

@@ -104,6 +104,7 @@ fn survey_all(
         let mut survey = pool.survey(&seed).map_err(|error| error.to_string())?;
         // The survey starts from another node while this one does not answer clients.
         survey.seed = host.id().filter(|id| survey.states.contains_key(id)).unwrap_or(survey.seed);
+        pool.compare(&mut survey, &|command| viewer.may_run(command));
         pool.retain(|address| {
             *address == seed || survey.layout.nodes.iter().any(|node| node.address == *address)
         });

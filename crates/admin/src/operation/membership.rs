@@ -8,6 +8,8 @@ use larder_regions::Settings;
 
 use super::failure::Failure;
 use super::session::{Outcome, Session, Task};
+use super::settings::joining::{self, NodeLogin};
+use super::settings::secret;
 use super::{conditions, keepers, steps};
 use crate::info::Info;
 use crate::plan::{self, Draft, Step};
@@ -28,12 +30,14 @@ pub struct CreateOptions {
 }
 
 /// What `add` makes of the new nodes.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct AddOptions {
     /// Replicas per shard; by default as many as the cluster has.
     pub replicas: Option<usize>,
     /// Makes all new nodes replicas in the shard of this member.
     pub replica_of: Option<String>,
+    /// Tried on new nodes that refuse the cluster's login.
+    pub login: NodeLogin,
 }
 
 /// Forms a cluster of empty nodes. The session's seed must be one of them.
@@ -90,6 +94,10 @@ pub fn create(
     // The new primaries do not serve yet, which says nothing about the finished cluster.
     draft.layout.nodes.iter_mut().for_each(assume_up);
     let mut plan = steps::plan_of(session.layout(), &draft);
+    match secret::task(session, &[]) {
+        Ok(task) => drop(plan.tasks.splice(0..0, task)),
+        Err(failure) => plan.warnings.push(joining::without_secret(&failure)),
+    }
     if no_loss {
         keepers::extend(&mut plan, session.layout(), true, true);
     }
@@ -123,7 +131,8 @@ fn require_enough_zones(draft: &Draft) -> Result<(), Failure> {
     ))
 }
 
-/// Adds empty nodes as new shards or replicas, and moves a fair share of the slots to the new shards.
+/// Adds empty nodes as new shards or replicas, and moves a fair share of the slots to the new shards. A member or a standalone
+/// replica that lacks the cluster's secret only gets that.
 ///
 /// # Errors
 /// A node is unfit, the cluster is down, or a step fails.
@@ -132,7 +141,10 @@ pub fn add(
     addresses: &[Address],
     options: &AddOptions,
 ) -> Result<Outcome, Failure> {
-    session.require_cluster()?;
+    joining::log_in(session, addresses, &options.login)?;
+    if session.layout().is_standalone || joining::lack_only_secret(session, addresses) {
+        return joining::give_secret(session, addresses);
+    }
     let nodes = inspect(session, addresses)?;
     let new: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id).collect();
     for (node, state) in nodes.iter().filter(|(node, _)| session.layout().node(node.id).is_none()) {
@@ -152,7 +164,8 @@ pub fn add(
     addresses.iter().zip(&new).for_each(|(address, id)| session.invite(*id, address));
     session.refresh()?;
     let mut draft = steps::begin(session)?;
-    if !steps::strangers(session.survey()).is_empty() {
+    let has_to_meet = !steps::strangers(session.survey()).is_empty();
+    if has_to_meet {
         draft.steps.insert(0, Step::Join(new.clone()));
     }
     draft.layout.nodes.iter_mut().filter(|node| new.contains(&node.id)).for_each(assume_up);
@@ -171,9 +184,13 @@ pub fn add(
     } else {
         plan::add(&mut draft, &new, options.replicas);
     }
+    let joining = joining::prepare(session, &new)?;
     let evictions = steps::check(session, &draft)?;
     let mut plan = steps::plan_of(session.layout(), &draft);
-    plan.warnings.extend(evictions);
+    let met = usize::from(has_to_meet);
+    plan.tasks.splice(met..met, joining.after);
+    plan.tasks.splice(0..0, joining.before);
+    plan.warnings.extend(joining.warnings.into_iter().chain(evictions));
     steps::execute_and_settle(session, &plan)
 }
 

@@ -14,6 +14,7 @@ mod measure;
 mod membership;
 mod repair;
 mod restart;
+mod restart_risks;
 mod room;
 mod session;
 mod settings;
@@ -27,4 +28,8 @@ pub use membership::{AddOptions, CreateOptions, add, create, remove};
 pub use repair::{Promotion, failover, fix, rebalance};
 pub use restart::{RestartOptions, restart};
 pub use session::{Operator, Options, Outcome, Plan, Session, Task};
-pub use settings::{Rotation, is_secret_option, rotate_password, set_config};
+pub use settings::joining::NodeLogin;
+pub use settings::{
+    Change, Listed, Rotation, change_settings, list_options, list_users, plan_changes,
+    rotate_password,
+};

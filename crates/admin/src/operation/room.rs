@@ -14,7 +14,14 @@ use crate::memory::{Amount, Room, mib, raise_limit};
 const BATCH_SHARE: u64 = 4;
 
 fn room_of(session: &mut Session, id: NodeId) -> Result<Option<Room>, Failure> {
-    let Some(info) = session.survey().info(id).cloned() else { return Ok(None) };
+    let Some(mut info) = session.survey().info(id).cloned() else { return Ok(None) };
+    let inherited = |name: &str| session.inherited.get(&id)?.get(name);
+    if let Some(limit) = inherited("maxmemory").and_then(|text| limit_in_bytes(text, &info)) {
+        info.assume("maxmemory", limit.to_string());
+    }
+    if let Some(policy) = inherited("maxmemory-policy") {
+        info.assume("maxmemory_policy", policy.clone());
+    }
     let address = session.node(id)?.address.clone();
     Ok(Room::of(&info, session.pool.connection(&address)?)?)
 }

@@ -1,6 +1,7 @@
 //! What all commands share: the connections, the latest survey, the lock, and the way from a plan to its last step. It must
 //! never know a particular command.
 
+use std::collections::BTreeMap;
 use std::net::ToSocketAddrs;
 use std::time::{Duration, Instant};
 
@@ -43,7 +44,7 @@ pub struct Options {
     pub timeout: Duration,
     /// Move slots key by key even where whole slots could move.
     pub key_by_key: bool,
-    /// Write changed options and passwords to the nodes' configuration and ACL files.
+    /// Store changed users and options in the cluster's settings, or else in the nodes' configuration and ACL files.
     pub saves_files: bool,
 }
 
@@ -85,6 +86,8 @@ pub struct Session {
     pub options: Options,
     /// Nodes on their way out. No step waits for them to agree or to sync.
     pub(super) leaving: Vec<NodeId>,
+    /// The options that new nodes will take over from the cluster's settings. Plans are checked against these.
+    pub(super) inherited: BTreeMap<NodeId, BTreeMap<String, String>>,
     survey: Survey,
     seed: Address,
     /// Nodes that appear in the survey before they are members.
@@ -100,6 +103,11 @@ impl<'a> Task<'a> {
         action: impl Fn(&mut Session) -> Result<(), Failure> + 'a,
     ) -> Task<'a> {
         Task { text: text.into(), action: Box::new(action) }
+    }
+
+    /// Takes the step, also as a part of another.
+    pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        (self.action)(session)
     }
 }
 
@@ -120,6 +128,7 @@ impl Session {
             operator,
             options,
             leaving: Vec::new(),
+            inherited: BTreeMap::new(),
             seed: seed.clone(),
             guests: Vec::new(),
             name: lock::new_name(),
@@ -173,6 +182,16 @@ impl Session {
         }
         survey.layout.nodes.sort_by(|a, b| a.address.cmp(&b.address));
         self.survey = survey;
+        Ok(())
+    }
+
+    /// Surveys the cluster again, with the differences between its nodes.
+    ///
+    /// # Errors
+    /// Those of [`Session::refresh`].
+    pub fn refresh_and_compare(&mut self) -> Result<(), Failure> {
+        self.refresh()?;
+        self.pool.compare(&mut self.survey, &|_| true);
         Ok(())
     }
 
@@ -235,7 +254,7 @@ impl Session {
         for (index, task) in plan.tasks.iter().enumerate() {
             self.steps_begun += 1;
             self.operator.begin_step(index + 1, texts.len(), &task.text);
-            (task.action)(self)?;
+            task.run(self)?;
         }
         Ok(Outcome::Done)
     }
@@ -313,6 +332,9 @@ impl Session {
     /// # Errors
     /// The node does not answer, or refuses CONFIG GET.
     pub fn option(&mut self, id: NodeId, name: &str) -> Result<Option<String>, Failure> {
+        if let Some(value) = self.inherited.get(&id).and_then(|options| options.get(name)) {
+            return Ok(Some(value.clone()));
+        }
         let reply = self.call(id, &["CONFIG", "GET", name])?;
         Ok(replies::items(&reply).get(1).map(|value| replies::text(value).to_owned()))
     }

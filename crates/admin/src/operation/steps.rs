@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use larder_cluster::layout::{Address, Finding, Layout, Verdict};
 use larder_cluster::{NodeId, SlotSet};
+use larder_remote::Cause;
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
@@ -222,7 +223,13 @@ fn join(session: &mut Session) -> Result<(), Failure> {
                 Ok(_) => address.host,
                 Err(_) => session.pool.connection(&address)?.peer().host,
             };
-            session.call(id, &["CLUSTER", "MEET", &host, &address.port.to_string(), &bus_port])?;
+            let (own, port) = (session.node(id)?.address.clone(), address.port.to_string());
+            match session.pool.call(&own, &["CLUSTER", "MEET", &host, &port, &bus_port]) {
+                // A node that takes over the cluster's users closes connections, and holds logins back for a moment.
+                Err(error) if matches!(error.cause, Cause::Closed) || error.has_code("LOADING") => {
+                }
+                result => drop(result?),
+            }
         }
         match session.wait_at_most(Duration::from_secs(3), unmet) {
             None => return require_same_addresses(session, &before),

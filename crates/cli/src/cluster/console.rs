@@ -45,6 +45,37 @@ pub fn pool(access: Access) -> Pool {
     Pool::new(access, REQUEST_TIMEOUT)
 }
 
+/// A session for a command that only reads.
+///
+/// # Errors
+/// Lines that say why the node cannot be inspected.
+pub fn open_to_read(access: Access, seed: &Address) -> Result<Session, String> {
+    let (options, console) = Conduct { yes: false, dry_run: true, timeout: 0 }.operator();
+    Session::open(pool(access), seed, options, console)
+        .map_err(|it| explain(&it, "Nothing was listed."))
+}
+
+/// Rows as lines with aligned columns.
+pub fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
+    let widths: [usize; COLUMNS] = std::array::from_fn(|column| {
+        rows.iter()
+            .filter_map(|row| row.get(column))
+            .map(|it| it.chars().count())
+            .max()
+            .unwrap_or(0)
+    });
+    let line = |row: &[String; COLUMNS]| {
+        let padded = |(cell, width): (&String, usize)| {
+            cell.clone() + &" ".repeat(width - cell.chars().count())
+        };
+        format!(
+            "{}\n",
+            row.iter().zip(widths).map(padded).collect::<Vec<_>>().join("  ").trim_end()
+        )
+    };
+    rows.iter().map(line).collect()
+}
+
 impl Conduct {
     /// The options of a command, and the terminal as its operator.
     pub fn operator(&self) -> (Options, Box<dyn Operator>) {
@@ -88,7 +119,7 @@ impl Conduct {
             .map_err(|failure| explain(&failure, "Nothing was changed."))?;
         let result = command(&mut session);
         session.dismiss_guests();
-        let state = match session.refresh() {
+        let state = match session.refresh_and_compare() {
             Ok(()) => summary(session.layout()),
             Err(_) => "The state of the cluster is unknown: no node answers.".to_owned(),
         };

@@ -8,7 +8,7 @@ use larder_admin::operation::Failure;
 use larder_admin::{Access, Address, Info, Pool, Survey};
 use larder_cluster::layout::{Node, Verdict, ranges_text};
 
-use super::console::{say, summary};
+use super::console::{self, say, summary};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The exit status when the state is not known, because the login or an option is wrong.
@@ -28,11 +28,14 @@ pub struct Arguments {
 /// Prints the status, and returns the verdict as the exit status.
 pub fn run(arguments: &Arguments, access: Result<Access, String>) -> ExitCode {
     let survey = access.map_err(|reason| (reason, UNKNOWN)).and_then(|access| {
-        Pool::new(access, REQUEST_TIMEOUT).survey(&arguments.address).map_err(|error| {
+        let mut pool = Pool::new(access, REQUEST_TIMEOUT);
+        let mut survey = pool.survey(&arguments.address).map_err(|error| {
             let code = if error.reply().is_some() { UNKNOWN } else { Verdict::Down.exit_code() };
             let failure = Failure::from(error);
             (format!("{failure}\n{}", failure.advice()), code)
-        })
+        })?;
+        pool.compare(&mut survey, &|_| true);
+        Ok(survey)
     });
     let survey = match survey {
         Ok(survey) => survey,
@@ -68,14 +71,7 @@ fn table(survey: &Survey) -> String {
     });
     let mut rows = vec![TITLES.map(str::to_owned)];
     rows.extend(nodes.into_iter().map(|node| row(survey, node)));
-    let widths: [usize; TITLES.len()] = std::array::from_fn(|column| {
-        rows.iter().filter_map(|row| row.get(column)).map(String::len).max().unwrap_or(0)
-    });
-    let line = |row: &[String; TITLES.len()]| {
-        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
-        format!("{}\n", cells.collect::<Vec<_>>().join("  ").trim_end())
-    };
-    rows.iter().map(line).collect()
+    console::table(&rows)
 }
 
 /// In no-loss mode a primary also shows how long its replies have waited for the members, on average.

@@ -84,6 +84,8 @@ impl Fleet {
     /// Finds the servers, and takes a sample of each.
     pub fn refresh(&mut self) {
         self.survey = self.pool.survey(&self.seed).ok();
+        // Digests are cheap enough for every refresh, and need no further rights.
+        self.survey.iter_mut().for_each(|survey| self.pool.compare(survey, &|_| false));
         let mut silent = BTreeMap::new();
         if let Some(survey) = &self.survey {
             let mut before = std::mem::take(&mut self.nodes);

@@ -1,7 +1,7 @@
 //! What an operator should know about a layout, as typed findings and as plain sentences. It must never know where they are
 //! shown.
 
-use super::{Domain, Health, Layout, Loss, Node, OpenMove, Share, ranges_text};
+use super::{Difference, Domain, Health, Layout, Loss, Node, OpenMove, Share, ranges_text};
 use crate::{NodeId, SlotSet};
 
 /// The state of a cluster in a word.
@@ -38,6 +38,10 @@ pub enum Finding {
     Disagreement(Vec<NodeId>),
     /// Slots are moving, or a move was interrupted.
     OpenMove(OpenMove),
+    /// Some nodes have other users, options or functions than the rest.
+    Differs(Difference),
+    /// This replica has never completed a sync with its primary.
+    NeverSynced(NodeId),
     /// This replica is not in sync with its primary.
     Syncing(NodeId),
     /// This primary has no slots.
@@ -77,6 +81,7 @@ impl Layout {
         if !disagreeing.is_empty() {
             findings.push(Finding::Disagreement(disagreeing));
         }
+        findings.extend(self.differences.iter().cloned().map(Finding::Differs));
         findings.extend(self.moves.iter().cloned().map(Finding::OpenMove));
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict()));
         findings
@@ -129,6 +134,7 @@ impl Finding {
             Health::Up | Health::Unready if node.is_primary() && node.slots.is_empty() => {
                 Finding::Idle
             }
+            Health::Unready if node.has_never_synced => Finding::NeverSynced,
             Health::Unready => Finding::Syncing,
             Health::Up => return None,
         };
@@ -151,6 +157,8 @@ impl Finding {
             | Finding::NodeUnknown(_)
             | Finding::Full(_)
             | Finding::Disagreement(_)
+            | Finding::Differs(_)
+            | Finding::NeverSynced(_)
             | Finding::OpenMove(_) => Verdict::AtRisk,
         }
     }
@@ -171,6 +179,8 @@ impl Finding {
             Finding::Full(_) => "node_full",
             Finding::Disagreement(_) => "disagreement",
             Finding::OpenMove(_) => "open_move",
+            Finding::Differs(difference) => difference.topic.kind(),
+            Finding::NeverSynced(_) => "replica_never_synced",
             Finding::Syncing(_) => "replica_syncing",
             Finding::Idle(_) => "idle_primary",
         }
@@ -208,6 +218,11 @@ impl Finding {
                     false => format!("{what} is open; `larder cluster fix` completes it."),
                 }
             }
+            Finding::Differs(difference) => difference.sentence(layout),
+            Finding::NeverSynced(id) => format!(
+                "Replica {} has never synced with its primary. If no full sync is running, its log tells why.",
+                name(id)
+            ),
             Finding::Syncing(id) => {
                 format!("Replica {} is not in sync with its primary.", name(id))
             }

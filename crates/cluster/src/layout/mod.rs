@@ -3,6 +3,7 @@
 //! the description comes from.
 
 mod address;
+mod differences;
 mod findings;
 mod losses;
 #[cfg(test)]
@@ -11,6 +12,7 @@ mod tests;
 use std::net::IpAddr;
 
 pub use address::{Address, BadAddress};
+pub use differences::{Definitions, Difference, Topic, differences};
 pub use findings::{Finding, Verdict};
 pub use losses::{Domain, Loss, Share};
 
@@ -32,6 +34,8 @@ pub struct Layout {
     pub is_standalone: bool,
     /// A write is acknowledged only when all members of its shard have it.
     pub is_no_loss: bool,
+    /// Users, options and functions that are not the same on all nodes.
+    pub differences: Vec<Difference>,
 }
 
 /// One node.
@@ -61,6 +65,8 @@ pub struct Node {
     pub is_keeper: bool,
     /// False if, in no-loss mode, it may lack acknowledged writes of its shard.
     pub is_member: bool,
+    /// It is a replica whose link to its primary has never been up.
+    pub has_never_synced: bool,
 }
 
 /// What a node does in its shard.
@@ -207,6 +213,7 @@ impl Node {
             disagrees: false,
             is_keeper: false,
             is_member: true,
+            has_never_synced: false,
         }
     }
 

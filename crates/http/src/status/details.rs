@@ -18,8 +18,10 @@ pub const QUESTIONS: [&[&str]; 4] = [
 ];
 
 /// Commands of monitoring tools and of replication links. They are not requests of applications.
-const UNCOUNTED: &[&str] =
-    &["auth", "cluster", "info", "keystats", "latency", "psync", "replconf", "slowlog"];
+const UNCOUNTED: &[&str] = &[
+    "acl", "auth", "cluster", "config", "info", "keystats", "latency", "psync", "replconf",
+    "settings", "slowlog",
+];
 
 /// Counters are totals since the node's start. The page turns them into rates.
 #[derive(Serialize)]

@@ -87,6 +87,7 @@ pub fn survey(host: &dyn Host, viewer: &dyn Viewer, local: IpAddr) -> Option<Sur
         }
         own.health = if info.is_ready() { Health::Up } else { Health::Unready };
         (own.zone, own.is_full) = (info.zone(), info.is_full());
+        own.has_never_synced = info.has_never_synced();
     }
     let states = BTreeMap::from([(id, NodeState { info: Some(info), ..NodeState::default() })]);
     Some(Survey { layout, states, seed: id })

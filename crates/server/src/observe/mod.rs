@@ -5,6 +5,7 @@
 
 mod caching;
 pub mod collect;
+mod definitions;
 mod forwarding;
 pub mod info;
 pub mod key_scan;

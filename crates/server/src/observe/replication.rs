@@ -110,6 +110,12 @@ pub const ROLE: &[Metric] = &[
         },
     ),
     Metric::gauge(
+        "replica_never_synced",
+        Flag,
+        "Whether the link to the present primary has never been up.",
+        |s| of_link(s, |link| Value::flag(!link.has_linked)),
+    ),
+    Metric::gauge(
         "replica_diverged",
         Flag,
         "Whether this replica could not run a write of its primary, and awaits a full sync.",

@@ -35,6 +35,8 @@ pub struct Link {
     pub differs: bool,
     /// When the link broke.
     pub down_since: Option<Millis>,
+    /// The link has been up at least once.
+    pub has_linked: bool,
     /// Bytes of a full sync that were received, and that were announced.
     pub sync_bytes: [u64; 2],
 }
@@ -77,6 +79,7 @@ impl ReplicationStatus {
                 heard: Millis(replication.heard.load(Ordering::Relaxed)),
                 differs: state.differs,
                 down_since: state.down_since,
+                has_linked: state.has_linked,
                 sync_bytes: state.sync_bytes,
             });
             (link, state.history)

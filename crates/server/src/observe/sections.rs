@@ -3,8 +3,8 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    caching, forwarding, lists, memcached, memory, metrics, no_loss, persistence, regions,
-    replication, sizing, turns,
+    caching, definitions, forwarding, lists, memcached, memory, metrics, no_loss, persistence,
+    regions, replication, sizing, turns,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -69,5 +69,6 @@ pub const SECTIONS: &[Section] = &[
     section("Keyspace", Shown::Usually, &[&lists::DATABASES]),
     section("TLS", Shown::WithAll, &[&lists::CERTIFICATES]),
     section("Eviction", Shown::WithAll, &[&lists::EVICTIONS, &sizing::ESTIMATES]),
+    section("Definitions", Shown::WithAll, &[&definitions::DEFINITIONS]),
     section("Debug", Shown::Alone, &[&turns::DEBUG]),
 ];

@@ -62,6 +62,8 @@ pub struct State {
     pub intake: Intake,
     /// Since when it is not connected.
     pub down_since: Option<Millis>,
+    /// The link to the present primary has been up at least once.
+    pub has_linked: bool,
     /// The connection to the primary.
     pub peer: Option<Arc<Client>>,
     /// Bytes of a snapshot received, and of all that is announced.
@@ -138,6 +140,7 @@ impl Replication {
             link: LinkState::Connect,
             intake: Intake::Idle,
             down_since: None,
+            has_linked: false,
             peer: None,
             sync_bytes: [0; 2],
             asks_failover: false,

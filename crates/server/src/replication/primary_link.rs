@@ -554,6 +554,7 @@ impl<'s, 'a> Call<'s, 'a> {
             state.link = LinkState::Connected;
             state.intake = Intake::Open;
             state.down_since = None;
+            state.has_linked = true;
         }
         self.server.link_changed();
         self.server.replication().refresh(&self.server.config());

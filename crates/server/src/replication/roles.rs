@@ -35,6 +35,7 @@ pub fn follow(
         state.generation += 1;
         state.link = LinkState::Connect;
         state.down_since = Some(now());
+        state.has_linked = false;
         state.asks_failover = asks_failover;
         state.synced = state.synced && recorded;
         if let Some(peer) = state.peer.take() {
