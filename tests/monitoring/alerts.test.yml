@@ -57,3 +57,21 @@ tests:
             exp_annotations:
               summary: At least half of the nodes of larder refuse requests.
               description: "`larder cluster status` names the slots that are not served."
+
+  - name: only the node that differs from the majority is named
+    interval: 1m
+    input_series:
+      - { series: 'redis_definitions_digest{job="larder", instance="a", kind="users"}', values: 281474976710655x10 }
+      - { series: 'redis_definitions_digest{job="larder", instance="b", kind="users"}', values: 281474976710655x10 }
+      - { series: 'redis_definitions_digest{job="larder", instance="c", kind="users"}', values: 281474976710655x10 }
+      - { series: 'redis_definitions_digest{job="larder", instance="d", kind="users"}', values: 7x10 }
+      - { series: 'redis_definitions_digest{job="larder", instance="a", kind="options"}', values: 5x10 }
+      - { series: 'redis_definitions_digest{job="larder", instance="d", kind="options"}', values: 5x10 }
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: LarderNodeDiffers
+        exp_alerts:
+          - exp_labels: { severity: warning, job: larder, instance: d, kind: users }
+            exp_annotations:
+              summary: "The users of d differ from those of the other nodes."
+              description: "`larder cluster status` names what differs."

@@ -5,8 +5,8 @@ use std::process::Stdio;
 
 use larder_testing::free_port;
 
+use crate::harness::PROGRAM;
 use crate::harness::operated::Operated;
-use crate::harness::{PROGRAM, Server};
 
 const UNCHANGED: &str = "Nothing was changed.";
 
@@ -41,7 +41,8 @@ fn unfit_nodes_are_refused() {
     let replica = if cluster.ask(1, "ROLE").starts_with("slave") { 1 } else { 2 };
     let seed = format!("@{}", 3 - replica);
     cluster.nodes[replica].kill().unwrap();
-    cluster.expect(&format!("config set {seed} timeout 9 --yes"), 1, &["unreachable", UNCHANGED]);
+    let by_node = format!("config set {seed} timeout 9 --no-save --yes");
+    cluster.expect(&by_node, 1, &["unreachable", UNCHANGED]);
     cluster.expect(&format!("remove {seed} @{replica} --yes"), 0, &["cannot be reset", "1 node,"]);
 }
 
@@ -72,15 +73,14 @@ fn a_second_command_is_refused_while_the_first_runs() {
 #[test]
 fn a_standalone_server_has_a_status_and_takes_a_first_password() {
     let mut cluster = Operated::start("a", "cluster-enabled no");
-    let (port, primary) = (free_port(), cluster.nodes[0].port.to_string());
-    let replica = ["--port", &port.to_string(), "--replicaof", "127.0.0.1", &primary];
-    cluster.nodes.push(Server::larder(&replica, port));
+    let primary = cluster.nodes[0].port;
+    cluster.add(PROGRAM, &format!("cluster-enabled no\nreplicaof 127.0.0.1 {primary}"));
     crate::harness::until("the replica syncs", || {
-        cluster.ask(0, "ROLE").contains(&port.to_string())
+        cluster.ask(1, "INFO replication").contains("master_link_status:up")
     });
     cluster.expect("status @1", 0, &["standalone server is healthy: 2 nodes"]);
     cluster.expect("rebalance @0 --yes", 1, &["not in cluster mode"]);
-    cluster.expect("rotate-password @0 --new-pass pw --yes", 0, &["until they restart: @1"]);
+    cluster.expect("rotate-password @0 --new-pass pw --yes", 0, &["Done"]);
     cluster.expect("status @0", 3, &["NOAUTH", "LARDER_PASSWORD"]);
     cluster.expect("status @0 -a pw", 0, &["2 nodes"]);
 }

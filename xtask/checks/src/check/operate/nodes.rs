@@ -15,7 +15,7 @@ pub const ZONES: usize = 3;
 /// The running nodes.
 pub struct Nodes {
     servers: Mutex<Vec<Server>>,
-    /// The port and the configuration file of each.
+    /// The port of each, and the file in which it saves a changed password.
     places: Vec<(u16, PathBuf)>,
 }
 
@@ -46,7 +46,8 @@ impl Nodes {
             let mut command = Command::new(program);
             command.arg(&file).stdout(Stdio::null());
             servers.push(Server::start(command, port)?);
-            places.push((port, file));
+            let is_mixed = programs.iter().any(|program| program.ends_with("-server"));
+            places.push((port, if is_mixed { file } else { home.join("settings.larder") }));
         }
         Ok(Nodes { servers: Mutex::new(servers), places })
     }
@@ -62,9 +63,10 @@ impl Nodes {
         places.map(|(port, _)| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(" ")
     }
 
-    /// The present text of a node's configuration file.
+    /// The present text of a node's settings, or in a mixed cluster that of its configuration file.
     pub fn configuration(&self, node: usize) -> Result<String> {
-        Ok(std::fs::read_to_string(&self.places.get(node).context("no such node")?.1)?)
+        let bytes = std::fs::read(&self.places.get(node).context("no such node")?.1)?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// Starts nodes again until `ends` is set. Returns how often it did.

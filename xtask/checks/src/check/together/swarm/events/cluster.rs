@@ -235,7 +235,7 @@ pub fn no_loss(world: &mut World) -> Result<()> {
     if world.has_keepers() { Ok(()) } else { switch(world, KEEPERS, false) }
 }
 
-/// `config set`. The files that it rewrites must work at later restarts.
+/// `config set`. The settings that it stores must work at later restarts.
 pub fn config(world: &mut World) -> Result<()> {
     let limit = (8 + world.rng.below(100)).to_string();
     world.tool(&format!(
