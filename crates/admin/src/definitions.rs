@@ -192,7 +192,7 @@ impl Pool {
                 found.extend(self.compare_subject(survey, &subject, &digests, may_run));
             }
         }
-        found.extend(without_secret(survey));
+        found.extend(without_settings(survey));
         if may_run(&["SETTINGS", "CONFLICTS"]) {
             found.extend(self.conflicts(survey));
         }
@@ -272,17 +272,23 @@ impl Pool {
     }
 }
 
-/// The nodes that cannot get the cluster's settings, or were told to ignore them.
-fn without_secret(survey: &Survey) -> Vec<Difference> {
-    let states =
-        [(Topic::NoSecret, SettingsState::NoSecret), (Topic::Ignored, SettingsState::Ignored)];
-    let in_state = |(topic, state)| {
-        let nodes = survey.layout.nodes.iter().map(|node| node.id);
-        let nodes: Vec<NodeId> =
-            nodes.filter(|id| survey.settings_state(*id) == Some(state)).collect();
-        (!nodes.is_empty()).then_some(Difference { topic, nodes, names: Vec::new() })
-    };
-    states.into_iter().filter_map(in_state).collect()
+/// The nodes that cannot get the cluster's settings, or were told to ignore them. A standalone replica without the secret does
+/// not know that its primary holds any.
+fn without_settings(survey: &Survey) -> Vec<Difference> {
+    let infos =
+        survey.layout.nodes.iter().filter_map(|node| Some((node.id, survey.info(node.id)?)));
+    let are_held = infos.clone().any(|(_, info)| info.number("settings_version") > Some(0));
+    let mut found: BTreeMap<Topic, Vec<NodeId>> = BTreeMap::new();
+    for (id, info) in infos {
+        let topic = match info.settings_state() {
+            Some(SettingsState::Ignored) => Topic::Ignored,
+            Some(SettingsState::NoSecret) => Topic::NoSecret,
+            Some(_) if are_held && !info.has_cluster_secret() => Topic::NoSecret,
+            _ => continue,
+        };
+        found.entry(topic).or_default().push(id);
+    }
+    found.into_iter().map(|(topic, nodes)| Difference { topic, nodes, names: Vec::new() }).collect()
 }
 
 #[cfg(test)]

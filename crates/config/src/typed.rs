@@ -601,6 +601,13 @@ impl Config {
         self.with(user_limits::OPTION, Value::UserLimits(all))
     }
 
+    /// The same configuration with the value that `other` has for one option.
+    #[must_use]
+    pub fn with_value_of(&self, other: &Config, name: &str) -> Config {
+        let value = options::find(name).and_then(|(id, ..)| other.values.get(id.0));
+        value.map_or_else(|| self.clone(), |value| self.with(name, value.clone()))
+    }
+
     fn with(&self, name: &str, value: Value) -> Config {
         let mut values = self.values.clone();
         if let Some((id, _, _)) = options::find(name)

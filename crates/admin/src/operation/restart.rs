@@ -42,7 +42,7 @@ pub struct RestartOptions<'a> {
 /// Restarts the replicas, and then each primary between a handover and a handback.
 ///
 /// # Errors
-/// A node is down or does not come back, a primary has no replica, or a node's files would keep it from starting.
+/// A node is down or does not come back, or a primary has no replica.
 pub fn restart(session: &mut Session, options: RestartOptions<'_>) -> Result<Outcome, Failure> {
     session.require_cluster()?;
     session.lock()?;
@@ -65,7 +65,7 @@ pub fn restart(session: &mut Session, options: RestartOptions<'_>) -> Result<Out
             layout.nodes.len()
         ));
     }
-    plan.warnings.extend(restart_risks::check(session, &pending)?);
+    plan.warnings.extend(restart_risks::warnings(session, &pending));
     plan.tasks.extend(draft.steps.drain(..).map(|step| steps::task(&layout, step)));
     let ids: Vec<NodeId> = pending.iter().map(|node| node.id).collect();
     plan.tasks.push(Task::new(

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Difference, Node};
 
-use super::failure::Failure;
 use super::session::Session;
 use crate::info::Info;
 use crate::replies::{self, lossy};
@@ -15,75 +14,83 @@ use crate::replies::{self, lossy};
 const LOCAL_CHANGES: [&str; 3] =
     ["cmdstat_acl|setuser", "cmdstat_acl|deluser", "cmdstat_config|set"];
 
+/// What one node says that its restart would do.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Risk {
+    Users(Vec<String>),
+    Options(Vec<String>),
+    /// It cannot use its files, for this reason.
+    BadFiles(String),
+    /// It cannot tell, and has run commands that change users or options.
+    Unknown,
+}
+
 /// The warnings for a restart of these nodes.
-///
-/// # Errors
-/// A node would not start from its files.
-pub(super) fn check(session: &mut Session, nodes: &[Node]) -> Result<Vec<String>, Failure> {
-    let mut warnings = undone(session, nodes)?;
-    warnings.extend(refused_writes(session, nodes));
-    Ok(warnings)
+pub(super) fn warnings(session: &mut Session, nodes: &[Node]) -> Vec<String> {
+    let mut found: BTreeMap<Risk, Vec<NodeId>> = BTreeMap::new();
+    for node in nodes {
+        risks(session, node)
+            .into_iter()
+            .for_each(|risk| found.entry(risk).or_default().push(node.id));
+    }
+    let writes = refused_writes(session, nodes);
+    found
+        .iter()
+        .map(|(risk, ids)| risk.sentence(&session.layout().names(ids)))
+        .chain(writes)
+        .collect()
 }
 
-fn undone(session: &mut Session, nodes: &[Node]) -> Result<Vec<String>, Failure> {
-    let (mut known, mut unknown) = (BTreeMap::<_, Vec<NodeId>>::new(), Vec::new());
-    for id in nodes.iter().map(|node| node.id) {
-        if session.survey().info(id).is_none() {
-            continue;
-        }
-        let Some(rows) = unsaved(session, id)? else {
-            let stats =
-                session.call(id, &["INFO", "commandstats"]).map(|it| Info::parse(&lossy(&it)));
-            if stats.is_ok_and(|it| LOCAL_CHANGES.iter().any(|name| !it.text(name).is_empty())) {
-                unknown.push(id);
-            }
-            continue;
+impl Risk {
+    fn sentence(&self, nodes: &str) -> String {
+        let changes = |what: &str, names: &[String], command: &str| {
+            format!(
+                "A restart changes these {what} on {nodes}, because the files and settings have other values than those in \
+                 force: {}. To keep a change, repeat it with `larder cluster {command}` first.",
+                Difference::list(names)
+            )
         };
-        rows.into_iter().for_each(|row| known.entry(row).or_default().push(id));
+        match self {
+            Risk::Users(names) => changes("users", names, "user"),
+            Risk::Options(names) => changes("options", names, "config set"),
+            // No refusal, because the files may be meant for the newer program that the restart brings.
+            Risk::BadFiles(reason) => {
+                format!("The program on {nodes} would not start from its present files: {reason}")
+            }
+            Risk::Unknown => format!(
+                "Users or options were changed on {nodes} since the start. A restart undoes what ACL SAVE or CONFIG REWRITE \
+                 has not saved."
+            ),
+        }
     }
-    let layout = session.layout();
-    let known = known.iter().map(|((kind, names), ids)| {
-        format!(
-            "A restart changes these {kind}s on {}, because the files and settings have other values than those in force: {}. \
-             To keep a change, repeat it with `larder cluster {}` first.",
-            layout.names(ids),
-            Difference::list(names),
-            if kind == "user" { "user" } else { "config set" }
-        )
-    });
-    let unknown = (!unknown.is_empty()).then(|| {
-        format!(
-            "Users or options were changed on {} since the start. A restart undoes what ACL SAVE or CONFIG REWRITE has not saved.",
-            layout.names(&unknown)
-        )
-    });
-    Ok(known.chain(unknown).collect())
 }
 
-/// The names that a restart would change, by kind; `None` if the node cannot tell.
-fn unsaved(
-    session: &mut Session,
-    id: NodeId,
-) -> Result<Option<BTreeMap<String, Vec<String>>>, Failure> {
-    if session.survey().settings_state(id).is_none() {
-        return Ok(None);
-    }
-    let address = session.node(id)?.address.clone();
-    let reply = match session.pool.call(&address, &["SETTINGS", "UNSAVED"]) {
-        Ok(reply) => reply,
-        Err(error) if error.has_code("BADFILES") => {
-            return Err(Failure::from(error)
-                .advise("The node would not start again. Correct its files first."));
+fn risks(session: &mut Session, node: &Node) -> Vec<Risk> {
+    let Some(info) = session.survey().info(node.id) else { return Vec::new() };
+    let can_tell = info.settings_state().is_some();
+    let reply = match can_tell.then(|| session.pool.call(&node.address, &["SETTINGS", "UNSAVED"])) {
+        Some(Ok(reply)) => reply,
+        Some(Err(error)) if error.has_code("BADFILES") => {
+            return vec![Risk::BadFiles(error.cause.to_string())];
         }
-        Err(_) => return Ok(None),
+        _ => {
+            let stats = session
+                .pool
+                .text(&node.address, &["INFO", "commandstats"])
+                .map(|it| Info::parse(&it));
+            let has_changes =
+                stats.is_ok_and(|it| LOCAL_CHANGES.iter().any(|name| !it.text(name).is_empty()));
+            return has_changes.then_some(Risk::Unknown).into_iter().collect();
+        }
     };
-    let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for row in replies::items(&reply) {
-        if let [kind, name] = replies::items(row) {
-            names.entry(lossy(kind)).or_default().push(lossy(name));
-        }
-    }
-    Ok(Some(names))
+    let names = |wanted: &str| {
+        let names = replies::items(&reply).iter().filter_map(|row| match replies::items(row) {
+            [kind, name] if replies::text(kind) == wanted => Some(lossy(name)),
+            _ => None,
+        });
+        Some(names.collect::<Vec<_>>()).filter(|names| !names.is_empty())
+    };
+    names("user").map(Risk::Users).into_iter().chain(names("option").map(Risk::Options)).collect()
 }
 
 /// Any node of a shard may be its primary while another one restarts.

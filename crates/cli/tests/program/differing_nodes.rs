@@ -47,11 +47,7 @@ fn status_add_and_restart_name_what_differs() {
 
     let file = cluster.folder.path(&format!("{}.conf", cluster.nodes[3].port));
     fs::write(file, "no-such-option 1\n").unwrap();
-    cluster.expect(
-        "restart @0 --allow-downtime --yes",
-        1,
-        &["@3", "would not start", "Nothing was changed"],
-    );
+    cluster.expect("restart @0 --allow-downtime --dry-run", 0, &["on @3 would not start"]);
 }
 
 #[test]
@@ -112,5 +108,11 @@ fn a_rewrite_leaves_included_users_to_their_file() {
     assert_eq!(alone.ask(0, "CONFIG GET timeout"), "timeout 900");
 
     alone.expect("user set @0 shop resetpass >third --yes", 0, &[]);
-    assert_eq!(alone.ask(0, "CONFIG REWRITE"), "OK", "the settings hold the change");
+    alone.expect("config set @0 timeout 777 --yes", 0, &[]);
+    assert_eq!(alone.ask(0, "CONFIG REWRITE"), "OK", "the settings hold the changed user");
+    let file = alone.folder.path(&format!("{}.conf", alone.nodes[0].port));
+    assert!(
+        fs::read_to_string(file).unwrap().contains("timeout 900"),
+        "the value for config unset"
+    );
 }

@@ -3,10 +3,12 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::sync::Arc;
 
 use larder_commands::rules::{Rules, Secrets};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_engine::restrictions::Restriction;
+use larder_settings::Kind;
 
 use super::{ON_ALL_NODES, user_changes};
 use crate::config::{Config, OptionId, SetError, options};
@@ -17,6 +19,7 @@ use crate::durability::leftovers;
 use crate::node::worker_messages::WorkerMessage;
 use crate::node::{certificates, listening};
 use crate::observe;
+use crate::server::held_settings::options::is_secret;
 use crate::server::{Server, acl_file};
 use crate::system::descriptors;
 
@@ -293,6 +296,26 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
     Ok(())
 }
 
+/// The options in force, but with the files' own values for those that the cluster's settings hold, so that unsetting one still
+/// returns to that value. Passwords are the exception: a retired one should leave the file.
+fn without_held_options(server: &Server) -> Config {
+    let held = server.held_settings();
+    let (state, mut config) = (held.state(), (*server.config()).clone());
+    let again = server.sources.read_again().and_then(|raw| raw.parse());
+    let files = again.as_ref().unwrap_or(&held.origins().files);
+    for (key, entry) in state.stored.map.iter().filter(|_| !held.is_ignored()) {
+        if key.kind == Kind::OPTION && entry.value.is_some() && !is_secret(key) {
+            config = config.with_value_of(files, &String::from_utf8_lossy(&key.name));
+        }
+    }
+    config
+}
+
+/// Whether the cluster's settings decide this user, so that no file has to.
+fn is_held(server: &Server, user: &str) -> bool {
+    server.held_settings().state().stored.map.get(&Kind::USER.key(user.as_bytes())).is_some()
+}
+
 /// CONFIG REWRITE; `everything`: options that have their default are written, too.
 pub fn rewrite(call: &mut Call<'_, '_, '_>, everything: bool) -> Result<(), CommandError> {
     let server = call.runner.server;
@@ -301,7 +324,7 @@ pub fn rewrite(call: &mut Call<'_, '_, '_>, everything: bool) -> Result<(), Comm
     };
     let outside = acl_file::declared_outside(server);
     let current = || {
-        let config = server.config();
+        let config = Arc::new(without_held_options(server));
         let users = acl_file::lines_for_config(server, &config, &outside)?;
         Ok((config, users))
     };
@@ -310,7 +333,8 @@ pub fn rewrite(call: &mut Call<'_, '_, '_>, everything: bool) -> Result<(), Comm
         CommandError::new(format!("ERR Rewriting config file: {error}"))
     })?;
     // The rest is saved first, because a Sentinel relies on that and reads no error.
-    if let Some(user) = outside.iter().find(|user| user.has_changed) {
+    if let Some(user) = outside.iter().find(|user| user.has_changed && !is_held(server, &user.name))
+    {
         let acl_file::OutsideUser { name, source, .. } = user;
         let reason = format!(
             "The file was rewritten, but the change of user '{}' is not saved, because its declaration is in {source}. Change it \

@@ -3,6 +3,7 @@
 
 mod applying;
 mod changes;
+mod files;
 mod follower;
 mod lockout;
 pub mod runtime;
@@ -69,6 +70,13 @@ const SETTINGS: &[Command] = &[
         usage: "message",
         ..BASE.with(WITH_SECRETS)
     },
+    Command {
+        name: "filepass",
+        arity: 2,
+        flags: ADMIN,
+        summary: "Returns requirepass and masterauth as the node was started with them.",
+        ..BASE.with(Rules::LOCAL)
+    },
     Command::help(Group::Server, "0.2.0"),
     Command {
         name: "list",
@@ -86,6 +94,14 @@ const SETTINGS: &[Command] = &[
         summary: "Returns or stores the secret that nodes prove before they exchange settings.",
         usage: "[secret [REPLACE]]",
         ..BASE.with(WITH_SECRETS)
+    },
+    Command {
+        name: "unsaved",
+        arity: 2,
+        flags: ADMIN,
+        complexity: "O(N) where N is the size of the configuration files.",
+        summary: "Lists the users and options that a restart would change.",
+        ..BASE.with(Rules::LOCAL)
     },
 ];
 
@@ -105,11 +121,13 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         ("exchange", _) if args.at(2).len() <= EXCHANGE_BYTES_MAX => {
             hand_over(call, args, Request::Exchange)
         }
+        ("filepass", _) => files::passwords(call),
         ("list", 2) => list(call, false),
         ("list", 3) if args.is(2, "WITHSECRETS") => list(call, true),
         ("secret", 2) => show_secret(call),
         ("secret", 3) => hand_over(call, args, Request::Secret),
         ("secret", 4) if args.is(3, "REPLACE") => hand_over(call, args, Request::Secret),
+        ("unsaved", _) => files::unsaved(call),
         _ => Err(bad_subcommand(args)),
     }
 }

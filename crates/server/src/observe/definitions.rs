@@ -17,8 +17,10 @@ pub struct Definitions {
 /// One digest each for users, options and functions.
 pub const DEFINITIONS: Table<Definitions> = Table {
     items: |snapshot| {
-        let key = snapshot.options.cluster_secret.reveal().as_bytes();
-        let key = Some(key).filter(|key| !key.is_empty());
+        let state = snapshot.server.held_settings().state();
+        let configured = snapshot.options.cluster_secret.reveal().as_bytes();
+        let stored = state.stored.secret.as_ref().map(|secret| secret.reveal());
+        let key = Some(configured).filter(|key| !key.is_empty()).or(stored);
         vec![
             Definitions { kind: "users", digest: of_users(snapshot, Hasher::new(key)) },
             Definitions { kind: "options", digest: of_options(snapshot, Hasher::new(key)) },

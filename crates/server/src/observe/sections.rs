@@ -3,8 +3,8 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    caching, definitions, forwarding, lists, memcached, memory, metrics, no_loss, persistence, regions,
-    replication, settings, sizing, turns,
+    caching, definitions, forwarding, lists, memcached, memory, metrics, no_loss, persistence,
+    regions, replication, settings, sizing, turns,
 };
 
 /// When INFO prints a section that was not asked for by name.

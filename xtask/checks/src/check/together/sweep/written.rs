@@ -74,6 +74,8 @@ const LINES: &[(&str, Check, &str)] = &[
     ("settings|change", Answered, "SETTINGS CHANGE UNSET hz"),
     ("settings|check", Success, "SETTINGS CHECK UNSET hz"),
     ("settings|exchange", Answered, "SETTINGS EXCHANGE nonsense"),
+    ("settings|filepass", Success, "SETTINGS FILEPASS"),
+    ("settings|unsaved", Success, "SETTINGS UNSAVED"),
     ("settings|secret", Answered, "SETTINGS SECRET ; SETTINGS SECRET short"),
     ("wait", Success, "WAIT 0 1"),
     ("waitaof", Success, "WAITAOF 0 0 1"),
