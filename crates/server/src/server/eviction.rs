@@ -29,9 +29,10 @@ fn patience(tenacity: u32) -> Duration {
 }
 
 /// How far below `maxmemory` eviction goes once it has begun. The next writes then fit, and their victims are chosen together,
-/// which costs a fraction of choosing them one by one.
-fn headroom(maxmemory: usize) -> usize {
-    (maxmemory / 2048).min(32 << 10)
+/// which costs a fraction of choosing them one by one. It is a share of the room for data, because in a tiny cache the samples of a
+/// large round would themselves displace many keys.
+fn headroom(maxmemory: usize, empty_server: usize) -> usize {
+    (maxmemory.saturating_sub(empty_server) / 2048).min(32 << 10)
 }
 
 impl Server {
@@ -61,10 +62,11 @@ impl Server {
         let pool = shared.as_deref_mut().unwrap_or(&mut own);
         let (mut looked, mut vain, mut found) = (0u32, 0u32, true);
         let limit = self.maxmemory.load(Ordering::Relaxed);
-        let goal = limit - headroom(limit);
+        let headroom = headroom(limit, self.memory_marks.at_start.load(Ordering::Relaxed));
+        let goal = limit - headroom;
         let wanted = match self.memory_above(limit) {
             0 => 0,
-            excess => excess + headroom(limit),
+            excess => excess + headroom,
         };
         let (mut gone, mut usual_bytes) =
             (0usize, self.evictions.usual_bytes.load(Ordering::Relaxed));
@@ -149,6 +151,12 @@ mod tests {
         let (rng, stats) = (&mut Rng::new(1), &mut Stats::default());
         assert!(server.make_room(crate::system::clock::now(), rng, stats, &mut Vec::new()));
         assert_eq!(server.keyspace.len(DbIndex(0)), 1);
+    }
+
+    #[test]
+    fn the_headroom_is_a_small_share_of_the_room_for_data() {
+        let limits = [1 << 20, (5 << 20) + 320_000, 1 << 30];
+        assert_eq!(limits.map(|limit| headroom(limit, 5 << 20)), [0, 156, 32 << 10]);
     }
 
     #[test]
