@@ -146,7 +146,7 @@ fn a_paused_primary_is_replaced_and_shows_nothing_stale() {
     trial.signal(old, "-CONT");
     assert_ne!(reply(&mut reader), "1");
     trial.await_members();
-    trial.cluster.expect("status @0", 0, &["no-loss mode", "primary, keeper, member"]);
+    trial.cluster.expect_soon("status @0", 0, &["no-loss mode", "primary, keeper, member"]);
     trial.cluster.expect("keepers @0 off --yes", 1, &["No-loss mode needs the keepers"]);
     assert!(trial.cluster.ask(0, "CONFIG SET replica-read-only no").contains("No-loss mode"));
     trial.cluster.expect("no-loss @0 off --yes", 0, &["3 keepers."]);
@@ -218,7 +218,7 @@ fn the_commands_of_an_operator_work_in_no_loss_mode() {
         let output =
             Command::new(Peer::Redis70.tool("redis-cli")).args(line.split(' ')).output().unwrap();
         assert!(output.status.success(), "{output:?}");
-        trial.cluster.expect("status @0", 0, &["8195 (", "8189 ("]);
+        trial.cluster.expect_soon("status @0", 0, &["8195 (", "8189 ("]);
     }
     trial.cluster.expect("failover @0 --from @0 --yes", 0, &[]);
     trial.cluster.expect("remove @1 @0 --yes", 0, &["4 nodes", "3 keepers"]);

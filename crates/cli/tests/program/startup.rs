@@ -230,7 +230,7 @@ fn a_supervisor_is_told_and_a_later_line_takes_back_what_an_earlier_one_asked_fo
         .unwrap();
     let told = || {
         let mut text = [0; 200];
-        let size = socket.recv(&mut text).unwrap();
+        let size = rustix::io::retry_on_intr(|| rustix::io::read(&socket, &mut text)).unwrap();
         String::from_utf8_lossy(&text[..size]).into_owned()
     };
     assert!(told().starts_with("READY=1\n"));

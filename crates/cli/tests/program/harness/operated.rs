@@ -64,6 +64,17 @@ impl Operated {
         text
     }
 
+    /// The same for a command that only reads, while a change may still be spreading among the nodes.
+    #[track_caller]
+    pub fn expect_soon(&self, line: &str, code: i32, phrases: &[&str]) {
+        super::until(&format!("{line} exits with {code} and says {phrases:?}"), || {
+            let output = self.command(line).output().unwrap();
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            output.status.code() == Some(code)
+                && phrases.iter().all(|phrase| text.contains(&self.fill_in(phrase)))
+        });
+    }
+
     pub fn ask(&self, node: usize, line: &str) -> String {
         self.nodes[node].ask(line).join(" ")
     }

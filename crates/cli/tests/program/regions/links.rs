@@ -13,7 +13,7 @@ use larder_testing::{Relay, free_port};
 use super::{Site, cluster, create, geo, pair, set_cut, settle};
 use crate::harness::operated::Operated;
 use crate::harness::{Folder, PROGRAM, Server, until};
-use crate::whole_slots::{begin, wait_for_end};
+use crate::whole_slots::{begin, newest, wait_for_end};
 
 const SHARED: &str = "--shared s:";
 const DURABLE: &str = "--appendonly yes";
@@ -311,9 +311,9 @@ fn a_slot_import_is_a_client_and_ends_with_the_rights_of_its_user() {
     for end in ["CLIENT KILL USER mover", "ACL SETUSER mover -cluster", "ACL DELUSER mover"] {
         target.ask("ACL SETUSER mover on >secret ~* +@all");
         begin(source.server.port, "0 9", target.server.port);
-        until("the import is listed", || {
-            target.ask("CLIENT LIST USER mover").contains("cmd=cluster|syncslots")
-        });
+        // The client is listed before its import is, and `wait_for_end` would then read the end of the previous one.
+        until("the import runs", || newest(source.server.port).0 == "waiting-to-pause");
+        assert!(target.ask("CLIENT LIST USER mover").contains("cmd=cluster|syncslots"));
         target.ask("ACL SETUSER mover -get");
         assert!(target.ask("CLIENT LIST").contains("user=mover"));
         target.ask(end);
