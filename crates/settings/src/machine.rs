@@ -16,7 +16,7 @@ pub use self::comparing::{Access, Standing};
 use crate::exchange::{Nonce, Secret, derive};
 use crate::file::Stored;
 use crate::map::{Edit, Map, NodeName};
-use crate::view::{Place, ShortDigest, Summary, View};
+use crate::view::{Member, Place, ShortDigest, Summary, View};
 
 /// The number of digests that a node remembers as contained in its map.
 const CONTAINED_MAX: usize = 256;
@@ -87,6 +87,8 @@ pub struct Machine {
     is_joining: bool,
     /// The node has become a voter, and has not caught up with the other voters since.
     is_promoted: bool,
+    /// The primary of this replica outside a cluster has said that it holds settings.
+    primary_holds: bool,
     announced: Option<Summary>,
     warned: Option<Millis>,
 }
@@ -109,6 +111,7 @@ impl Machine {
             comparing: Some(now),
             is_joining: false,
             is_promoted: false,
+            primary_holds: false,
             announced: None,
             warned: None,
         }
@@ -143,7 +146,7 @@ impl Machine {
     pub fn configure(&mut self, secret: Option<Secret>) {
         if secret != self.configured {
             self.configured = secret;
-            self.forget_exchanges();
+            self.change_secret();
         }
     }
 
@@ -152,6 +155,7 @@ impl Machine {
         if let (Some(before), Place::Cluster(view)) = (self.view(), &place) {
             self.is_promoted = view.is_voter && (self.is_promoted || !before.is_voter);
         }
+        self.primary_holds &= place == Place::Replica;
         self.place = place;
     }
 
@@ -174,7 +178,7 @@ impl Machine {
         let stored = Stored { secret: Some(secret), map: self.stored.map.clone() };
         host.store(&stored).map_err(SecretError::Disk)?;
         self.stored = stored;
-        self.forget_exchanges();
+        self.change_secret();
         Ok(())
     }
 
@@ -195,6 +199,15 @@ impl Machine {
         self.advance_changes(host);
         self.announce(host, false);
         self.start_calls(host);
+    }
+
+    /// A node that could not get the settings for lack of the secret must compare before it serves again.
+    fn change_secret(&mut self) {
+        let lacks = |member: &Member| self.lacks_settings_of(member);
+        if self.primary_holds || self.view().is_some_and(|view| view.other_voters().any(lacks)) {
+            self.comparing = Some(self.now);
+        }
+        self.forget_exchanges();
     }
 
     fn secret(&self) -> Option<&Secret> {

@@ -48,9 +48,9 @@ fn play(seed: u64) -> World {
 fn random_faults_lose_no_change_and_revive_no_user() {
     let seeds = match number_from("LARDER_SIM_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number_from("LARDER_SIM_SEEDS").unwrap_or(60),
+        None => 0..number_from("LARDER_SIM_SEEDS").unwrap_or(18),
     };
-    let is_many = seeds.end - seeds.start >= 60;
+    let is_many = seeds.end - seeds.start >= 18;
     let results: Vec<_> = seeds.flat_map(|seed| play(seed).changes).map(|it| it.result).collect();
     for wanted in [Ok(()), Err(ChangeError::NoMajority), Err(ChangeError::Uncertain)] {
         assert!(

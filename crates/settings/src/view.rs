@@ -106,6 +106,15 @@ impl View {
         self.others.iter().any(|member| member.summary().id.is_some())
     }
 
+    /// A member that cannot hold settings.
+    #[must_use]
+    pub fn unsupported_member(&self) -> Option<NodeName> {
+        self.others
+            .iter()
+            .find(|member| member.heard == Heard::Unsupported)
+            .map(|member| member.name)
+    }
+
     pub(crate) fn other_voters(&self) -> impl Iterator<Item = &Member> {
         self.others.iter().filter(|member| member.is_voter)
     }

@@ -175,7 +175,7 @@ fn no_member_that_starts_or_joins_after_a_change_accepts_the_old_logins() {
 
 #[test]
 fn a_replica_follows_the_settings_of_its_primary_also_after_a_rotation() {
-    let (folder, primary) = (Folder::new("settings-replica"), free_ports(4));
+    let (folder, primary) = (Folder::new("settings-replica"), free_ports(6));
     let replica = primary + 2;
     let secret = format!("cluster-secret {SECRET}\n");
     let lines = format!("{secret}replicaof 127.0.0.1 {primary}\n");
@@ -194,6 +194,16 @@ fn a_replica_follows_the_settings_of_its_primary_also_after_a_rotation() {
     first.signal("-CONT");
     check_rotated(replica);
     until("it logs in with the new password", || field(replica, "master_link_status") == "up");
+
+    // The right to replicate does not bring the settings.
+    let (stranger, lines) =
+        (primary + 4, format!("masterauth current\nreplicaof 127.0.0.1 {primary}\n"));
+    let _third = start(&folder, stranger, &lines, &[]);
+    until("it sees that it lacks the secret", || field(stranger, "settings_state") == "no-secret");
+    assert!(ask(stranger, "GET key").starts_with("LOADING") && !is_ready(stranger));
+    assert_eq!(ask(stranger, &format!("SETTINGS SECRET {SECRET}")), "OK");
+    until("it is ready", || is_ready(stranger));
+    check_rotated(stranger);
 }
 
 #[test]

@@ -140,6 +140,7 @@ pub struct Link {
     diskless: bool,
     /// The primary is a Larder: it is told of progress without asking.
     is_larder: bool,
+    primary_holds_settings: bool,
     /// Progress was made since the last acknowledgement.
     has_news: bool,
     /// End of what was received of the stream.
@@ -154,6 +155,15 @@ pub struct Link {
 }
 
 impl Link {
+    /// The answer to `REPLCONF larder` of a primary outside a cluster that holds settings.
+    pub const HOLDS_SETTINGS: &str = "OK SETTINGS";
+
+    /// Whether the primary has given that answer.
+    #[must_use]
+    pub fn primary_holds_settings(&self) -> bool {
+        self.primary_holds_settings
+    }
+
     /// A link that is about to connect.
     #[must_use]
     pub fn new(config: LinkConfig, now: Millis) -> Link {
@@ -166,6 +176,7 @@ impl Link {
             feed: None,
             diskless: false,
             is_larder: false,
+            primary_holds_settings: false,
             has_news: false,
             offset,
             applied: offset,
@@ -384,6 +395,8 @@ impl Link {
             Some(Asked::Auth | Asked::Option) => Ok(()),
             Some(Asked::OwnKind) => {
                 self.is_larder = !is_error;
+                self.primary_holds_settings =
+                    line.strip_prefix(b"+") == Some(Link::HOLDS_SETTINGS.as_bytes());
                 match self.config.in_cluster {
                     true => self.ask(Asked::Description, &["REPLCONF", "larder-node", "1"]),
                     false => self.ask_for_sync(),

@@ -187,27 +187,6 @@ impl Row {
         self
     }
 
-    /// Whether the option describes one node: its addresses, files, identity or part in its shard. A cluster cannot hold it.
-    pub fn is_per_node(&self) -> bool {
-        const PREFIXES: [&str; 4] = ["tls-", "bind", "rdma-", "replica-announce"];
-        const NAMES: [&str; 9] = [
-            "port",
-            "availability-zone",
-            "cluster-secret",
-            "cluster-seeds",
-            "logfile",
-            "pidfile",
-            "replica-priority",
-            "replicaof",
-            "unixsocket",
-        ];
-        self.change == Change::Protected
-            || matches!(self.kind, Kind::Announced(_) | Kind::Name(_))
-            || self.name.ends_with("-port")
-            || NAMES.contains(&self.name)
-            || PREFIXES.iter().any(|prefix| self.name.starts_with(prefix))
-    }
-
     /// Whether one argument of CONFIG SET, or of a line, holds several words.
     pub fn takes_words(&self) -> bool {
         match self.kind {

@@ -303,6 +303,14 @@ fn replconf(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         .replica_state
         .get_or_insert_with(|| Box::new(ReplicaState::new(now)));
     match replica_state.replconf(now, args.from(1)) {
+        // A replica that lacks the secret has no other way to learn that its users are not the primary's.
+        Ok(Answer::Ok)
+            if args.is(1, "larder")
+                && !server.cluster.is_on()
+                && !server.held_settings().state().stored.map.is_empty() =>
+        {
+            call.reply().simple(larder_cluster::replication::Link::HOLDS_SETTINGS);
+        }
         Ok(Answer::Ok) => call.reply().ok(),
         Ok(Answer::Silence) => {}
         Err(text) => return Err(CommandError::new(text)),

@@ -10,6 +10,7 @@ pub mod runtime;
 
 use larder_commands::rules::{Rules, Secrets};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
+use larder_settings::ChangeError;
 
 use super::{bad_subcommand, named};
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -157,6 +158,9 @@ fn hand_over(
 
 fn check(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
+    if let Some(name) = server.held_settings().unsupported_member() {
+        return Err(CommandError::new(runtime::explain(&ChangeError::Unsupported(name))));
+    }
     let state = server.held_settings().state();
     let plan = changes::plan(server, &state.stored.map, args, &caller(call))?;
     let mut reply = call.reply();

@@ -48,6 +48,9 @@ pub trait ReplicationHost: DurabilityHost {
     /// The link to the primary broke or was established.
     fn link_changed(&self);
 
+    /// Reports whether the primary with which a sync begins holds settings.
+    fn note_primary_settings(&self, are_held: bool);
+
     /// In no-loss mode: the credentials for a new link to the primary.
     ///
     /// # Errors

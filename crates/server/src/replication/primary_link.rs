@@ -498,6 +498,9 @@ impl<'s, 'a> Call<'s, 'a> {
     }
 
     fn obey(&mut self, wire: &mut Wire, output: Output) -> Result<(), End> {
+        if matches!(output, Output::FullSync(_) | Output::Changes(_) | Output::Continue(_)) {
+            self.server.note_primary_settings(wire.link.primary_holds_settings());
+        }
         match output {
             Output::Send(bytes) if wire.link.phase() == Phase::Streaming && !wire.is_awaited => {
                 let deferred = wire.deferred.get_or_insert_default();

@@ -16,6 +16,7 @@ use larder_engine::reporting::Ready;
 use larder_settings::{Machine, NodeName, Peer, Summary, View};
 
 use super::Server;
+use super::held_settings::Input;
 use crate::cluster::host::ClusterHost;
 use crate::cluster::{Cluster, moves, reporting};
 use crate::config::Config;
@@ -132,6 +133,10 @@ impl ReplicationHost for Server {
 
     fn link_changed(&self) {
         reporting::replication_changed(self);
+    }
+
+    fn note_primary_settings(&self, are_held: bool) {
+        self.held_settings().push(Input::PrimaryHolds(are_held));
     }
 
     fn begin_link(&self) -> Result<Option<Credentials>, String> {

@@ -87,6 +87,11 @@ impl Machine {
         }
     }
 
+    /// Takes over what the primary of this replica has said on the replication link, where no secret is needed.
+    pub fn primary_holds_settings(&mut self, holds: bool) {
+        self.primary_holds = holds;
+    }
+
     pub(super) fn forget_exchanges(&mut self) {
         self.contacts.clear();
         self.answering.clear();

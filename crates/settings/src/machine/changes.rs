@@ -8,7 +8,7 @@ use larder_base::time::Millis;
 
 use super::{Host, Machine, Peer};
 use crate::map::{ClusterId, MAP_BYTES_MAX, NodeName};
-use crate::view::{Heard, Member, Place};
+use crate::view::{Member, Place};
 
 /// The time that a change may take, from its request on.
 pub const CHANGE_MS: i64 = 8000;
@@ -127,12 +127,10 @@ impl Machine {
             Place::Replica => return Err(ChangeError::Replica),
             Place::Primary(name) => *name,
             Place::Cluster(view) if view.voters() == 0 => return Err(ChangeError::NoVoters),
-            Place::Cluster(view) => {
-                match view.others.iter().find(|member| member.heard == Heard::Unsupported) {
-                    Some(member) => return Err(ChangeError::Unsupported(member.name)),
-                    None => view.me,
-                }
-            }
+            Place::Cluster(view) => match view.unsupported_member() {
+                Some(name) => return Err(ChangeError::Unsupported(name)),
+                None => view.me,
+            },
         };
         self.secret().map(|_| name).ok_or(ChangeError::NoSecret)
     }

@@ -25,7 +25,7 @@ pub enum Standing {
     Current,
     /// Newer settings may exist.
     Comparing,
-    /// The cluster holds settings, but this node lacks the secret.
+    /// The cluster or the primary holds settings, but this node lacks the secret.
     NoSecret,
 }
 
@@ -57,7 +57,9 @@ impl Machine {
         let holds = !self.stored.map.is_empty();
         let standing = match waited {
             _ if self.lacks_secret() => Standing::NoSecret,
-            Some(_) if holds || self.view().is_some_and(View::shows_settings) => {
+            Some(_)
+                if holds || self.primary_holds || self.view().is_some_and(View::shows_settings) =>
+            {
                 Standing::Comparing
             }
             _ if holds => Standing::Current,
@@ -74,14 +76,15 @@ impl Machine {
         }
     }
 
-    /// Whether the cluster holds settings that this node cannot get. A node that serves already believes that only from a
+    /// Whether the cluster or the primary holds settings that this node cannot get. A node that serves already believes that only from a
     /// majority, because any host can join the bus.
     fn lacks_secret(&self) -> bool {
-        let Some(view) = self.view() else { return false };
+        let refuses = |peer: Peer| {
+            self.secret().is_none() || self.contacts.get(&peer).is_some_and(|it| it.has_refused)
+        };
+        let Some(view) = self.view() else { return self.primary_holds && refuses(Peer::Primary) };
         let is_closed = |member: &&Member| {
-            let contact = self.contacts.get(&Peer::Member(member.name));
-            !self.contains(member.summary())
-                && (self.secret().is_none() || contact.is_some_and(|contact| contact.has_refused))
+            !self.contains(member.summary()) && refuses(Peer::Member(member.name))
         };
         let closed = view.other_voters().filter(is_closed).count();
         match self.comparing {

@@ -11,6 +11,7 @@ use larder_settings::{Edit, Key, Kind, Map};
 use super::lockout::{self, Setup};
 use crate::config::options::{Kind as OptionKind, row};
 use crate::control::config::check_here;
+use crate::node::certificates;
 use crate::server::Server;
 use crate::server::held_settings::{Caller, conflicts, options, users};
 use crate::server::users::defaults;
@@ -91,6 +92,11 @@ pub fn plan(
         } else if key.kind == Kind::USER || (value.is_some() && changed.config != after.config) {
             warnings.push(conflicts::overridden(key));
         }
+    }
+    // A node that could not read its certificates would not start again.
+    if edits.iter().any(|edit| options::is_of_tls(&edit.key)) {
+        certificates::read(&after.config)
+            .map_err(|reason| refused(format!("TLS would fail: {reason}")))?;
     }
     lockout::check(server, &before, &after, caller, args)
         .map_err(|reason| CommandError::new(format!("LOCKOUT {reason}")))?;

@@ -60,6 +60,14 @@ pub fn check(
                     remove them from the command line if they are there"
             .to_owned());
     }
+    let has_port = |it: &Setup| {
+        0 != if it.config.tls_replication { it.config.tls_port } else { it.config.port }
+    };
+    if is_replicated && breaks(&has_port) {
+        return Err(
+            "Replicas could no longer connect, because no port matches tls-replication".to_owned()
+        );
+    }
     // A primary's own masteruser may differ from that of its replicas, which the change can give another one.
     let names = replicas.iter().map(|replica| replica.client.session.username());
     let mut names = names.filter(|_| before.config.primaryuser == after.config.primaryuser);

@@ -1,6 +1,8 @@
 //! The thread `settings`: it drives the state machine of the crate `settings`, and does the I/O that the machine asks for.
 
 use std::collections::VecDeque;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
@@ -111,6 +113,7 @@ impl Runtime {
             match input {
                 Input::Message(from, message) => machine.receive(self, from, &message),
                 Input::PrimaryUnsupported => machine.primary_is_unsupported(),
+                Input::PrimaryHolds(holds) => machine.primary_holds_settings(holds),
                 Input::Request(request, waiter) => self.handle(machine, request, waiter),
             }
             machine.advance(self, clock());
@@ -132,7 +135,7 @@ impl Runtime {
                 );
             }
             (_, Standing::NoSecret) => warning(
-                "The cluster holds users and options, but this node lacks the secret to get them, so it serves no data. \
+                "The cluster or primary holds users and options, but this node lacks the secret to get them, so it serves no data. \
                  Set cluster-secret, or give it the secret with SETTINGS SECRET",
             ),
             (Some(Standing::Comparing | Standing::NoSecret), _) => {
@@ -301,8 +304,7 @@ impl Host for Runtime {
 }
 
 /// A new file takes over the mode of the old one, which an operator may have copied here with a wider mode.
-fn make_private(path: &std::path::Path) -> std::io::Result<()> {
-    use std::os::unix::fs::PermissionsExt;
+fn make_private(path: &Path) -> std::io::Result<()> {
     match std::fs::metadata(path) {
         Ok(found) if found.permissions().mode() & 0o777 != 0o600 => {
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
@@ -311,7 +313,8 @@ fn make_private(path: &std::path::Path) -> std::io::Result<()> {
     }
 }
 
-fn explain(error: &ChangeError) -> String {
+/// The reply to a change that has failed.
+pub(super) fn explain(error: &ChangeError) -> String {
     match error {
         ChangeError::NoSecret => "NOSECRET This node has no secret. Set cluster-secret on all nodes, or give them one with \
                                   SETTINGS SECRET"

@@ -19,7 +19,7 @@ use larder_base::limits::MIB;
 use larder_commands::rules::Special;
 use larder_commands::{Command, CommandError, Flags};
 use larder_engine::restrictions::{Restriction, Restrictions};
-use larder_settings::{Access, Key, Peer, Standing, Stored, View};
+use larder_settings::{Access, Key, NodeName, Peer, Standing, Stored, View};
 use parking_lot::{Condvar, Mutex};
 
 use crate::blocking::Waiter;
@@ -71,6 +71,8 @@ pub enum Input {
     Message(Peer, Vec<u8>),
     /// The primary of this replica does not know the command SETTINGS.
     PrimaryUnsupported,
+    /// The primary has said on the replication link whether it holds settings.
+    PrimaryHolds(bool),
     /// A client waits for the answer to a subcommand.
     Request(Request, Arc<Waiter>),
 }
@@ -171,7 +173,7 @@ impl HeldSettings {
     pub fn refusal(&self) -> CommandError {
         CommandError::text(match self.access().standing {
             Standing::NoSecret => {
-                "LOADING The cluster holds users and options, but this node lacks the secret to get them. Set \
+                "LOADING The cluster or primary holds users and options, but this node lacks the secret to get them. Set \
                  cluster-secret, or give it the secret with SETTINGS SECRET"
             }
             Standing::Unused | Standing::Current | Standing::Comparing => {
@@ -179,6 +181,11 @@ impl HeldSettings {
                  lost for good, restart it with --stored-settings trust"
             }
         })
+    }
+
+    /// A member that cannot hold settings, if this node has heard from one.
+    pub fn unsupported_member(&self) -> Option<NodeName> {
+        self.inbox.lock().view.as_ref()?.unsupported_member()
     }
 
     /// Takes over the bus's view of the cluster. If that shows settings to a node which has not compared yet, the node stops

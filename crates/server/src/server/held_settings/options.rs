@@ -22,8 +22,14 @@ pub struct Changed {
 pub fn shared_row(name: &[u8]) -> Result<&'static Row, String> {
     let found = str::from_utf8(name).ok().and_then(options::find);
     let (_, row, _) = found.ok_or_else(|| format!("Unknown option '{}'", name.escape_ascii()))?;
+    // A port that is taken on one machine would keep that node from starting, and the secret cannot guard itself.
+    let is_own = options::is_per_node(row.name)
+        || row.name.ends_with("-port")
+        || row.name == "cluster-secret";
     let reason = match row.change {
-        _ if row.is_per_node() => "belongs to each node. Set it in the node's own configuration",
+        _ if is_own || row.change == Change::Protected => {
+            "belongs to each node. Set it in the node's own configuration"
+        }
         _ if row.name == user_limits::OPTION => {
             "is set for each user, with 'larder cluster user set'"
         }
@@ -91,8 +97,17 @@ pub fn with_entry(
         }
         Some(_) | None => return Ok(Changed { config: config.clone(), options: Vec::new() }),
     };
-    let (config, options) = config.set(&[(&key.name, &value)]).map_err(explain)?;
-    Ok(Changed { config, options })
+    let (config, mut changed) = config.set(&[(&key.name, &value)]).map_err(explain)?;
+    // Files may have changed under the same name: naming one again reads it again, as with CONFIG SET.
+    if changed.is_empty() && is_of_tls(key) {
+        changed.extend(options::find(&String::from_utf8_lossy(&key.name)).map(|(id, ..)| id));
+    }
+    Ok(Changed { config, options: changed })
+}
+
+/// Whether an entry is an option of TLS.
+pub fn is_of_tls(key: &Key) -> bool {
+    key.kind == Kind::OPTION && key.name.starts_with(b"tls-")
 }
 
 /// Whether an entry concerns the configuration.
