@@ -137,8 +137,14 @@ impl Sender {
         if self.rounds.len() == ROUNDS_MAX || self.pending.is_empty() || !self.is_accepted {
             return Ok(false);
         }
+        // A slot that is to be compared again waits for the repairs of its earlier round, or its keys would be sent twice.
+        let unsent = self.rounds.iter().filter(|round| !round.is_done);
+        let due = unsent.fold(self.pending.clone(), |due, round| due.without(&round.survey.slots));
+        if due.is_empty() {
+            return Ok(false);
+        }
         let settled = node.marks().map(|mark| mark.settled);
-        let survey = Survey::take(node, &self.pending, &settled);
+        let survey = Survey::take(node, &due, &settled);
         self.pending.set(&survey.slots, false);
         Message::Compare { slots: survey.slots.clone(), settled, digests: survey.digests() }
             .encode(out);
