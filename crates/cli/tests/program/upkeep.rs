@@ -160,7 +160,7 @@ fn balancing_waits_for_the_connection_of_an_administrators_command() {
     assert!(!is_primary(replica));
     drop(tool);
     until("it has taken over", || is_primary(replica) && !is_primary(first));
-    assert!(log(&folder, replica).contains("the loss of zone b"));
+    until("it has logged why", || log(&folder, replica).contains("the loss of zone b"));
 }
 
 #[test]

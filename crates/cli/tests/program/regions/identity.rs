@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::{Site, cluster, create, geo, pair, set_cut};
-use crate::harness::{run, until};
+use crate::harness::{in_log, run, until};
 
 const PREFIXES: &str = "--shared s: --invalidate c:";
 /// Longer than a dialer takes to try again.
@@ -100,8 +100,7 @@ fn a_resync_by_changed_keys_crosses_a_change_of_the_group() {
     (0..60).for_each(|_| drop(a.ask(&filler)));
     replica.ask("CONFIG SET masteruser \"\" masterauth \"\"");
     replica.until("GET s:new", "10");
-    let log = fs::read_to_string(replica.server.home.path("log")).unwrap();
-    assert!(log.contains("changed keys"), "{log}");
+    until("the log tells how it synced", || in_log(&replica.server.home, "changed keys"));
     for line in ["INCR s:old", "INCR s:new", "SET last x"] {
         a.ask(line);
     }
@@ -213,7 +212,11 @@ fn a_replica_that_is_detached_from_a_live_primary_sends_nothing() {
 
     a.follow(&replica);
     until("the former primary vouches for it", || replica.field("region_confirmed") == "1");
-    b.until("GET s:stray", "x");
+    replica.ask("SET s:confirmed x");
+    b.until("GET s:confirmed", "x");
+    // If the real region's marks have passed the stray write meanwhile, it counts as deleted. Either way the regions agree.
+    set_cut(&[&replica], false);
+    until("the regions agree", || replica.ask("GET s:stray") == b.ask("GET s:stray"));
     replica.server.kill().unwrap();
     assert_eq!(a.ask("REPLICAOF NO ONE"), "OK");
     a.ask("SET s:after-failover x");

@@ -212,14 +212,14 @@ fn a_large_key_is_sent_once_to_a_receiver_that_is_held_up() {
     b.ask("CLIENT UNPAUSE");
     b.until("GET s:after", "1");
     assert_eq!((digest(&b), only_link(&b)), (digest(&a), link));
-    assert!(once.contains(&link_figure(&b, "received_bytes")));
+    assert!(once.contains(&link_figure(&b, "received_bytes")), "{}", b.field("region_peer0"));
 
     // Until the receiver has confirmed the key, the next link rightly sends it from the journal as well.
     settle(&[&a, &b]);
     b.restart();
     until("a comparison sends the key", || digest(&b) == digest(&a));
     b.until_link("state=up");
-    assert!(once.contains(&link_figure(&b, "received_bytes")));
+    assert!(once.contains(&link_figure(&b, "received_bytes")), "{}", b.field("region_peer0"));
 }
 
 #[test]
