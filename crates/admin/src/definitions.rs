@@ -197,6 +197,12 @@ impl Pool {
             found.extend(self.conflicts(survey));
         }
         survey.layout.differences = found;
+        // A plan cannot rely on a node that it has not inspected, but a verdict knows that a starting node does not serve.
+        for node in survey.layout.nodes.iter_mut().filter(|node| node.health == Health::Unknown) {
+            if survey.states.get(&node.id).is_some_and(|state| state.is_starting) {
+                node.health = Health::Unready;
+            }
+        }
     }
 
     fn compare_subject(

@@ -154,6 +154,7 @@ fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
         info: Some(info),
         error: None,
         is_refusing: false,
+        is_starting: false,
         view,
         is_serving,
         moves_whole_slots: migrations.is_some(),

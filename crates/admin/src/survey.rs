@@ -31,6 +31,8 @@ pub struct NodeState {
     pub error: Option<String>,
     /// It runs, and refuses the login or the questions for good.
     pub is_refusing: bool,
+    /// It accepts no login yet, because it loads its data or compares its settings.
+    pub is_starting: bool,
     /// Its reply to CLUSTER NODES.
     pub view: Vec<NodeLine>,
     /// Whether it reports `cluster_state:ok`.
@@ -83,8 +85,14 @@ impl Survey {
 impl NodeState {
     /// The state of a node that could not be inspected.
     pub(crate) fn failed(error: &Error) -> NodeState {
-        let is_refusing = error.reply().is_some() && !error.has_code("LOADING");
-        NodeState { error: Some(error.cause.to_string()), is_refusing, ..NodeState::default() }
+        let is_starting = error.has_code("LOADING");
+        let is_refusing = error.reply().is_some() && !is_starting;
+        NodeState {
+            error: Some(error.cause.to_string()),
+            is_refusing,
+            is_starting,
+            ..NodeState::default()
+        }
     }
 
     /// The node's own line of CLUSTER NODES.

@@ -404,7 +404,11 @@ impl Session {
         let Some(node) = nodes.find(|node| node.health == Health::Unknown && wanted(node)) else {
             return Ok(());
         };
-        Err(Failure::new(conditions::silence(&self.survey, node.id).unwrap_or_default()).advise(
+        let problem = conditions::silence(&self.survey, node.id).unwrap_or_default();
+        if self.survey.state(node.id).is_some_and(|state| state.is_starting) {
+            return Err(Failure::passing(problem));
+        }
+        Err(Failure::new(problem).advise(
             "It seems to run. Make it reachable from here with the same login, or stop it. Then run the command again.",
         ))
     }

@@ -30,7 +30,8 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>) -> ExitCode {
     let survey = access.map_err(|reason| (reason, UNKNOWN)).and_then(|access| {
         let mut pool = Pool::new(access, REQUEST_TIMEOUT);
         let mut survey = pool.survey(&arguments.address).map_err(|error| {
-            let code = if error.reply().is_some() { UNKNOWN } else { Verdict::Down.exit_code() };
+            let is_refused = error.reply().is_some() && !error.has_code("LOADING");
+            let code = if is_refused { UNKNOWN } else { Verdict::Down.exit_code() };
             let failure = Failure::from(error);
             (format!("{failure}\n{}", failure.advice()), code)
         })?;

@@ -10,7 +10,7 @@ const USERS: &str = "user shop on >first ~* +@all\nuser watch on >eyes +info +cl
 
 #[test]
 fn status_add_and_restart_name_what_differs() {
-    let mut cluster = Operated::start("abc", &format!("{USERS}\nmin-replicas-to-write 1"));
+    let mut cluster = Operated::start("abc", &format!("{USERS}\nmaxmemory-samples 7"));
     cluster.expect("create @0 @1 @2 --yes", 0, &[]);
     assert!(!cluster.expect("status @0", 1, &[]).contains("differ"));
 
@@ -40,9 +40,10 @@ fn status_add_and_restart_name_what_differs() {
 
     cluster.add(PROGRAM, &format!("{USERS}\nuser extra on nopass"));
     let differs =
-        ["users of @3 differ from those of the other nodes: extra.", ": min-replicas-to-write."];
+        ["users of @3 differ from those of the other nodes: extra.", ": maxmemory-samples."];
     cluster.expect("add @0 @3 --dry-run", 0, &differs);
     cluster.expect("add @0 @3 --replica-of @2 --yes", 0, &[]);
+    cluster.expect("config set @0 min-replicas-to-write 1 --yes", 0, &[]);
     cluster.expect("restart @0 --allow-downtime --dry-run", 0, &["shards of @2 refuse writes"]);
 
     let file = cluster.folder.path(&format!("{}.conf", cluster.nodes[3].port));

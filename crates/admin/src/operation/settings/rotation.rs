@@ -10,7 +10,6 @@ use crate::operation::failure::Failure;
 use crate::operation::session::{Outcome, Plan, Session, Task};
 use crate::replies;
 
-const ACCEPT: &str = "Accept the new password beside the old one";
 const REPLICATE: &str = "Replicate with the new password (masterauth)";
 const RETIRE: &str = "Accept only the new password";
 
@@ -35,6 +34,10 @@ struct Nodes {
 }
 
 impl Rotation<'_> {
+    fn accept_text(&self) -> String {
+        format!("Accept the new password of user {} beside the old one", self.user)
+    }
+
     fn accept(&self) -> Change {
         Change::SetUser { name: self.user.to_owned(), rules: vec![format!(">{}", self.password)] }
     }
@@ -113,7 +116,7 @@ fn extend_stored(
     let warnings = stored::check(session, &all).map_err(|it| change::without_secrets(it, &all));
     plan.warnings.extend(warnings?);
     plan.tasks.extend(secret::task(session, &[])?);
-    for (text, changes) in [(ACCEPT, accept), (REPLICATE, replicate)] {
+    for (text, changes) in [(rotation.accept_text(), accept), (REPLICATE.to_owned(), replicate)] {
         plan.tasks.extend((!changes.is_empty()).then(|| stored::task(text, changes)));
     }
     if !retire.is_empty() {
@@ -153,7 +156,7 @@ fn extend_by_node<'a>(plan: &mut Plan<'a>, rotation: Rotation<'a>, nodes: Nodes)
     let (Rotation { user, password, .. }, Nodes { all, protected, replicating }) =
         (rotation, nodes);
     if !protected.is_empty() {
-        plan.tasks.push(Task::new(ACCEPT, move |session| {
+        plan.tasks.push(Task::new(rotation.accept_text(), move |session| {
             protected
                 .iter()
                 .try_for_each(|id| set_user(session, *id, &[user, &format!(">{password}")]))
