@@ -118,8 +118,9 @@ fn every_number_of_info_is_a_metric() {
     let fields = info.lines().filter_map(|line| line.split_once(':'));
     let numbers = fields.filter(|(_, value)| value.trim_end_matches('%').parse::<f64>().is_ok());
     // These are free text, and consist of digits only by chance.
-    let is_text =
-        |field: &&str| field.contains("replid") || field.contains("_id") || field.contains("git");
+    let is_text = |field: &&str| {
+        ["replid", "_id", "git", "settings_digest"].iter().any(|it| field.contains(it))
+    };
     let numbers = numbers.map(|(field, _)| field).filter(|field| !is_text(field));
     // Without a certificate these fields are 0, which an alert would take for an expired one.
     let numbers = numbers.filter(|field| !field.ends_with("_cert_expires_in_seconds"));
