@@ -89,6 +89,9 @@ const RENAMED: &[(&str, &str)] = &[
     ("aof_current_rewrite_time", "aof_current_rewrite_duration"),
     ("aof_last_rewrite_time", "aof_last_rewrite_duration"),
     ("expired_time_cap_reached_count", "expired_time_cap_reached"),
+    ("functions_digest", "definitions_digest"),
+    ("options_digest", "definitions_digest"),
+    ("users_digest", "definitions_digest"),
     ("rdb_current_bgsave_time", "rdb_current_bgsave_duration"),
     ("rdb_last_bgsave_time", "rdb_last_bgsave_duration"),
     ("repl_backlog_histlen", "repl_backlog_history"),
@@ -115,8 +118,9 @@ fn every_number_of_info_is_a_metric() {
     let fields = info.lines().filter_map(|line| line.split_once(':'));
     let numbers = fields.filter(|(_, value)| value.trim_end_matches('%').parse::<f64>().is_ok());
     // These are free text, and consist of digits only by chance.
-    let is_text =
-        |field: &&str| field.contains("replid") || field.contains("_id") || field.contains("git");
+    let is_text = |field: &&str| {
+        ["replid", "_id", "git", "settings_digest"].iter().any(|it| field.contains(it))
+    };
     let numbers = numbers.map(|(field, _)| field).filter(|field| !is_text(field));
     // Without a certificate these fields are 0, which an alert would take for an expired one.
     let numbers = numbers.filter(|field| !field.ends_with("_cert_expires_in_seconds"));
