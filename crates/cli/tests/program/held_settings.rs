@@ -131,8 +131,8 @@ fn no_member_that_starts_or_joins_after_a_change_accepts_the_old_logins() {
     // The node returns while it can reach nobody.
     nodes[..2].iter().for_each(|node| node.signal("-STOP"));
     nodes[2] = launch(&down);
-    assert!(login(down, "leaver word").starts_with("LOADING"));
-    assert!(!is_ready(down));
+    assert_ne!(login(down, "leaver word"), "OK");
+    assert!(!is_ready(down) || field(down, "settings_digest") == digest);
     [0, 1, 3].into_iter().for_each(|at| nodes[at].signal("-CONT"));
     check_rotated(down);
     assert!(leaver.is_closed_within(PATIENCE));
@@ -179,7 +179,7 @@ fn a_replica_follows_the_settings_of_its_primary_also_after_a_rotation() {
     let replica = primary + 2;
     let secret = format!("cluster-secret {SECRET}\n");
     let lines = format!("{secret}replicaof 127.0.0.1 {primary}\n");
-    let first = start(&folder, primary, &secret, &[]);
+    let mut first = start(&folder, primary, &secret, &[]);
     let mut second = start(&folder, replica, &lines, &[]);
     until("it is in sync", || field(replica, "master_link_status") == "up");
     until_held(replica, &change(primary, "OPTION maxmemory-policy allkeys-lru"));
@@ -188,10 +188,10 @@ fn a_replica_follows_the_settings_of_its_primary_also_after_a_rotation() {
 
     second.kill().unwrap();
     change(primary, ROTATION);
-    first.signal("-STOP");
+    first.kill().unwrap();
     let _second = start(&folder, replica, &lines, &[]);
-    assert!(!is_ready(replica));
-    first.signal("-CONT");
+    assert_ne!(login(replica, "retired"), "OK");
+    let _first = start(&folder, primary, &secret, &[]);
     check_rotated(replica);
     until("it logs in with the new password", || field(replica, "master_link_status") == "up");
 

@@ -365,6 +365,7 @@ pub struct Message {
 
 /// What a frame holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "most frames have a full header")]
 pub enum Decoded {
     /// A message with a full header.
     Full(Message),
