@@ -32,7 +32,7 @@ fn status_add_and_restart_name_what_differs() {
     assert!(!values.contains("hidden"), "{values}");
 
     let undone =
-        ["these users on @0, because", "in force: shop.", "in force: masterauth, timeout."];
+        ["these users on @0, because", "in force: shop.", "in force: timeout, masterauth."];
     cluster.expect("restart @0 --allow-downtime --dry-run", 0, &undone);
     assert_eq!([0, 1].map(|node| cluster.ask(node, "CONFIG REWRITE")), ["OK", "OK"]);
     let plan = cluster.expect("restart @0 --allow-downtime --dry-run", 0, &[]);

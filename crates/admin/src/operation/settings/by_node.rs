@@ -5,14 +5,11 @@ use larder_cluster::NodeId;
 use larder_config::user_limits::{self, LimitsByUser, UserLimits};
 
 use super::change::{self, Change};
-use super::stored::Held;
+use super::held::Held;
 use super::{answering, trial};
 use crate::definitions::USERS;
 use crate::operation::failure::Failure;
 use crate::operation::session::{Plan, Session, Task};
-
-pub(super) const LOCKOUT_ADVICE: &str = "Log in as another administrator to change your own rights. Change a password that \
-    replicas use with `larder cluster rotate-password`, or set masteruser and masterauth to another login first.";
 
 /// The options that one node is to get, and those that it has.
 struct Options {
@@ -179,14 +176,9 @@ fn config_set(
     options: &[(String, String)],
 ) -> Result<(), Failure> {
     if !options.is_empty() {
-        session.call(id, &config_set_words(options))?;
+        session.call(id, &change::config_set_words(options))?;
     }
     Ok(())
-}
-
-pub(super) fn config_set_words(options: &[(String, String)]) -> Vec<&str> {
-    let pairs = options.iter().flat_map(|(name, value)| [name.as_str(), value.as_str()]);
-    ["CONFIG", "SET"].into_iter().chain(pairs).collect()
 }
 
 fn set_users(session: &mut Session, id: NodeId, changes: &[Change]) -> Result<(), Failure> {

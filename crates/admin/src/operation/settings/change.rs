@@ -6,6 +6,8 @@ use crate::definitions::is_secret_option;
 use crate::operation::failure::Failure;
 
 const HIDDEN: &str = "****";
+pub(super) const LOCKOUT_ADVICE: &str = "Log in as another administrator to change your own rights. Change a password that \
+    replicas use with `larder cluster rotate-password`, or set masteruser and masterauth to another login first.";
 
 /// A change for all nodes. It has no `Debug`, so that a password cannot reach a log.
 #[derive(Clone)]
@@ -43,6 +45,12 @@ pub(super) fn options(changes: &[Change]) -> Vec<(String, String)> {
         _ => None,
     };
     changes.iter().filter_map(option).collect()
+}
+
+/// The command that sets these options on one node.
+pub(super) fn config_set_words(options: &[(String, String)]) -> Vec<&str> {
+    let pairs = options.iter().flat_map(|(name, value)| [name.as_str(), value.as_str()]);
+    ["CONFIG", "SET"].into_iter().chain(pairs).collect()
 }
 
 /// The rules for ACL SETUSER; `None` if all words are limits, which neither create nor change a user.

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Difference, Node, Topic};
 
-use super::stored::{self, Held};
-use super::{DEFAULT_USER, secret};
+use super::held::{Held, newest};
+use super::{DEFAULT_USER, secret, stored};
 use crate::definitions::{OPTIONS, USERS, is_secret_option};
 use crate::info::SettingsState;
 use crate::operation::conditions;
@@ -80,8 +80,7 @@ pub fn log_in(session: &mut Session, nodes: &[Address], login: &NodeLogin) -> Re
 
 /// New nodes often start from the same template as the members did.
 fn file_passwords(session: &mut Session) -> Vec<String> {
-    let reply =
-        stored::newest(session.survey()).map(|id| session.call(id, &["SETTINGS", "FILEPASS"]));
+    let reply = newest(session.survey()).map(|id| session.call(id, &["SETTINGS", "FILEPASS"]));
     reply.and_then(Result::ok).iter().flat_map(replies::items).map(replies::lossy).collect()
 }
 
@@ -123,7 +122,7 @@ pub fn give_secret(session: &mut Session, nodes: &[Address]) -> Result<Outcome, 
 
 /// Compares the `new` nodes with the members. From here on the session answers for their options as they will be.
 pub fn prepare(session: &mut Session, new: &[NodeId]) -> Result<Joining, Failure> {
-    let holds_settings = stored::newest(session.survey()).is_some();
+    let holds_settings = newest(session.survey()).is_some();
     let held = Held::read(session)?;
     let mut able = new.to_vec();
     able.retain(|id| session.survey().settings_state(*id).is_some());
@@ -168,7 +167,7 @@ pub fn without_secret(failure: &Failure) -> String {
 /// These nodes apply the newest settings.
 fn have_settings(survey: &Survey, ids: &[NodeId]) -> Option<String> {
     let digest = |id| survey.info(id).map(|info| info.text("settings_digest"));
-    let wanted = digest(stored::newest(survey)?);
+    let wanted = digest(newest(survey)?);
     ids.iter().find_map(|id| {
         let has_them =
             survey.settings_state(*id) == Some(SettingsState::Current) && digest(*id) == wanted;

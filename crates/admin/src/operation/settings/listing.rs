@@ -8,7 +8,7 @@ use larder_cluster::layout::Definitions;
 use serde::Serialize;
 
 use super::by_node;
-use super::stored::Held;
+use super::held::Held;
 use crate::definitions::{ByNode, USERS, ask, comparable_rules, is_secret_option, option_values};
 use crate::operation::failure::Failure;
 use crate::operation::session::Session;

@@ -4,6 +4,7 @@
 
 mod by_node;
 mod change;
+mod held;
 pub(super) mod joining;
 mod listing;
 mod rotation;

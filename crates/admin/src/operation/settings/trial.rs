@@ -7,8 +7,8 @@ use larder_cluster::NodeId;
 use larder_protocol::response::Value;
 use sha2::{Digest, Sha256};
 
+use super::DEFAULT_USER;
 use super::change::{self, Change};
-use super::{DEFAULT_USER, by_node};
 use crate::definitions::{self, main_name};
 use crate::operation::failure::Failure;
 use crate::operation::session::Session;
@@ -66,8 +66,8 @@ pub(super) fn options(
         return Ok(());
     };
     let bad = [last, "not-a-number"];
-    let alone = [&by_node::config_set_words(&[]), &bad[..]].concat();
-    let together = [&by_node::config_set_words(options), &bad[..]].concat();
+    let alone = [&change::config_set_words(&[]), &bad[..]].concat();
+    let together = [&change::config_set_words(options), &bad[..]].concat();
     let address = session.node(id)?.address.clone();
     let connection = session.pool.connection(&address)?;
     match connection.pipeline(&[alone, together])?.as_slice() {
@@ -94,7 +94,7 @@ pub(super) fn users(
         let locks_out = |who: String, session: &Session| {
             let problem =
                 format!("The change would lock {who} out of node {}.", session.layout().name(id));
-            Err(Failure::new(problem).advise(by_node::LOCKOUT_ADVICE))
+            Err(Failure::new(problem).advise(change::LOCKOUT_ADVICE))
         };
         for name in &changed {
             let after = rights(session, id, name, changes)?;
