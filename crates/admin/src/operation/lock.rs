@@ -1,17 +1,32 @@
 //! Keeps two commands from changing a cluster at once. A command names its connection to every node, and then looks for other
 //! such names. The mark needs nothing but CLIENT SETNAME, and it vanishes with the process. It must never wait for long.
+//!
+//! Any client can choose such a name, so a mark counts only if its user could run one of these commands.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use larder_cluster::layout::{Address, TOOL_NAME_PREFIX};
+use larder_remote::{Connection, Error};
 
 use super::failure::Failure;
 use crate::pool::Pool;
+use crate::replies;
 
 /// Time for a rival that starts at the same moment to give way, and for the nodes to notice that one was killed.
 const PATIENCE: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(150);
+
+/// Every command that takes the lock needs the right to one of these requests at least.
+const OF_OPERATORS: [&[&str]; 6] = [
+    &["CONFIG", "SET", "option", "value"],
+    &["ACL", "SETUSER", "user"],
+    &["CLUSTER", "FAILOVER"],
+    &["CLUSTER", "SETSLOT", "0", "STABLE"],
+    &["SYNC"],
+    &["PSYNC", "?", "-1"],
+];
 
 /// A connection name that no other command has.
 pub(super) fn new_name() -> String {
@@ -23,17 +38,16 @@ pub(super) fn acquire(pool: &mut Pool, nodes: &[Address], name: &str) -> Result<
     let begun = Instant::now();
     loop {
         pool.set_name(Some(name));
-        let lists = pool.each(nodes, |node| node.text(&["CLIENT", "LIST", "TYPE", "normal"]));
         let mut rivals = Vec::new();
-        for (node, list) in nodes.iter().zip(lists) {
-            match list {
-                Ok(list) => rivals.extend(list.lines().filter_map(|line| rival(line, name, node))),
+        for found in pool.each(nodes, |node| rivals_on(node, name)) {
+            match found {
+                Ok(found) => rivals.extend(found),
                 Err(error) if error.reply().is_some() => return Err(error.into()),
                 // The survey reports a node that has just gone.
                 Err(_) => {}
             }
         }
-        let Some((first, origin)) = rivals.into_iter().min() else { return Ok(()) };
+        let Some(Rival { name: first, origin }) = rivals.into_iter().min() else { return Ok(()) };
         let gives_up = begun.elapsed() > PATIENCE;
         if gives_up || first.as_str() < name {
             pool.set_name(None);
@@ -48,11 +62,44 @@ pub(super) fn acquire(pool: &mut Pool, nodes: &[Address], name: &str) -> Result<
     }
 }
 
-/// The name and the origin of another command, if this line of CLIENT LIST belongs to one.
-fn rival(line: &str, own: &str, node: &Address) -> Option<(String, String)> {
-    let field = |name| line.split(' ').find_map(|field| field.strip_prefix(name));
-    let name = field("name=").filter(|name| name.starts_with(TOOL_NAME_PREFIX) && *name != own)?;
-    let origin =
-        format!("it connected to {node} from {} {} s ago", field("addr=")?, field("age=")?);
-    Some((name.to_owned(), origin))
+/// The connection of another command.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rival {
+    name: String,
+    /// Where it comes from, for the operator.
+    origin: String,
+}
+
+/// The connections of other commands to one node.
+fn rivals_on(node: &mut Connection, own: &str) -> Result<Vec<Rival>, Error> {
+    let list = node.text(&["CLIENT", "LIST", "TYPE", "normal"])?;
+    let (mut rivals, mut is_operator) = (Vec::new(), BTreeMap::new());
+    for line in list.lines() {
+        let field = |name| line.split(' ').find_map(|it| it.strip_prefix(name)).unwrap_or_default();
+        let (name, user) = (field("name="), field("user="));
+        if name.starts_with(TOOL_NAME_PREFIX)
+            && name != own
+            && *is_operator.entry(user).or_insert_with(|| may_operate(node, user))
+        {
+            let origin = format!(
+                "it connected to {} from {} {} s ago, as user {}",
+                node.address(),
+                field("addr="),
+                field("age="),
+                user.escape_debug()
+            );
+            rivals.push(Rival { name: name.to_owned(), origin });
+        }
+    }
+    Ok(rivals)
+}
+
+/// Whether a user could be running a command. Only the node's own "no" excludes it: two commands at once do more harm than a
+/// refusal.
+fn may_operate(node: &mut Connection, user: &str) -> bool {
+    let mut answers = OF_OPERATORS
+        .iter()
+        .filter_map(|request| node.call(&[&["ACL", "DRYRUN", user], *request].concat()).ok())
+        .peekable();
+    answers.peek().is_none() || answers.any(|answer| replies::text(&answer) == "OK")
 }

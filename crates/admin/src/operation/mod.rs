@@ -12,6 +12,7 @@ mod key_moves;
 mod lock;
 mod measure;
 mod membership;
+mod node_login;
 mod repair;
 mod restart;
 mod room;

@@ -171,14 +171,15 @@ fn move_atomically(
         }
     };
     let reason = if ended.message.is_empty() { &ended.state } else { &ended.message };
-    if reason.contains("AUTH") && whole_slots_only(session.survey()).is_none() {
+    let reason = reason.trim_end_matches('.');
+    let is_refused = reason.contains("AUTH") || reason.contains("NOPERM");
+    if is_refused && whole_slots_only(session.survey()).is_none() {
         session.options.key_by_key = true;
         session.operator.note(&format!(
-            "Node {source} cannot log in to {target} with its masterauth, so slots move key by key."
+            "Node {target} refuses the masteruser or masterauth of {source} ({reason}), so slots move key by key."
         ));
         return Ok(());
     }
-    let reason = reason.trim_end_matches('.');
     Err(Failure::new(format!(
         "The move from {source} to {target} failed, and its slots stay: {reason}."
     ))

@@ -116,8 +116,8 @@ pub(super) fn execute_and_settle(
     Ok(outcome)
 }
 
-/// Refuses a plan that would fill a node, or whose replicas could not log in to their primaries. Returns a warning for
-/// each node that will evict keys.
+/// Refuses a plan that would fill a node, or whose nodes could not log in to each other. Returns a warning for
+/// each node that will evict keys, and for slots that cannot move whole.
 pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<Vec<String>, Failure> {
     if let Some(reason) =
         slot_moves::whole_slots_only(session.survey()).filter(|_| session.options.key_by_key)
@@ -133,12 +133,14 @@ pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<Vec<String>,
             check_replication_login(session, *node, *primary)?;
         }
     }
+    let missing_right = super::node_login::check_moves(session, &incoming)?;
     let allows_key_by_key = slot_moves::whole_slots_only(session.survey()).is_none();
     incoming
         .iter()
         .filter_map(|(to, slots)| {
             room::check_move(session, *to, slots, allows_key_by_key).transpose()
         })
+        .chain(missing_right.map(Ok))
         .collect()
 }
 

@@ -89,7 +89,9 @@ impl Peer {
         });
         let tls = server.certificates.current().filter(|_| config.tls_replication);
         let port = node.ports.choose(config.tls_replication);
-        Peer::connect(&Address::new(&node.host, port), auth, tls.as_ref(), timeout)
+        let peer = Peer::connect(&Address::new(&node.host, port), auth, tls.as_ref(), timeout)?;
+        // A new connection is in database 0, so the replication user needs no right to SELECT.
+        Ok(Peer { selected: Some("0".to_owned()), ..peer })
     }
 
     /// Whether it goes there, with this password.
