@@ -27,6 +27,10 @@ pub const UNAUTHENTICATED_OUTPUT_BYTES_MAX: usize = 64 * KIB;
 pub const HANDSHAKE_MS_MAX: i64 = 10_000;
 /// Milliseconds within which a connection must authenticate, where that is asked of it.
 pub const UNAUTHENTICATED_MS_MAX: i64 = 10_000;
+/// Connections beyond `maxclients` in which an administrator can log in.
+pub const RESERVED_CONNECTIONS: usize = 32;
+/// Milliseconds within which such a connection must log in.
+pub const RESERVE_LOGIN_MS_MAX: i64 = 3_000;
 /// Wrong passwords after which a connection is closed.
 pub const WRONG_PASSWORDS_MAX: u8 = 16;
 /// Most bytes of messages (publications, invalidations, lines of MONITOR) that may wait for one worker; a connection for which

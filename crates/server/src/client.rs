@@ -10,6 +10,8 @@ pub mod memcached;
 pub mod names;
 pub mod rejection;
 pub mod reply_budget;
+pub mod reserve;
 pub mod session;
 pub mod trunk;
+pub mod usage;
 pub mod view;

@@ -50,6 +50,7 @@ use self::settings::settings_of;
 use self::slow_scripts::AllScripts;
 use self::worker_messages::{WorkerHandle, WorkerMessage};
 use crate::blocking::Waiter;
+use crate::client::reserve::Reserve;
 use crate::config::Config;
 use crate::pubsub::{Address, Message};
 use crate::system::clock::{Ticks, now};
@@ -382,6 +383,8 @@ pub struct ConnectionCounts {
     pub rejected: AtomicU64,
     /// The open ones that threads of their own serve, apart from replicas.
     pub handed_over: HandedOverList,
+    /// The open ones beyond `maxclients`.
+    pub reserve: Arc<Reserve>,
 }
 
 /// What the engine reaches of the server.

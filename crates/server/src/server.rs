@@ -213,6 +213,7 @@ impl Server {
         self.tracking.configure(config.tracking_table_max_keys);
         self.slot_stats.switch(self.cluster.is_on() && config.cluster_slot_stats_enabled);
         self.key_stats.hot.configure(config.http_port != 0, self.slot_stats.is_on());
+        self.users.set_limits(&config.user_limits);
         self.output_max.store(output_max(&config), Ordering::Relaxed);
         let limits = [
             (config.slowlog_log_slower_than, config.slowlog_max_len),

@@ -12,6 +12,7 @@ mod forwarding;
 mod gating;
 pub mod limits;
 mod memcached;
+mod over_rate;
 pub mod placement;
 mod reading;
 mod reporting;
@@ -36,7 +37,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::batch::Batch;
 use crate::blocking::Waiter;
-use crate::client::connection::{Admitted, Client, Departure};
+use crate::client::connection::{Admitted, Client, Departure, Hold};
 use crate::client::trunk::Multiplexed;
 use crate::control::table;
 use crate::dispatch::recorder::CommandRecorder;
@@ -128,6 +129,8 @@ struct Queues {
     paused: Vec<u64>,
     /// Connections that wait for slots which somebody holds for long.
     barred: Barred,
+    /// Connections that wait for their user's `max-rate`.
+    over_rate: over_rate::OverRate,
     /// Connections that wait at the commit gate.
     awaiting_commit: gating::AwaitingCommit,
     /// The request that was just tried waits for its connection's pending replies.
@@ -591,7 +594,9 @@ impl Worker {
             if self.batch.is_full() {
                 self.execute(state);
             }
-            if let Some(client) = state.client(token) {
+            // Only its turn resumes a connection that is over its rate.
+            let may_run = |client: &&mut Client| client.connection.hold != Hold::OverRate;
+            if let Some(client) = state.client(token).filter(may_run) {
                 client.connection.pending = false;
                 if client.connection.awaiting_commit {
                     continue;
@@ -634,6 +639,7 @@ impl Worker {
         if let Some(waiter) = &client.session.waiting {
             self.timers.cancel(waiter, token);
         }
+        self.queues.over_rate.end(token, &client);
         if client.connection.awaiting_commit {
             self.server.durability.gate.unpark();
         }

@@ -69,6 +69,7 @@ fn main() -> Result<()> {
         "saving" => saving::run(args),
         "stall" => stall::run(args),
         "steady-rate" => compare::steady::run(args),
+        "user-limits" => measure::user_limits::run(args),
         _ => bail!("unknown task {task}: `cargo xtask` lists the tasks"),
     }
 }

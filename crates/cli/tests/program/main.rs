@@ -69,6 +69,7 @@ mod tls_openssl;
 mod top;
 mod up;
 mod upkeep;
+mod user_limits;
 mod users;
 mod value_compression;
 mod waits;

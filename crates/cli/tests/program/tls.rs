@@ -324,6 +324,20 @@ fn a_certificate_may_name_its_user() {
 }
 
 #[test]
+fn the_user_of_a_certificate_keeps_its_rate() {
+    let user = ["--user", "client", "on", "~*", "+@all", "--user-limits", "client max-rate=2000"];
+    let encrypted =
+        Encrypted::start("tls-rate", &[&user[..], &["--tls-auth-clients-user", "cn"]].concat());
+    // Several reads long, so that decrypted requests wait in the TLS layer as well as in the socket.
+    let requests = format!("APPEND log {}\r\n", "x".repeat(500)).repeat(800);
+    let begun = std::time::Instant::now();
+    let output = fed(encrypted.cli("ca", Some("client")).arg("--pipe"), requests.into_bytes());
+    assert!(text(&output).contains("errors: 0, replies: 800"), "{}", text(&output));
+    assert!(begun.elapsed().as_millis() >= 290, "200 requests are a burst");
+    assert_eq!(encrypted.server.ask("STRLEN log"), ["400000"]);
+}
+
+#[test]
 fn a_key_may_have_a_pass_phrase_and_ciphers_are_chosen() {
     let encrypted = Encrypted::start("tls-locked", &[]);
     let file = |name: &str| encrypted.folder.path(name).display().to_string();

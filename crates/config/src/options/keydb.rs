@@ -118,7 +118,7 @@ pub(super) static ROWS: &[Row] = &[
         "Connections reserved for the local host.",
     )
     .hidden()
-    .later("'maxclients' applies to all clients alike"),
+    .later("administrators have a reserve beyond 'maxclients' instead"),
     Row::new(
         "overload-protect-percent",
         Kind::Integer(0, 200),

@@ -91,6 +91,8 @@ pub enum Hold {
     Barred,
     /// The pending replies to earlier requests do. The request runs even if the client leaves meanwhile.
     Replies,
+    /// Its user's `max-rate` does. The request runs although the client has closed its side, unless its replies cannot be sent.
+    OverRate,
 }
 
 /// Why a connection leaves its worker.
@@ -124,6 +126,8 @@ pub struct Admitted {
     pub unauthenticated: bool,
     /// What its listener offers.
     pub service: Service,
+    /// It gets only a place in the reserve, and this error unless it is an administrator's.
+    pub refusal: Option<&'static str>,
 }
 
 impl Client {

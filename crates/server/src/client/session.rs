@@ -17,6 +17,8 @@ use larder_store::DbIndex;
 
 use super::depends::Depends;
 use super::names::Names;
+use super::reserve::Guest;
+use super::usage::Meter;
 use crate::blocking::Waiter;
 use crate::pubsub::Message;
 use crate::request::Request;
@@ -114,6 +116,22 @@ pub struct Login {
     pub wrong_passwords: u8,
     /// Since when the client may have to show the password.
     pub unknown_since: Millis,
+    /// The client has authenticated, and no limit concerns its requests. It caches the verdict of `dispatch::limits`.
+    pub is_cleared: bool,
+    /// How the session counts against its user's limits.
+    pub standing: Standing,
+    /// Its place in the reserve, if it came when `maxclients` was reached.
+    pub guest: Option<Guest>,
+}
+
+/// How a session counts against the limits of its user.
+pub enum Standing {
+    /// Its next request decides that.
+    Unknown,
+    /// It counts.
+    Metered(Meter),
+    /// It does not count, because it is the server itself, a link of another node, or a running `larder cluster` command.
+    Exempt,
 }
 
 /// The keys that a session watches.
@@ -282,6 +300,9 @@ impl Session {
                 authenticated,
                 wrong_passwords: 0,
                 unknown_since: now,
+                is_cleared: authenticated,
+                standing: Standing::Exempt,
+                guest: None,
             },
             db: DbIndex(0),
             version: Version::Resp2,
@@ -347,8 +368,55 @@ impl Session {
 
     /// From now on the client has the rights of this user.
     pub fn log_in(&mut self, user: Arc<User>) {
+        // An exemption rests on the user's rights, and a meter only on its name.
+        let keeps_standing =
+            self.login.user.as_ref().is_some_and(|old| match self.login.standing {
+                Standing::Exempt => Arc::ptr_eq(old, &user),
+                Standing::Unknown | Standing::Metered(_) => old.name() == user.name(),
+            });
+        if !keeps_standing {
+            self.set_standing(Standing::Unknown);
+        }
+        self.login.is_cleared = false;
         self.login.is_limited = !user.is_unlimited();
         self.login.user = Some(user);
+    }
+
+    /// Changes how the session counts against its user's limits. The requests so far stay with the former user.
+    pub fn set_standing(&mut self, standing: Standing) {
+        self.report_requests();
+        (self.login.standing, self.login.is_cleared) = (standing, false);
+    }
+
+    /// The session's share in its user's limits and figures, if it counts.
+    pub fn meter(&self) -> Option<&Meter> {
+        match &self.login.standing {
+            Standing::Metered(meter) => Some(meter),
+            Standing::Unknown | Standing::Exempt => None,
+        }
+    }
+
+    /// The same, to be charged.
+    pub fn meter_mut(&mut self) -> Option<&mut Meter> {
+        match &mut self.login.standing {
+            Standing::Metered(meter) => Some(meter),
+            Standing::Unknown | Standing::Exempt => None,
+        }
+    }
+
+    /// Adds the session's latest requests to the figures of its user. This happens when somebody asks, not for each request.
+    pub fn report_requests(&self) {
+        self.meter().inspect(|meter| meter.report(self.totals.commands));
+    }
+
+    /// Whether the session's requests are charged against a `max-rate`.
+    pub fn has_rate(&self) -> bool {
+        self.meter().is_some_and(Meter::has_rate)
+    }
+
+    /// Has the next request pass the gate of the limits again, if the user has been given a rate.
+    pub fn review_limits(&mut self) {
+        self.login.is_cleared &= !self.has_rate();
     }
 
     /// The name of the client's user.

@@ -7,9 +7,9 @@ use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
 
 use super::operator;
-use crate::client::session::{ReplyMode, Via};
-use crate::dispatch::rights;
+use crate::client::session::{ReplyMode, Standing, Via};
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::dispatch::{limits, rights};
 use crate::pubsub::{Address, Space};
 use crate::server::{leaving, users};
 
@@ -150,8 +150,7 @@ fn authenticate(
 ) -> Result<(), CommandError> {
     let (server, now) = (call.runner.server, call.runner.now);
     if let Some(user) = server.users.log_in(user, password) {
-        call.session.login.authenticated = true;
-        call.session.log_in(user);
+        limits::log_in(server, call.session, user)?;
         operator::review(server, call.session);
         return Ok(());
     }
@@ -332,6 +331,7 @@ fn reset(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     let user = server.users.default_user();
     session.login.authenticated = users::is_open(&user);
     session.log_in(user);
+    session.set_standing(Standing::Unknown);
     session.login.unknown_since = call.runner.now;
     call.reply().simple("RESET");
     Ok(())

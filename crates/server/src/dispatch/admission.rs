@@ -11,9 +11,9 @@ use larder_engine::restrictions::{Restriction, RestrictionSet};
 use larder_store::keyspace::Located;
 
 use super::gates::{self, OUT_OF_MEMORY};
-use super::rights;
 use super::routing::{self, Verdict};
 use super::runner::CommandRunner;
+use super::{limits, rights};
 use crate::client::rejection::Rejection;
 use crate::client::session::{ReplyMode, Session};
 use crate::client::view::ClientView;
@@ -27,6 +27,8 @@ const HOLDING: [Restriction; 2] = [Restriction::Paused, Restriction::Throttled];
 pub(super) enum Stop {
     /// It waits for the end of a pause.
     Paused,
+    /// It waits until its user's `max-rate` allows it.
+    OverRate,
     /// It is refused or redirected.
     Rejected(Rejection),
 }
@@ -69,6 +71,9 @@ impl CommandRunner<'_> {
             if attempt == Attempt::Resumed && !gate.can_close_meanwhile() {
                 continue;
             }
+            if gate == Gate::Limits && !session.login.is_cleared {
+                limits::claim(self.server, session, Some(request))?;
+            }
             if gate == Gate::Memory {
                 session.running.lacks_memory =
                     self.server.is_out_of_memory() && !self.make_room(session, token);
@@ -91,6 +96,8 @@ impl CommandRunner<'_> {
 /// One reason for which a request may not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gate {
+    /// The user's `max-connections` and `max-rate`, and the reserve beyond `maxclients`.
+    Limits,
     /// The client has not authenticated.
     Login,
     /// CLIENT PAUSE, a failover, a slot move or the bound on snapshots holds requests back.
@@ -128,7 +135,8 @@ impl Opening {
 
 impl Gate {
     /// The order decides which error a request gets if several gates are closed.
-    pub(super) const ALL: [Gate; 9] = [
+    pub(super) const ALL: [Gate; 10] = [
+        Gate::Limits,
         Gate::Login,
         Gate::Pause,
         Gate::Rights,
@@ -152,6 +160,8 @@ impl Gate {
     ) -> Result<Option<Verdict>, Stop> {
         let (session, entry, args) = (client.session, request.entry, request.args);
         match self {
+            // Passing it takes a place and a share of the rate, which `admit` has claimed.
+            Gate::Limits => {}
             Gate::Login => gates::check_login(session, entry)?,
             Gate::Pause => {
                 if server.restrictions.has_any(HOLDING) && server.holds(session, entry, args, now) {
@@ -183,7 +193,8 @@ impl Gate {
     #[inline(always)]
     fn opening(self, server: &Server, session: &Session, restrictions: RestrictionSet) -> Opening {
         match self {
-            Gate::Login => Opening::unless(!session.login.authenticated),
+            // Only a session that has authenticated is cleared, so one test serves both gates.
+            Gate::Limits | Gate::Login => Opening::unless(!session.login.is_cleared),
             Gate::Pause => Opening::unless(restrictions.has_any(HOLDING)),
             // The rights of a limited user depend on each request.
             Gate::Rights => Opening::ReadsAndWrites,
@@ -210,9 +221,12 @@ impl Gate {
     fn can_close_meanwhile(self) -> bool {
         match self {
             Gate::Pause | Gate::Rights | Gate::Cluster | Gate::State => true,
-            Gate::Login | Gate::Subscription | Gate::Memory | Gate::Monitor | Gate::Transaction => {
-                false
-            }
+            Gate::Limits
+            | Gate::Login
+            | Gate::Subscription
+            | Gate::Memory
+            | Gate::Monitor
+            | Gate::Transaction => false,
         }
     }
 }
@@ -244,9 +258,20 @@ impl Pass {
         let restrictions = server.restrictions.current();
         // The compiler does not unroll a loop over the gates, which then costs 1 % of a pipelined GET. A new gate fails to
         // compile here until it is asked too.
-        let [login, pause, rights, cluster, subscription, memory, state, monitor, transaction] =
-            Gate::ALL;
+        let [
+            limits,
+            login,
+            pause,
+            rights,
+            cluster,
+            subscription,
+            memory,
+            state,
+            monitor,
+            transaction,
+        ] = Gate::ALL;
         let opening = Opening::unless(needs_usual_path(server, session, restrictions))
+            .min(limits.opening(server, session, restrictions))
             .min(login.opening(server, session, restrictions))
             .min(pause.opening(server, session, restrictions))
             .min(rights.opening(server, session, restrictions))

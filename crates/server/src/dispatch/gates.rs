@@ -227,6 +227,9 @@ impl CommandRunner<'_> {
             }
         }
         self.stats.errors += 1;
+        if let Some(meter) = session.meter().filter(|_| matches!(rejection, Rejection::Error(_))) {
+            meter.usage().rejected_requests.fetch_add(1, Ordering::Relaxed);
+        }
         if let Some(multi) = &mut session.multi {
             multi.broken = true;
         }

@@ -31,6 +31,8 @@ pub enum Retry {
     Barred,
     /// When the pause is over.
     Paused,
+    /// When its user's `max-rate` allows it.
+    OverRate,
     /// On another node: the session forwards, and this node does not serve the request.
     Forward,
 }

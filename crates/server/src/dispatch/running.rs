@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use larder_base::time::Millis;
 use larder_commands::rules::Special;
-use larder_commands::{Args, Command, Flags, Run, Wait};
+use larder_commands::{Args, Command, CommandError, Flags, Run, Wait};
 use larder_engine::registry::Entry;
 use larder_engine::request::owned;
 use larder_persist::rdb::{DumpError, restore_unsummed};
@@ -17,9 +17,8 @@ use super::admission::{Attempt, Stop};
 use super::outcome::{Outcome, Retry};
 use super::recorder::CompletedCommand;
 use super::runner::{Call, CommandRunner, ControlTable};
-use super::{gates, queue, routing, subcommands};
+use super::{gates, limits, queue, routing, subcommands};
 use crate::blocking::Waiter;
-use crate::client::rejection::Rejection;
 use crate::client::session::{ReplyMode, Session};
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::client_slots::Others;
@@ -43,7 +42,7 @@ impl CommandRunner<'_> {
     ) -> Outcome {
         let entry = match gates::recognize(session, entry, args) {
             Ok(entry) => entry,
-            Err(fault) => return self.turn_away(session, args, fault.into()),
+            Err(fault) => return self.turn_away_unknown(session, args, fault),
         };
         let request = Request::resolve(&self.server.keyspace, entry, args, at);
         // Before it is judged: a refusal is entered into ACL LOG with it.
@@ -55,8 +54,7 @@ impl CommandRunner<'_> {
         let verdict = match self.admit(session, token, &request, Attempt::First) {
             Ok(routing::Verdict::Forwarded) => return Outcome::Retry(Retry::Forward),
             Ok(verdict) => verdict,
-            Err(Stop::Paused) => return Outcome::Retry(Retry::Paused),
-            Err(Stop::Rejected(rejection)) => return self.turn_away(session, args, rejection),
+            Err(stop) => return self.turn_away(session, args, stop),
         };
         let queues = session.multi.is_some() && !entry.command.rules.has(Special::NotQueued);
         if queues {
@@ -91,17 +89,28 @@ impl CommandRunner<'_> {
 
     /// The outcome of a request that is not run.
     #[cold]
-    fn turn_away(
+    fn turn_away(&mut self, session: &mut Session, args: Args<'_>, stop: Stop) -> Outcome {
+        match stop {
+            Stop::Paused => Outcome::Retry(Retry::Paused),
+            Stop::OverRate => Outcome::Retry(Retry::OverRate),
+            Stop::Rejected(_) if gates::is_web_request(args) => {
+                self.dismiss_web_page(session);
+                Outcome::Done
+            }
+            Stop::Rejected(rejection) => self.refuse(session, args, rejection),
+        }
+    }
+
+    /// The outcome of a request that is no valid command. It counts against the limits too, because its error takes work.
+    #[cold]
+    fn turn_away_unknown(
         &mut self,
         session: &mut Session,
         args: Args<'_>,
-        rejection: Rejection,
+        fault: CommandError,
     ) -> Outcome {
-        if gates::is_web_request(args) {
-            self.dismiss_web_page(session);
-            return Outcome::Done;
-        }
-        self.refuse(session, args, rejection)
+        let stop = limits::claim(self.server, session, None).err();
+        self.turn_away(session, args, stop.unwrap_or_else(|| fault.into()))
     }
 
     /// Runs an admitted request in the exclusive section. The thread that had the section before may have closed a gate.
@@ -129,8 +138,7 @@ impl CommandRunner<'_> {
         let request = Request::resolve(&self.server.keyspace, entry, args, None);
         match self.admit(session, token, &request, Attempt::Resumed) {
             Ok(_) => self.execute(session, token, &request, others),
-            Err(Stop::Paused) => Outcome::Retry(Retry::Paused),
-            Err(Stop::Rejected(rejection)) => self.refuse(session, args, rejection),
+            Err(stop) => self.turn_away(session, args, stop),
         }
     }
 

@@ -42,7 +42,10 @@ type Parts<'a> = (Option<Clients>, &'a [&'a Lent]);
 fn clients_of(state: &WorkerState) -> Clients {
     let mut clients = Clients::default();
     let present = state.clients.iter().filter_map(|slot| slot.client.as_deref());
-    present.for_each(|client| clients.count(client.view()));
+    for client in present {
+        clients.count(client.view());
+        client.session.report_requests();
+    }
     clients
 }
 

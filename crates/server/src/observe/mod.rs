@@ -25,6 +25,7 @@ pub mod snapshot;
 #[cfg(test)]
 mod tests;
 pub mod turns;
+mod users;
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -92,6 +93,7 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
     let server = call.runner.server;
     server.errors.lock().clear();
     server.connected.rejected.store(0, Ordering::Relaxed);
+    server.connected.reserve.closed.store(0, Ordering::Relaxed);
     server.replication.reset_counts();
     server.slot_stats.reset();
     server.cluster.tell(larder_cluster::membership::Event::ResetStats);
@@ -106,4 +108,6 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
         state.recent_rates.reset();
     }
     report_if_exclusive(call);
+    // After the reports, with which the sessions have handed in their requests.
+    server.users.usages().iter().for_each(|(_, usage)| usage.reset_counts());
 }

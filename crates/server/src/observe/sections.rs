@@ -4,7 +4,7 @@ use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
     caching, forwarding, lists, memcached, memory, metrics, no_loss, persistence, regions,
-    replication, sizing, turns,
+    replication, sizing, turns, users,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -64,6 +64,7 @@ pub const SECTIONS: &[Section] = &[
     section("Commandstats", Shown::WithAll, &[&lists::COMMANDS]),
     section("Errorstats", Shown::Usually, &[&lists::ERRORS]),
     section("Latencystats", Shown::WithAll, &[&lists::LATENCIES]),
+    section("Userstats", Shown::WithAll, &[&users::USERS]),
     section("Cluster", Shown::Usually, &[&metrics::CLUSTER, &no_loss::NO_LOSS]),
     section("Regions", Shown::Usually, &[&regions::REGION, &regions::PEERS]),
     section("Keyspace", Shown::Usually, &[&lists::DATABASES]),

@@ -169,7 +169,9 @@ impl<'s> Snapshot<'s> {
 
     /// Connections refused.
     pub fn rejected(&self) -> u64 {
-        self.server.connected.rejected.load(Ordering::Relaxed)
+        let connected = &self.server.connected;
+        connected.rejected.load(Ordering::Relaxed)
+            + connected.reserve.closed.load(Ordering::Relaxed)
     }
 
     /// Seconds since the start.

@@ -52,34 +52,38 @@ impl Server {
     pub fn admit(&self, stream: &Stream, service: Service) -> Option<Admitted> {
         let config = self.config();
         let unauthenticated = self.protected.load(Ordering::Relaxed);
-        let refusal: Option<&[u8]> = if self.connected.open.load(Ordering::Acquire)
-            >= self.maxclients.load(Ordering::Relaxed)
-        {
-            Some(b"-ERR max number of clients reached\r\n")
+        let is_denied = config.protected_mode && !unauthenticated && !stream.peer().is_local();
+        let refusal = if !self.has_room_for_client() {
+            Some("ERR max number of clients reached")
         } else if unauthenticated
             && self.connected.unauthenticated.load(Ordering::Relaxed)
                 >= (self.maxclients.load(Ordering::Relaxed) / 4).max(1)
         {
             // Clients that never authenticate must not keep out those that do.
-            Some(b"-ERR max number of unauthenticated clients reached\r\n")
-        } else if config.protected_mode && !unauthenticated && !stream.peer().is_local() {
+            Some("ERR max number of unauthenticated clients reached")
+        } else if is_denied {
             Some(
-                b"-DENIED Larder is running in protected mode: no password is set, so only connections \
-                  from this machine are accepted. Set requirepass, or protected-mode no.\r\n",
+                "DENIED Larder is running in protected mode: no password is set, so only connections \
+                  from this machine are accepted. Set requirepass, or protected-mode no.",
             )
         } else {
             None
         };
-        if let Some(text) = refusal {
+        let may_enter_reserve = || {
+            !is_denied
+                && service == Service::Resp
+                && self.connected.reserve.has_room()
+                && self.users.has_privileged_login()
+        };
+        if let Some(text) = refusal.filter(|_| !may_enter_reserve()) {
             self.connected.rejected.fetch_add(1, Ordering::Relaxed);
-            // Best effort: the connection is closed anyway.
-            let _ = match text.strip_prefix(b"-").filter(|_| service == Service::Memcached) {
-                Some([b'E', b'R', b'R', ..]) => {
-                    stream.write(b"ERROR Too many open connections\r\n")
-                }
-                Some(reason) => stream.write(&[b"SERVER_ERROR ", reason].concat()),
-                None => stream.write(text),
+            let line = match service {
+                Service::Memcached if is_denied => format!("SERVER_ERROR {text}\r\n"),
+                Service::Memcached => "ERROR Too many open connections\r\n".to_owned(),
+                Service::Resp | Service::Forwarding => format!("-{text}\r\n"),
             };
+            // Best effort: the connection is closed anyway.
+            let _ = stream.write(line.as_bytes());
             return None;
         }
         self.connected.open.fetch_add(1, Ordering::AcqRel);
@@ -87,17 +91,27 @@ impl Server {
         // Counted here, not where it is given a slot: a burst is admitted before the first of it has a client slot.
         self.connected.unauthenticated.fetch_add(usize::from(unauthenticated), Ordering::Relaxed);
         let id = self.next_client.fetch_add(1, Ordering::Relaxed);
-        Some(Admitted { id, unauthenticated, service })
+        Some(Admitted { id, unauthenticated, service, refusal })
+    }
+
+    /// Whether fewer than `maxclients` connections are open, apart from those in the reserve.
+    pub fn has_room_for_client(&self) -> bool {
+        let open = self.connected.open.load(Ordering::Acquire);
+        open.saturating_sub(self.connected.reserve.guests())
+            < self.maxclients.load(Ordering::Relaxed)
     }
 
     /// The client of a connection that may stay.
     pub fn client_of(&self, stream: Stream, admitted: Admitted, now: Millis) -> Client {
-        let Admitted { id, unauthenticated, service } = admitted;
+        let Admitted { id, unauthenticated, service, refusal } = admitted;
         stream.set_keepalive(self.config().tcp_keepalive);
         // No password may be asked for any more since it was let in.
         let known = !unauthenticated || !self.protected.load(Ordering::Acquire);
         let mut client = Client::new(stream, id, known, now);
         client.session.log_in(self.users.default_user());
+        client.session.login.guest = refusal.map(|refusal| {
+            self.connected.reserve.enter(id, &client.connection.stream, refusal, now)
+        });
         if service != Service::Resp && self.cluster.is_on() {
             client.session.via = Via::Forwarding;
         }

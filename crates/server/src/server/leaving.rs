@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::Server;
 use crate::by_slot;
 use crate::client::connection::Client;
-use crate::client::session::{Life, Session};
+use crate::client::session::{Life, Session, Standing};
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Space};
 
@@ -31,6 +31,8 @@ pub(crate) fn forget(server: &Server, at: Address, session: &mut Session) {
         server.blocked.remove(waiter);
     }
     forget_watches(server, session);
+    session.set_standing(Standing::Exempt);
+    session.login.guest = None;
     if let Some(tracker) = session.tracker.take() {
         server.tracking.end(&tracker);
         server.observe();

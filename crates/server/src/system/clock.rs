@@ -73,6 +73,11 @@ pub fn uptime_ms() -> Millis {
     Millis(i64::try_from(uptime().as_millis()).unwrap_or(i64::MAX))
 }
 
+/// The same in nanoseconds.
+pub fn uptime_nanos() -> u64 {
+    u64::try_from(uptime().as_nanos()).unwrap_or(u64::MAX)
+}
+
 /// Seconds that the local time is ahead of UTC at a moment (in seconds since 1970), daylight saving included.
 pub fn local_offset_s(at_s: i64) -> i64 {
     let mut parts = MaybeUninit::<libc::tm>::zeroed();

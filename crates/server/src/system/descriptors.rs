@@ -1,5 +1,7 @@
 //! How many clients the limit on open files allows.
 
+use larder_base::limits::RESERVED_CONNECTIONS;
+
 /// Asks the system for descriptors for that many clients. Returns how many can be served.
 pub fn clients_possible(wanted: u32, workers: usize) -> u32 {
     /// For listeners and files.
@@ -8,7 +10,7 @@ pub fn clients_possible(wanted: u32, workers: usize) -> u32 {
     const EACH: u64 = 3;
     /// Asked for, but not required: with these, a probe on the HTTP port is answered although `maxclients` is reached.
     const SPARE: u64 = 256;
-    let own = SHARED + EACH * workers as u64;
+    let own = SHARED + EACH * workers as u64 + RESERVED_CONNECTIONS as u64;
     let granted =
         larder_net::raise_descriptor_limit(u64::from(wanted) + own + SPARE).unwrap_or(1024);
     u32::try_from(granted.saturating_sub(own).max(1)).unwrap_or(u32::MAX).min(wanted)

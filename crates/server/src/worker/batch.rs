@@ -25,6 +25,7 @@ use super::certificate;
 use crate::client::codec::{Codec, SplitRequest};
 use crate::client::connection::Client;
 use crate::client::input::Input;
+use crate::client::usage::RESERVED_MAX;
 use crate::dispatch::runner::ReadAhead;
 use crate::server::Server;
 
@@ -384,9 +385,14 @@ impl Batch {
             auth_required: !client.session.login.authenticated,
             ..RequestLimits::default()
         };
-        // The next request of an unauthenticated client is judged by what this one makes of it.
-        let (limit, bytes) =
-            if client.session.login.authenticated { (REQUESTS_MAX, BYTES_MIN) } else { (1, 0) };
+        let (limit, bytes) = match &client.session {
+            session if session.login.is_cleared => (REQUESTS_MAX, BYTES_MIN),
+            // The next request of an unauthenticated client is judged by what this one makes of it.
+            session if !session.login.authenticated => (1, 0),
+            // What the rate does not allow yet would be parsed again and again.
+            session if session.has_rate() => (2 * RESERVED_MAX as usize, 0),
+            _ => (REQUESTS_MAX, BYTES_MIN),
+        };
         let until = self.requests.len() + limit;
         while self.requests.len() < until || piece.used < bytes {
             if !parser.is_mid_request() && piece.inline.is_none() {

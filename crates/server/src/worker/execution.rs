@@ -92,8 +92,11 @@ impl Worker {
             client.session.close();
         }
         batch.give_back(number, &mut client, used);
-        self.look_again(&mut client, token, held, more, done > requests.start);
-        client.session.count_commands(done - requests.start);
+        if held && client.connection.hold == Hold::OverRate {
+            self.await_turn(&mut client, token, requests.end - done);
+        } else {
+            self.look_again(&mut client, token, held, more, done > requests.start);
+        }
         self.end_piece(state, client, token);
     }
 
@@ -130,7 +133,7 @@ impl Worker {
     ) -> Option<(Box<Client>, usize, bool)> {
         let piece = batch.pieces.get(number)?;
         let (token, requests) = (piece.token, piece.requests.clone());
-        let mut held = false;
+        let (mut held, mut counted) = (false, requests.start);
         // A request on the usual path may change the session, so it ends the pass.
         let mut pass = None;
         let mut done = requests.start + std::mem::take(&mut client.connection.answered);
@@ -153,6 +156,8 @@ impl Worker {
                 continue;
             }
             pass = None;
+            // The request may log in, and those before it belong to the present user.
+            client.session.totals.commands += (done - std::mem::replace(&mut counted, done)) as u64;
             client.session.running.offered = batch.long(number).cloned();
             let rest: &Batch = batch;
             let ran = rest.with_args(number, done, |parsed, args| {
@@ -175,6 +180,7 @@ impl Worker {
                 break;
             }
         }
+        client.session.count_commands(done - counted);
         Some((client, done, held))
     }
 
@@ -290,6 +296,9 @@ impl Worker {
             let ran;
             (client, ran) = self.retry(state, (client, token), (args, batch), retry, begun)?;
             if ran != Ran::Here {
+                if let Some(meter) = client.session.meter_mut().filter(|_| ran == Ran::Held) {
+                    meter.refund();
+                }
                 return Some((client, ran));
             }
         }
@@ -315,7 +324,7 @@ impl Worker {
         begun: Ticks,
     ) -> Option<(Box<Client>, Ran)> {
         let may_be_busy = match retry {
-            Retry::Paused | Retry::Reports | Retry::Forward => false,
+            Retry::Paused | Retry::OverRate | Retry::Reports | Retry::Forward => false,
             // At the first try any command of another worker may have had the slot.
             Retry::Barred => client.connection.is_barred(),
             Retry::Exclusive => true,
@@ -339,6 +348,10 @@ impl Worker {
                 Some((client, if ran { Ran::Here } else { Ran::Held }))
             }
             Retry::Paused => Some((client, Ran::Held)),
+            Retry::OverRate => {
+                client.connection.hold = Hold::OverRate;
+                Some((client, Ran::Held))
+            }
             Retry::Forward => {
                 let ran = self.forward(state, (&mut client, token), args);
                 Some((client, ran))

@@ -8,18 +8,23 @@ use parking_lot::MutexGuard;
 use super::Worker;
 use crate::client::connection::Client;
 use crate::node::client_slots::WorkerState;
-use crate::server::client_limits::account;
 
 impl Worker {
     /// Takes over a changed configuration, at the beginning of a turn.
     pub(super) fn refresh_limits(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        if self.limits.refresh(&self.server) && self.limits.clients.is_some() {
-            for client in
-                state.clients.iter_mut().filter_map(|client_slot| client_slot.client.as_mut())
-            {
-                account(&self.server, client);
-            }
+        if self.limits.refresh(&self.server) {
+            self.review_clients(state);
         }
+    }
+
+    #[cold]
+    fn review_clients(&mut self, state: &mut WorkerState) {
+        for client in state.clients.iter_mut().filter_map(|slot| slot.client.as_mut()) {
+            self.limits.weigh(&self.server, client);
+            client.session.review_limits();
+        }
+        // A connection whose rate is the same as before keeps its turn.
+        self.resume_turns(state, u64::MAX);
     }
 
     /// Stops counting a client as unauthenticated once it has logged in.
@@ -56,6 +61,7 @@ impl Worker {
     pub(super) fn close_overdue(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         const SHARES: usize = 10;
         let unauthenticated = self.server.protected.load(Ordering::Relaxed);
+        self.server.connected.reserve.close_overdue(self.now);
         let encrypted = self.server.certificates.are_shown();
         if self.limits.idle_ms > 0 || unauthenticated || encrypted {
             self.queues.idle_share = (self.queues.idle_share + 1) % SHARES;

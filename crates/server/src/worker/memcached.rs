@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 
 use super::batch::{Batch, REQUESTS_MAX};
 use super::{HEAVY_MAX, Worker};
-use crate::client::connection::Client;
+use crate::client::connection::{Client, Hold};
 use crate::node::client_slots::WorkerState;
 use crate::server::Server;
 use commands::{Lent, Progress};
@@ -42,6 +42,8 @@ struct Run {
     requests: usize,
     /// A request could not begin.
     is_held: bool,
+    /// How many requests were decoded together with that one.
+    decoded: usize,
     /// Whole requests may be left.
     has_more: bool,
 }
@@ -64,7 +66,11 @@ impl Worker {
         };
         client.connection.batched = false;
         batch.return_input(piece, &mut client, run.used);
-        self.look_again(&mut client, token, run.is_held, run.has_more, run.requests > 0);
+        if run.is_held && client.connection.hold == Hold::OverRate {
+            self.await_turn(&mut client, token, run.decoded);
+        } else {
+            self.look_again(&mut client, token, run.is_held, run.has_more, run.requests > 0);
+        }
         client.session.count_commands(run.requests);
         self.end_piece(state, client, token);
     }
@@ -108,7 +114,7 @@ impl Worker {
                     progress
                 };
                 if matches!(progress, Progress::Held | Progress::Unfinished) {
-                    run.is_held = progress == Progress::Held;
+                    (run.is_held, run.decoded) = (progress == Progress::Held, window.len());
                     break 'windows;
                 }
                 let codec = client.connection.codec.memcached();

@@ -278,6 +278,8 @@ impl Worker {
         if client.connection.register(&self.reactor, token).is_err() {
             return self.close(state, token);
         }
+        // This worker may have taken over new limits before the connection came.
+        client.session.review_limits();
         if client.connection.holds_input() {
             // The socket does not tell of it.
             self.queues.unfinished.push((token, false));

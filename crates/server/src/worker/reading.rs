@@ -156,12 +156,12 @@ impl Worker {
         }
     }
 
-    /// A client that has sent more than has run yet is not read. One that waits for a script is looked at when that is over.
+    /// A client that has sent more than has run yet is not read. One that waits for a script or for its rate is looked at when that is over.
     fn read_later(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64, ended: bool) {
-        let Some(client) = state.client(token).filter(|client| !client.connection.is_barred())
-        else {
+        let Some(client) = state.client(token) else { return };
+        if matches!(client.connection.hold, Hold::Barred | Hold::OverRate) {
             return;
-        };
+        }
         if client.connection.hold == Hold::Replies {
             client.connection.forwarding.is_unread = true;
             return;

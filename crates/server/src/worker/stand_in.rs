@@ -187,6 +187,8 @@ impl Worker {
         self.long_scripts.server = Some(server);
         if let Some(ended) = ended {
             self.take_back(ended.elapsed());
+            // The stand-in may have taken over new limits while this client was away.
+            client.session.review_limits();
         }
         outcome
     }

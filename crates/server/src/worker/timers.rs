@@ -16,6 +16,7 @@ use crate::dispatch::recorder::CommandRecorder;
 use crate::node::client_slots::{self, WorkerState};
 use crate::node::slot_wait::PATIENCE;
 use crate::observe::collect::Scope;
+use crate::system::clock::uptime_nanos;
 use crate::telemetry::recent_rates::Activity;
 use crate::telemetry::stats::Stats;
 
@@ -72,6 +73,8 @@ impl Worker {
         let is_throttled =
             !self.queues.paused.is_empty() && self.server.restrictions.has(Restriction::Throttled);
         let barred = if is_throttled { barred.min(THROTTLED_REST) } else { barred };
+        let over_rate = &self.queues.over_rate;
+        let barred = if over_rate.is_empty() { barred } else { barred.min(over_rate.rest()) };
         let Some(when) = next else { return barred };
         let left = when.since(crate::system::clock::now());
         Duration::from_millis(u64::try_from(left).unwrap_or(0)).min(barred)
@@ -118,6 +121,9 @@ impl Worker {
             && !self.server.is_throttled()
         {
             self.queues.again.append(&mut self.queues.paused);
+        }
+        if !self.queues.over_rate.is_empty() {
+            self.resume_turns(state, uptime_nanos());
         }
         if !self.queues.barred.tokens.is_empty()
             && self.queues.barred.again.is_none_or(|again| again <= Instant::now())

@@ -105,7 +105,8 @@ impl Worker {
         let WorkerState { clients, stats, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
         if client.connection.is_peer_gone() {
-            if client.session.waiting.is_some() || (client.connection.hold == Hold::Paused) {
+            let is_held = matches!(client.connection.hold, Hold::Paused | Hold::OverRate);
+            if client.session.waiting.is_some() || is_held {
                 return self.close(state, token);
             }
             client.drop_output();

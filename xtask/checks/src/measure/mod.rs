@@ -12,3 +12,4 @@ pub mod regions;
 pub mod resync;
 pub mod saving;
 pub mod stall;
+pub mod user_limits;

@@ -1,9 +1,13 @@
 //! Users keep their rights on other nodes; links use TLS; members that know no forwarding.
 
+use std::time::{Duration, Instant};
+
 use larder_testing::{Peer, free_ports};
 
 use super::{Cluster, Folder, PROGRAM, Plain, Server, ask, until};
+use crate::harness::memcached::Memcached;
 use crate::harness::run;
+use crate::user_limits::user_figure;
 
 #[test]
 fn a_link_acts_as_its_clients_user_only_with_a_rule_of_its_own() {
@@ -101,4 +105,49 @@ fn valkey_serves_forwarded_requests_but_no_scripts_of_limited_users() {
     client.expect("PUBSUB NUMSUB news; PUBSUB NUMPAT", "[news 1]; 1");
     client.expect("AUTH app pw; GET a; GET d", "OK; 1; NOPERM No permissions to access a key");
     client.expect_in_last("EVAL \"return 1\" 1 a", "does not accept CLIENT FORWARDING");
+}
+
+#[test]
+fn a_forwarded_request_counts_once_against_its_user() {
+    let cluster =
+        Cluster::of_two("forward-limits", 0, &["--user", "app", "on", ">pw", "~*", "+@all"]);
+    // At the owner, these limits would stop the link, or let its requests take minutes.
+    let strict = "app max-connections=1 max-rate=1 default max-connections=1 max-rate=1";
+    assert_eq!(cluster.ask(0, "CONFIG SET user-limits \"app max-rate=500\""), "OK");
+    assert_eq!(cluster.ask(1, &format!("CONFIG SET user-limits \"{strict}\"")), "OK");
+    let mut direct = Plain::to(cluster.first + 1);
+    direct.expect("AUTH app pw", "OK");
+    let (mut client, begun) = (cluster.connect(0), Instant::now());
+    client.expect("AUTH app pw", "OK");
+    client.expect_in_last(&["INCR a", "INCR b"].repeat(100).join("; "), "100");
+    assert!(begun.elapsed() >= Duration::from_millis(290), "50 requests are a burst");
+    let figures = [0, 1].map(|at| {
+        let info = cluster.ask(at, "INFO userstats");
+        ["connections", "requests"].map(|field| user_figure(&info, "app", field))
+    });
+    assert_eq!(figures, [[1, 201], [1, 1]]);
+}
+
+#[test]
+fn the_documented_replication_user_can_do_all_that_nodes_need() {
+    let mut lines = include_str!("../../../../../docs/security.md").lines();
+    let rule = lines.find_map(|line| line.strip_prefix("user replication ")).unwrap();
+    let login = ["--masteruser", "replication", "--masterauth", "a-long-password"];
+    let options: Vec<&str> =
+        ["--user", "replication"].into_iter().chain(rule.split(' ')).chain(login).collect();
+    let cluster = Cluster::start("documented-user", &["0 16383", ""], 1, &options);
+    let library = "#!lua name=own\\nredis.register_function('one', function() return 1 end)";
+    assert_eq!(cluster.ask(0, &format!("FUNCTION LOAD \"{library}\"")), "own");
+    assert_eq!(cluster.ask(0, "SET a moved"), "OK");
+    cluster.move_slot(super::SLOT_OF_A, 0, 1);
+    cluster.connect(0).expect("GET a; FCALL one 1 a", "moved; 1");
+    let mut ports: Vec<Memcached> = cluster.nodes.iter().map(Memcached::of).collect();
+    until("discovery lists all nodes", || {
+        ports[0].ask("config get cluster").matches("127.0.0.1|127.0.0.1|").count() == 3
+    });
+    until("the replica has the key", || cluster.ask(2, "DBSIZE") == "1");
+    for request in ["REGION LINK 1", "CLUSTER MYID", "DBSIZE"] {
+        assert_eq!(cluster.ask(0, &format!("ACL DRYRUN replication {request}")), "OK");
+    }
+    (0..3).for_each(|at| assert_eq!(cluster.ask(at, "ACL LOG"), "", "nothing was denied"));
 }

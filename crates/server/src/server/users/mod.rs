@@ -5,21 +5,42 @@
 //! connection its user anew: so a right that was taken away is gone at once, and a request asks no lock.
 
 pub mod log;
+mod roles;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use larder_acl::{
     Call, Catalog, CommandId, DEFAULT, Databases, Defaults, Digest, KeyUse, User, Users,
 };
 use larder_store::DbIndex;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
+use crate::client::usage::Usage;
+use crate::config::user_limits::LimitsByUser;
 use crate::config::{Config, PubsubDefault};
 use crate::telemetry::commandlog::ARG_BYTES_MAX;
 
-/// See the head of this file.
+/// The limits of the configuration, and the usage of the users that have limits or have had a connection.
+#[derive(Default)]
+struct Usages {
+    limits: LimitsByUser,
+    by_name: BTreeMap<Vec<u8>, Arc<Usage>>,
+}
+
+impl Usages {
+    fn of(&mut self, name: &[u8]) -> Arc<Usage> {
+        let usage = self.by_name.entry(name.to_vec()).or_default();
+        usage.set_limits(self.limits.get(name));
+        Arc::clone(usage)
+    }
+}
+
+/// The users of the server, with their limits and figures.
 pub struct Accounts {
     users: RwLock<Arc<Users>>,
+    /// The lock is a leaf.
+    usages: Mutex<Usages>,
     /// The commands that rules refer to.
     pub catalog: &'static Catalog,
     /// ACL LOG.
@@ -30,7 +51,8 @@ impl Accounts {
     /// The user `default` alone, with the password of the configuration.
     pub fn new(config: &Config, catalog: &'static Catalog) -> Accounts {
         let users = with_default_password(Users::new(catalog), catalog, config);
-        Accounts { users: RwLock::new(Arc::new(users)), catalog, log: log::AclLog::default() }
+        let (users, log) = (RwLock::new(Arc::new(users)), log::AclLog::default());
+        Accounts { users, usages: Mutex::default(), catalog, log }
     }
 
     /// The users now.
@@ -64,7 +86,31 @@ impl Accounts {
     }
 
     pub(crate) fn set(&self, users: Arc<Users>) {
+        self.usages.lock().by_name.retain(|name, _| users.find(name).is_some());
         *self.users.write() = users;
+    }
+
+    /// Puts the limits of the configuration in force. Workers notice the new configuration and review their sessions.
+    pub(crate) fn set_limits(&self, limits: &LimitsByUser) {
+        let mut usages = self.usages.lock();
+        usages.by_name.iter().for_each(|(name, usage)| usage.set_limits(limits.get(name)));
+        usages.limits.clone_from(limits);
+    }
+
+    /// What all connections of a user share.
+    pub fn usage_of(&self, name: &[u8]) -> Arc<Usage> {
+        self.usages.lock().of(name)
+    }
+
+    /// The users that have limits or have had a connection, by name.
+    pub fn usages(&self) -> Vec<(Vec<u8>, Arc<Usage>)> {
+        let (users, mut usages) = (self.all(), self.usages.lock());
+        let names = users.iter().map(|user| user.name());
+        let listed = |name: &[u8]| {
+            let is_listed = usages.by_name.contains_key(name) || !usages.limits.get(name).is_none();
+            is_listed.then(|| (name.to_vec(), usages.of(name)))
+        };
+        names.filter_map(listed).collect()
     }
 }
 

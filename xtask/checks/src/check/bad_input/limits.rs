@@ -144,7 +144,8 @@ fn too_many_strangers(scene: &mut Scene) -> Result<()> {
     let mut strangers: Vec<_> = (0..60).map(|_| scene.raw()).collect::<Result<_>>()?;
     let mut patience = Patience::of(LONG);
     let mut refused = 0;
-    while refused < 40 {
+    // A quarter of the places is theirs. Some more wait in the reserve for administrators, until their time is over.
+    while refused < 50 {
         let before = strangers.len();
         let mut still_in = Vec::new();
         for mut stream in strangers.drain(..) {

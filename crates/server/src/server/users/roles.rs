@@ -1,0 +1,54 @@
+//! Which users administer the server, and which stand for other nodes. Their rights show it; no ACL rule is added for it.
+
+use larder_acl::{Call, DEFAULT, Databases, User};
+
+use super::{Accounts, is_open};
+use crate::config::Config;
+
+/// The right to one of these commands makes a user an administrator.
+const OF_ADMINISTRATORS: [&str; 3] = ["config|set", "acl|setuser", "cluster|failover"];
+/// Other servers open their links with these commands.
+const OF_NODES: [&str; 3] = ["psync", "cluster|syncslots", "region|link"];
+
+impl Accounts {
+    /// Whether a user is an administrator, or may open the links between servers.
+    pub fn is_privileged(&self, user: &User) -> bool {
+        self.may_run_any(user, &OF_ADMINISTRATORS) || self.may_run_any(user, &OF_NODES)
+    }
+
+    /// Whether a login shows that a client is privileged. Anybody can be a default user that needs no password.
+    pub fn proves_privilege(&self, user: &User) -> bool {
+        self.is_privileged(user) && !(user.name() == DEFAULT && is_open(user))
+    }
+
+    /// Whether anybody could log in as a privileged user.
+    pub fn has_privileged_login(&self) -> bool {
+        self.all().iter().any(|user| user.is_enabled() && self.proves_privilege(user))
+    }
+
+    /// Whether other nodes may be logging in as this user, so that its `max-connections` must not refuse the login itself.
+    pub fn may_be_node(&self, user: &User, config: &Config) -> bool {
+        let is_named = |name: &Option<String>| {
+            name.as_ref().is_some_and(|name| name.as_bytes() == user.name())
+        };
+        user.name() == DEFAULT
+            || is_named(&config.primaryuser)
+            || is_named(&config.region_user)
+            || (self.may_run_any(user, &OF_NODES) && !self.may_run_any(user, &OF_ADMINISTRATORS))
+    }
+
+    fn may_run_any(&self, user: &User, commands: &[&str]) -> bool {
+        commands.iter().filter_map(|name| self.catalog.find(name.as_bytes())).any(|command| {
+            let databases = Databases::These(&[]);
+            let call = Call {
+                command,
+                is_free: false,
+                argument: None,
+                keys: &[],
+                channels: &[],
+                databases,
+            };
+            user.judge(&call).is_ok()
+        })
+    }
+}
