@@ -203,7 +203,7 @@ fn metrics_name_any_user_safely_and_forget_a_deleted_one() {
         ("max_rate", 0),
     ] {
         let line = format!("redis_user_{metric}{{user={name}}} {value}");
-        assert!(metrics.contains(&line), "{line}\n{metrics}");
+        assert!(metrics.contains(&line), "{line}");
     }
     assert_eq!(web.server.ask(&format!("ACL DELUSER {name}")), ["1"]);
     assert!(!web.server.ask("INFO userstats")[0].contains("userstat_a"));

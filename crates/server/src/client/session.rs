@@ -498,6 +498,14 @@ impl Session {
         self.unsent().saturating_sub(FIRST_BUFFER).div_ceil(BLOCK)
     }
 
+    /// Notes a command that the client's script has called. It is no request of the user.
+    pub fn count_script_call(&mut self) {
+        self.totals.commands += 1;
+        if let Some(meter) = self.meter_mut() {
+            meter.skip();
+        }
+    }
+
     /// Notes that so many commands ran; one that waits is counted when its wait ends.
     pub fn count_commands(&mut self, ran: usize) {
         self.totals.commands += ran.saturating_sub(usize::from(self.waiting.is_some())) as u64;

@@ -124,6 +124,11 @@ impl Meter {
         }
     }
 
+    /// Leaves one command of the session's total out of the user's requests.
+    pub fn skip(&mut self) {
+        *self.reported.get_mut() += 1;
+    }
+
     /// Lets a request pass without a charge.
     pub fn waive(&mut self) {
         self.has_charged = false;

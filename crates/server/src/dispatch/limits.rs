@@ -23,7 +23,7 @@ use crate::request::Request;
 use crate::server::Server;
 use crate::system::clock::uptime_nanos;
 
-/// So many requests at the start of a connection are free of charge, unless they are an application's work. The handshake of
+/// So many requests at the start of a connection are free of charge, unless they use data. The handshake of
 /// another node fits into them.
 const HANDSHAKE_REQUESTS: u64 = 4;
 
@@ -36,14 +36,17 @@ enum Purpose {
     Administration,
     /// An application uses values, channels or scripts.
     Work,
-    /// Anything else, such as PING, INFO, SCAN or an unknown command.
+    /// Keys of any type are listed, inspected, copied or deleted. Tools do that as well as applications.
+    Keyspace,
+    /// Anything else, such as PING, INFO or an unknown command.
     Other,
 }
 
 fn purpose_of(server: &Server, session: &Session, request: Option<&Request<'_>>) -> Purpose {
     let Some(request) = request else { return Purpose::Other };
     let (command, flags) = (request.entry.command, flags_of(request.entry, request.args));
-    // Tools inspect, copy and delete keys with the commands of these groups.
+    let uses_keys =
+        !request.keys.is_empty() || flags.has(Flags::READONLY) || flags.has(Flags::WRITE);
     let is_general = matches!(command.group, Group::Generic | Group::Server | Group::Cluster);
     if flags.has(Flags::NO_AUTH) {
         Purpose::Login
@@ -55,6 +58,8 @@ fn purpose_of(server: &Server, session: &Session, request: Option<&Request<'_>>)
         && (!request.keys.is_empty() || flags.has(Flags::PUBSUB) || request.entry.runs_scripts)
     {
         Purpose::Work
+    } else if uses_keys {
+        Purpose::Keyspace
     } else {
         Purpose::Other
     }
@@ -120,7 +125,7 @@ fn charge(server: &Server, session: &mut Session, purpose: Purpose) -> Result<bo
     let is_free = match purpose {
         Purpose::Administration => true,
         Purpose::Login | Purpose::Other => session.totals.commands < HANDSHAKE_REQUESTS,
-        Purpose::Work => false,
+        Purpose::Work | Purpose::Keyspace => false,
     };
     if is_free || !meter.has_rate() {
         meter.waive();

@@ -109,5 +109,6 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
     }
     report_if_exclusive(call);
     // After the reports, with which the sessions have handed in their requests.
+    call.session.report_requests();
     server.users.usages().iter().for_each(|(_, usage)| usage.reset_counts());
 }

@@ -78,7 +78,7 @@ pub const USERS: Table<ActiveUser> = Table {
         (
             "throttled_usec",
             Column::counter(
-                "user_throttled_time",
+                "user_throttled",
                 Microseconds,
                 "Time that the user's connections have waited for its max-rate, added up.",
                 |user| Count(user.usage.throttled_nanos.load(Ordering::Relaxed) / 1000),

@@ -379,7 +379,7 @@ fn enter(
     let nanos = Ticks::now().nanos_since(begun);
     let ran = CompletedCommand { entry: request.entry, args: request.args, nanos, failed, reply };
     call.runner.recorder().enter(call.session, &ran);
-    call.session.totals.commands += 1;
+    call.session.count_script_call();
     let (server, command) = (call.runner.server, request.entry.command);
     if !server.monitors.is_idle() && monitor::is_shown(command, request.args) {
         server.monitors.show_from(server, call.session.db, &"lua", command, request.args);
