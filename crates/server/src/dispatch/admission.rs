@@ -5,16 +5,16 @@
 //! their answers to the second. The short paths ask only the pass, so a new gate closes them without being known there.
 
 use larder_base::time::Millis;
-use larder_commands::{Args, CommandError, Flags};
+use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::{Restriction, RestrictionSet};
 use larder_store::keyspace::Located;
 
 use super::gates::{self, OUT_OF_MEMORY};
+use super::outcome::Stop;
 use super::routing::{self, Verdict};
 use super::runner::CommandRunner;
 use super::{limits, rights};
-use crate::client::rejection::Rejection;
 use crate::client::session::{ReplyMode, Session};
 use crate::client::view::ClientView;
 use crate::request::Request;
@@ -22,28 +22,6 @@ use crate::server::Server;
 
 /// The restrictions under which requests may have to wait.
 const HOLDING: [Restriction; 2] = [Restriction::Paused, Restriction::Throttled];
-
-/// Why a request does not run now.
-pub(super) enum Stop {
-    /// It waits for the end of a pause.
-    Paused,
-    /// It waits until its user's `max-rate` allows it.
-    OverRate,
-    /// It is refused or redirected.
-    Rejected(Rejection),
-}
-
-impl From<Rejection> for Stop {
-    fn from(rejection: Rejection) -> Stop {
-        Stop::Rejected(rejection)
-    }
-}
-
-impl From<CommandError> for Stop {
-    fn from(error: CommandError) -> Stop {
-        Stop::Rejected(error.into())
-    }
-}
 
 /// Whether a request comes to the gates for the first time.
 #[derive(Clone, Copy, PartialEq, Eq)]

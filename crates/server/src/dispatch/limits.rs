@@ -13,8 +13,8 @@ use larder_acl::{DEFAULT, User};
 use larder_commands::rules::Replay;
 use larder_commands::{CommandError, Flags, Group};
 
-use super::admission::Stop;
 use super::gates::flags_of;
+use super::outcome::Stop;
 use crate::client::reserve::Proof;
 use crate::client::session::{Session, Standing, Via};
 use crate::client::usage::Meter;

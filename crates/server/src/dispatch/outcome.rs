@@ -2,7 +2,7 @@
 
 use larder_commands::CommandError;
 
-use crate::client::rejection::Redirect;
+use crate::client::rejection::{Redirect, Rejection};
 
 /// What became of a request.
 #[derive(Debug, PartialEq, Eq)]
@@ -18,6 +18,28 @@ pub enum Outcome {
     Elsewhere(Redirect),
     /// It has not begun, and is to be dispatched again.
     Retry(Retry),
+}
+
+/// Why a request does not run now.
+pub(super) enum Stop {
+    /// It waits for the end of a pause.
+    Paused,
+    /// It waits until its user's `max-rate` allows it.
+    OverRate,
+    /// It is refused or redirected.
+    Rejected(Rejection),
+}
+
+impl From<Rejection> for Stop {
+    fn from(rejection: Rejection) -> Stop {
+        Stop::Rejected(rejection)
+    }
+}
+
+impl From<CommandError> for Stop {
+    fn from(error: CommandError) -> Stop {
+        Stop::Rejected(error.into())
+    }
 }
 
 /// When a request that has not begun is to be dispatched again.

@@ -13,8 +13,8 @@ use larder_protocol::reply::{Reply, Version};
 use larder_store::keyspace::Located;
 use larder_store::{DbIndex, Interest, Settings, View};
 
-use super::admission::{Attempt, Stop};
-use super::outcome::{Outcome, Retry};
+use super::admission::Attempt;
+use super::outcome::{Outcome, Retry, Stop};
 use super::recorder::CompletedCommand;
 use super::runner::{Call, CommandRunner, ControlTable};
 use super::{gates, limits, queue, routing, subcommands};
