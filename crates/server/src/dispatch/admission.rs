@@ -5,16 +5,16 @@
 //! their answers to the second. The short paths ask only the pass, so a new gate closes them without being known there.
 
 use larder_base::time::Millis;
-use larder_commands::{Args, CommandError, Flags};
+use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::{Restriction, RestrictionSet};
 use larder_store::keyspace::Located;
 
 use super::gates::{self, OUT_OF_MEMORY};
-use super::rights;
+use super::outcome::Stop;
 use super::routing::{self, Verdict};
 use super::runner::CommandRunner;
-use crate::client::rejection::Rejection;
+use super::{limits, rights};
 use crate::client::session::{ReplyMode, Session};
 use crate::client::view::ClientView;
 use crate::request::Request;
@@ -23,26 +23,6 @@ use crate::server::Server;
 /// The restrictions under which requests may have to wait.
 const HOLDING: [Restriction; 3] =
     [Restriction::Paused, Restriction::Throttled, Restriction::BrieflyComparing];
-
-/// Why a request does not run now.
-pub(super) enum Stop {
-    /// It waits for the end of a pause.
-    Paused,
-    /// It is refused or redirected.
-    Rejected(Rejection),
-}
-
-impl From<Rejection> for Stop {
-    fn from(rejection: Rejection) -> Stop {
-        Stop::Rejected(rejection)
-    }
-}
-
-impl From<CommandError> for Stop {
-    fn from(error: CommandError) -> Stop {
-        Stop::Rejected(error.into())
-    }
-}
 
 /// Whether a request comes to the gates for the first time.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -70,6 +50,9 @@ impl CommandRunner<'_> {
             if attempt == Attempt::Resumed && !gate.can_close_meanwhile() {
                 continue;
             }
+            if gate == Gate::Limits && !session.login.is_cleared {
+                limits::claim(self.server, session, Some(request))?;
+            }
             if gate == Gate::Memory {
                 session.running.lacks_memory =
                     self.server.is_out_of_memory() && !self.make_room(session, token);
@@ -92,6 +75,8 @@ impl CommandRunner<'_> {
 /// One reason for which a request may not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gate {
+    /// The user's `max-connections` and `max-rate`, and the reserve beyond `maxclients`.
+    Limits,
     /// The client has not authenticated.
     Login,
     /// CLIENT PAUSE, a failover, a slot move or the bound on snapshots holds requests back.
@@ -129,7 +114,8 @@ impl Opening {
 
 impl Gate {
     /// The order decides which error a request gets if several gates are closed.
-    pub(super) const ALL: [Gate; 9] = [
+    pub(super) const ALL: [Gate; 10] = [
+        Gate::Limits,
         Gate::Login,
         Gate::Pause,
         Gate::Rights,
@@ -153,6 +139,8 @@ impl Gate {
     ) -> Result<Option<Verdict>, Stop> {
         let (session, entry, args) = (client.session, request.entry, request.args);
         match self {
+            // Passing it takes a place and a share of the rate, which `admit` has claimed.
+            Gate::Limits => {}
             Gate::Login => gates::check_login(session, entry, args)?,
             Gate::Pause => {
                 if server.restrictions.has_any(HOLDING) && server.holds(session, entry, args, now) {
@@ -184,7 +172,8 @@ impl Gate {
     #[inline(always)]
     fn opening(self, server: &Server, session: &Session, restrictions: RestrictionSet) -> Opening {
         match self {
-            Gate::Login => Opening::unless(!session.login.authenticated),
+            // Only a session that has authenticated is cleared, so one test serves both gates.
+            Gate::Limits | Gate::Login => Opening::unless(!session.login.is_cleared),
             Gate::Pause => Opening::unless(restrictions.has_any(HOLDING)),
             // The rights of a limited user depend on each request.
             Gate::Rights => Opening::ReadsAndWrites,
@@ -211,9 +200,12 @@ impl Gate {
     fn can_close_meanwhile(self) -> bool {
         match self {
             Gate::Pause | Gate::Rights | Gate::Cluster | Gate::State => true,
-            Gate::Login | Gate::Subscription | Gate::Memory | Gate::Monitor | Gate::Transaction => {
-                false
-            }
+            Gate::Limits
+            | Gate::Login
+            | Gate::Subscription
+            | Gate::Memory
+            | Gate::Monitor
+            | Gate::Transaction => false,
         }
     }
 }
@@ -245,9 +237,20 @@ impl Pass {
         let restrictions = server.restrictions.current();
         // The compiler does not unroll a loop over the gates, which then costs 1 % of a pipelined GET. A new gate fails to
         // compile here until it is asked too.
-        let [login, pause, rights, cluster, subscription, memory, state, monitor, transaction] =
-            Gate::ALL;
+        let [
+            limits,
+            login,
+            pause,
+            rights,
+            cluster,
+            subscription,
+            memory,
+            state,
+            monitor,
+            transaction,
+        ] = Gate::ALL;
         let opening = Opening::unless(needs_usual_path(server, session, restrictions))
+            .min(limits.opening(server, session, restrictions))
             .min(login.opening(server, session, restrictions))
             .min(pause.opening(server, session, restrictions))
             .min(rights.opening(server, session, restrictions))

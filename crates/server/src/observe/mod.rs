@@ -27,6 +27,7 @@ pub mod snapshot;
 #[cfg(test)]
 mod tests;
 pub mod turns;
+mod users;
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -94,6 +95,7 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
     let server = call.runner.server;
     server.errors.lock().clear();
     server.connected.rejected.store(0, Ordering::Relaxed);
+    server.connected.reserve.closed.store(0, Ordering::Relaxed);
     server.replication.reset_counts();
     server.slot_stats.reset();
     server.cluster.tell(larder_cluster::membership::Event::ResetStats);
@@ -108,4 +110,7 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
         state.recent_rates.reset();
     }
     report_if_exclusive(call);
+    // After the reports, with which the sessions have handed in their requests.
+    call.session.report_requests();
+    server.users.usages().iter().for_each(|(_, usage)| usage.reset_counts());
 }
