@@ -66,6 +66,7 @@ test("a healthy cluster is shown with its zones, load and keys", async () => {
   assert.equal(await page.locator("#zones .node").count(), 6);
   await until("every chart has a value", async () => (await page.locator(".reading b").allInnerTexts()).every((text) => /^\d/.test(text)));
   await shows(page, "#big-keys tbody tr:first-child", "queue:mail");
+  await shows(page, "#prefixes code", "product:*");
   await shows(page, "#slots .note", "Busiest slots");
   await page.getByRole("button", { name: "Memory" }).click();
   await shows(page, "#slots .legend", "MiB");
@@ -87,6 +88,7 @@ test("a user sees only the keys and parts that the permissions allow", async () 
   for (const { client } of cluster.nodes) await client.acl("SETUSER", "shop", ...rules);
   const limited = await open("shop", "pass");
   await shows(limited, "#hot-keys code", "product:1");
+  await shows(limited, "#prefixes code", "product:*");
   await shows(limited, "#slow", "needs the permission to run SLOWLOG GET");
   assert.doesNotMatch(await limited.locator("main").innerText(), /injected|queue:mail/);
   await limited.close();

@@ -52,6 +52,16 @@ impl Info {
         self.in_all_databases("keys")
     }
 
+    /// The databases that have keys, in order, each with its number of keys.
+    pub(crate) fn databases(&self) -> Vec<(u32, u64)> {
+        let databases = self.0.iter().filter_map(|(name, line)| {
+            Some((name.strip_prefix("db")?.parse().ok()?, part(line, "keys")?.parse().ok()?))
+        });
+        let mut databases: Vec<_> = databases.collect();
+        databases.sort_unstable();
+        databases
+    }
+
     pub(crate) fn keys_with_ttl(&self) -> u64 {
         self.in_all_databases("expires")
     }

@@ -5,11 +5,13 @@
 //! - [`plan`]: the steps that lead from one layout to another, without I/O.
 //! - [`operation`]: the commands that confirm and take such steps.
 //! - [`backup`] and [`restore`]: the two commands that move all data between a cluster and files.
+//! - [`keys`]: what fills a cache, by key prefix.
 //! - [`regions`]: the commands that join servers and clusters into active-active regions.
 
 pub mod backup;
 mod discovery;
 mod info;
+pub mod keys;
 mod memory;
 pub mod operation;
 pub mod plan;

@@ -105,23 +105,33 @@ impl Pool {
         addresses: &[Address],
         ask: impl Fn(&mut Connection) -> Result<T, Error> + Sync,
     ) -> Vec<Result<T, Error>> {
+        self.each_numbered(addresses, |_, connection| ask(connection))
+    }
+
+    /// Like [`Pool::each`], and tells `ask` the node's position in `addresses`. A connection's own address may be an alternative.
+    pub fn each_numbered<T: Send>(
+        &mut self,
+        addresses: &[Address],
+        ask: impl Fn(usize, &mut Connection) -> Result<T, Error> + Sync,
+    ) -> Vec<Result<T, Error>> {
         let unasked = |address: &Address| Error { address: address.clone(), cause: Cause::Closed };
         let mut jobs: Vec<_> = addresses
             .iter()
             .map(|address| (address, self.connections.remove(address), Err(unasked(address))))
+            .enumerate()
             .collect();
         let (dialer, ask) = (&self.dialer, &ask);
         std::thread::scope(|scope| {
             for part in jobs.chunks_mut(addresses.len().div_ceil(THREADS_MAX).max(1)) {
                 scope.spawn(move || {
-                    for (address, connection, result) in part {
+                    for (number, (address, connection, result)) in part {
                         let opened = dialer.reuse(address, connection.take());
-                        *result = opened.and_then(|opened| ask(connection.insert(opened)));
+                        *result = opened.and_then(|opened| ask(*number, connection.insert(opened)));
                     }
                 });
             }
         });
-        let results = jobs.into_iter().map(|(address, connection, result)| {
+        let results = jobs.into_iter().map(|(_, (address, connection, result))| {
             self.connections.extend(connection.map(|connection| (address.clone(), connection)));
             result
         });

@@ -119,7 +119,7 @@ impl<'c> Line<'c> {
                 (line.command, line.start) = (inner, line.words.len());
             } else if text.starts_with('-') && text.len() > 1 {
                 line.push_option(word, &text, &mut words);
-            } else if let Some(option) = line.address_option().filter(|_| is_address(&text)) {
+            } else if let Some(option) = line.address_option().filter(|_| line.is_address(&text)) {
                 let prefix = format!("--{}=", option.get_long().unwrap_or_default());
                 line.words.push(Word::Value { option, prefix, text: word });
             } else {
@@ -206,6 +206,17 @@ impl<'c> Line<'c> {
         address_of(self.command).filter(|arg| !arg.is_positional())
     }
 
+    /// Whether the first word of a command for the server is an address instead. A renamed command may look like `HOST:PORT`.
+    fn is_address(&self, word: &str) -> bool {
+        let is_named = self.host.is_some() || self.port.is_some() || self.has_address_option();
+        word.contains("://") || (!is_named && word.parse::<Address>().is_ok())
+    }
+
+    fn has_address_option(&self) -> bool {
+        let is_address = |option| Some(option) == self.address_option();
+        self.words.iter().any(|it| matches!(it, Word::Value { option, .. } if is_address(*option)))
+    }
+
     fn positionals(&self) -> usize {
         self.words.iter().filter(|word| matches!(word, Word::Positional(_))).count()
     }
@@ -231,11 +242,7 @@ impl<'c> Line<'c> {
         let text = OsString::from(join(self.host.as_deref(), self.port.as_deref())?);
         let twice = || Err("Give the address once: as ADDRESS, or with -h and -p.".to_owned());
         let Some(index) = self.command.get_positionals().position(|it| it == arg) else {
-            if self
-                .words
-                .iter()
-                .any(|it| matches!(it, Word::Value { option, .. } if *option == arg))
-            {
+            if self.has_address_option() {
                 return twice();
             }
             let prefix = format!("--{}=", arg.get_long().unwrap_or_default());
@@ -288,11 +295,6 @@ impl<'c> Line<'c> {
     }
 }
 
-/// Whether the first word of a command for the server is an address instead. No command is a number or contains a colon.
-fn is_address(word: &str) -> bool {
-    word.contains(':') || word.parse::<u16>().is_ok()
-}
-
 /// The address that `-h` and `-p` name.
 fn join(host: Option<&str>, port: Option<&str>) -> Result<String, String> {
     let host = host.unwrap_or("127.0.0.1");
@@ -302,8 +304,15 @@ fn join(host: Option<&str>, port: Option<&str>) -> Result<String, String> {
             Some(_) => Err("With -p, -h takes only a host name or an IP address.".to_owned()),
         };
     }
-    let port = port.map_or(Some(DEFAULT_PORT), |port| port.parse().ok().filter(|port| *port != 0));
-    let port = port.ok_or("-p takes a port from 1 to 65535.")?;
+    let port = match port.map(|port| (port, port.parse::<u16>())) {
+        None => DEFAULT_PORT,
+        Some((_, Ok(port @ 1..))) => port,
+        Some((text, _)) => {
+            // Other programs take a password after -p, so only a number is quoted.
+            let quoted = text.parse::<u32>().map(|it| format!(", not '{it}'")).unwrap_or_default();
+            return Err(format!("-p or --port takes a number from 1 to 65535{quoted}."));
+        }
+    };
     Ok(Address::new(host.trim_matches(['[', ']']), port).to_string())
 }
 

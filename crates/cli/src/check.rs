@@ -36,7 +36,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            eprintln!("{}: {error}", path.display());
+            crate::complain(&format!("{}: {error}", path.display()));
             refused(path, &error, arguments.fix)
         }
     }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 
 use crate::{address, complain};
-use crate::{check, cli, cluster, finish, geo, manual, memcached, tls_init, top, up};
+use crate::{check, cli, cluster, finish, geo, keys, manual, memcached, tls_init, top, up};
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
 
@@ -31,6 +31,8 @@ enum Command {
     Cli(cli::Arguments),
     /// Show what a server or a whole cluster is doing
     Top(top::Arguments),
+    /// Show which key prefixes fill a server or a cluster
+    Keys(keys::Arguments),
     /// Verify an RDB file, an append-only file, its manifest or a configuration file
     Check(check::Arguments),
     /// Create a CA and certificates for trying out TLS
@@ -102,6 +104,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         Command::Cli(arguments) => cli::run(arguments),
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Top(arguments) => finish(top::run(&arguments)),
+        Command::Keys(arguments) => finish(keys::run(&arguments)),
         Command::Check(arguments) => check::run(&arguments),
         Command::TlsInit(arguments) => finish(tls_init::run(&arguments)),
         Command::Completions { shell } => manual::print(&manual::completions(shell, self::tree())),

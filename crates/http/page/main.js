@@ -6,6 +6,7 @@ import { History } from "./history.js";
 import { charts } from "./panels/charts.js";
 import { bigKeys, hotKeys } from "./panels/keys.js";
 import { noLoss } from "./panels/no_loss.js";
+import { prefixes } from "./panels/prefixes.js";
 import { regions } from "./panels/regions.js";
 import { sizing } from "./panels/sizing.js";
 import { slots } from "./panels/slots.js";
@@ -18,7 +19,7 @@ import { shardsOf } from "./shards.js";
 /** @import { Panel, Status, View } from "./types" */
 
 /** @type {Panel[]} */
-const PANELS = [verdict, charts, zones, noLoss, regions, timeline, slots, sizing, hotKeys, bigKeys, slowCommands];
+const PANELS = [verdict, charts, zones, noLoss, regions, timeline, slots, sizing, prefixes, hotKeys, bigKeys, slowCommands];
 
 const INTERVAL_MS = 2000;
 const HIDDEN_INTERVAL_MS = 15_000;

@@ -47,6 +47,26 @@ export interface KeyStats {
   is_scanned: boolean;
 }
 
+export interface PrefixRow {
+  prefix: string;
+  db: number | null;
+  depth: number;
+  keys: number;
+  bytes: number;
+  byte_share: number;
+  byte_share_error: number;
+  no_ttl_share: number | null;
+  idle: { p50_below_seconds: number | null } | null;
+  per_second?: { hits: number; misses: number; evictions: number };
+}
+
+export interface Prefixes {
+  prefixes: PrefixRow[];
+  samples: number;
+  missing_shards: number;
+  is_pending: boolean;
+}
+
 export interface SlowCommand {
   time_s: number;
   micros: number;
@@ -84,6 +104,7 @@ export interface Status {
   notice: string | null;
   denied: string[];
   details: Record<string, Details | undefined>;
+  prefixes: Prefixes | null;
   events: TimelineEvent[];
 }
 

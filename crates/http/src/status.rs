@@ -4,6 +4,7 @@
 mod details;
 pub(crate) mod local;
 mod pools;
+mod prefixes;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,6 +15,7 @@ use serde::Serialize;
 
 use self::details::{Details, QUESTIONS};
 pub(crate) use self::pools::Pools;
+use self::prefixes::Prefixes;
 use crate::access::Admitted;
 use crate::host::{Host, Proof, Viewer};
 use crate::timeline::Event;
@@ -32,6 +34,7 @@ struct Status<'s> {
     /// The commands that the viewer may not run.
     denied: Vec<String>,
     details: BTreeMap<String, Details>,
+    prefixes: Option<Prefixes>,
     events: Vec<Event>,
 }
 
@@ -60,10 +63,11 @@ pub(crate) fn read(host: &dyn Host, pools: &Pools, request: Request) -> Option<S
         Ok(survey) => (survey.unwrap_or(own), None),
         Err(reason) => (own, Some(format!("The other nodes were not asked: {reason}."))),
     };
-    others.insert(survey.seed, QUESTIONS.map(|question| viewer.read(question)));
-    let details = others.into_iter().filter_map(|(id, replies)| {
-        Some((id.to_string(), Details::new(survey.info(id)?, &replies, host, viewer)))
+    others.insert(survey.seed, ask_self(&survey, viewer));
+    let details = others.iter().filter_map(|(id, answer)| {
+        Some((id.to_string(), Details::new(survey.info(*id)?, &answer.replies, host, viewer)))
     });
+    let samples = others.iter().filter_map(|(id, answer)| Some((*id, answer.samples.as_ref()?)));
     let denied = QUESTIONS.iter().filter(|question| !viewer.may_run(question));
     let status = Status {
         time_ms: request.time_ms,
@@ -73,6 +77,7 @@ pub(crate) fn read(host: &dyn Host, pools: &Pools, request: Request) -> Option<S
         notice,
         denied: denied.map(|question| details::command_name(question)).collect(),
         details: details.collect(),
+        prefixes: Prefixes::new(&survey, &samples.collect::<Vec<_>>(), viewer),
         events: if has_verdict { request.events } else { Vec::new() },
     };
     serde_json::to_string(&status).ok()
@@ -81,12 +86,27 @@ pub(crate) fn read(host: &dyn Host, pools: &Pools, request: Request) -> Option<S
 /// A node's replies to [`QUESTIONS`]; `None` for a command that was not sent or failed.
 type Replies = [Option<Value>; QUESTIONS.len()];
 
+/// All that one node has replied.
+struct Answer {
+    replies: Replies,
+    /// The reply to [`prefixes::question`].
+    samples: Option<Value>,
+}
+
+fn ask_self(survey: &Survey, viewer: &dyn Viewer) -> Answer {
+    let replies = QUESTIONS.map(|question| viewer.read(question));
+    let question = prefixes::question(survey, survey.seed, details::key_stats_reply(&replies));
+    let samples = question
+        .and_then(|words| viewer.read(&words.iter().map(String::as_str).collect::<Vec<_>>()));
+    Answer { replies, samples }
+}
+
 /// Surveys all nodes, and collects the replies of all but this one.
 fn survey_all(
     host: &dyn Host,
     pools: &Pools,
     request: &Request,
-    replies: &mut BTreeMap<NodeId, Replies>,
+    replies: &mut BTreeMap<NodeId, Answer>,
 ) -> Result<Survey, String> {
     let Admitted { viewer, credentials } = &request.admitted;
     if viewer.proof() == Proof::Certificate {
@@ -112,13 +132,13 @@ fn survey_all(
     })
 }
 
-fn ask_others(pool: &mut Pool, survey: &Survey, viewer: &dyn Viewer) -> Vec<(NodeId, Replies)> {
+fn ask_others(pool: &mut Pool, survey: &Survey, viewer: &dyn Viewer) -> Vec<(NodeId, Answer)> {
     let nodes = survey.layout.nodes.iter().filter(|node| node.id != survey.seed);
     let nodes: Vec<_> = nodes.filter_map(|node| Some((node, survey.info(node.id)?))).collect();
     let addresses: Vec<Address> = nodes.iter().map(|(node, _)| node.address.clone()).collect();
     let allowed = QUESTIONS.map(|question| viewer.may_run(question));
-    let answers = pool.each(&addresses, |connection| {
-        let info = nodes.iter().find(|(node, _)| node.address == *connection.address());
+    let answers = pool.each_numbered(&addresses, |number, connection| {
+        let info = nodes.get(number);
         let mut replies = Replies::default();
         for ((question, reply), is_allowed) in QUESTIONS.iter().zip(&mut replies).zip(allowed) {
             // An unknown command would show in the node's error counts on every refresh.
@@ -127,7 +147,14 @@ fn ask_others(pool: &mut Pool, survey: &Survey, viewer: &dyn Viewer) -> Vec<(Nod
                     connection.pipeline(&[question.to_vec()])?.pop().filter(|it| !it.is_error());
             }
         }
-        Ok(replies)
+        let key_stats = details::key_stats_reply(&replies);
+        let samples = match info
+            .and_then(|(node, _)| prefixes::question(survey, node.id, key_stats))
+        {
+            Some(question) => connection.pipeline(&[question])?.pop().filter(|it| !it.is_error()),
+            None => None,
+        };
+        Ok(Answer { replies, samples })
     });
     let answers = nodes.iter().zip(answers);
     answers.filter_map(|((node, _), replies)| Some((node.id, replies.ok()?))).collect()

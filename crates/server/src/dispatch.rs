@@ -5,6 +5,7 @@ pub mod admission;
 pub mod audit;
 pub mod forwarding;
 pub mod gates;
+mod lookups;
 pub mod outcome;
 pub mod queue;
 pub mod recorder;

@@ -290,7 +290,7 @@ fn keep_running(server: &Arc<Server>, signalled: &AtomicUsize, mut memcached: Op
         rounds = rounds.wrapping_add(1);
         if rounds.is_multiple_of(10) {
             save::tick(&**server);
-            server.key_stats.hot.tick(std::time::Instant::now());
+            server.key_stats.tick(std::time::Instant::now());
             server.certificates.look(&server.config(), &server.listeners);
         }
         lifecycle::tick(&**server);

@@ -230,6 +230,7 @@ pub const LONG: Tier = Tier {
         timed(step("bad-input", &[REDIS_74], &[Check("bad-input")])),
         timed(step("disk-faults", &[], &[Check("faults --count 25|50")])),
         timed(step("partitions", &[Need::Namespaces], &[Check("partitions --faults 20|100")])),
+        timed(step("key-prefixes", &[], &[Check("key-prefixes")])),
         timed(step("endure", &[], &[Check("endure")])),
         timed(step(
             "client-crate",

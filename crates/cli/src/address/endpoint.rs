@@ -124,12 +124,13 @@ fn decode(text: &str) -> Result<String, &'static str> {
     decoded.map(String::from).map_err(|_| "is not UTF-8 after decoding; write % itself as %25")
 }
 
-/// Masks the login and the query of each URL in a message.
+/// Masks the login and the query of each URL in a message. A URL that was taken for a path may have lost a slash.
 pub fn redact(text: &str) -> String {
-    let mut parts = text.split("://");
+    let mut parts = text.split(":/");
     let mut masked = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        masked += "://";
+        masked += if part.starts_with('/') { "://" } else { ":/" };
+        let part = part.strip_prefix('/').unwrap_or(part);
         let line = part.lines().next().unwrap_or_default();
         let rest = match line.rfind('@').and_then(|at| part.get(at..)) {
             Some(rest) => {

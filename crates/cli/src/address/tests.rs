@@ -29,6 +29,7 @@ fn all_forms_become_host_and_port() {
         ("cli -cp 1 set -h redis://a", "--url=127.0.0.1:1 -c set -h redis://a"),
         ("cli a:1 -3 get b:2", "--url=a:1 -3 get b:2"),
         ("cli -u redis://a/2 ping", "--login-url=redis://a/2 --db=2 -u a:6379 ping"),
+        ("cli -p 1 renamed:2", "--url=127.0.0.1:1 renamed:2"),
         ("cluster status -h", "status --help"),
         ("cluster -h status", "--help status"),
         ("check -h", "-h"),
@@ -41,7 +42,7 @@ fn all_forms_become_host_and_port() {
 fn contradictions_are_refused() {
     for (line, expected) in [
         ("cluster status a:1 -p 2", "Give the address once"),
-        ("cli -p 2 a:1 ping", "Give the address once"),
+        ("cli -p 2 redis://a ping", "Give the address once"),
         ("top -h a:1 -p 2", "-h takes only a host"),
         ("top -p 0", "from 1 to 65535"),
         ("top -p", "from 1 to 65535"),

@@ -8,6 +8,7 @@
     reason = "a test stops where it is surprised"
 )]
 
+mod address_forms;
 mod addresses;
 mod backup;
 mod beside;
@@ -26,6 +27,7 @@ mod forwarding;
 mod full_cache;
 mod harness;
 mod http;
+mod key_prefixes;
 mod large_values;
 mod manual;
 mod memcached;

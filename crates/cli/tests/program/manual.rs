@@ -104,7 +104,7 @@ fn help_and_wrong_arguments_have_their_exit_statuses() {
     for (line, status, part) in [
         ("up --shards 0", 1, "1..=1000"),
         ("up --port 70000", 1, "65535"),
-        ("top 7000", 1, "'7000'"),
+        ("top nowhere", 1, "'nowhere'"),
         ("top -p", 1, "--port"),
         ("top -p 1 -p 0", 1, "'0'"),
         ("top -a -secret --cacertdir x", 1, "--cacert is for --tls"),

@@ -37,7 +37,7 @@ impl Authority {
 /// A server with TLS on a port of its own, beside the plain one.
 pub struct Encrypted {
     pub server: Server,
-    port: u16,
+    pub port: u16,
     pub folder: Folder,
     authority: Authority,
 }

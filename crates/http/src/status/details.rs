@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use larder_admin::keys::printable;
 use larder_admin::replies::{field, field_text, items, text};
 use larder_admin::{Info, Value};
 use serde::Serialize;
@@ -81,6 +82,12 @@ pub fn command_name(question: &[&str]) -> String {
 /// Whether a node with this INFO has a question's command.
 pub fn is_known(question: &[&str], info: &Info) -> bool {
     question != ["KEYSTATS"] || info.number("http_port").is_some()
+}
+
+/// A node's reply to KEYSTATS.
+pub fn key_stats_reply(replies: &Replies) -> Option<&Value> {
+    let [_, _, keys, _] = replies;
+    keys.as_ref()
 }
 
 impl Details {
@@ -178,36 +185,16 @@ fn slow_command(entry: &Value, viewer: &dyn Viewer) -> Option<SlowCommand> {
     })
 }
 
-fn number(value: &Value) -> Option<f64> {
+/// An integer, or a double in the form of RESP2.
+pub fn number(value: &Value) -> Option<f64> {
     let number =
         value.as_integer().map(|number| number as f64).or_else(|| text(value).parse().ok());
     number.filter(|number| number.is_finite())
 }
 
-/// Any bytes as text that shows all of them. Control characters and those that reorder or hide text are escaped.
-fn printable(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            match letter {
-                '"' | '\'' => text.push(letter),
-                _ => text.extend(letter.escape_debug()),
-            }
-        }
-        text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn names_show_every_byte() {
-        let name = ["größe:\"<b>\"\n\u{202e}\\".as_bytes(), b"\xff"].concat();
-        assert_eq!(printable(&name), r#"größe:"<b>"\n\u{202e}\\\xff"#);
-    }
 
     #[test]
     fn histograms_are_added_up_without_the_uncounted_commands() {

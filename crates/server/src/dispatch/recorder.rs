@@ -10,8 +10,11 @@ use larder_engine::registry::Entry;
 
 use crate::blocking::Waiter;
 use crate::client::session::Session;
+use crate::dispatch::lookups;
 use crate::request::Request;
 use crate::server::Server;
+use crate::telemetry::hot_keys;
+use crate::telemetry::key_events::Kind;
 use crate::telemetry::stats::{CommandStats, Stats};
 
 /// Where it is written.
@@ -80,19 +83,40 @@ impl CommandRecorder<'_> {
         }
     }
 
-    /// Counts a command for the slot statistics and the hot keys. The commands that a script calls count in its place.
+    /// Counts a command for the slot statistics, the hot keys, and the hits and misses by name. The commands that a script calls
+    /// count in its place.
     #[cold]
     fn count_keys(&self, session: &Session, ran: CompletedCommand<'_>) {
-        if ran.entry.command.group == Group::Scripting {
+        let (hot, events) = (&self.server.key_stats.hot, &self.server.key_stats.events);
+        let only_lookup = if events.is_on() { lookups::only_lookup(self.stats) } else { None };
+        let (is_sampled, by_slot) =
+            (hot.samples(self.stats.commands), self.server.slot_stats.is_on());
+        if !(is_sampled || by_slot) || ran.entry.command.group == Group::Scripting {
             return;
         }
         let request = Request::resolve(&self.server.keyspace, ran.entry, ran.args, None);
-        let hot = &self.server.key_stats.hot;
-        if !request.keys.is_empty() && hot.samples(self.stats.commands) {
+        if is_sampled && !request.keys.is_empty() {
+            if events.is_on() && !ran.failed {
+                self.count_reads(
+                    session,
+                    &request,
+                    &lookups::results(&request, only_lookup, ran.reply),
+                );
+            }
             hot.count(session.db, request.keys.iter().map(|key| (key.name, key.at)));
         }
-        if self.server.slot_stats.is_on() {
+        if by_slot {
             self.count_for_slot(&ran, &request);
+        }
+    }
+
+    /// Records the hits and misses of a sampled request, or of some of its keys if they are many.
+    fn count_reads(&self, session: &Session, request: &Request<'_>, results: &[Kind]) {
+        let stats = &self.server.key_stats;
+        let step = results.len().div_ceil(hot_keys::KEYS_MAX).max(1);
+        let first = usize::try_from(self.stats.commands % step as u64).unwrap_or(0);
+        for (key, kind) in request.keys.iter().zip(results).skip(first).step_by(step) {
+            stats.events.count_read(session.db, key.name, *kind, stats.hot.weight() * step as u64);
         }
     }
 

@@ -1,4 +1,5 @@
-//! Scans the keyspace for big keys on a thread of its own, but only while somebody asks for them. It changes no key.
+//! Scans the keyspace for big keys, and draws samples of all keys, on a thread of its own. It runs only while somebody asks for
+//! them, and changes no key.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -7,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use larder_store::{DbIndex, RecordRef};
 
+use crate::observe::key_sample;
 use crate::observe::snapshot::TABLE_BYTES_PER_KEY;
 use crate::server::Server;
 use crate::system::clock::now;
 use crate::system::log::warning;
-use crate::telemetry::big_keys::Sizes;
+use crate::telemetry::big_keys::{Sample, Sizes};
 
 /// The scan ends when nobody has asked for this long.
 const LINGER: Duration = Duration::from_secs(60);
@@ -24,6 +26,8 @@ const REST_FACTOR: u32 = 200;
 const REST_MAX: Duration = Duration::from_millis(250);
 /// The time between two passes.
 const PAUSE: Duration = Duration::from_secs(3);
+/// A sample serves this long before another one is drawn.
+const SAMPLE_AGE: Duration = Duration::from_secs(3);
 
 /// What the scan has found so far. It starts the scan if that is not running.
 pub fn read(server: &Server) -> Arc<Sizes> {
@@ -40,10 +44,35 @@ pub fn read(server: &Server) -> Arc<Sizes> {
     Arc::clone(&state.found)
 }
 
+/// The latest sample of all keys, once there is one. It has the scan's thread renew the sample.
+pub fn sample(server: &Server) -> Option<Arc<Sample>> {
+    read(server);
+    let mut state = server.key_stats.big.0.lock();
+    state.wants_sample = true;
+    state.sample.as_ref().map(|(sample, _)| Arc::clone(sample))
+}
+
+fn renew_sample(server: &Server) {
+    let state = &server.key_stats.big.0;
+    let is_due = {
+        let state = state.lock();
+        state.wants_sample && state.sample.as_ref().is_none_or(|(_, at)| at.elapsed() >= SAMPLE_AGE)
+    };
+    if is_due {
+        let sample = Arc::new(key_sample::draw(server));
+        let mut state = state.lock();
+        (state.wants_sample, state.sample) = (false, Some((sample, Instant::now())));
+    }
+}
+
 fn run(server: &Server) {
     while let Some(sizes) = pass(server) {
         server.key_stats.big.0.lock().found = Arc::new(sizes);
-        sleep(PAUSE);
+        let ended = Instant::now();
+        while ended.elapsed() < PAUSE {
+            renew_sample(server);
+            sleep(REST_MAX);
+        }
         if !goes_on(server, None) {
             return;
         }
@@ -74,6 +103,7 @@ fn pass(server: &Server) -> Option<Sizes> {
                 if began.elapsed() >= BURST {
                     goes_on(server, Some(&sizes.borrow())).then_some(())?;
                     sleep((began.elapsed() * REST_FACTOR).min(REST_MAX));
+                    renew_sample(server);
                     began = Instant::now();
                 }
             }

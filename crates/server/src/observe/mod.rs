@@ -7,6 +7,7 @@ mod caching;
 pub mod collect;
 mod forwarding;
 pub mod info;
+mod key_sample;
 pub mod key_scan;
 pub mod lists;
 pub mod memcached;

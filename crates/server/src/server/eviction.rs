@@ -88,6 +88,9 @@ impl Server {
                 gone = gone.saturating_add(bytes);
                 usual_bytes = usual_bytes - usual_bytes / 8 + bytes / 8;
                 self.evictions.note(eviction, victim.idle_ms);
+                if self.key_stats.events.is_on() {
+                    self.key_stats.events.count_eviction(victim.db, &victim.key);
+                }
             } else if view.tally.expired == 0 {
                 vain += 1;
             }

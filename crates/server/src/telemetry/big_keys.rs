@@ -1,4 +1,4 @@
-//! The largest keys and the size of each range of slots, as a scan of the keyspace has found them. `observe::key_scan` scans.
+//! The largest keys, the size of each range of slots, and a sample of all keys, as `observe::key_scan` has found them.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -25,6 +25,32 @@ pub struct ScanState {
     pub wanted: Option<Instant>,
     /// The last complete pass, or the first one as far as it has come.
     pub found: Arc<Sizes>,
+    /// Whether a sample has been asked for since the last one was drawn.
+    pub wants_sample: bool,
+    /// The last sample, and when it was drawn.
+    pub sample: Option<(Arc<Sample>, Instant)>,
+}
+
+/// A uniform sample of a node's keys.
+pub struct Sample {
+    /// The keys in random order, so that the first ones are a uniform sample too.
+    pub keys: Vec<SampledKey>,
+    /// The number of keys that they were drawn from.
+    pub population: usize,
+}
+
+/// A key of a [`Sample`].
+pub struct SampledKey {
+    /// Its database.
+    pub db: DbIndex,
+    /// Its name, shortened as in the slow log.
+    pub name: Vec<u8>,
+    /// Its size, as MEMORY USAGE reports it.
+    pub bytes: usize,
+    /// Whether it expires.
+    pub has_ttl: bool,
+    /// Its idle time; `None` under an LFU policy.
+    pub idle_seconds: Option<u64>,
 }
 
 /// The result of one pass over the keyspace.

@@ -22,7 +22,7 @@ const SHIFT_MAX: u32 = 24;
 /// The share is halved whenever this many keys have been sampled within a second.
 const SAMPLES_MAX: u32 = 1024;
 /// A longer request has only so many of its keys sampled.
-const KEYS_MAX: usize = 32;
+pub const KEYS_MAX: usize = 32;
 const SETS: usize = 128;
 const WAYS: usize = 4;
 /// What is left of a count after a second, so the rates describe about the last ten seconds.
@@ -30,7 +30,7 @@ const FADE: f64 = 0.9;
 /// A key with fewer samples is most likely there by chance.
 const EVIDENCE_MIN: f64 = 2.5;
 /// Sampling that a request has switched on goes on this long.
-const LINGER: Duration = Duration::from_secs(60);
+pub const LINGER: Duration = Duration::from_secs(60);
 
 /// The sampler of a server.
 #[derive(Default)]
@@ -46,6 +46,8 @@ pub struct HotKeys {
 struct State {
     is_always_on: bool,
     passes_all: bool,
+    /// Hits and misses are recorded, which needs a look at the counters after every command.
+    records_events: bool,
     wanted: Option<Instant>,
     /// Present while sampling is on.
     counts: Option<Counts>,
@@ -97,7 +99,7 @@ pub struct Rates {
 
 /// Multiples of the golden ratio spread evenly over every residue class, so a repeating pattern of commands is sampled fairly.
 #[inline]
-fn ticket(command_number: u64) -> u64 {
+pub fn ticket(command_number: u64) -> u64 {
     command_number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
@@ -113,6 +115,18 @@ impl HotKeys {
     /// Whether that command is in the sample.
     pub fn samples(&self, command_number: u64) -> bool {
         ticket(command_number) < self.threshold.load(Ordering::Relaxed)
+    }
+
+    /// The number of commands that a sampled one stands for.
+    pub fn weight(&self) -> u64 {
+        u64::MAX.checked_div(self.threshold.load(Ordering::Relaxed)).unwrap_or(0)
+    }
+
+    /// Switches sampling on, and lets every command pass the gate, for as long as `key_events` records.
+    pub fn serve_events(&self, records_events: bool) {
+        let mut state = self.state.lock();
+        state.records_events = records_events;
+        self.apply(&mut state);
     }
 
     /// `is_always_on`: sampling does not wait for a request. `passes_all`: the slot statistics want to see every command.
@@ -155,13 +169,14 @@ impl HotKeys {
     }
 
     fn apply(&self, state: &mut State) {
-        let is_on = state.is_always_on || state.wanted.is_some();
+        let is_on = state.is_always_on || state.records_events || state.wanted.is_some();
         if is_on != state.counts.is_some() {
             state.counts = is_on.then(Counts::new);
         }
         let threshold = state.counts.as_ref().map_or(0, |counts| u64::MAX >> counts.shift);
         self.threshold.store(threshold, Ordering::Relaxed);
-        self.gate.store(if state.passes_all { u64::MAX } else { threshold }, Ordering::Relaxed);
+        let passes_all = state.passes_all || state.records_events;
+        self.gate.store(if passes_all { u64::MAX } else { threshold }, Ordering::Relaxed);
     }
 }
 

@@ -4,6 +4,7 @@ pub mod big_keys;
 pub mod commandlog;
 pub mod histogram;
 pub mod hot_keys;
+pub mod key_events;
 pub mod latency;
 pub mod monitor;
 pub mod recent_rates;
@@ -19,4 +20,15 @@ pub struct KeyStats {
     pub hot: hot_keys::HotKeys,
     /// The largest keys.
     pub big: big_keys::BigKeys,
+    /// Hits, misses and evictions with the names of their keys.
+    pub events: key_events::KeyEvents,
+}
+
+impl KeyStats {
+    /// Fades the counts, and ends sampling that nobody wants. To be called once a second.
+    pub fn tick(&self, now: std::time::Instant) {
+        self.events.tick(now);
+        self.hot.serve_events(self.events.is_on());
+        self.hot.tick(now);
+    }
 }

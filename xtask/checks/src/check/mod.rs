@@ -16,6 +16,7 @@ pub mod field_ttl;
 pub mod flips;
 pub mod forwarding;
 pub mod installed;
+pub mod key_prefixes;
 pub mod manifests;
 pub mod memcached;
 pub mod monitoring;

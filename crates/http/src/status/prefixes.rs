@@ -1,0 +1,121 @@
+//! The page's tree of key prefixes. The nodes send samples of keys and events instead of finished trees, so that the viewer's
+//! permissions on this node can be applied to each name.
+
+use larder_admin::keys::{Breakdown, Event, Measured, Tree};
+use larder_admin::replies::{field, items, text};
+use larder_admin::{Survey, Value};
+use larder_cluster::NodeId;
+use serde::Serialize;
+
+use super::details::number;
+use crate::host::Viewer;
+
+/// All nodes together send about so many keys, and so many events, for one refresh.
+const SAMPLES: usize = 8192;
+const SAMPLES_PER_NODE_MIN: usize = 64;
+const LEVELS: usize = 3;
+
+/// The tree, and what it covers.
+#[derive(Serialize)]
+pub struct Prefixes {
+    #[serde(flatten)]
+    breakdown: Breakdown,
+    /// The sampled keys that the viewer may read.
+    samples: usize,
+    /// The shards whose keys are not included.
+    missing_shards: usize,
+    /// Some node has not drawn its first sample yet.
+    is_pending: bool,
+}
+
+/// The command that asks a node for its samples; `None` if its reply to KEYSTATS does not offer them.
+pub fn question(survey: &Survey, id: NodeId, key_stats: Option<&Value>) -> Option<Vec<String>> {
+    field(key_stats?, "sample-max")?;
+    let part = |nodes: usize| (SAMPLES / nodes.max(1)).max(SAMPLES_PER_NODE_MIN);
+    let keys = if holds_keys(survey, id) { part(shards(survey)) } else { 0 };
+    let events = part(survey.layout.nodes.len());
+    Some(vec!["KEYSTATS".into(), "SAMPLE".into(), keys.to_string(), events.to_string()])
+}
+
+/// Replicas serve reads, but their keys are copies. They count only where the page knows no primary.
+fn holds_keys(survey: &Survey, id: NodeId) -> bool {
+    let mut owners = survey.layout.owners().peekable();
+    if owners.peek().is_none() { id == survey.seed } else { owners.any(|owner| owner.id == id) }
+}
+
+fn shards(survey: &Survey) -> usize {
+    survey.layout.owners().count().max(1)
+}
+
+impl Prefixes {
+    /// Adds up the nodes' replies to their [`question`]; `None` without any.
+    pub fn new(
+        survey: &Survey,
+        replies: &[(NodeId, &Value)],
+        viewer: &dyn Viewer,
+    ) -> Option<Prefixes> {
+        let (mut tree, mut samples, mut is_pending) = (Tree::default(), 0, false);
+        let mut missing_shards = shards(survey);
+        for (id, reply) in replies {
+            let figure = |name| field(reply, name).and_then(number);
+            let list = |name| field(reply, name).map_or(&[][..], items).iter();
+            let visible = |name| list(name).filter_map(|entry| Entry::read(entry, viewer));
+            if holds_keys(survey, *id) {
+                missing_shards = missing_shards.saturating_sub(1);
+                is_pending |= figure("key-weight").is_none();
+            }
+            let weight = figure("key-weight").unwrap_or(0.0);
+            for entry in visible("keys") {
+                if let Some(key) = entry.measured() {
+                    tree.add_key(entry.db.into(), entry.name, key, weight);
+                    samples += 1;
+                }
+            }
+            let seconds = figure("seconds").filter(|seconds| *seconds > 0.0);
+            for entry in visible("events") {
+                if let Some(((event, weight), seconds)) = entry.event().zip(seconds) {
+                    tree.add_event(entry.db.into(), entry.name, event, weight / seconds);
+                }
+            }
+        }
+        let breakdown = tree.breakdown(LEVELS);
+        (!replies.is_empty()).then_some(Prefixes { breakdown, samples, missing_shards, is_pending })
+    }
+}
+
+/// A sampled key or event that the viewer may see.
+struct Entry<'r> {
+    name: &'r [u8],
+    db: u8,
+    figures: &'r [Value],
+}
+
+impl<'r> Entry<'r> {
+    fn read(entry: &'r Value, viewer: &dyn Viewer) -> Option<Entry<'r>> {
+        let [name, db, figures @ ..] = items(entry) else { return None };
+        let (name, db) = (name.as_bytes()?, u8::try_from(db.as_integer()?).ok()?);
+        viewer.may_see_key(db, name).then_some(Entry { name, db, figures })
+    }
+
+    fn measured(&self) -> Option<Measured> {
+        let whole = |value: &Value| u64::try_from(value.as_integer()?).ok();
+        let [bytes, has_ttl, idle, ..] = self.figures else { return None };
+        Some(Measured {
+            bytes: whole(bytes)?,
+            has_ttl: whole(has_ttl)? == 1,
+            idle_seconds: whole(idle),
+        })
+    }
+
+    /// The event, and the number of events that it stands for.
+    fn event(&self) -> Option<(Event, f64)> {
+        let [kind, weight, ..] = self.figures else { return None };
+        let event = match text(kind) {
+            "hit" => Event::Hit,
+            "miss" => Event::Miss,
+            "eviction" => Event::Eviction,
+            _ => return None,
+        };
+        Some((event, number(weight)?))
+    }
+}
