@@ -115,6 +115,11 @@ fn the_status_covers_all_nodes_and_the_timeline_records_a_move_and_a_failover() 
         repeat(&mut second, "GET foo", 100);
         keys(&seen(), "hot") == ["foo"]
     });
+    until("the misses of another node reach the tree of prefixes", || {
+        repeat(&mut second, "GET foo", 100);
+        let tree = seen()["prefixes"].take();
+        tree["missing_shards"] == 0 && tree["prefixes"][0]["prefix"] == "foo"
+    });
     assert_eq!(seen()["survey"]["verdict"], "at risk");
     let metrics = nodes[0].get_as(":secret", "/metrics").1;
     assert!(
