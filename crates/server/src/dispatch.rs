@@ -6,6 +6,7 @@ pub mod audit;
 pub mod forwarding;
 pub mod gates;
 pub mod limits;
+mod lookups;
 pub mod outcome;
 pub mod queue;
 pub mod recorder;

@@ -8,6 +8,7 @@
     reason = "a test stops where it is surprised"
 )]
 
+mod address_forms;
 mod addresses;
 mod backup;
 mod beside;
@@ -28,6 +29,7 @@ mod full_cache;
 mod harness;
 mod held_settings;
 mod http;
+mod key_prefixes;
 mod large_values;
 mod manual;
 mod memcached;
