@@ -46,6 +46,18 @@ impl Info {
         self.text(name).parse().ok()
     }
 
+    /// The fields whose names have this prefix, each by the rest of its name, with one numeric part. An example is the
+    /// `calls` of `cmdstat_`.
+    pub fn figures<'a>(
+        &'a self,
+        prefix: &'a str,
+        figure: &'a str,
+    ) -> impl Iterator<Item = (&'a str, u64)> {
+        self.0.iter().filter_map(move |(name, line)| {
+            Some((name.strip_prefix(prefix)?, part(line, figure)?.parse().ok()?))
+        })
+    }
+
     /// The number of keys in all databases.
     #[must_use]
     pub fn keys(&self) -> u64 {
@@ -89,6 +101,8 @@ impl Info {
             .filter_map(|line| {
                 Some(Address::new(part(line, "ip")?, part(line, "port")?.parse().ok()?))
             })
+            // A tool that reads the replication stream listens on no port.
+            .filter(Address::is_known)
             .collect()
     }
 

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 
 use crate::{address, complain};
-use crate::{check, cli, cluster, finish, geo, manual, memcached, tls_init, top, up};
+use crate::{check, cli, cluster, finish, geo, import, manual, memcached, tls_init, top, up};
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
 
@@ -31,6 +31,10 @@ enum Command {
     Cli(cli::Arguments),
     /// Show what a server or a whole cluster is doing
     Top(top::Arguments),
+    /// Copy the data of a running Redis, Valkey, Larder or memcached, and follow its changes
+    Import(Box<import::ImportArguments>),
+    /// Name the keys that differ between two servers or clusters
+    Compare(Box<import::CompareArguments>),
     /// Verify an RDB file, an append-only file, its manifest or a configuration file
     Check(check::Arguments),
     /// Create a CA and certificates for trying out TLS
@@ -102,6 +106,8 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         Command::Cli(arguments) => cli::run(arguments),
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Top(arguments) => finish(top::run(&arguments)),
+        Command::Import(arguments) => import::import(&arguments),
+        Command::Compare(arguments) => import::compare(&arguments),
         Command::Check(arguments) => check::run(&arguments),
         Command::TlsInit(arguments) => finish(tls_init::run(&arguments)),
         Command::Completions { shell } => manual::print(&manual::completions(shell, self::tree())),

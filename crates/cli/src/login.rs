@@ -55,15 +55,6 @@ impl Login {
         self.access_with(self.login_url.as_ref())
     }
 
-    /// Like [`Login::access`], for a subcommand whose servers have different logins.
-    ///
-    /// # Errors
-    /// Those of [`Login::access`].
-    #[allow(dead_code)]
-    pub fn access_to(&self, endpoint: &Endpoint) -> Result<Access, String> {
-        self.access_with(Some(endpoint))
-    }
-
     /// Options override the URL, and the URL overrides the environment.
     fn access_with(&self, url: Option<&Endpoint>) -> Result<Access, String> {
         for secret in self.pass.iter().chain(&self.key_pass) {

@@ -13,6 +13,7 @@ mod geo;
 mod hints;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 mod hosts;
+mod import;
 mod login;
 mod manual;
 mod memcached;

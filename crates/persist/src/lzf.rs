@@ -76,6 +76,45 @@ fn repeat(span: &mut [u8], mut filled: usize) {
     }
 }
 
+/// Restores a string of any length piece by piece, keeping only the bytes that references can reach.
+#[derive(Default)]
+pub(crate) struct Expander {
+    text: Vec<u8>,
+    /// The bytes at the start of `text` that have been handed out.
+    old: usize,
+}
+
+impl Expander {
+    /// Expands whole runs from the front of `packed` until it has `wanted` bytes, and returns the bytes. `None` if a
+    /// reference is invalid.
+    pub(crate) fn expand(&mut self, packed: &mut &[u8], wanted: usize) -> Option<&[u8]> {
+        self.text.drain(..self.text.len().saturating_sub(DISTANCE_MAX));
+        self.old = self.text.len();
+        while self.text.len() - self.old < wanted
+            && let Some((&control, after)) = packed.split_first()
+        {
+            let head = usize::from(control);
+            let (len, low, after) = match (head >> 5, after) {
+                (0, _) => {
+                    let Some((run, after)) = after.split_at_checked(head + 1) else { break };
+                    self.text.extend_from_slice(run);
+                    *packed = after;
+                    continue;
+                }
+                (7, [more, low, after @ ..]) => (9 + usize::from(*more), low, after),
+                (short @ 1..7, [low, after @ ..]) => (2 + short, low, after),
+                _ => break,
+            };
+            let distance = ((head & 0x1f) << 8 | usize::from(*low)) + 1;
+            let from = self.text.len().checked_sub(distance)?;
+            self.text.resize(self.text.len() + len, 0);
+            repeat(self.text.get_mut(from..)?, distance);
+            *packed = after;
+        }
+        self.text.get(self.old..)
+    }
+}
+
 /// Compresses texts one after the other, keeping its table.
 pub struct Compressor {
     /// Where three bytes with this hash were seen last, plus 1.

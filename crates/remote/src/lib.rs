@@ -319,7 +319,29 @@ impl Connection {
         self.received.get(self.consumed..).unwrap_or_default()
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    /// Whether there are bytes to read within `at_most`.
+    ///
+    /// # Errors
+    /// The connection fails.
+    pub fn has_input(&mut self, at_most: Duration) -> Result<bool, Error> {
+        if !self.unread().is_empty() {
+            return Ok(true);
+        }
+        match self.wait_for_input(at_most) {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => Ok(false),
+            Err(error) => {
+                self.is_broken = true;
+                Err(self.error(error.into()))
+            }
+        }
+    }
+
+    /// Sends commands that are already encoded, without waiting for their replies.
+    ///
+    /// # Errors
+    /// The connection fails.
+    pub fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         if self.is_broken {
             return Err(self.error(Cause::Closed));
         }
@@ -386,12 +408,24 @@ fn time_left(begun: Instant, timeout: Duration) -> io::Result<Duration> {
 /// The bytes that follow the last reply, such as the snapshot after SYNC. A closed connection is an error, not an end.
 impl io::Read for Connection {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.unread().is_empty() {
-            self.wait_for_input(self.timeout).inspect_err(|_| self.is_broken = true)?;
-        }
-        let count = self.unread().read(buffer)?;
+        let count = io::BufRead::fill_buf(self)?.read(buffer)?;
         self.consumed += count;
         Ok(count)
+    }
+}
+
+impl io::BufRead for Connection {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.unread().is_empty() {
+            // Readers may ask again after an error, and must not wait for the timeout each time.
+            let timeout = if self.is_broken { Duration::ZERO } else { self.timeout };
+            self.wait_for_input(timeout).inspect_err(|_| self.is_broken = true)?;
+        }
+        Ok(self.unread())
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.consumed += count;
     }
 }
 

@@ -6,7 +6,7 @@
 mod checks;
 mod region;
 mod source;
-mod values;
+pub mod values;
 mod whole;
 
 use std::collections::BTreeMap;

@@ -20,7 +20,7 @@ const NEVER_EXPIRED: Millis = Millis(0);
 pub type Words = Vec<Vec<u8>>;
 
 /// How large a value is.
-pub struct Size {
+pub(super) struct Size {
     /// The bytes of its strings, which any server must store.
     pub bytes: usize,
     /// The longest argument that its commands need.
@@ -61,11 +61,11 @@ impl Size {
     }
 }
 
-pub fn has_expired(entry: &Entry, now: Millis) -> bool {
+pub(super) fn has_expired(entry: &Entry, now: Millis) -> bool {
     entry.deadline.is_some_and(|deadline| deadline <= now)
 }
 
-pub fn has_field_ttl(value: &Value) -> bool {
+pub(super) fn has_field_ttl(value: &Value) -> bool {
     matches!(value.as_ref(), ValueRef::Hash(hash) if hash.earliest_expiry().is_some())
 }
 
@@ -120,7 +120,7 @@ pub fn commands(entry: &Entry) -> Result<Vec<Words>, String> {
 }
 
 /// The command that counts a collection after its last piece, and the reply if no piece is missing.
-pub struct LengthCheck {
+pub(super) struct LengthCheck {
     pub position: usize,
     pub length: usize,
 }

@@ -51,13 +51,7 @@ impl Conduct {
         let timeout = Duration::from_secs(self.timeout.into());
         let options =
             Options { dry_run: self.dry_run, timeout, key_by_key: false, saves_files: true };
-        let console = Console {
-            says_yes: self.yes,
-            is_terminal: io::stdout().is_terminal(),
-            printed: Instant::now(),
-            shows_progress: false,
-        };
-        (options, Box::new(console))
+        (options, Box::new(Console::new(self.yes)))
     }
 
     /// Runs a command against the cluster of `seed`, and reports how it ended.
@@ -138,7 +132,7 @@ pub fn say(text: &str) {
 }
 
 /// Names and error texts come from the nodes, and must not control the terminal.
-fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     text.replace(|it: char| it.is_control() && it != '\n', "?")
 }
 
@@ -154,7 +148,17 @@ pub fn ask_new_password() -> Result<String, String> {
     Ok(password)
 }
 
+/// The terminal, for a command that asks nothing.
+pub fn reporter() -> impl Operator {
+    Console::new(false)
+}
+
 impl Console {
+    fn new(says_yes: bool) -> Console {
+        let is_terminal = io::stdout().is_terminal();
+        Console { says_yes, is_terminal, printed: Instant::now(), shows_progress: false }
+    }
+
     fn write(text: &str) {
         let _ = write!(io::stdout(), "{text}").and_then(|()| io::stdout().flush());
     }

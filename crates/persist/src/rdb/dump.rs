@@ -11,7 +11,7 @@ use super::{Error, Reason, Version, code, decode, opcode};
 use crate::crc64::Crc64;
 
 /// Version and checksum, at the end.
-const FOOTER_BYTES: usize = 10;
+pub(super) const FOOTER_BYTES: usize = 10;
 
 /// Why a payload is refused; the words are Redis's.
 #[derive(Debug, thiserror::Error)]
@@ -86,10 +86,14 @@ pub fn with_note(mut payload: Vec<u8>, note: Note) -> Vec<u8> {
 }
 
 fn with_footer(mut bytes: Vec<u8>, version: Version) -> Vec<u8> {
-    bytes.extend_from_slice(&version.number().to_le_bytes());
-    let checksum = Crc64::of(&bytes);
-    bytes.extend_from_slice(&checksum.to_le_bytes());
+    append_footer(&mut bytes, version);
     bytes
+}
+
+pub(super) fn append_footer(bytes: &mut Vec<u8>, version: Version) {
+    bytes.extend_from_slice(&version.number().to_le_bytes());
+    let checksum = Crc64::of(bytes);
+    bytes.extend_from_slice(&checksum.to_le_bytes());
 }
 
 /// The number of the version that a payload says it is of; `None` if it is too short to say.

@@ -169,12 +169,22 @@ impl<R: BufRead> Input<R> {
         let len = len.ok_or(Error { offset, reason: Reason::Invalid("text longer than 2 GiB") })?;
         bytes.clear();
         bytes.reserve_exact(len.min(TRUST_BYTES));
-        while bytes.len() < len {
-            let left = len - bytes.len();
-            self.piece(left, |piece| bytes.extend_from_slice(piece))
-                .map_err(|error| moved(error, offset))?;
-        }
+        self.append(&mut bytes, len)?;
         Ok(bytes)
+    }
+
+    /// Appends `left` bytes to `bytes`.
+    #[inline]
+    pub fn append(&mut self, bytes: &mut Vec<u8>, mut left: usize) -> Result<(), Error> {
+        let offset = self.offset();
+        while left > 0 {
+            let taken = self.piece(left, |piece| {
+                bytes.extend_from_slice(piece);
+                piece.len()
+            });
+            left -= taken.map_err(|error| moved(error, offset))?;
+        }
+        Ok(())
     }
 
     /// Skips `len` bytes.

@@ -10,6 +10,7 @@ mod note;
 mod packed;
 mod producers;
 mod read;
+mod split;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ pub use dump::{
 pub use note::NoteOptions;
 pub use producers::ProducerUpdate;
 pub use read::{Entry, Eviction, Item, Reader};
+pub use split::{KeyHead, Part, Record, Splitter, ValueClass};
 pub use write::{Options, WriteError, Writer};
 
 /// Which program wrote a file, and in which version of the format. Numbers of types and opcodes mean different

@@ -87,8 +87,8 @@ pub enum Eviction {
 
 /// A file that is being read.
 pub struct Reader<R> {
-    input: Input<R>,
-    version: Version,
+    pub(super) input: Input<R>,
+    pub(super) version: Version,
     limits: Thresholds,
     db: u64,
     done: bool,
@@ -108,14 +108,12 @@ impl<R: BufRead> Reader<R> {
             Some(Err((valkey, number))) => return Err(fail(Reason::Version { valkey, number })),
             None => return Err(fail(Reason::NotRdb)),
         };
-        Ok(Reader {
-            input,
-            version,
-            limits: *limits,
-            db: 0,
-            done: false,
-            scratch: decode::Scratch::default(),
-        })
+        Ok(Reader::behind_head(input, version, limits))
+    }
+
+    pub(super) fn behind_head(input: Input<R>, version: Version, limits: &Thresholds) -> Reader<R> {
+        let scratch = decode::Scratch::default();
+        Reader { input, version, limits: *limits, db: 0, done: false, scratch }
     }
 
     /// The version that the file says.
@@ -231,7 +229,7 @@ impl<R: BufRead> Reader<R> {
             let has_key =
                 kind < opcode::VALKEY_UPDATE && matches!(error.reason, Reason::Unsupported(_));
             return Err(match has_key.then(|| self.text()) {
-                Some(Ok(key)) => self.named(&key, error),
+                Some(Ok(key)) => self.named(self.db, &key, error),
                 Some(Err(_)) | None => error,
             });
         }
@@ -244,7 +242,7 @@ impl<R: BufRead> Reader<R> {
             if kind == code::MODULE_2 && matches!(error.reason, Reason::Unsupported(_)) {
                 error.offset = kind_offset;
             }
-            self.named(&key, error)
+            self.named(self.db, &key, error)
         })?;
         if value.as_ref().is_empty() {
             return Ok(Item::EmptyKey(key));
@@ -253,15 +251,15 @@ impl<R: BufRead> Reader<R> {
     }
 
     /// An error in the value of this key.
-    fn named(&self, key: &[u8], error: Error) -> Error {
+    pub(super) fn named(&self, db: u64, key: &[u8], error: Error) -> Error {
         const SHOWN: usize = 128;
         let key = key.get(..SHOWN).unwrap_or(key).to_vec();
-        let reason = Reason::Value { db: self.db, key, reason: Box::new(error.reason) };
+        let reason = Reason::Value { db, key, reason: Box::new(error.reason) };
         Error { offset: error.offset, reason }
     }
 
     /// Why this cannot be the type of a value that we have.
-    fn refused(&self, kind: u8) -> Option<Reason> {
+    pub(super) fn refused(&self, kind: u8) -> Option<Reason> {
         let valkey = matches!(self.version, Version::Valkey(_));
         match kind {
             code::REDIS_STREAM_4 | code::REDIS_STREAM_5 if !valkey => None,
@@ -289,7 +287,7 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
-    fn slot_import(&mut self) -> Result<Item, Error> {
+    pub(super) fn slot_import(&mut self) -> Result<Item, Error> {
         let name = self.text()?;
         let mut ranges = Vec::new();
         for _ in 0..self.input.length()? {
@@ -298,7 +296,7 @@ impl<R: BufRead> Reader<R> {
         Ok(Item::SlotImport { name, ranges })
     }
 
-    fn end(&mut self) -> Result<Item, Error> {
+    pub(super) fn end(&mut self) -> Result<Item, Error> {
         self.done = true;
         if matches!(self.version, Version::Redis(..5)) {
             return Ok(Item::End { checked: false });

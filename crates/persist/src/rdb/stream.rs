@@ -95,24 +95,44 @@ fn read_id<R: BufRead>(input: &mut Input<R>) -> Result<StreamId, Error> {
 pub(super) fn stream<R: BufRead>(input: &mut Input<R>, kind: u8) -> Result<Value, Error> {
     let mut stream = Stream::new();
     for _ in 0..input.length()? {
-        let offset = input.offset();
-        let (Raw::Bytes(base), Raw::Bytes(bytes)) = (input.text()?, input.text()?) else {
-            return Err(invalid(offset, "a number where a block of a stream belongs"));
-        };
-        let base = <[u8; 16]>::try_from(base).map(StreamId::from_bytes);
-        let base = base.map_err(|_| invalid(offset, "a block of a stream without an id"))?;
-        if !stream.add_block(base, bytes) {
-            return Err(invalid(offset, "an invalid block of a stream"));
-        }
+        read_block(input, &mut stream)?;
     }
+    read_state(input, kind, stream, 0).map(Typed::wrap)
+}
+
+/// Adds the next block to a stream, and returns its size.
+pub(super) fn read_block<R: BufRead>(
+    input: &mut Input<R>,
+    stream: &mut Stream,
+) -> Result<usize, Error> {
     let offset = input.offset();
-    if input.length()? != stream.len() {
+    let (Raw::Bytes(base), Raw::Bytes(bytes)) = (input.text()?, input.text()?) else {
+        return Err(invalid(offset, "a number where a block of a stream belongs"));
+    };
+    let base = <[u8; 16]>::try_from(base).map(StreamId::from_bytes);
+    let base = base.map_err(|_| invalid(offset, "a block of a stream without an id"))?;
+    let size = bytes.len();
+    if !stream.add_block(base, bytes) {
+        return Err(invalid(offset, "an invalid block of a stream"));
+    }
+    Ok(size)
+}
+
+/// Reads what follows the blocks. `elsewhere` counts the entries of blocks that were not added to this stream.
+pub(super) fn read_state<R: BufRead>(
+    input: &mut Input<R>,
+    kind: u8,
+    mut stream: Stream,
+    elsewhere: u64,
+) -> Result<Stream, Error> {
+    let (offset, len) = (input.offset(), stream.len() + elsewhere);
+    if input.length()? != len {
         return Err(invalid(offset, "a stream of another length than it says"));
     }
     let greatest = stream.counters().last_id;
     let mut counters = stream.counters();
     counters.last_id = read_id(input)?;
-    counters.entries_added = stream.len();
+    counters.entries_added = len;
     if counters.last_id < greatest {
         return Err(invalid(offset, "a stream with entries behind its last one"));
     }
@@ -133,7 +153,7 @@ pub(super) fn stream<R: BufRead>(input: &mut Input<R>, kind: u8) -> Result<Value
     if matches!(kind, code::REDIS_STREAM_4 | code::REDIS_STREAM_5) {
         read_producers(input, &mut stream)?;
     }
-    Ok(stream.wrap())
+    Ok(stream)
 }
 
 fn read_group<R: BufRead>(input: &mut Input<R>, kind: u8, stream: &Stream) -> Result<Group, Error> {

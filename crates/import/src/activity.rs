@@ -1,0 +1,177 @@
+//! What the counters of a node say has happened there, and whether it is safe to switch. It must never do I/O.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use larder_admin::Info;
+use larder_commands::Flags;
+use larder_commands::rules::Replay;
+
+use crate::replay::CommandTable;
+use crate::selection::Selection;
+use crate::side;
+
+/// The source must have had no write for this long before a switch is called safe.
+pub const QUIET: Duration = Duration::from_secs(2);
+/// A target that lags less is in sync. It stays so up to twice this lag, so that the verdict does not flicker.
+const LAG_IN_SYNC: Duration = Duration::from_secs(2);
+/// Without command statistics, only a database of this size shows by its loss that it was flushed.
+const TELLING_KEYS: u64 = 100;
+/// The fields in which Redis, Valkey and Larder count what they remove by themselves.
+const REMOVALS: [&str; 4] = ["expired_keys", "expired_subkeys", "expired_fields", "evicted_keys"];
+
+/// The counters of one primary.
+#[derive(Clone, Debug, Default)]
+pub struct Activity {
+    run_id: String,
+    history: String,
+    earlier_history: String,
+    /// The calls of each command that may write. `None` if the node does not count calls.
+    writes: Option<BTreeMap<String, u64>>,
+    flushes: u64,
+    swaps: u64,
+    removals: u64,
+    evictions: u64,
+    /// The keys in each selected database.
+    keys: BTreeMap<u64, u64>,
+}
+
+/// What has happened to a shard between two looks.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Events {
+    /// Its selected data was flushed, or was lost in a restart.
+    pub is_emptied: bool,
+    /// It ran a command that changes keys without a report.
+    pub is_rearranged: bool,
+    pub has_removed: bool,
+    pub evictions: u64,
+    /// The calls of each command that may write.
+    pub writes: BTreeMap<String, u64>,
+}
+
+fn calls(statistics: &Info) -> impl Iterator<Item = (&str, u64)> {
+    statistics.figures("cmdstat_", "calls")
+}
+
+impl Activity {
+    /// `statistics` is the node's INFO commandstats.
+    pub fn of(info: &Info, statistics: &Info, commands: &CommandTable, is_selected: impl Fn(u64) -> bool) -> Activity {
+        let replay = |name| commands.find(name).map(|command| command.rules.replay);
+        let total = |kinds: &[Replay]| {
+            calls(statistics).filter(|(name, _)| replay(name).is_some_and(|it| kinds.contains(&it))).map(|(_, count)| count).sum()
+        };
+        // A command that Larder lacks may be a write, unless it is a subcommand of one that Larder has.
+        let may_write = |name: &str| match commands.find(name) {
+            Some(command) => command.flags.has(Flags::WRITE),
+            None => name.split_once('|').is_none_or(|(parent, _)| commands.find(parent).is_none()),
+        };
+        let writes = calls(statistics).filter(|(name, _)| may_write(name));
+        Activity {
+            run_id: info.text("run_id").to_owned(),
+            history: info.text("master_replid").to_owned(),
+            earlier_history: info.text("master_replid2").to_owned(),
+            writes: calls(statistics).next().map(|_| writes.map(|(name, count)| (name.to_owned(), count)).collect()),
+            flushes: total(&[Replay::FlushAll, Replay::FlushDatabase]),
+            swaps: total(&[Replay::Swap]),
+            removals: REMOVALS.iter().filter_map(|name| info.number(name)).sum(),
+            evictions: info.number("evicted_keys").unwrap_or(0),
+            keys: side::databases(info).into_iter().filter(|(db, _)| is_selected(*db)).collect(),
+        }
+    }
+
+    /// The calls of the commands that may change a consumer group, if the node counts calls.
+    pub fn group_calls(statistics: &Info, commands: &CommandTable) -> Option<u64> {
+        let counts = calls(statistics).filter(|(name, _)| commands.may_change_groups(name));
+        calls(statistics).next().map(|_| counts.map(|(_, count)| count).sum())
+    }
+
+    /// `earlier` is of the same slots, but may be of another node.
+    pub fn since(&self, earlier: &Activity, selection: &Selection) -> Events {
+        let has_shrunk = |least: u64| {
+            earlier.keys.iter().any(|(db, had)| *had >= least && 2 * self.keys.get(db).copied().unwrap_or(0) < *had)
+        };
+        if self.run_id != earlier.run_id {
+            let inherits = !self.history.is_empty() && [&self.history, &self.earlier_history].contains(&&earlier.history);
+            return Events { is_emptied: !inherits && has_shrunk(1), ..Events::default() };
+        }
+        let before = |name: &String| earlier.writes.as_ref().and_then(|it| it.get(name)).copied().unwrap_or(0);
+        let writes = self.writes.iter().flatten().filter(|(name, count)| **count != before(name));
+        Events {
+            is_emptied: match self.writes {
+                Some(_) => self.flushes > earlier.flushes && (selection.only_db.is_none() || has_shrunk(1)),
+                None => has_shrunk(TELLING_KEYS) && self.removals == earlier.removals,
+            },
+            // Counters fall when they are reset, which may hide either command.
+            is_rearranged: self.swaps != earlier.swaps || self.flushes != earlier.flushes,
+            has_removed: self.removals != earlier.removals,
+            evictions: self.evictions.saturating_sub(earlier.evictions),
+            writes: writes.map(|(name, count)| (name.clone(), count.saturating_sub(before(name)))).collect(),
+        }
+    }
+}
+
+/// How far an import is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Some shard has not been copied yet, or a side is not at rest.
+    Copying,
+    Behind,
+    InSync,
+    /// The source is quiet, and the target has all its writes.
+    Safe,
+}
+
+impl Verdict {
+    /// The target has every write up to `reached`, and the last write was before `written`.
+    pub fn next(self, reached: Option<Instant>, written: Instant, now: Instant) -> Verdict {
+        let Some(reached) = reached else { return Verdict::Copying };
+        let lag_max = if matches!(self, Verdict::InSync | Verdict::Safe) { 2 * LAG_IN_SYNC } else { LAG_IN_SYNC };
+        if reached >= written && now.saturating_duration_since(written) >= QUIET {
+            Verdict::Safe
+        } else if now.saturating_duration_since(reached) <= lag_max {
+            Verdict::InSync
+        } else {
+            Verdict::Behind
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn events(earlier: &str, later: &str) -> Events {
+        let table = crate::replay::tests::table();
+        let of = |text: &str| {
+            let info = Info::parse(&text.replace(' ', "\n"));
+            Activity::of(&info, &info, &table, |_| true)
+        };
+        of(later).since(&of(earlier), &Selection::default())
+    }
+
+    #[test]
+    fn a_restart_without_data_is_told_from_a_failover() {
+        let before = "run_id:a master_replid:x db0:keys=10";
+        assert!(events(before, "run_id:b master_replid:y db0:keys=1").is_emptied);
+        assert!(!events(before, "run_id:b master_replid:y master_replid2:x db0:keys=1").is_emptied);
+        assert!(!events(before, "run_id:b master_replid:y db0:keys=9").is_emptied);
+    }
+
+    #[test]
+    fn reads_are_no_writes_and_unknown_commands_are() {
+        let found = events(
+            "cmdstat_get:calls=1 cmdstat_set:calls=1 cmdstat_del:calls=1",
+            "cmdstat_get:calls=9 cmdstat_set:calls=3 cmdstat_del:calls=1 cmdstat_json.set:calls=1",
+        );
+        assert_eq!(found.writes, [("json.set".to_owned(), 1), ("set".to_owned(), 2)].into());
+    }
+
+    #[test]
+    fn a_switch_is_safe_only_after_a_quiet_time_that_the_target_has_reached() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let verdict = |reached, written| Verdict::Behind.next(Some(at(reached)), at(written), at(10));
+        assert_eq!([verdict(9, 5), verdict(9, 9), verdict(4, 5)], [Verdict::Safe, Verdict::InSync, Verdict::Behind]);
+        assert_eq!(Verdict::Safe.next(None, at(0), at(10)), Verdict::Copying);
+    }
+}

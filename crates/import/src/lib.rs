@@ -1,0 +1,52 @@
+//! Copies the data of a running server or cluster into another one, follows its changes, and compares two of them. It must never
+//! know the terminal or the server's internals, and it never writes to a source.
+//!
+//! One rule keeps the copy right: any doubt is settled by copying again. A doubtful key is read again from the source. After a
+//! gap in the changes, all keys of the shard are, and the target's keys that the source lacks are deleted.
+//!
+//! | Job | Modules | I/O |
+//! |---|---|---|
+//! | Decide | `plan`, `selection`, `replay`, `ledger`, `changes`, `activity`, `piece`, `fingerprint` | None |
+//! | Read | `side`, `wire`, `walk`, `reader`, `pages`, `groups`, `unpack`, `feed`, `memcached` | Blocking |
+//! | Write | `writer`, `copier`, `functions` | Blocking |
+//! | Run | `inspect`, `resume`, `run`, `supervisor`, `worker`, `scanning`, `replica`, `compare` | A thread for each shard of the source |
+//!
+//! A value of a further type travels as a DUMP payload, and its commands are replayed by their rows in the command table.
+
+mod activity;
+mod changes;
+mod compare;
+mod copier;
+mod feed;
+mod fingerprint;
+mod functions;
+mod groups;
+mod inspect;
+mod ledger;
+mod memcached;
+mod pages;
+mod piece;
+mod plan;
+mod reader;
+mod replay;
+mod replica;
+mod resume;
+mod run;
+mod scanning;
+mod selection;
+mod side;
+mod stop;
+mod supervisor;
+mod unpack;
+mod walk;
+mod wire;
+mod worker;
+mod writer;
+
+pub use compare::{Comparison, Finding, compare};
+pub use memcached::parse_listed_key;
+pub use plan::{Existing, Method};
+pub use replay::CommandTable;
+pub use run::{Ending, Request, import};
+pub use selection::Patterns;
+pub use side::{Endpoint, Protocol};

@@ -1,0 +1,247 @@
+//! Lists and reads the items of a memcached server, with its meta commands. It must never change an item or its place in the LRU.
+
+use std::time::{Duration, Instant};
+
+use base64ct::{Base64, Encoding};
+use larder_admin::operation::Failure;
+use larder_admin::{Connection, Info};
+use larder_base::{Millis, number};
+use larder_store::Note;
+
+use crate::copier::Copier;
+use crate::piece::{KeyRef, Piece, Sink, Whole};
+use crate::selection::Selection;
+use crate::side::{self, DATA_TIMEOUT, Endpoint};
+use crate::stop::{Result, Stop};
+use crate::walk::Page;
+use crate::wire::Wire;
+use crate::worker::{Assignment, Job, Leftovers, Status, Sweep};
+
+const PAGE_KEYS: usize = 256;
+const STATISTICS_MAX: usize = 1000;
+/// The statistics that count changes of items.
+const WRITES: [&str; 6] = ["cmd_set", "cmd_touch", "delete_hits", "incr_hits", "decr_hits", "total_items"];
+
+fn open(endpoint: &Endpoint) -> Result<Wire> {
+    Ok(Wire::new(Connection::open(&endpoint.address, &endpoint.access, DATA_TIMEOUT)?))
+}
+
+fn ask(wire: &mut Wire, request: &str) -> Result<Vec<u8>> {
+    wire.connection.write(format!("{request}\r\n").as_bytes())?;
+    Ok(wire.line()?.0.to_vec())
+}
+
+/// The server's statistics, under the names that INFO has for them.
+pub fn info(endpoint: &Endpoint) -> Result<Info> {
+    let mut wire = open(endpoint)?;
+    if ask(&mut wire, "mn")? != b"MN" {
+        let problem = format!("{} does not answer the meta commands of memcached 1.6.", endpoint.address);
+        return Err(Failure::new(problem).advise("Name a memcached of version 1.6 or later that needs no login.").into());
+    }
+    let (mut line, mut lines) = (ask(&mut wire, "stats")?, Vec::new());
+    while let Some(statistic) = line.strip_prefix(b"STAT ").filter(|_| lines.len() < STATISTICS_MAX) {
+        lines.push(String::from_utf8_lossy(statistic).replacen(' ', ":", 1));
+        line = wire.line()?.0.to_vec();
+    }
+    let stats = Info::parse(&lines.join("\n"));
+    let count = |name: &str| stats.number(name).unwrap_or(0);
+    let fields = [
+        format!("memcached_version:{}", stats.text("version")),
+        format!("run_id:{}/{}", endpoint.address, count("pid")),
+        format!("process_id:{}", count("pid")),
+        format!("uptime_in_seconds:{}", count("uptime")),
+        format!("used_memory_dataset:{}", count("bytes")),
+        format!("evicted_keys:{}", count("evictions")),
+        format!("db0:keys={}", count("curr_items")),
+        format!("cmdstat_flushall:calls={}", count("cmd_flush")),
+        format!("cmdstat_set:calls={}", WRITES.map(count).into_iter().fold(0, u64::wrapping_add)),
+    ];
+    Ok(Info::parse(&fields.join("\n")))
+}
+
+/// The worker of an import from memcached.
+pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
+    let target = job.target_view.lock().shape.clone();
+    let (mut items, mut copier) = (Items::open(&job.source, job.piece_bytes)?, Copier::new(job, status, None, &target));
+    let mut listing = Listing::open(&job.source, &job.selection)?;
+    copier.is_walking = true;
+    while let Some(page) = listing.next_page()? {
+        status.check()?;
+        items.read(&page.keys, &mut copier)?;
+    }
+    copier.is_walking = false;
+    if assignment.leftovers == Leftovers::Deleted {
+        let mut sweep = Sweep::new(job, status, &job.selection);
+        while !sweep.step(|_, keys| items.absent(keys), &mut copier)? {}
+    }
+    copier.writer.settle()?;
+    status.reach(Instant::now());
+    Ok(())
+}
+
+/// The keys that the crawler lists.
+pub struct Listing {
+    wire: Wire,
+    selection: Selection,
+    /// `None` after the end.
+    line: Option<Vec<u8>>,
+}
+
+impl Listing {
+    pub fn open(endpoint: &Endpoint, selection: &Selection) -> Result<Listing> {
+        let (mut wire, begun) = (open(endpoint)?, Instant::now());
+        // A walk of the LRU lists misses items that move between them, so the walk of the hash table is preferred.
+        let mut order = "hash";
+        loop {
+            let line = ask(&mut wire, &format!("lru_crawler metadump {order}"))?;
+            if line == b"END" || line.starts_with(b"key=") {
+                return Ok(Listing { wire, selection: selection.clone(), line: Some(line) });
+            } else if line.starts_with(b"BUSY") && begun.elapsed() < DATA_TIMEOUT {
+                std::thread::sleep(Duration::from_millis(100));
+            } else if std::mem::replace(&mut order, "all") == "all" {
+                let problem = format!("{} does not list its items: {}", endpoint.address, line.escape_ascii());
+                return Err(Failure::new(problem).advise("Start memcached without -X and without -o no_lru_crawler.").into());
+            }
+        }
+    }
+
+    pub fn next_page(&mut self) -> Result<Option<Page>> {
+        let mut keys = Vec::new();
+        for _ in 0..PAGE_KEYS {
+            let Some(line) = self.line.take().filter(|line| line != b"END") else { break };
+            let key = parse_listed_key(&line);
+            let key = key.ok_or_else(|| Stop::Gap(format!("memcached broke off its listing: {}", line.escape_ascii())))?;
+            keys.extend(self.selection.has_name(&key).then_some(key));
+            self.line = Some(self.wire.line()?.0.to_vec());
+        }
+        Ok((self.line.is_some() || !keys.is_empty()).then_some(Page { db: 0, keys }))
+    }
+}
+
+/// The key in a line of `lru_crawler metadump`.
+#[must_use]
+pub fn parse_listed_key(line: &[u8]) -> Option<Vec<u8>> {
+    let mut rest = line.strip_prefix(b"key=")?.split(|byte| *byte == b' ').next()?;
+    let mut key = Vec::new();
+    while let Some((first, after)) = rest.split_first() {
+        rest = after;
+        if *first == b'%' {
+            let (digits, after) = rest.split_at_checked(2)?;
+            key.push(u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?);
+            rest = after;
+        } else {
+            key.push(*first);
+        }
+    }
+    Some(key)
+}
+
+/// What precedes an item's value.
+struct ItemHead {
+    len: usize,
+    flags: u32,
+    seconds_left: Option<i64>,
+}
+
+impl ItemHead {
+    fn parse(line: &[u8]) -> Option<ItemHead> {
+        let mut words = line.strip_prefix(b"VA ")?.split(|byte| *byte == b' ');
+        let len = usize::try_from(number::parse_u64(words.next()?)?).ok()?;
+        let figure = |letter: &[u8]| words.clone().find_map(|word| number::parse_i64(word.strip_prefix(letter)?));
+        Some(ItemHead { len, flags: u32::try_from(figure(b"f")?).ok()?, seconds_left: Some(figure(b"t")?).filter(|left| *left != -1) })
+    }
+}
+
+pub struct Items {
+    wire: Wire,
+    piece_bytes: usize,
+}
+
+impl Items {
+    pub fn open(endpoint: &Endpoint, piece_bytes: usize) -> Result<Items> {
+        Ok(Items { wire: open(endpoint)?, piece_bytes })
+    }
+
+    pub fn read(&mut self, keys: &[Vec<u8>], sink: &mut impl Sink) -> Result<()> {
+        self.request(keys, "v f t")?;
+        for name in keys {
+            let key = KeyRef { db: 0, name };
+            let line = if can_be_key(name) { self.wire.line()?.0 } else { b"EN" };
+            if line.starts_with(b"EN") {
+                sink.whole(key, Whole::Absent, None)?;
+                continue;
+            }
+            let head = ItemHead::parse(line).ok_or_else(|| self.wire.unexpected("it is no item"))?;
+            self.receive(key, &head, sink)?;
+        }
+        Ok(())
+    }
+
+    pub fn absent(&mut self, mut keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
+        self.request(&keys, "s")?;
+        let mut is_absent = Vec::new();
+        for key in &keys {
+            is_absent.push(!can_be_key(key) || self.wire.line()?.0.starts_with(b"EN"));
+        }
+        let mut is_absent = is_absent.into_iter();
+        keys.retain(|_| is_absent.next() == Some(true));
+        Ok(keys)
+    }
+
+    fn request(&mut self, keys: &[Vec<u8>], flags: &str) -> Result<()> {
+        let mut requests = Vec::new();
+        for key in keys.iter().filter(|key| can_be_key(key)) {
+            let name = if is_plain(key) { key.clone() } else { format!("{} b", Base64::encode_string(key)).into_bytes() };
+            requests.extend([b"mg ", &name[..], b" u ", flags.as_bytes(), b"\r\n"].concat());
+        }
+        Ok(self.wire.connection.write(&requests)?)
+    }
+
+    fn receive(&mut self, key: KeyRef<'_>, head: &ItemHead, sink: &mut impl Sink) -> Result<()> {
+        let note = (head.flags != 0).then(|| Note { flags: head.flags, ..Note::default() });
+        let deadline = head.seconds_left.map(|left| Millis(side::now().0.saturating_add(left.saturating_mul(1000))));
+        let mut bytes = Vec::new();
+        if head.len <= self.piece_bytes {
+            self.wire.append(head.len, &mut bytes)?;
+            sink.whole(key, Whole::String(&bytes, note), deadline)?;
+        } else {
+            sink.begin(key)?;
+            note.map_or(Ok(()), |note| sink.piece(key, Piece::Note(note)))?;
+            for start in (0..head.len).step_by(self.piece_bytes) {
+                self.wire.append(self.piece_bytes.min(head.len - start), &mut bytes)?;
+                sink.piece(key, Piece::Bytes(std::mem::take(&mut bytes)))?;
+            }
+            sink.end(key, deadline)?;
+        }
+        self.wire.end_bulk()
+    }
+}
+
+fn is_plain(key: &[u8]) -> bool {
+    !key.iter().any(|byte| b" \r\n\0".contains(byte))
+}
+
+/// A key has at most 250 bytes in a request, also in Base64.
+fn can_be_key(key: &[u8]) -> bool {
+    !key.is_empty() && key.len() <= if is_plain(key) { 250 } else { 186 }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_listed_key_comes_back_and_no_line_panics(key: Vec<u8>, noise: Vec<u8>) {
+            let encoded: String = key.iter().map(|byte| match byte.is_ascii_alphanumeric() {
+                true => char::from(*byte).to_string(),
+                false => format!("%{byte:02X}"),
+            }).collect();
+            prop_assert_eq!(parse_listed_key(format!("key={encoded} exp=-1 la=5").as_bytes()), Some(key));
+            parse_listed_key(&[b"key=", &noise[..]].concat());
+            ItemHead::parse(&[b"VA 1 ", &noise[..]].concat());
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! The forms in which a value goes from a reader to its user: whole, or as a sequence of pieces. It must never do I/O.
+
+use larder_base::Millis;
+use larder_store::value::stream::StreamId;
+use larder_store::{Note, Stream, Text, Value, ValueRef};
+
+use crate::stop::Result;
+
+/// A key in a database of the source.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyRef<'a> {
+    pub db: u64,
+    pub name: &'a [u8],
+}
+
+/// A value that is small enough to be held.
+#[derive(Clone, Copy, Debug)]
+pub enum Whole<'a> {
+    Absent,
+    /// With the flags of a memcached item.
+    String(&'a [u8], Option<Note>),
+    /// As DUMP gives it.
+    Payload(&'a [u8]),
+}
+
+/// A part of a value.
+#[derive(Debug)]
+pub enum Piece {
+    /// The flags of a memcached item. They precede its bytes.
+    Note(Note),
+    /// The counters and groups of a stream. They precede its entries.
+    StreamState(Stream),
+    Bytes(Vec<u8>),
+    List(Vec<Vec<u8>>),
+    Set(Vec<Vec<u8>>),
+    SortedSet(Vec<Scored>),
+    Hash(Vec<Field>),
+    Stream(Vec<Entry>),
+}
+
+#[derive(Debug)]
+pub struct Scored {
+    pub member: Vec<u8>,
+    pub score: f64,
+}
+
+#[derive(Debug)]
+pub struct Field {
+    pub name: Vec<u8>,
+    pub value: Vec<u8>,
+    pub deadline: Option<Millis>,
+}
+
+#[derive(Debug)]
+pub struct Entry {
+    pub id: StreamId,
+    /// Names and values in turn.
+    pub fields: Vec<Vec<u8>>,
+}
+
+/// Takes values, one key at a time. A key in pieces gets `begin`, its pieces and `end`. A reader that finds such a key changed
+/// may call `begin` again, or `whole`, in place of `end`.
+pub trait Sink {
+    fn whole(&mut self, key: KeyRef<'_>, value: Whole<'_>, deadline: Option<Millis>) -> Result<()>;
+    fn begin(&mut self, key: KeyRef<'_>) -> Result<()>;
+    fn piece(&mut self, key: KeyRef<'_>, piece: Piece) -> Result<()>;
+    fn end(&mut self, key: KeyRef<'_>, deadline: Option<Millis>) -> Result<()>;
+}
+
+impl Piece {
+    /// The elements of a value. `None` for a module's value, which only travels as a payload.
+    pub fn elements_of(value: &Value) -> Option<Piece> {
+        let bytes = |text: Text<'_>| text.to_vec();
+        Some(match value.as_ref() {
+            ValueRef::Text(text) => Piece::Bytes(text.to_vec()),
+            ValueRef::List(list) => Piece::List(list.iter().map(bytes).collect()),
+            ValueRef::Set(set) => Piece::Set(set.iter().map(bytes).collect()),
+            ValueRef::SortedSet(sorted) => Piece::SortedSet(
+                sorted.iter().map(|(member, score)| Scored { member: bytes(member), score }).collect(),
+            ),
+            ValueRef::Hash(hash) => Piece::Hash(
+                hash.entries()
+                    .map(|(name, value, deadline)| Field { name: bytes(name), value: bytes(value), deadline })
+                    .collect(),
+            ),
+            ValueRef::Stream(stream) => Piece::Stream(
+                stream
+                    .range(StreamId::MIN, StreamId::MAX)
+                    .map(|entry| {
+                        let fields = entry.fields().flat_map(|(name, value)| [name, value]);
+                        Entry { id: entry.id, fields: fields.map(bytes).collect() }
+                    })
+                    .collect(),
+            ),
+            ValueRef::Module(_) => return None,
+        })
+    }
+}
+
+pub fn id_text(id: StreamId) -> Vec<u8> {
+    format!("{}-{}", id.ms, id.seq).into_bytes()
+}
+
+pub fn parse_id(text: &[u8]) -> Option<StreamId> {
+    let (ms, seq) = std::str::from_utf8(text).ok()?.split_once('-')?;
+    Some(StreamId { ms: ms.parse().ok()?, seq: seq.parse().ok()? })
+}

@@ -1,0 +1,379 @@
+//! Reads keys from one node in pipelined batches, by the cheapest commands that the node allows. It must never write to the node.
+//!
+//! Strings come from MGET. Other keys are measured first: small ones come from DUMP, and large ones page by page (`pages`), so that
+//! no command stalls the node.
+
+use larder_admin::operation::Remedy;
+use larder_admin::{Connection, Info, replies};
+use larder_base::{Millis, Slot};
+
+use crate::pages::{self, Pager, Reading};
+use crate::piece::{KeyRef, Piece, Sink, Whole};
+use crate::selection::Selection;
+use crate::side::{self, Endpoint, Shard};
+use crate::stop::{Result, Stop};
+use crate::unpack::{self, PayloadLimits, Transfer};
+use crate::wire::{self, Head, Wire};
+
+/// The keys of one MGET: few at first, and more while the values are small.
+const STRIDE_MIN: usize = 8;
+const STRIDE_MAX: usize = 1024;
+/// The keys of one pipeline whose sizes are unknown.
+const UNMEASURED_KEYS: usize = 64;
+/// With fewer keys, asking for their TTLs is cheaper than finding out that none has one.
+const TTL_CHECK_KEYS: usize = 64;
+
+/// The commands that a node allows this user, among those that have a substitute.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Abilities {
+    pub dump: bool,
+    pub mget: bool,
+    pub memory_usage: bool,
+    pub expire_time: bool,
+    pub field_ttl: bool,
+    /// Strings may have memcached flags, which only DUMP shows.
+    pub has_notes: bool,
+    pub is_cluster: bool,
+}
+
+impl Abilities {
+    pub fn of(connection: &mut Connection, info: &Info, selection: &Selection) -> Result<Abilities> {
+        let key = selection.trial_key();
+        let trials: [Vec<&[u8]>; 5] = [
+            vec![b"DUMP", &key],
+            vec![b"MGET", &key],
+            vec![b"MEMORY", b"USAGE", &key],
+            vec![b"PEXPIRETIME", &key],
+            vec![b"HPEXPIRETIME", &key, b"FIELDS", b"1", b"f"],
+        ];
+        let mut replies = connection.pipeline(&trials)?.into_iter();
+        let mut next = || {
+            let reply = replies.next().unwrap_or(larder_admin::Value::Null);
+            // A node that cannot serve at the moment says nothing about the command.
+            match connection.checked(reply.clone()).map_err(Stop::from) {
+                _ if wire::is_served(connection, reply) => Ok(true),
+                Err(gap @ Stop::Gap(_)) => Err(gap),
+                _ => Ok(false),
+            }
+        };
+        Ok(Abilities {
+            dump: next()?,
+            mget: next()?,
+            memory_usage: next()?,
+            expire_time: next()?,
+            field_ttl: next()?,
+            has_notes: side::is_larder(info),
+            is_cluster: info.text("cluster_enabled") == "1",
+        })
+    }
+
+    pub fn queue_expiry(self, wire: &mut Wire, key: &[u8]) {
+        wire.queue(&[if self.expire_time { b"PEXPIRETIME" } else { b"PTTL" }, key]);
+    }
+
+    pub fn read_expiry(self, wire: &mut Wire) -> Result<Expiry> {
+        Ok(match wire.integer()? {
+            Some(-1) => Expiry::Present(None),
+            Some(time @ 0..) if self.expire_time => Expiry::Present(Some(Millis(time))),
+            Some(left @ 0..) => Expiry::Present(Some(Millis(side::now().0.saturating_add(left)))),
+            _ => Expiry::Absent,
+        })
+    }
+}
+
+/// What a node says about the TTL of a key.
+#[derive(Clone, Copy)]
+pub enum Expiry {
+    Absent,
+    Present(Option<Millis>),
+}
+
+pub struct Reader {
+    pub wire: Wire,
+    pub abilities: Abilities,
+    /// Whether a large list or string that changes while it is read by position is read again in one step. An import that follows
+    /// the changes copies such a key again anyway.
+    pub avoids_torn_values: bool,
+    shard: Shard,
+    piece_bytes: usize,
+    stride: usize,
+    /// The database in which no key had a TTL at the last look.
+    db_without_ttl: Option<u64>,
+    /// The batches until the next look.
+    ttl_look_in: u32,
+    buffer: Vec<u8>,
+}
+
+impl Reader {
+    pub fn open(endpoint: &Endpoint, shard: &Shard, selection: &Selection, piece_bytes: usize) -> Result<Reader> {
+        let mut connection = endpoint.open(&shard.address)?;
+        // Reading every key must not make all keys look hot to the eviction policy. Older servers lack the command.
+        connection.pipeline(&[vec!["CLIENT", "NO-TOUCH", "ON"]])?;
+        let info = Info::parse(&connection.text(&["INFO"])?);
+        if info.text("run_id") != shard.info.text("run_id") || info.is_replica() {
+            return Err(Stop::Gap(format!("{} is no longer the same primary", shard.address)));
+        }
+        Ok(Reader {
+            abilities: Abilities::of(&mut connection, &info, selection)?,
+            wire: Wire::new(connection),
+            avoids_torn_values: false,
+            shard: shard.clone(),
+            piece_bytes,
+            stride: STRIDE_MIN,
+            db_without_ttl: None,
+            ttl_look_in: 0,
+            buffer: Vec::new(),
+        })
+    }
+
+    /// Replaces the connection with a new one to the same process.
+    pub fn reopen(&mut self, endpoint: &Endpoint, selection: &Selection) -> Result<()> {
+        self.wire = Reader::open(endpoint, &self.shard, selection, self.piece_bytes)?.wire;
+        Ok(())
+    }
+
+    /// Gives each key to the sink, also those that are absent. The order may change.
+    pub fn read(&mut self, db: u64, keys: &[Vec<u8>], sink: &mut impl Sink) -> Result<()> {
+        self.wire.select(db)?;
+        let keys: Vec<KeyRef<'_>> = keys.iter().map(|name| KeyRef { db, name }).collect();
+        let Abilities { mget, has_notes, dump, .. } = self.abilities;
+        let (mut rest, mut others) = (keys.as_slice(), Vec::new());
+        while mget && !(has_notes && dump) && !rest.is_empty() {
+            let (batch, later) = rest.split_at(self.stride.min(rest.len()));
+            self.read_strings(db, batch, &mut others, sink)?;
+            rest = later;
+        }
+        others.extend(rest);
+        others.chunks(STRIDE_MAX).try_for_each(|batch| self.read_others(batch, sink))
+    }
+
+    /// Selects a database, unless the node has no such database.
+    pub fn has_database(&mut self, db: u64) -> Result<bool> {
+        match self.wire.select(db) {
+            // A missing right has advice of its own, and says nothing about the database.
+            Err(Stop::Failed(failure)) if failure.remedy == Remedy::Unknown => Ok(false),
+            selected => selected.map(|()| true),
+        }
+    }
+
+    /// The keys that are absent.
+    pub fn absent(&mut self, db: u64, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
+        if !self.has_database(db)? {
+            return Ok(keys);
+        }
+        keys.iter().for_each(|key| self.wire.queue(&[b"EXISTS", key]));
+        self.wire.send()?;
+        let mut absent = Vec::new();
+        for key in keys {
+            if self.wire.integer()? == Some(0) {
+                absent.push(key);
+            }
+        }
+        Ok(absent)
+    }
+
+    /// Reads each key at one moment, and returns for each the replication offset of that moment.
+    pub fn read_with_offsets(&mut self, db: u64, keys: &[Vec<u8>], sink: &mut impl Sink) -> Result<Vec<u64>> {
+        self.wire.select(db)?;
+        let keys: Vec<KeyRef<'_>> = keys.iter().map(|name| KeyRef { db, name }).collect();
+        let mut offsets = Vec::new();
+        for batch in keys.chunks(UNMEASURED_KEYS) {
+            let transactions = self.by_slot(batch);
+            for transaction in &transactions {
+                self.wire.queue(&[b"MULTI"]);
+                self.wire.queue(&[b"ROLE"]);
+                transaction.iter().for_each(|key| self.queue_dump(*key));
+                self.wire.queue(&[b"EXEC"]);
+            }
+            self.wire.send()?;
+            for transaction in transactions {
+                let commands = 1 + 2 * transaction.len();
+                (0..=commands).try_for_each(|_| self.wire.expect(Head::Status))?;
+                self.wire.expect(Head::Array(commands))?;
+                let offset = self.receive_offset()?;
+                transaction.iter().try_for_each(|key| self.receive_dump(*key, sink))?;
+                offsets.extend(transaction.iter().map(|_| offset));
+            }
+        }
+        Ok(offsets)
+    }
+
+    /// The node's replication offset.
+    pub fn offset(&mut self) -> Result<u64> {
+        self.wire.connection.send(&["ROLE"])?;
+        self.receive_offset()
+    }
+
+    fn receive_offset(&mut self) -> Result<u64> {
+        let offset = match replies::items(&self.wire.reply()?) {
+            [role, offset, _] if replies::text(role) == "master" => offset.as_integer(),
+            _ => None,
+        };
+        let demoted = || Stop::Gap(format!("{} is no longer a primary", self.shard.address));
+        offset.map(i64::unsigned_abs).ok_or_else(demoted)
+    }
+
+    /// The runs of keys that one command may name together.
+    fn by_slot<'k, 'n>(&self, keys: &'k [KeyRef<'n>]) -> Vec<&'k [KeyRef<'n>]> {
+        let is_cluster = self.abilities.is_cluster;
+        keys.chunk_by(|a, b| !is_cluster || Slot::of_key(a.name) == Slot::of_key(b.name)).collect()
+    }
+
+    /// Passes on the strings among the keys, and adds the rest to `others`.
+    fn read_strings<'k>(
+        &mut self,
+        db: u64,
+        keys: &[KeyRef<'k>],
+        others: &mut Vec<KeyRef<'k>>,
+        sink: &mut impl Sink,
+    ) -> Result<()> {
+        let is_long = keys.len() >= TTL_CHECK_KEYS;
+        let skips_ttls = is_long && self.db_without_ttl == Some(db);
+        let looks = skips_ttls || (is_long && self.ttl_look_in == 0);
+        if looks {
+            self.wire.queue(&[b"INFO", b"keyspace"]);
+        }
+        if !skips_ttls {
+            keys.iter().for_each(|key| self.abilities.queue_expiry(&mut self.wire, key.name));
+        }
+        let runs = self.by_slot(keys);
+        for run in &runs {
+            let names = run.iter().map(|key| key.name);
+            self.wire.queue(&std::iter::once(b"MGET".as_slice()).chain(names).collect::<Vec<_>>());
+        }
+        self.wire.send()?;
+        self.ttl_look_in = if looks { 16 } else { self.ttl_look_in.saturating_sub(1) };
+        if looks {
+            let info = self.wire.info_reply()?;
+            self.db_without_ttl = (info.part(&format!("db{db}"), "expires") == Some("0")).then_some(db);
+        }
+        let expiries: Vec<Expiry> = match (skips_ttls, self.db_without_ttl) {
+            (false, _) => keys.iter().map(|_| self.abilities.read_expiry(&mut self.wire)).collect::<Result<_>>()?,
+            (true, Some(_)) => vec![Expiry::Present(None); keys.len()],
+            // A key has got a TTL since the last batch, so this batch is read again.
+            (true, None) => vec![Expiry::Absent; keys.len()],
+        };
+        let (mut expiries, mut bytes) = (expiries.into_iter(), 0);
+        for run in runs {
+            self.wire.expect(Head::Array(run.len()))?;
+            for (key, expiry) in run.iter().zip(&mut expiries) {
+                match (self.wire.head()?, expiry) {
+                    (Head::Bulk(len), Expiry::Present(deadline)) => {
+                        bytes += len;
+                        self.receive_string(*key, len, deadline, sink)?;
+                    }
+                    (Head::Bulk(len), Expiry::Absent) => {
+                        self.wire.skip(len.saturating_add(2))?;
+                        others.push(*key);
+                    }
+                    (Head::Null, Expiry::Absent) if !skips_ttls => sink.whole(*key, Whole::Absent, None)?,
+                    (Head::Null, _) => others.push(*key),
+                    _ => return Err(self.wire.unexpected("MGET gave no string")),
+                }
+            }
+        }
+        let fitting = self.piece_bytes * keys.len() / bytes.max(1);
+        self.stride = fitting.clamp(1, STRIDE_MAX).min(2 * self.stride);
+        Ok(())
+    }
+
+    fn receive_string(&mut self, key: KeyRef<'_>, len: usize, deadline: Option<Millis>, sink: &mut impl Sink) -> Result<()> {
+        if len <= self.piece_bytes {
+            self.buffer.clear();
+            self.wire.append(len, &mut self.buffer)?;
+            sink.whole(key, Whole::String(&self.buffer, None), deadline)?;
+        } else {
+            sink.begin(key)?;
+            for start in (0..len).step_by(self.piece_bytes) {
+                let mut bytes = Vec::new();
+                self.wire.append(self.piece_bytes.min(len - start), &mut bytes)?;
+                sink.piece(key, Piece::Bytes(bytes))?;
+            }
+            sink.end(key, deadline)?;
+        }
+        self.wire.end_bulk()
+    }
+
+    fn read_others(&mut self, keys: &[KeyRef<'_>], sink: &mut impl Sink) -> Result<()> {
+        if !self.abilities.dump {
+            return keys.chunks(UNMEASURED_KEYS).try_for_each(|batch| self.read_by_type(batch, sink));
+        }
+        if !self.abilities.memory_usage {
+            return keys.chunks(UNMEASURED_KEYS).try_for_each(|batch| self.dump(batch, sink));
+        }
+        keys.iter().for_each(|key| self.wire.queue(&[b"MEMORY", b"USAGE", key.name]));
+        self.wire.send()?;
+        let sizes: Vec<Option<i64>> = keys.iter().map(|_| self.wire.integer()).collect::<Result<_>>()?;
+        let (mut small, mut bytes) = (Vec::new(), 0);
+        for (key, size) in keys.iter().zip(sizes) {
+            // In a slot that is moving, only a command on the key itself is sure to be redirected. So an absent key is dumped too.
+            match usize::try_from(size.unwrap_or(0)) {
+                Ok(size) if size <= 2 * self.piece_bytes => {
+                    small.push(*key);
+                    bytes += size;
+                }
+                _ => self.read_by_type(&[*key], sink)?,
+            }
+            if bytes > 2 * self.piece_bytes {
+                self.dump(&std::mem::take(&mut small), sink)?;
+                bytes = 0;
+            }
+        }
+        self.dump(&small, sink)
+    }
+
+    fn read_by_type(&mut self, keys: &[KeyRef<'_>], sink: &mut impl Sink) -> Result<()> {
+        keys.iter().for_each(|key| self.wire.queue(&[b"TYPE", key.name]));
+        self.wire.send()?;
+        let (mut pagers, mut dumped) = (Vec::new(), Vec::new());
+        let Abilities { dump, has_notes, .. } = self.abilities;
+        for key in keys {
+            let reply = self.wire.reply()?;
+            let name = replies::text(&reply);
+            match Pager::new(*key, name) {
+                _ if name == "none" => sink.whole(*key, Whole::Absent, None)?,
+                Some(pager) if !(dump && has_notes && pager.is_string()) => pagers.push(pager),
+                _ if dump => dumped.push(*key),
+                _ => return Err(Stop::unsupported(key.name, format!("only DUMP reads its type {name}"))),
+            }
+        }
+        let watches = self.avoids_torn_values && dump;
+        let reading = Reading { abilities: self.abilities, piece_bytes: self.piece_bytes, watches };
+        dumped.extend(pages::read(&mut self.wire, reading, pagers, sink)?);
+        self.dump(&dumped, sink)
+    }
+
+    fn dump(&mut self, keys: &[KeyRef<'_>], sink: &mut impl Sink) -> Result<()> {
+        keys.iter().for_each(|key| self.queue_dump(*key));
+        self.wire.send()?;
+        keys.iter().try_for_each(|key| self.receive_dump(*key, sink))
+    }
+
+    fn queue_dump(&mut self, key: KeyRef<'_>) {
+        self.abilities.queue_expiry(&mut self.wire, key.name);
+        self.wire.queue(&[b"DUMP", key.name]);
+    }
+
+    fn receive_dump(&mut self, key: KeyRef<'_>, sink: &mut impl Sink) -> Result<()> {
+        match (self.abilities.read_expiry(&mut self.wire)?, self.wire.head()?) {
+            (_, Head::Null) => return sink.whole(key, Whole::Absent, None),
+            // The key was created between the two commands. It counts as absent, like a key that is created after both.
+            (Expiry::Absent, Head::Bulk(len)) => {
+                self.wire.skip(len)?;
+                sink.whole(key, Whole::Absent, None)?;
+            }
+            (Expiry::Present(deadline), Head::Bulk(len)) if len <= self.piece_bytes => {
+                self.buffer.clear();
+                self.wire.append(len, &mut self.buffer)?;
+                sink.whole(key, Whole::Payload(&self.buffer), deadline)?;
+            }
+            (Expiry::Present(deadline), Head::Bulk(len)) => {
+                let limits = PayloadLimits { piece_bytes: self.piece_bytes, may_have_note: self.abilities.has_notes };
+                unpack::long_payload(&mut self.wire.connection, len, limits, Transfer::new(key, deadline, sink))
+                    .map_err(|stop| stop.about(key.name))?;
+            }
+            _ => return Err(self.wire.unexpected("DUMP gave no string")),
+        }
+        self.wire.end_bulk()
+    }
+}

@@ -1,0 +1,300 @@
+//! One import from its first look to its end: inspects both sides, shows the plan, and hands over to the supervisor. It must never
+//! write before the plan has been accepted.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use larder_admin::operation::{Failure, Operator, Options};
+use larder_admin::restore::values::shown;
+use parking_lot::Mutex;
+
+use crate::compare::{self, Party};
+use crate::functions::{Librarian, Libraries};
+use crate::inspect;
+use crate::plan::{self, Amount, Choice, Existing, Lacks, Method, Wishes};
+use crate::replay::CommandTable;
+use crate::resume::Record;
+use crate::selection::{DatabasePair, Patterns, Selection};
+use crate::side::{self, Endpoint, Protocol, Shape, Side};
+use crate::stop::{Result, Stop};
+use crate::supervisor::{self, Start};
+use crate::worker::{Job, Leftovers, Rate, View};
+
+/// The workers of all shards share these amounts of memory: for values on their way, and for names of changed keys.
+const PIECES_BYTES: usize = 4 << 20;
+const PIECE_BYTES_MIN: usize = 32 << 10;
+const PIECE_BYTES_MAX: usize = 512 << 10;
+const KEYS_BYTES: usize = 48 << 20;
+
+/// What the operator has asked for.
+pub struct Request {
+    /// The side that is read.
+    pub source: Endpoint,
+    /// The side that is written.
+    pub target: Endpoint,
+    /// The keys.
+    pub patterns: Patterns,
+    /// Whether to go on applying changes until the operator stops it.
+    pub follows: bool,
+    /// `None`: the best one.
+    pub method: Option<Method>,
+    /// The most keys per second that the walk reads.
+    pub rate: Option<u64>,
+    /// What to do with the target's keys.
+    pub existing: Existing,
+    /// Whether the target may evict keys.
+    pub allows_eviction: bool,
+    /// Whether a flush of the source is repeated on the target. Otherwise it ends the import.
+    pub allows_flush: bool,
+    /// Where the record for a restart is kept.
+    pub state_folder: PathBuf,
+    /// Larder's commands.
+    pub commands: CommandTable,
+}
+
+/// How an import has ended without a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// Only the plan was shown.
+    DryRun,
+    /// The target has the data.
+    Done,
+}
+
+/// Both sides, and what has been found out about them.
+struct Inspection<'a> {
+    request: &'a Request,
+    selection: &'a Selection,
+    source: Side,
+    target: Side,
+    source_shape: Shape,
+    target_shape: Shape,
+    lacks: Lacks,
+    warnings: Vec<String>,
+}
+
+/// Runs an import. `listen` is called before the first write, and returns the flag that asks the import to stop.
+///
+/// # Errors
+/// The import is refused, fails, or is stopped before a switch is safe.
+pub fn import(
+    request: Request,
+    options: &Options,
+    operator: &mut dyn Operator,
+    listen: impl FnOnce() -> Arc<AtomicBool>,
+) -> Result<Ending, Failure> {
+    require_sense(&request)?;
+    let selection = selection(&request.source, &request.target, &request.patterns)?;
+    let (mut source, mut target) = (Side::new(&request.source), Side::new(&request.target));
+    let (source_shape, target_shape) = (source.whole()?, target.whole()?);
+    plan::require_two_sides(&source_shape, &target_shape)?;
+    target.require_primary(&target_shape)?;
+    let record = Record::open(&request.state_folder, [&request.source.address, &request.target.address], &selection)?;
+    let (lacks, warnings) = (Lacks::default(), record.warning().into_iter().collect());
+    let inspection = Inspection { request: &request, selection: &selection, source, target, source_shape, target_shape, lacks, warnings };
+    let Some(start) = inspection.plan(record, options, operator).map_err(Stop::into_failure)? else {
+        return Ok(Ending::DryRun);
+    };
+    let shards = start.source_shape.shards.len().max(1);
+    let job = Job {
+        selection,
+        follows: request.follows,
+        allows_eviction: request.allows_eviction,
+        rate: request.rate.map(Rate::new),
+        piece_bytes: (PIECES_BYTES / shards).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX),
+        key_bytes: KEYS_BYTES / shards,
+        traffic: Default::default(),
+        target_view: Mutex::new(View { at: Instant::now(), shape: start.target_shape.clone() }),
+        source: request.source,
+        target: request.target,
+        commands: request.commands,
+    };
+    supervisor::run(&job, start, operator, &listen()).map(|()| Ending::Done)
+}
+
+pub fn selection(source: &Endpoint, target: &Endpoint, patterns: &Patterns) -> Result<Selection, Failure> {
+    let source_db = source.db.or((source.protocol == Protocol::Memcached).then_some(0));
+    let target_db = target.db.or((target.protocol == Protocol::Memcached).then_some(0));
+    let only_db = match (source_db, target_db) {
+        (Some(source), target) => Some(DatabasePair { source: source.into(), target: target.unwrap_or(source).into() }),
+        (None, None | Some(0)) => None,
+        (None, Some(db)) => {
+            return Err(Failure::new(format!("Only the second address names a database, {db}."))
+                .advise("Name one in the first address too, as in redis://HOST/0, or in neither."));
+        }
+    };
+    Ok(Selection { patterns: patterns.clone(), only_db, slots: None })
+}
+
+fn require_sense(request: &Request) -> Result<(), Failure> {
+    let is_memcached = request.source.protocol == Protocol::Memcached;
+    let (problem, advice) = if request.target.protocol == Protocol::Memcached {
+        ("The target must be Larder, Redis or Valkey.", "For Larder, name its Redis port. Its memcached port then serves the items.")
+    } else if is_memcached && request.follows {
+        ("memcached reports no changes, so the import cannot follow it.", "Leave out --follow. Items that change during the copy keep their older value.")
+    } else if is_memcached && request.method.is_some() {
+        ("memcached has only one method.", "Leave out --method.")
+    } else if request.follows && request.existing == Existing::Merge {
+        (
+            "--merge cannot follow: after a gap in the changes, deleted keys could not be told from the target's own.",
+            "Select the source's keys with --match, or put them into a database of their own.",
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(problem).advise(advice))
+}
+
+impl Inspection<'_> {
+    /// Shows the plan. Returns `None` after a dry run.
+    fn plan(mut self, record: Record, options: &Options, operator: &mut dyn Operator) -> Result<Option<Start>> {
+        let request = self.request;
+        operator.note(&format!("Source: {} ({})", request.source.address, self.source_shape.description()));
+        operator.note(&format!("Target: {} ({})", request.target.address, self.target_shape.description()));
+        let wishes = Wishes { method: request.method, follows: request.follows, is_rate_limited: request.rate.is_some(), allows_eviction: request.allows_eviction };
+        let choice = self.choose(wishes)?;
+        let reason = choice.reason.as_ref().map(|reason| format!(" (not as a replica: {reason})"));
+        operator.note(&format!("Method: {}{}", choice.method.description(), reason.unwrap_or_default()));
+        let amount = inspect::sample(&request.source, &self.source_shape, self.selection, &mut self.lacks)?;
+        inspect::require_writable(&request.target, &self.target_shape, &self.source_shape, self.selection)?;
+        let reuses_memory = request.existing != Existing::Merge && self.selection.is_everything();
+        let fit = plan::fit(amount, &self.target_shape, reuses_memory, wishes)?;
+        operator.note(&format!("Data:   about {} and {}. {fit}", plan::keys(amount.keys), plan::size(amount.bytes)));
+        self.find_lacks(operator)?;
+
+        let libraries = Libraries::of(&mut self.source, &self.source_shape)?;
+        let held_libraries = Libraries::of(&mut self.target, &self.target_shape)?.unwrap_or_default();
+        let held = self.held_keys();
+        let is_resumed = request.existing == Existing::Refuse && record.knows(&self.target_shape);
+        if is_resumed {
+            self.require_source_intact(held)?;
+        } else if request.existing == Existing::Refuse {
+            self.require_nothing_else(libraries.as_ref(), &held_libraries, operator)?;
+        }
+        let steps = self.steps(amount, libraries.as_ref(), is_resumed);
+        operator.show_plan(&steps.iter().map(String::as_str).collect::<Vec<_>>(), &self.warnings);
+        if options.dry_run {
+            return Ok(None);
+        }
+        if request.existing == Existing::Replace && held > 0 && !operator.confirm("Replace the target's keys?") {
+            return Err(Failure::new("The plan was not confirmed.").advise("Answer y, or add --yes.").into());
+        }
+        let owns_libraries = request.existing != Existing::Merge && self.selection.is_everything();
+        let owned: BTreeSet<String> = held_libraries.0.into_keys().filter(|_| owns_libraries).collect();
+        // Clients may have written to the target while it was inspected.
+        self.target_shape = self.target.whole()?;
+        let leftovers = match request.existing {
+            Existing::Merge => Leftovers::Kept,
+            _ if self.held_keys() == 0 => Leftovers::None,
+            _ => Leftovers::Deleted,
+        };
+        Ok(Some(Start {
+            source: self.source,
+            target: self.target,
+            source_shape: self.source_shape,
+            target_shape: self.target_shape,
+            choice,
+            leftovers,
+            expected_keys: amount.keys,
+            librarian: libraries.map(|_| Librarian { owned }),
+            record,
+            allows_flush: request.allows_flush,
+            timeout: options.timeout,
+        }))
+    }
+
+    fn choose(&mut self, wishes: Wishes) -> Result<Choice> {
+        let keeps_flags = self.target_shape.shards.iter().all(|shard| side::is_larder(&shard.info));
+        let no_flags = "Only Larder stores memcached flags. The values arrive without them.";
+        if self.request.source.protocol == Protocol::Memcached {
+            self.warnings.extend((!keeps_flags).then(|| no_flags.to_owned()));
+            return Ok(Choice { method: Method::Memcached, fallback: None, reason: None });
+        }
+        let offers = inspect::offers(&self.request.source, &self.source_shape, self.selection)?;
+        let choice = plan::choose(wishes, &offers)?;
+        if !offers.abilities.dump {
+            let loss = if offers.abilities.has_notes { ", and memcached flags are lost" } else { "" };
+            self.warnings.push(format!("The source forbids DUMP, so values are read type by type. That is slower{loss}."));
+        }
+        if choice.method == Method::Events && offers.events.is_none() {
+            self.warnings.push("The source's notify-keyspace-events cannot be read. Unless it is KEA, changes are missed.".to_owned());
+        }
+        Ok(choice)
+    }
+
+    fn find_lacks(&mut self, operator: &mut dyn Operator) -> Result<()> {
+        if self.request.source.protocol == Protocol::Memcached {
+            return Ok(());
+        }
+        let Inspection { source, target, source_shape, target_shape, lacks, .. } = self;
+        if target_shape.shards.iter().all(|shard| side::is_larder(&shard.info)) {
+            lacks.require_types()?;
+            inspect::features(source, source_shape, &self.request.commands, lacks)?;
+        }
+        match (inspect::users(source, source_shape)?, inspect::users(target, target_shape)?) {
+            (Some(wanted), Some(held)) => lacks.users = wanted.difference(&held).cloned().collect(),
+            _ => lacks.unchecked.push("the users"),
+        }
+        if Libraries::of(source, source_shape)?.is_none() {
+            self.warnings.push("The source refuses FUNCTION LIST, so no function library is copied.".to_owned());
+        }
+        let warnings = lacks.warnings();
+        if warnings.is_empty() {
+            operator.note("Checks: nothing was found that the source uses and the target lacks.");
+        }
+        self.warnings.extend(warnings);
+        let clocks = inspect::clock_offset(source, source_shape)?.zip(inspect::clock_offset(target, target_shape)?);
+        self.warnings.extend(clocks.and_then(|(source, target)| plan::clock_warning(target.saturating_sub(source))));
+        Ok(())
+    }
+
+    /// The keys in the target's selected databases.
+    fn held_keys(&self) -> u64 {
+        self.target_shape.total(|info| {
+            side::databases(info).iter().filter(|(db, _)| self.selection.source_db(*db).is_some()).map(|(_, keys)| keys).sum()
+        })
+    }
+
+    /// A restart must not repeat on the target a loss that the source had while the import was down.
+    fn require_source_intact(&self, held: u64) -> Result<()> {
+        let left = self.source_shape.total(larder_admin::Info::keys);
+        if self.request.allows_flush || self.selection.has_patterns() || 2 * left >= held {
+            return Ok(());
+        }
+        let problem = format!("The source has only {}, and the target has {held} from an earlier run. The source may have been flushed.", plan::keys(left));
+        Err(Failure::new(problem).advise("Add --replace to make the target equal to the source all the same.").into())
+    }
+
+    fn require_nothing_else(&self, libraries: Option<&Libraries>, held: &Libraries, operator: &mut dyn Operator) -> Result<()> {
+        let is_in_the_way = |name: &&String| self.selection.is_everything() || libraries.is_some_and(|it| it.0.contains_key(*name));
+        let mut foreign = libraries.and_then(|it| held.not_in(it).find(is_in_the_way)).map(|name| format!("function library {name}"));
+        if foreign.is_none() && self.held_keys() > 0 {
+            let source = Party { endpoint: &self.request.source, shape: &self.source_shape };
+            let target = Party { endpoint: &self.request.target, shape: &self.target_shape };
+            let mut progress = |seen| operator.progress(&format!("Compared {} of the target with the source.", plan::keys(seen)));
+            foreign = compare::foreign_key(source, target, self.selection, &mut progress)?.map(|key| format!("key '{}'", shown(&key)));
+        }
+        let Some(foreign) = foreign else { return Ok(()) };
+        Err(Failure::new(format!("The target holds other data: its {foreign} is missing or different on the source."))
+            .advise("Add --replace to make the target equal to the source, or --merge to overwrite only keys of the same name. --match limits the import to some keys.")
+            .into())
+    }
+
+    fn steps(&self, amount: Amount, libraries: Option<&Libraries>, is_resumed: bool) -> Vec<String> {
+        let names: Vec<String> = libraries.iter().flat_map(|it| it.0.keys().cloned()).collect();
+        let mut steps: Vec<String> = Vec::new();
+        steps.extend((!names.is_empty()).then(|| format!("Load these function libraries on each primary: {}", plan::listed(&names))));
+        let again = if is_resumed { " again, because an earlier run was interrupted" } else { "" };
+        let pace = self.request.rate.map(|rate| format!(", at most {rate} a second")).unwrap_or_default();
+        steps.push(format!("Copy about {}{again}{pace}", plan::keys(amount.keys)));
+        if self.request.existing != Existing::Merge && self.held_keys() > 0 {
+            let which = if self.selection.is_everything() { "" } else { " selected" };
+            steps.push(format!("Delete the{which} keys of the target that the source lacks"));
+        }
+        steps.extend(self.request.follows.then(|| "Follow the changes until Ctrl-C".to_owned()));
+        steps
+    }
+}

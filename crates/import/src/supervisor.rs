@@ -1,0 +1,388 @@
+//! Keeps one worker running for each shard of the source, starts it again after a gap, and tells the operator how far the import
+//! is. It must never move data itself.
+//!
+//! A worker writes only keys of its own slots, and no two living workers share a slot. A checkpoint counts only if a later look
+//! finds both sides unchanged.
+
+mod watch;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{Scope, ScopedJoinHandle};
+use std::time::{Duration, Instant};
+
+use larder_admin::operation::{Failure, Operator};
+
+use crate::activity::{QUIET, Verdict};
+use crate::functions::{Librarian, Libraries};
+use crate::plan::{self, Choice, Method};
+use crate::resume::Record;
+use crate::side::{Shape, Shard, Side};
+use crate::stop::{Result, Stop};
+use crate::worker::{Assignment, Job, Leftovers, Status, View};
+use crate::{memcached, replica, scanning};
+use watch::{Change, Watch};
+
+const LOOK_PERIOD: Duration = Duration::from_millis(400);
+const TICK: Duration = Duration::from_millis(10);
+/// The wait before a worker starts again doubles up to the longest, while no worker gets to its first checkpoint.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+/// After so many such failures in a row, the replica method gives way to SCAN.
+const REPLICA_ATTEMPTS: u32 = 3;
+/// An import that does not follow gives up after so many.
+const ATTEMPTS: u32 = 8;
+
+/// What the plan has settled.
+pub struct Start {
+    pub source: Side,
+    pub target: Side,
+    pub source_shape: Shape,
+    pub target_shape: Shape,
+    pub choice: Choice,
+    pub leftovers: Leftovers,
+    pub expected_keys: u64,
+    /// `None` if the source's libraries cannot be read.
+    pub librarian: Option<Librarian>,
+    pub record: Record,
+    pub allows_flush: bool,
+    /// An import that does not follow gives up after so long without progress.
+    pub timeout: Duration,
+}
+
+struct Worker<'scope> {
+    shard: Shard,
+    status: Arc<Status>,
+    /// `None` once it has ended well.
+    thread: Option<ScopedJoinHandle<'scope, Result<()>>>,
+    /// Its checkpoints no longer count, and it has been told to stop.
+    is_outdated: bool,
+}
+
+struct Supervisor<'scope, 'env> {
+    scope: &'scope Scope<'scope, 'env>,
+    job: &'env Job,
+    operator: &'scope mut dyn Operator,
+    plan: Start,
+    source_watch: Watch,
+    target_watch: Watch,
+    workers: Vec<Worker<'scope>>,
+    verdict: Verdict,
+    /// When a look last found that the source had been written to.
+    written: Instant,
+    changes: u64,
+    /// Other clients have written to the target after a switch was called safe.
+    is_target_in_use: bool,
+    has_told_of_evictions: bool,
+    failures: u32,
+    starts_at: Instant,
+    last_note: String,
+}
+
+pub fn run(job: &Job, plan: Start, operator: &mut dyn Operator, is_stopped: &AtomicBool) -> Result<(), Failure> {
+    std::thread::scope(|scope| {
+        let mut supervisor = Supervisor {
+            scope,
+            job,
+            operator,
+            plan,
+            source_watch: Watch::default(),
+            target_watch: Watch::default(),
+            workers: Vec::new(),
+            verdict: Verdict::Copying,
+            written: Instant::now(),
+            changes: 0,
+            is_target_in_use: false,
+            has_told_of_evictions: false,
+            failures: 0,
+            starts_at: Instant::now(),
+            last_note: String::new(),
+        };
+        let result = supervisor.supervise(is_stopped);
+        supervisor.workers.iter().for_each(|worker| worker.status.cancel());
+        if matches!(result, Ok(()) | Err(Stop::Flushed)) {
+            supervisor.plan.record.forget();
+        }
+        result.map_err(Stop::into_failure)
+    })
+}
+
+impl Supervisor<'_, '_> {
+    fn supervise(&mut self, is_stopped: &AtomicBool) -> Result<()> {
+        let begun = Instant::now();
+        let (mut work, mut progressed, mut first_look_ended) = (0, begun, None);
+        loop {
+            let is_last = is_stopped.load(Ordering::Relaxed);
+            let lag = self.round(is_last)?;
+            let first_look_ended = *first_look_ended.get_or_insert_with(Instant::now);
+            if !self.job.follows && lag.is_some() && self.workers.iter().all(|worker| worker.thread.is_none()) {
+                self.report_end(begun.elapsed(), self.written > first_look_ended);
+                return Ok(());
+            } else if is_last && self.verdict == Verdict::Safe {
+                self.operator.note("Done. The target has every write of the source.");
+                return Ok(());
+            } else if is_last {
+                return Err(Failure::passing("Stopped before a switch was safe: the target may lack keys or their latest writes.").into());
+            }
+            self.show_progress(lag, begun.elapsed());
+            let done: u64 = self.workers.iter().map(|worker| worker.status.work()).sum();
+            if std::mem::replace(&mut work, done) != done {
+                progressed = Instant::now();
+            } else if !self.job.follows && progressed.elapsed() > self.plan.timeout {
+                return Err(Failure::passing(format!("The import has made no progress for {} s.", self.plan.timeout.as_secs())).into());
+            }
+            let next_look = Instant::now() + LOOK_PERIOD;
+            while Instant::now() < next_look && !is_stopped.load(Ordering::Relaxed) && !self.workers.iter().any(Worker::is_finished) {
+                std::thread::sleep(TICK);
+            }
+        }
+    }
+
+    /// Looks at the workers and both sides, and acts. Returns the lag, once every shard has been copied.
+    fn round(&mut self, is_last: bool) -> Result<Option<Duration>> {
+        let ends = self.collect_ended();
+        let checkpoints: Option<Vec<Instant>> = self.workers.iter().map(|worker| worker.status.checkpoint()).collect();
+        // The look comes first, because it may know the cause of a worker's end.
+        let is_steady = match self.look() {
+            Err(Stop::Gap(reason)) => {
+                self.tell(format!("{reason}. The import waits."));
+                false
+            }
+            result => result.map(|()| true)?,
+        };
+        let is_undisturbed = ends.is_empty() && self.workers.iter().all(|worker| !worker.is_outdated);
+        ends.into_iter().try_for_each(|stop| self.handle(stop))?;
+        let is_covered = is_steady && is_undisturbed && self.workers.len() == self.plan.source_shape.shards.len();
+        let reached = checkpoints.filter(|_| is_covered).and_then(|times| times.into_iter().min());
+        if reached.is_some() {
+            self.failures = 0;
+        }
+        if is_steady && !is_last && Instant::now() >= self.starts_at {
+            self.start_workers()?;
+        }
+        self.announce(self.verdict.next(reached, self.written, Instant::now()));
+        Ok(reached.map(|time| time.elapsed()))
+    }
+
+    /// Joins the workers that have ended, and returns why they did, unless that is no news.
+    fn collect_ended(&mut self) -> Vec<Stop> {
+        let mut ends = Vec::new();
+        self.workers.retain_mut(|worker| {
+            let result = worker.thread.take_if(|thread| thread.is_finished()).map(ScopedJoinHandle::join);
+            match result.map(|joined| joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))) {
+                None | Some(Ok(())) => return worker.thread.is_some() || !worker.is_outdated,
+                Some(Err(Stop::Gap(_) | Stop::Cancelled)) if worker.is_outdated => {}
+                Some(Err(stop)) => ends.push(stop),
+            }
+            false
+        });
+        ends
+    }
+
+    fn handle(&mut self, stop: Stop) -> Result<()> {
+        let reason = match stop {
+            Stop::Flushed if self.plan.allows_flush => "The source was flushed".to_owned(),
+            Stop::Gap(reason) => reason,
+            Stop::NoStream(reason) => return self.fall_back(&reason),
+            stop => return Err(stop),
+        };
+        // Workers that fail together count once.
+        if Instant::now() >= self.starts_at {
+            self.starts_at = Instant::now() + FIRST_PAUSE.saturating_mul(1 << self.failures.min(16)).min(LONGEST_PAUSE);
+            self.failures += 1;
+        }
+        if self.failures > REPLICA_ATTEMPTS && self.plan.choice.fallback.is_some() {
+            return self.fall_back(&format!("{reason}. The replication stream keeps breaking off"));
+        } else if self.failures >= ATTEMPTS && !self.job.follows {
+            return Err(Stop::Gap(reason));
+        }
+        self.tell(format!("{}. Changes may have been missed, so the import copies and compares that shard again.", reason.trim_end_matches('.')));
+        Ok(())
+    }
+
+    fn fall_back(&mut self, reason: &str) -> Result<()> {
+        let reason = reason.trim_end_matches('.');
+        if let Some(method) = self.plan.choice.fallback.take() {
+            (self.plan.choice.method, self.failures) = (method, 0);
+            self.tell(format!("{reason}. From now on the method is {}.", method.description()));
+        } else if self.plan.choice.method == Method::Replica {
+            let failure = Failure::new(format!("The source cannot be read as a replica: {reason}."));
+            return Err(failure.advise("Run the command again with --method scan.").into());
+        }
+        Ok(())
+    }
+
+    /// Looks at both sides, and retires the workers whose view is outdated. Slots that cannot be reached are a gap.
+    fn look(&mut self) -> Result<()> {
+        let target = self.look_at_target();
+        let source = self.look_at_source();
+        // A failure of one side must not hide behind the other side's absence.
+        match (target, source) {
+            (Err(Stop::Gap(_)), Err(stop)) | (Err(stop), _) | (_, Err(stop)) => return Err(stop),
+            (Ok(()), Ok(())) => {}
+        }
+        let Start { source, target, source_shape, target_shape, librarian, .. } = &mut self.plan;
+        if let Some(librarian) = librarian {
+            let wanted = Libraries::of(source, source_shape)?.ok_or_else(|| Stop::Gap("The source refuses FUNCTION LIST".to_owned()))?;
+            if !self.is_target_in_use {
+                librarian.copy(&wanted, target, target_shape, &self.job.traffic)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn look_at_target(&mut self) -> Result<()> {
+        let (job, at) = (self.job, Instant::now());
+        let look = self.target_watch.look(&mut self.plan.target, job, |db| job.selection.source_db(db).is_some())?;
+        let evictions: u64 = look.changes.iter().map(|change| change.events.evictions).sum();
+        if evictions > 0 && !job.allows_eviction && !self.is_target_in_use {
+            return Err(Failure::new(format!("The target is too small: it has evicted {}.", plan::keys(evictions)))
+                .advise("Raise its maxmemory, add shards, or select fewer keys with --match. With --allow-eviction the target keeps what fits.")
+                .into());
+        }
+        if look.has_lost_primary {
+            self.retire(|_| true, "A primary of the target has changed, so it may have lost writes");
+        } else if look.changes.iter().any(|change| change.events.is_rearranged) {
+            self.retire(|_| true, "Another client has flushed or swapped a database of the target");
+        }
+        let is_at_rest = look.shape.continues(&self.plan.target_shape);
+        if look.has_foreign_writes && is_at_rest && self.verdict == Verdict::Safe && job.selection.is_everything() && !self.is_target_in_use {
+            self.is_target_in_use = true;
+            self.plan.record.forget();
+            self.tell("Other clients write to the target. Once all clients have switched, end the import with Ctrl-C.".to_owned());
+        }
+        if !self.is_target_in_use {
+            self.plan.record.remember(&look.shape);
+        }
+        *job.target_view.lock() = View { at, shape: look.shape.clone() };
+        self.plan.target_shape = look.shape;
+        Ok(())
+    }
+
+    fn look_at_source(&mut self) -> Result<()> {
+        let job = self.job;
+        let look = self.source_watch.look(&mut self.plan.source, job, |db| job.selection.has_db(db))?;
+        for Change { slots, events } in &look.changes {
+            if events.is_emptied && !self.plan.allows_flush {
+                return Err(Stop::Flushed);
+            } else if events.is_emptied || events.is_rearranged {
+                self.retire(|shard| shard.slots.intersects(slots), "A database of the source was flushed or swapped");
+            }
+            if events.evictions > 0 && !std::mem::replace(&mut self.has_told_of_evictions, true) {
+                self.tell("The source is at its maxmemory and evicts keys, which the target then lacks too. Raise the source's maxmemory to keep them.".to_owned());
+            }
+        }
+        let has_changed = |old: &Shard| !look.shape.shards.iter().any(|shard| shard.continues(old));
+        self.retire(has_changed, "A primary of the source has changed, or its slots are moving");
+        // Reports of changes are a sign of clients only while the source removes nothing by itself.
+        let changes = self.workers.iter().map(|worker| worker.status.changes()).sum();
+        let has_changes = std::mem::replace(&mut self.changes, changes) != changes;
+        if look.is_first_of_some || look.has_writes() || (has_changes && !self.source_watch.removes_keys()) {
+            self.written = Instant::now();
+        }
+        self.plan.source_shape = look.shape;
+        Ok(())
+    }
+
+    fn retire(&mut self, is_concerned: impl Fn(&Shard) -> bool, reason: &str) {
+        let mut count = 0;
+        for worker in self.workers.iter_mut().filter(|worker| !worker.is_outdated && is_concerned(&worker.shard)) {
+            worker.is_outdated = true;
+            worker.status.cancel();
+            count += 1;
+        }
+        if count > 0 {
+            let shards = if count == 1 { "1 shard".to_owned() } else { format!("{count} shards") };
+            self.tell(format!("{reason}. The import copies and compares {shards} again."));
+        }
+    }
+
+    fn start_workers(&mut self) -> Result<()> {
+        let is_free = |shard: &&Shard| !self.workers.iter().any(|worker| worker.shard.slots.intersects(&shard.slots));
+        let free: Vec<Shard> = self.plan.source_shape.shards.iter().filter(is_free).cloned().collect();
+        if self.is_target_in_use && !free.is_empty() {
+            return Err(Failure::new("The import would have to copy again, and that would undo the writes of the target's clients.")
+                .advise("If the switch is complete, nothing is left to do. Otherwise run the command again with --replace.")
+                .into());
+        }
+        let mut is_first = false;
+        for shard in free.into_iter().filter(|shard| self.source_watch.is_at_rest(shard)) {
+            let assignment = Assignment { shard: shard.clone(), method: self.plan.choice.method, leftovers: self.plan.leftovers };
+            let (job, status) = (self.job, Arc::new(Status::default()));
+            let own = Arc::clone(&status);
+            let thread = self.scope.spawn(move || match assignment.method {
+                Method::Replica => replica::run(job, &assignment, &own),
+                Method::Tracking | Method::Events | Method::Scan => scanning::run(job, &assignment, &own),
+                Method::Memcached => memcached::run(job, &assignment, &own),
+            });
+            self.workers.push(Worker { shard, status, thread: Some(thread), is_outdated: false });
+            is_first |= self.plan.leftovers == Leftovers::None;
+        }
+        if is_first {
+            self.plan.leftovers = Leftovers::Deleted;
+        }
+        Ok(())
+    }
+
+    /// Prints a note, unless it repeats the last one.
+    fn tell(&mut self, text: String) {
+        if text != self.last_note {
+            self.operator.note(&text);
+            self.last_note = text;
+        }
+    }
+
+    fn announce(&mut self, verdict: Verdict) {
+        let before = std::mem::replace(&mut self.verdict, verdict);
+        if before == verdict || !self.job.follows {
+            return;
+        }
+        self.tell(match (before, verdict) {
+            (_, Verdict::Safe) => format!(
+                "Safe to switch: the source has had no writes for {} s, and the target has all earlier ones. Point the clients at the target, and end the import with Ctrl-C.",
+                QUIET.as_secs()
+            ),
+            (Verdict::Safe, Verdict::InSync) => "Do not switch now: the source is being written to again.".to_owned(),
+            (Verdict::Safe, _) => "Do not switch now: the target is no longer in sync.".to_owned(),
+            (_, Verdict::InSync) => "In sync. For a switch without loss, stop the writes to the source and wait for the next message.".to_owned(),
+            (_, Verdict::Behind) => "The target is catching up with the source.".to_owned(),
+            (_, Verdict::Copying) => return,
+        });
+    }
+
+    fn copied(&self) -> u64 {
+        self.workers.iter().map(|worker| worker.status.copied()).sum()
+    }
+
+    fn show_progress(&mut self, lag: Option<Duration>, elapsed: Duration) {
+        let is_moving = self.plan.source_shape.shards.iter().any(|shard| shard.is_moving);
+        let text = match lag {
+            _ if is_moving => "Waiting for the source's slot moves to end. If one is stuck, repair that cluster.".to_owned(),
+            None => {
+                let (copied, expected) = (self.copied(), self.plan.expected_keys);
+                format!("Copied {copied} of about {} after {} s.", plan::keys(expected.max(copied)), elapsed.as_secs())
+            }
+            Some(_) if self.verdict == Verdict::Safe => "Lag 0 s: the source is quiet, and the target has all its writes.".to_owned(),
+            Some(lag) => {
+                let writers = self.source_watch.writers();
+                let cause = if writers.is_empty() { String::new() } else { format!(" The source is running {}.", plan::listed(&writers)) };
+                format!("Lag {:.1} s, {} changes so far.{cause}", lag.as_secs_f64(), self.changes)
+            }
+        };
+        self.operator.progress(&text);
+    }
+
+    fn report_end(&mut self, elapsed: Duration, was_written: bool) {
+        if was_written {
+            let cure = if self.plan.choice.method == Method::Memcached { "" } else { " Use --follow to get them." };
+            self.operator.note(&format!("The source was written to during the copy, so the target may lack its latest writes.{cure}"));
+        }
+        self.operator.note(&format!("Done. Copied {} in {:.1} s.", plan::keys(self.copied()), elapsed.as_secs_f64()));
+    }
+}
+
+impl Worker<'_> {
+    fn is_finished(&self) -> bool {
+        self.thread.as_ref().is_some_and(ScopedJoinHandle::is_finished)
+    }
+}

@@ -1,0 +1,211 @@
+//! What the worker of a source's shard shares with the others and with the supervisor, and the sweep that both methods use. It
+//! must never decide when a worker starts.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use larder_admin::Info;
+use parking_lot::Mutex;
+
+use crate::copier::Copier;
+use crate::piece::{KeyRef, Sink, Whole};
+use crate::plan::Method;
+use crate::replay::CommandTable;
+use crate::selection::Selection;
+use crate::side::{self, Endpoint, Shape, Shard};
+use crate::stop::{Result, Stop};
+use crate::walk::Walk;
+use crate::wire::Wire;
+use crate::writer::Traffic;
+
+/// A sleeping worker looks this often whether it is still wanted.
+const NAP: Duration = Duration::from_millis(50);
+/// Shorter delays add up before a worker sleeps, and so much unused time can be made up for.
+const RATE_SLACK: Duration = Duration::from_millis(20);
+
+/// One import, as all its workers see it.
+pub struct Job {
+    pub source: Endpoint,
+    pub target: Endpoint,
+    pub selection: Selection,
+    pub commands: CommandTable,
+    pub follows: bool,
+    pub allows_eviction: bool,
+    pub rate: Option<Rate>,
+    /// For each worker: about the largest value that is held whole, and the memory for names of changed keys.
+    pub piece_bytes: usize,
+    pub key_bytes: usize,
+    pub traffic: Traffic,
+    pub target_view: Mutex<View>,
+}
+
+/// The supervisor's latest look at the target.
+#[derive(Clone)]
+pub struct View {
+    /// When the look began.
+    pub at: Instant,
+    pub shape: Shape,
+}
+
+/// The work of one worker.
+pub struct Assignment {
+    pub shard: Shard,
+    pub method: Method,
+    pub leftovers: Leftovers,
+}
+
+/// What to do about keys on the target that the source may lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leftovers {
+    /// The target was empty.
+    None,
+    Deleted,
+    Kept,
+}
+
+#[derive(Default)]
+pub struct Status {
+    is_cancelled: AtomicBool,
+    copied: AtomicU64,
+    pieces: AtomicU64,
+    changes: AtomicU64,
+    checkpoint: Mutex<Option<Instant>>,
+}
+
+/// A limit on the keys per second of all workers together.
+pub struct Rate {
+    pub keys_per_second: u64,
+    /// When the keys so far have been paid for.
+    due: Mutex<Instant>,
+}
+
+impl Rate {
+    pub fn new(keys_per_second: u64) -> Rate {
+        Rate { keys_per_second: keys_per_second.max(1), due: Mutex::new(Instant::now()) }
+    }
+
+    /// How long to wait after so many more keys.
+    pub fn delay(&self, keys: usize) -> Duration {
+        let (mut due, now) = (self.due.lock(), Instant::now());
+        let earliest = now.checked_sub(RATE_SLACK).unwrap_or(now);
+        *due = (*due).max(earliest) + Duration::from_secs_f64(keys as f64 / self.keys_per_second as f64);
+        Some(due.saturating_duration_since(now)).filter(|delay| *delay > RATE_SLACK).unwrap_or_default()
+    }
+}
+
+impl Job {
+    /// The most keys of a page of SCAN.
+    pub fn page_keys(&self) -> u64 {
+        self.rate.as_ref().map_or(u64::MAX, |rate| rate.keys_per_second / 10)
+    }
+}
+
+impl Status {
+    pub fn cancel(&self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    pub fn check(&self) -> Result<()> {
+        if self.is_cancelled.load(Ordering::Relaxed) { Err(Stop::Cancelled) } else { Ok(()) }
+    }
+
+    pub fn sleep(&self, mut time: Duration) -> Result<()> {
+        while !time.is_zero() {
+            self.check()?;
+            std::thread::sleep(time.min(NAP));
+            time = time.saturating_sub(NAP);
+        }
+        self.check()
+    }
+
+    pub fn count_copied(&self) {
+        self.copied.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn count_piece(&self) {
+        self.pieces.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn count_changes(&self, count: usize) {
+        self.changes.fetch_add(count as u64, Ordering::Relaxed);
+    }
+
+    /// The keys of the walk or the snapshot so far.
+    pub fn copied(&self) -> u64 {
+        self.copied.load(Ordering::Relaxed)
+    }
+
+    /// The changes that the source has reported so far.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Relaxed)
+    }
+
+    /// A number that grows while any work is done.
+    pub fn work(&self) -> u64 {
+        self.copied() + self.changes() + self.pieces.load(Ordering::Relaxed)
+    }
+
+    /// Records that the target has every write that the shard had answered by this time.
+    pub fn reach(&self, time: Instant) {
+        *self.checkpoint.lock() = Some(time);
+    }
+
+    pub fn checkpoint(&self) -> Option<Instant> {
+        *self.checkpoint.lock()
+    }
+}
+
+/// Deletes the selected keys that the target has and the source lacks, a page at a time.
+pub struct Sweep<'a> {
+    job: &'a Job,
+    status: &'a Status,
+    selection: Selection,
+    began_with: Shape,
+    shards: Vec<Shard>,
+    walk: Option<Walk>,
+    ended_at: Option<Instant>,
+}
+
+impl<'a> Sweep<'a> {
+    pub fn new(job: &'a Job, status: &'a Status, selection: &Selection) -> Sweep<'a> {
+        let began_with = job.target_view.lock().shape.clone();
+        let is_concerned = |shard: &&Shard| selection.slots.as_ref().is_none_or(|own| own.intersects(&shard.slots));
+        let shards = began_with.shards.iter().filter(is_concerned).cloned().collect();
+        Sweep { job, status, selection: selection.clone(), began_with, shards, walk: None, ended_at: None }
+    }
+
+    /// Returns whether the sweep is complete. `absent` picks the keys that a database of the source lacks.
+    pub fn step(&mut self, absent: impl FnOnce(u64, Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>>, copier: &mut Copier<'_>) -> Result<bool> {
+        if let Some(walk) = &mut self.walk {
+            let Some(page) = walk.next_page()? else {
+                self.walk = None;
+                return Ok(false);
+            };
+            if let Some(db) = self.selection.source_db(page.db) {
+                let delay = self.job.rate.as_ref().map(|rate| rate.delay(page.keys.len()));
+                for name in absent(db, page.keys)? {
+                    copier.whole(KeyRef { db, name: &name }, Whole::Absent, None)?;
+                }
+                self.status.count_piece();
+                self.status.sleep(delay.unwrap_or_default())?;
+            }
+        } else if let Some(shard) = self.shards.pop() {
+            let mut connection = self.job.target.open(&shard.address)?;
+            let info = Info::parse(&connection.text(&["INFO", "keyspace"])?);
+            let databases = side::databases(&info).into_iter().map(|(db, _)| db);
+            let databases = databases.filter(|db| self.selection.source_db(*db).is_some()).collect();
+            self.walk = Some(Walk::new(Wire::new(connection), databases, &self.selection, self.job.page_keys()));
+        } else {
+            // SCAN misses a key that moves between two shards, so the sweep counts only if no slot has moved.
+            let (ended_at, view) = (*self.ended_at.get_or_insert_with(Instant::now), self.job.target_view.lock().clone());
+            if view.at < ended_at {
+                self.status.sleep(NAP / 5)?;
+            } else if view.shape.continues(&self.began_with) {
+                return Ok(true);
+            } else {
+                *self = Sweep::new(self.job, self.status, &self.selection);
+            }
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,373 @@
+//! Sends commands to the target's primaries in pipelined batches, and follows redirections without changing the order of a key's
+//! commands. It must never know where a command came from.
+//!
+//! One batch is on its way while the next one is filled. Routes change only between batches.
+
+use std::collections::{BTreeSet, HashSet};
+use std::io::BufRead;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use larder_admin::operation::{Failure, Remedy};
+use larder_admin::restore::values::shown;
+use larder_admin::{Address, Connection, Error, Value};
+use larder_base::Slot;
+use larder_persist::rdb::{self, DumpError, Reason};
+use larder_protocol::{encode_command, response};
+
+use crate::selection::Key;
+use crate::side::{Endpoint, Shape};
+use crate::stop::{Result, Stop};
+use crate::wire;
+
+/// How long a command is repeated that the target cannot run for the moment.
+const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The codes of refusals that end without a change of primaries.
+const BRIEF_CODES: [&str; 5] = ["TRYAGAIN", "CLUSTERDOWN", "BUSY", "NOREPLICAS", "LOADING"];
+const OK: &[u8] = b"+OK\r\n";
+
+/// The commands of all writers, so that the writes of other clients can be told from them.
+#[derive(Default)]
+pub struct Traffic {
+    pub sent: AtomicU64,
+    pub answered: AtomicU64,
+}
+
+#[derive(Default)]
+struct Batch {
+    bytes: Vec<u8>,
+    items: Vec<Item>,
+}
+
+#[derive(Clone, Copy)]
+struct Item {
+    /// Where its bytes end.
+    end: usize,
+    db: u64,
+    is_select: bool,
+}
+
+/// The way to one node.
+struct Lane {
+    address: Address,
+    connection: Option<Connection>,
+    /// A refused SELECT inside a batch would let the next commands run in another database, so each is tried first.
+    tried_databases: BTreeSet<u64>,
+    queued: Batch,
+    sent: Batch,
+}
+
+/// A command that a node has not run.
+struct Refused {
+    db: u64,
+    words: Vec<Vec<u8>>,
+    error: Error,
+}
+
+pub struct Writer<'a> {
+    endpoint: &'a Endpoint,
+    traffic: &'a Traffic,
+    is_cluster: bool,
+    lanes: Vec<Lane>,
+    /// For each slot, the position of its lane.
+    owners: Vec<usize>,
+    /// The lane of each queued command.
+    order: Vec<usize>,
+    queued_bytes: usize,
+    batch_bytes: usize,
+    uses_databases: bool,
+}
+
+impl<'a> Writer<'a> {
+    pub fn new(endpoint: &'a Endpoint, shape: &Shape, traffic: &'a Traffic, batch_bytes: usize) -> Writer<'a> {
+        Writer {
+            endpoint,
+            traffic,
+            is_cluster: shape.is_cluster,
+            lanes: shape.shards.iter().map(|shard| Lane::to(shard.address.clone())).collect(),
+            owners: shape.owners(),
+            order: Vec::new(),
+            queued_bytes: 0,
+            batch_bytes,
+            uses_databases: false,
+        }
+    }
+
+    /// Writes a command whose only key is its first argument. It has run when [`Writer::settle`] returns.
+    pub fn write(&mut self, db: u64, words: &[&[u8]]) -> Result<()> {
+        self.prepare(db)?;
+        self.queue(db, words.get(1).copied().unwrap_or_default(), words);
+        if self.queued_bytes >= self.batch_bytes { self.advance() } else { Ok(()) }
+    }
+
+    /// Waits until all commands have run.
+    pub fn settle(&mut self) -> Result<()> {
+        self.advance()?;
+        self.collect()
+    }
+
+    /// Runs one such command after all others, and returns its reply.
+    pub fn call(&mut self, db: u64, words: &[&[u8]]) -> Result<Value> {
+        self.prepare(db)?;
+        self.settle()?;
+        let words: Vec<Vec<u8>> = words.iter().map(|word| word.to_vec()).collect();
+        self.insist(db, &words, None)
+    }
+
+    /// Makes a database ready for [`Writer::queue`].
+    pub fn prepare(&mut self, db: u64) -> Result<()> {
+        if db == 0 || self.lanes.iter().all(|lane| lane.tried_databases.contains(&db)) {
+            return Ok(());
+        }
+        self.settle()?;
+        self.uses_databases = true;
+        // A node that a redirection has named, and that has left since, must not stop the others.
+        let in_use: BTreeSet<usize> = self.owners.iter().copied().collect();
+        for (position, lane) in self.lanes.iter_mut().enumerate() {
+            if in_use.contains(&position) {
+                let selected = lane.connection(self.endpoint)?.call(&["SELECT", &db.to_string()]);
+                selected.map_err(|error| no_database(db, error))?;
+            }
+            lane.tried_databases.insert(db);
+        }
+        Ok(())
+    }
+
+    /// Adds a command for the owner of `key` to the batch.
+    pub fn queue(&mut self, db: u64, key: &[u8], words: &[&[u8]]) {
+        let position = self.lane_of(key);
+        let Some(Lane { queued, .. }) = self.lanes.get_mut(position) else { unreachable!("each owner has a lane") };
+        let before = queued.bytes.len();
+        if self.uses_databases && queued.items.last().is_none_or(|last| last.db != db) {
+            encode_command(&mut queued.bytes, &["SELECT", &db.to_string()]);
+            queued.items.push(Item { end: queued.bytes.len(), db, is_select: true });
+        }
+        encode_command(&mut queued.bytes, words);
+        queued.items.push(Item { end: queued.bytes.len(), db, is_select: false });
+        self.queued_bytes += queued.bytes.len() - before;
+        self.order.push(position);
+    }
+
+    /// Sends the queued commands once, and returns their replies in order, errors and redirections included. The writer must have
+    /// been settled before they were queued.
+    pub fn exchange(&mut self) -> Result<Vec<Value>> {
+        let order = self.order.clone();
+        self.send()?;
+        let mut by_lane = Vec::new();
+        for lane in &mut self.lanes {
+            let mut replies = Vec::new();
+            for item in lane.sent.items.clone() {
+                let connection = lane.connection(self.endpoint)?;
+                let reply = connection.receive()?;
+                match item.is_select {
+                    true => drop(connection.checked(reply)?),
+                    false => replies.push(reply),
+                }
+            }
+            lane.forget_sent(self.traffic);
+            by_lane.push(replies.into_iter());
+        }
+        let reply = |position: usize| by_lane.get_mut(position).and_then(Iterator::next);
+        Ok(order.into_iter().filter_map(reply).collect())
+    }
+
+    fn lane_of(&self, key: &[u8]) -> usize {
+        if self.is_cluster { self.owners.get(Slot::of_key(key).index()).copied().unwrap_or(0) } else { 0 }
+    }
+
+    fn advance(&mut self) -> Result<()> {
+        self.collect()?;
+        self.send()
+    }
+
+    fn send(&mut self) -> Result<()> {
+        self.order.clear();
+        self.queued_bytes = 0;
+        for lane in self.lanes.iter_mut().filter(|lane| !lane.queued.items.is_empty()) {
+            assert!(lane.sent.items.is_empty(), "a batch was sent before the last one was answered");
+            lane.connection(self.endpoint)?;
+            std::mem::swap(&mut lane.queued, &mut lane.sent);
+            self.traffic.sent.fetch_add(lane.sent.items.len() as u64, Ordering::SeqCst);
+            if let Some(connection) = &mut lane.connection {
+                connection.write(&lane.sent.bytes)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the replies to the batch that is on its way, and repeats the commands that were refused.
+    fn collect(&mut self) -> Result<()> {
+        let mut refused = Vec::new();
+        for lane in &mut self.lanes {
+            let result = lane.receive(&mut refused);
+            lane.forget_sent(self.traffic);
+            result?;
+        }
+        refused.into_iter().try_for_each(|it| self.insist(it.db, &it.words, Some(it.error)).map(drop))
+    }
+
+    /// Sends one command until a node runs it.
+    fn insist(&mut self, db: u64, words: &[Vec<u8>], mut refusal: Option<Error>) -> Result<Value> {
+        let (key, begun) = (words.get(1).map_or(&[][..], Vec::as_slice), Instant::now());
+        let mut attempts = 0;
+        loop {
+            let mut asked = None;
+            if let Some(error) = refusal {
+                let redirected = redirection(&error).map(|address| self.lane_to(address));
+                if redirected.is_none() && !is_brief(&error) {
+                    return Err(refusal_of(words, error));
+                } else if begun.elapsed() > PATIENCE {
+                    return Err(Stop::Gap(error.to_string()));
+                } else if redirected.is_none() || attempts > 2 {
+                    std::thread::sleep(RETRY_PAUSE);
+                }
+                match (redirected, self.owners.get_mut(Slot::of_key(key).index())) {
+                    (Some(lane), Some(owner)) if error.has_code("MOVED") => *owner = lane,
+                    _ => asked = redirected,
+                }
+            }
+            attempts += 1;
+            let position = asked.unwrap_or(self.lane_of(key));
+            let Some(lane) = self.lanes.get_mut(position) else { unreachable!("each owner has a lane") };
+            let connection = lane.connection(self.endpoint)?;
+            if self.uses_databases {
+                connection.call(&["SELECT", &db.to_string()]).map_err(|error| no_database(db, error))?;
+            }
+            if asked.is_some() {
+                connection.call(&["ASKING"])?;
+            }
+            self.traffic.sent.fetch_add(1, Ordering::SeqCst);
+            let reply = connection.call(words);
+            self.traffic.answered.fetch_add(1, Ordering::SeqCst);
+            match reply {
+                Err(error) if error.reply().is_some() => refusal = Some(error),
+                reply => return Ok(reply?),
+            }
+        }
+    }
+
+    fn lane_to(&mut self, address: Address) -> usize {
+        self.lanes.iter().position(|lane| lane.address == address).unwrap_or_else(|| {
+            self.lanes.push(Lane::to(address));
+            self.lanes.len() - 1
+        })
+    }
+}
+
+impl Drop for Writer<'_> {
+    /// A batch that is still on its way must not run after the writes of the next worker.
+    fn drop(&mut self) {
+        for lane in &mut self.lanes {
+            if lane.connection.as_ref().is_some_and(|connection| !connection.is_broken()) {
+                // The next worker copies these keys again, whatever the replies are.
+                let _ = lane.receive(&mut Vec::new());
+            }
+            lane.forget_sent(self.traffic);
+        }
+    }
+}
+
+impl Lane {
+    fn to(address: Address) -> Lane {
+        let (queued, sent) = (Batch::default(), Batch::default());
+        Lane { address, connection: None, tried_databases: BTreeSet::new(), queued, sent }
+    }
+
+    fn connection(&mut self, endpoint: &Endpoint) -> Result<&mut Connection> {
+        // The target may close a connection that has been idle, and nothing is lost by that.
+        if self.sent.items.is_empty() {
+            self.connection.take_if(Connection::is_stale);
+        }
+        match &mut self.connection {
+            Some(connection) => Ok(connection),
+            none => Ok(none.insert(endpoint.open(&self.address)?)),
+        }
+    }
+
+    fn receive(&mut self, refused: &mut Vec<Refused>) -> Result<()> {
+        let Some(connection) = &mut self.connection else { return Ok(()) };
+        let (mut start, mut refused_keys, mut overtaken) = (0, HashSet::new(), false);
+        for item in &self.sent.items {
+            let bytes = self.sent.bytes.get(std::mem::replace(&mut start, item.end)..item.end);
+            let reply = if connection.fill_buf().is_ok_and(|held| held.starts_with(OK)) {
+                connection.consume(OK.len());
+                Ok(())
+            } else {
+                let reply = connection.receive()?;
+                connection.checked(reply).map(drop)
+            };
+            if item.is_select || (reply.is_ok() && refused_keys.is_empty()) {
+                reply?;
+                continue;
+            }
+            let parsed = response::parse(bytes.unwrap_or_default()).ok().flatten();
+            let words = parsed.and_then(|(command, _)| wire::into_strings(command)).unwrap_or_default();
+            let key = Key { db: item.db, name: words.get(1).cloned().unwrap_or_default() };
+            match reply {
+                Ok(()) => overtaken |= refused_keys.contains(&key),
+                Err(error) => {
+                    refused_keys.insert(key);
+                    refused.push(Refused { db: item.db, words, error });
+                }
+            }
+        }
+        let is_lasting = |it: &Refused| redirection(&it.error).is_none() && !is_brief(&it.error);
+        match refused.iter().position(is_lasting).map(|at| refused.swap_remove(at)) {
+            Some(Refused { words, error, .. }) => Err(refusal_of(&words, error)),
+            None if overtaken => Err(Stop::Gap(format!("{} ran the commands of a key out of order", self.address))),
+            None => Ok(()),
+        }
+    }
+
+    fn forget_sent(&mut self, traffic: &Traffic) {
+        traffic.answered.fetch_add(self.sent.items.len() as u64, Ordering::SeqCst);
+        self.sent.items.clear();
+        self.sent.bytes.clear();
+        // With many lanes, the room for one full batch in each would add up.
+        self.sent.bytes.shrink_to(64 << 10);
+    }
+}
+
+fn is_brief(error: &Error) -> bool {
+    BRIEF_CODES.iter().any(|code| error.has_code(code))
+}
+
+/// The node that MOVED or ASK names.
+fn redirection(error: &Error) -> Option<Address> {
+    let text = error.reply().filter(|_| error.has_code("MOVED") || error.has_code("ASK"))?;
+    let (host, port) = text.rsplit(' ').next()?.rsplit_once(':')?;
+    let host = if host.is_empty() { &error.address.host } else { host.trim_matches(['[', ']']) };
+    Some(Address::new(host, port.parse().ok()?))
+}
+
+pub fn no_database(db: u64, error: Error) -> Stop {
+    match Stop::from(error) {
+        Stop::Failed(failure) => {
+            let problem = format!("The target has no database {db}. {}", failure.problem);
+            let advice = "Raise its option databases, or cluster-databases in a cluster. Or import one database, as in redis://SOURCE/2 redis://TARGET/0.";
+            Failure { problem, ..failure }.or_advise(advice).into()
+        }
+        other => other,
+    }
+}
+
+fn refusal_of(words: &[Vec<u8>], error: Error) -> Stop {
+    let key = words.get(1).map_or(&[][..], Vec::as_slice);
+    let decoded = words.get(3).map(|payload| rdb::restore(payload, &Default::default()));
+    if let Some(Err(DumpError::Format(rdb::Error { reason: reason @ (Reason::Unsupported(_) | Reason::Unknown(_)), .. }))) = decoded {
+        return Stop::unsupported(key, reason);
+    }
+    let is_full = error.has_code("OOM");
+    let problem = format!("The key '{}' was refused by {error}", shown(key));
+    match Stop::from(error) {
+        Stop::Failed(_) if is_full => Failure::new(format!("The target is too small. {problem}"))
+            .advise("Raise its maxmemory or add shards, or select fewer keys with --match. Then run the command again.")
+            .into(),
+        Stop::Failed(Failure { remedy: Remedy::Unknown, .. }) => Failure::new(problem)
+            .advise("Use a target that supports such values, or leave the key out with --exclude PATTERN.")
+            .into(),
+        Stop::Failed(failure) => Failure { problem, ..failure }.into(),
+        other => other,
+    }
+}
