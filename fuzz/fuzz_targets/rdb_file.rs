@@ -3,7 +3,7 @@
 
 use std::io::{BufRead, BufReader};
 
-use larder_persist::rdb::{Item, Options, Reader, Version, Writer};
+use larder_persist::rdb::{Error, Item, KeyHead, Options, Reader, Record, Splitter, Version, Writer};
 use larder_store::{Payload, Thresholds};
 use libfuzzer_sys::fuzz_target;
 
@@ -23,11 +23,25 @@ fn read(source: impl BufRead) -> (Vec<Item>, String) {
     }
 }
 
+/// The number of keys, if the file can be read in small parts.
+fn split(bytes: &[u8]) -> Result<usize, Error> {
+    let (mut splitter, mut keys) = (Splitter::of_snapshot(bytes, 40)?, 0);
+    while splitter.next_key(&mut KeyHead::default())? == Record::Key {
+        splitter.value(|_| Ok::<(), Error>(()))?;
+        keys += 1;
+    }
+    Ok(keys)
+}
+
 fuzz_target!(|bytes: &[u8]| {
     let (items, end) = read(bytes);
     let (again, same_end) = read(BufReader::with_capacity(3, bytes));
     assert_eq!(end, same_end);
     assert_eq!(items.len(), again.len());
+    let is_key = |item: &&Item| matches!(item, Item::Entry(_) | Item::EmptyKey(_));
+    if let (Ok(keys), "end") = (split(bytes), end.as_str()) {
+        assert_eq!(keys, items.iter().filter(is_key).count());
+    }
     let options = Options { version: Version::Valkey(80), ..Options::default() };
     let mut writer = Writer::new(Vec::new(), options).expect("80 is written");
     let mut keys = 0;

@@ -12,7 +12,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use larder_admin::operation::{Failure, Operator};
-use larder_import::{CommandTable, Comparison, Ending, Existing, Finding, Method, Patterns, Request};
+use larder_import::{
+    CommandTable, Comparison, Ending, Existing, Finding, Method, Patterns, Request,
+};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::cluster::console::{self, Conduct};
@@ -95,14 +97,16 @@ enum MethodName {
 
 impl Keys {
     fn patterns(&self) -> Patterns {
-        let bytes = |patterns: &[OsString]| patterns.iter().cloned().map(OsString::into_vec).collect();
+        let bytes =
+            |patterns: &[OsString]| patterns.iter().cloned().map(OsString::into_vec).collect();
         Patterns { matching: bytes(&self.matching), excluded: bytes(&self.exclude) }
     }
 }
 
 pub fn import(arguments: &ImportArguments) -> ExitCode {
     let run = || {
-        let [source, target] = arguments.logins.endpoints([&arguments.source, &arguments.target])?;
+        let [source, target] =
+            arguments.logins.endpoints([&arguments.source, &arguments.target])?;
         let request = Request {
             source,
             target,
@@ -125,7 +129,10 @@ pub fn import(arguments: &ImportArguments) -> ExitCode {
             commands: CommandTable::new(larder_server::control::table::table()),
         };
         let (options, mut operator) = arguments.conduct.operator();
-        if larder_import::import(request, &options, &mut *operator, stop_on_signals).map_err(explain)? == Ending::DryRun {
+        if larder_import::import(request, &options, &mut *operator, stop_on_signals)
+            .map_err(explain)?
+            == Ending::DryRun
+        {
             operator.note("This was a dry run: nothing was changed.");
         }
         Ok(())
@@ -138,7 +145,13 @@ pub fn compare(arguments: &CompareArguments) -> ExitCode {
     let run = || -> Result<usize, String> {
         let [a, b] = arguments.logins.endpoints([&arguments.a, &arguments.b])?;
         let (patterns, rate) = (arguments.keys.patterns(), arguments.keys.rate);
-        let comparison = Comparison { a, b, patterns, rate, patience: Duration::from_secs(arguments.wait.into()) };
+        let comparison = Comparison {
+            a,
+            b,
+            patterns,
+            rate,
+            patience: Duration::from_secs(arguments.wait.into()),
+        };
         let (mut console, mut differences) = (console::reporter(), 0);
         let compared = larder_import::compare(&comparison, &mut |finding| match finding {
             Finding::Difference(line) => {
@@ -148,7 +161,8 @@ pub fn compare(arguments: &CompareArguments) -> ExitCode {
             Finding::Progress(keys) => console.progress(&format!("Compared {keys} keys.")),
             Finding::Note(text) => console.note(&text),
         });
-        let compared = plural(usize::try_from(compared.map_err(explain)?).unwrap_or(usize::MAX), "key");
+        let compared =
+            plural(usize::try_from(compared.map_err(explain)?).unwrap_or(usize::MAX), "key");
         console.note(&match differences {
             0 => format!("Equal. Compared {compared}."),
             _ => format!("Not equal: {}. Compared {compared}.", plural(differences, "difference")),
@@ -173,8 +187,9 @@ fn stop_on_signals() -> Arc<AtomicBool> {
     let is_stopped = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         // Without a handler the signal ends the process, which an import survives.
-        let _ = signal_hook::flag::register_conditional_shutdown(signal, 1, Arc::clone(&is_stopped))
-            .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&is_stopped)));
+        let _ =
+            signal_hook::flag::register_conditional_shutdown(signal, 1, Arc::clone(&is_stopped))
+                .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&is_stopped)));
     }
     is_stopped
 }
@@ -182,6 +197,7 @@ fn stop_on_signals() -> Arc<AtomicBool> {
 fn state_folder() -> PathBuf {
     let folder = |name| std::env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
     let home = || folder("HOME").map(|home| home.join(".local/state"));
-    let own = || std::env::temp_dir().join(format!("larder-{}", rustix::process::getuid().as_raw()));
+    let own =
+        || std::env::temp_dir().join(format!("larder-{}", rustix::process::getuid().as_raw()));
     folder("XDG_STATE_HOME").or_else(home).map_or_else(own, |state| state.join("larder"))
 }

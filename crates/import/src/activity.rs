@@ -55,10 +55,18 @@ fn calls(statistics: &Info) -> impl Iterator<Item = (&str, u64)> {
 
 impl Activity {
     /// `statistics` is the node's INFO commandstats.
-    pub fn of(info: &Info, statistics: &Info, commands: &CommandTable, is_selected: impl Fn(u64) -> bool) -> Activity {
+    pub fn of(
+        info: &Info,
+        statistics: &Info,
+        commands: &CommandTable,
+        is_selected: impl Fn(u64) -> bool,
+    ) -> Activity {
         let replay = |name| commands.find(name).map(|command| command.rules.replay);
         let total = |kinds: &[Replay]| {
-            calls(statistics).filter(|(name, _)| replay(name).is_some_and(|it| kinds.contains(&it))).map(|(_, count)| count).sum()
+            calls(statistics)
+                .filter(|(name, _)| replay(name).is_some_and(|it| kinds.contains(&it)))
+                .map(|(_, count)| count)
+                .sum()
         };
         // A command that Larder lacks may be a write, unless it is a subcommand of one that Larder has.
         let may_write = |name: &str| match commands.find(name) {
@@ -70,7 +78,9 @@ impl Activity {
             run_id: info.text("run_id").to_owned(),
             history: info.text("master_replid").to_owned(),
             earlier_history: info.text("master_replid2").to_owned(),
-            writes: calls(statistics).next().map(|_| writes.map(|(name, count)| (name.to_owned(), count)).collect()),
+            writes: calls(statistics)
+                .next()
+                .map(|_| writes.map(|(name, count)| (name.to_owned(), count)).collect()),
             flushes: total(&[Replay::FlushAll, Replay::FlushDatabase]),
             swaps: total(&[Replay::Swap]),
             removals: REMOVALS.iter().filter_map(|name| info.number(name)).sum(),
@@ -88,24 +98,33 @@ impl Activity {
     /// `earlier` is of the same slots, but may be of another node.
     pub fn since(&self, earlier: &Activity, selection: &Selection) -> Events {
         let has_shrunk = |least: u64| {
-            earlier.keys.iter().any(|(db, had)| *had >= least && 2 * self.keys.get(db).copied().unwrap_or(0) < *had)
+            earlier.keys.iter().any(|(db, had)| {
+                *had >= least && 2 * self.keys.get(db).copied().unwrap_or(0) < *had
+            })
         };
         if self.run_id != earlier.run_id {
-            let inherits = !self.history.is_empty() && [&self.history, &self.earlier_history].contains(&&earlier.history);
+            let inherits = !self.history.is_empty()
+                && [&self.history, &self.earlier_history].contains(&&earlier.history);
             return Events { is_emptied: !inherits && has_shrunk(1), ..Events::default() };
         }
-        let before = |name: &String| earlier.writes.as_ref().and_then(|it| it.get(name)).copied().unwrap_or(0);
+        let before = |name: &String| {
+            earlier.writes.as_ref().and_then(|it| it.get(name)).copied().unwrap_or(0)
+        };
         let writes = self.writes.iter().flatten().filter(|(name, count)| **count != before(name));
         Events {
             is_emptied: match self.writes {
-                Some(_) => self.flushes > earlier.flushes && (selection.only_db.is_none() || has_shrunk(1)),
+                Some(_) => {
+                    self.flushes > earlier.flushes && (selection.only_db.is_none() || has_shrunk(1))
+                }
                 None => has_shrunk(TELLING_KEYS) && self.removals == earlier.removals,
             },
             // Counters fall when they are reset, which may hide either command.
             is_rearranged: self.swaps != earlier.swaps || self.flushes != earlier.flushes,
             has_removed: self.removals != earlier.removals,
             evictions: self.evictions.saturating_sub(earlier.evictions),
-            writes: writes.map(|(name, count)| (name.clone(), count.saturating_sub(before(name)))).collect(),
+            writes: writes
+                .map(|(name, count)| (name.clone(), count.saturating_sub(before(name))))
+                .collect(),
         }
     }
 }
@@ -125,7 +144,11 @@ impl Verdict {
     /// The target has every write up to `reached`, and the last write was before `written`.
     pub fn next(self, reached: Option<Instant>, written: Instant, now: Instant) -> Verdict {
         let Some(reached) = reached else { return Verdict::Copying };
-        let lag_max = if matches!(self, Verdict::InSync | Verdict::Safe) { 2 * LAG_IN_SYNC } else { LAG_IN_SYNC };
+        let lag_max = if matches!(self, Verdict::InSync | Verdict::Safe) {
+            2 * LAG_IN_SYNC
+        } else {
+            LAG_IN_SYNC
+        };
         if reached >= written && now.saturating_duration_since(written) >= QUIET {
             Verdict::Safe
         } else if now.saturating_duration_since(reached) <= lag_max {
@@ -170,8 +193,12 @@ mod tests {
     fn a_switch_is_safe_only_after_a_quiet_time_that_the_target_has_reached() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let verdict = |reached, written| Verdict::Behind.next(Some(at(reached)), at(written), at(10));
-        assert_eq!([verdict(9, 5), verdict(9, 9), verdict(4, 5)], [Verdict::Safe, Verdict::InSync, Verdict::Behind]);
+        let verdict =
+            |reached, written| Verdict::Behind.next(Some(at(reached)), at(written), at(10));
+        assert_eq!(
+            [verdict(9, 5), verdict(9, 9), verdict(4, 5)],
+            [Verdict::Safe, Verdict::InSync, Verdict::Behind]
+        );
         assert_eq!(Verdict::Safe.next(None, at(0), at(10)), Verdict::Copying);
     }
 }

@@ -61,7 +61,9 @@ impl KeySet {
         for key in self.keys {
             databases.entry(key.db).or_default().push(key.name);
         }
-        databases.values_mut().for_each(|names| names.sort_by_cached_key(|name| Slot::of_key(name).get()));
+        databases
+            .values_mut()
+            .for_each(|names| names.sort_by_cached_key(|name| Slot::of_key(name).get()));
         (!self.has_overflowed).then_some(databases)
     }
 }
@@ -101,7 +103,10 @@ mod tests {
         let key = |number: u8| Key { db: u64::from(number % 2), name: vec![number] };
         let mut set = KeySet::new(3 * weight(&key(0)));
         [0, 1, 2, 1, 2].into_iter().for_each(|number| set.insert(key(number)));
-        assert_eq!(set.take().into_databases().unwrap().values().map(Vec::len).collect::<Vec<_>>(), [2, 1]);
+        assert_eq!(
+            set.take().into_databases().unwrap().values().map(Vec::len).collect::<Vec<_>>(),
+            [2, 1]
+        );
         (0..4).for_each(|number| set.insert(key(number)));
         assert!(set.take().into_databases().is_none());
         assert!(set.is_empty());

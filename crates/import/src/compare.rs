@@ -102,15 +102,25 @@ pub fn compare(comparison: &Comparison, report: &mut dyn FnMut(Finding)) -> Resu
     if comparison.a.db == comparison.b.db {
         plan::require_two_sides(&shape_a, &shape_b)?;
     }
-    let (a, b) = (Party { endpoint: &comparison.a, shape: &shape_a }, Party { endpoint: &comparison.b, shape: &shape_b });
-    let is_steady = |sides: &mut [Side; 2]| match sides[0].look()?.continues(&shape_a) && sides[1].look()?.continues(&shape_b) {
+    let (a, b) = (
+        Party { endpoint: &comparison.a, shape: &shape_a },
+        Party { endpoint: &comparison.b, shape: &shape_b },
+    );
+    let is_steady = |sides: &mut [Side; 2]| match sides[0].look()?.continues(&shape_a)
+        && sides[1].look()?.continues(&shape_b)
+    {
         true => Ok(()),
-        false => Err(Failure::new("A primary has changed or a slot is moving, so keys may be missed.")
-            .advise("Run the command again when both sides are at rest.")),
+        false => {
+            Err(Failure::new("A primary has changed or a slot is moving, so keys may be missed.")
+                .advise("Run the command again when both sides are at rest."))
+        }
     };
     is_steady(&mut sides)?;
-    let compared = compare_keys(comparison, [a, b], &selection, report).map_err(Stop::into_failure)?;
-    if selection.is_everything() && [a, b].iter().all(|party| party.endpoint.protocol == Protocol::Redis) {
+    let compared =
+        compare_keys(comparison, [a, b], &selection, report).map_err(Stop::into_failure)?;
+    if selection.is_everything()
+        && [a, b].iter().all(|party| party.endpoint.protocol == Protocol::Redis)
+    {
         compare_libraries(&mut sides, [a, b], report).map_err(Stop::into_failure)?;
     }
     is_steady(&mut sides)?;
@@ -118,14 +128,22 @@ pub fn compare(comparison: &Comparison, report: &mut dyn FnMut(Finding)) -> Resu
 }
 
 /// A key of the target that the source lacks or has with another value.
-pub fn foreign_key(source: Party<'_>, target: Party<'_>, selection: &Selection, progress: &mut dyn FnMut(u64)) -> Result<Option<Vec<u8>>> {
+pub fn foreign_key(
+    source: Party<'_>,
+    target: Party<'_>,
+    selection: &Selection,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Option<Vec<u8>>> {
     let (mut pair, mut seen) = (Pair::open([source, target], selection)?, 0);
     for shard in &target.shape.shards {
-        let mut keys = Keys::open(target, shard, selection, |db| selection.source_db(db).is_some())?;
+        let mut keys =
+            Keys::open(target, shard, selection, |db| selection.source_db(db).is_some())?;
         while let Some(page) = keys.next_page()? {
             let db = selection.source_db(page.db).unwrap_or(page.db);
             let found = pair.read(db, &page.keys)?;
-            let differs = |[a, b]: &[Fingerprint; 2]| !b.is_absent() && a.difference(b, pair.tolerance).is_some();
+            let differs = |[a, b]: &[Fingerprint; 2]| {
+                !b.is_absent() && a.difference(b, pair.tolerance).is_some()
+            };
             if let Some((name, _)) = page.keys.iter().zip(&found).find(|(_, both)| differs(both)) {
                 return Ok(Some(name.clone()));
             }
@@ -136,17 +154,26 @@ pub fn foreign_key(source: Party<'_>, target: Party<'_>, selection: &Selection, 
     Ok(None)
 }
 
-fn compare_libraries(sides: &mut [Side; 2], [a, b]: [Party<'_>; 2], report: &mut dyn FnMut(Finding)) -> Result<()> {
+fn compare_libraries(
+    sides: &mut [Side; 2],
+    [a, b]: [Party<'_>; 2],
+    report: &mut dyn FnMut(Finding),
+) -> Result<()> {
     let [side_a, side_b] = sides;
     let (mut names, wanted) = (BTreeSet::new(), Libraries::of(side_a, a.shape)?);
     for shard in &b.shape.shards {
         let (Some(wanted), Some(held)) = (&wanted, Libraries::on(side_b, shard)?) else {
-            report(Finding::Note("Function libraries were not compared, because a side refuses FUNCTION LIST.".to_owned()));
+            report(Finding::Note(
+                "Function libraries were not compared, because a side refuses FUNCTION LIST."
+                    .to_owned(),
+            ));
             return Ok(());
         };
         names.extend(wanted.not_in(&held).chain(held.not_in(wanted)).cloned());
     }
-    names.iter().for_each(|name| report(Finding::Difference(format!("function library {name}: it differs, or is missing"))));
+    names.iter().for_each(|name| {
+        report(Finding::Difference(format!("function library {name}: it differs, or is missing")))
+    });
     Ok(())
 }
 
@@ -161,9 +188,20 @@ struct Shared<'a> {
     has_failed: AtomicBool,
 }
 
-fn compare_keys(comparison: &Comparison, parties: [Party<'_>; 2], selection: &Selection, report: &mut dyn FnMut(Finding)) -> Result<u64> {
+fn compare_keys(
+    comparison: &Comparison,
+    parties: [Party<'_>; 2],
+    selection: &Selection,
+    report: &mut dyn FnMut(Finding),
+) -> Result<u64> {
     let [a, b] = parties;
-    let tasks: Vec<_> = b.shape.shards.iter().map(|it| (Pass::KeysOfB, it)).chain(a.shape.shards.iter().map(|it| (Pass::KeysOfA, it))).collect();
+    let tasks: Vec<_> = b
+        .shape
+        .shards
+        .iter()
+        .map(|it| (Pass::KeysOfB, it))
+        .chain(a.shape.shards.iter().map(|it| (Pass::KeysOfA, it)))
+        .collect();
     let threads = tasks.len().min(THREADS_MAX);
     let shared = &Shared {
         parties,
@@ -176,16 +214,27 @@ fn compare_keys(comparison: &Comparison, parties: [Party<'_>; 2], selection: &Se
     };
     let (sender, lines) = mpsc::sync_channel(1024);
     std::thread::scope(|scope| {
-        let work = |sender| move || shared.work(&sender).inspect_err(|_| shared.has_failed.store(true, Ordering::Relaxed));
-        let threads: Vec<_> = std::iter::repeat_n(sender, threads).map(|sender| scope.spawn(work(sender))).collect();
+        let work = |sender| {
+            move || {
+                shared
+                    .work(&sender)
+                    .inspect_err(|_| shared.has_failed.store(true, Ordering::Relaxed))
+            }
+        };
+        let threads: Vec<_> =
+            std::iter::repeat_n(sender, threads).map(|sender| scope.spawn(work(sender))).collect();
         loop {
             match lines.recv_timeout(REPORT_PERIOD) {
                 Ok(line) => report(Finding::Difference(line)),
-                Err(RecvTimeoutError::Timeout) => report(Finding::Progress(shared.compared.load(Ordering::Relaxed))),
+                Err(RecvTimeoutError::Timeout) => {
+                    report(Finding::Progress(shared.compared.load(Ordering::Relaxed)))
+                }
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
-        threads.into_iter().try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        threads.into_iter().try_for_each(|thread| {
+            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
     })?;
     Ok(shared.compared.load(Ordering::Relaxed))
 }
@@ -197,14 +246,20 @@ impl Shared<'_> {
         let next_task = || self.tasks.lock().pop();
         while let Some((pass, shard)) = next_task() {
             let mut keys = match pass {
-                Pass::KeysOfA => Keys::open(self.parties[0], shard, selection, |db| selection.has_db(db))?,
-                Pass::KeysOfB => Keys::open(self.parties[1], shard, selection, |db| selection.source_db(db).is_some())?,
+                Pass::KeysOfA => {
+                    Keys::open(self.parties[0], shard, selection, |db| selection.has_db(db))?
+                }
+                Pass::KeysOfB => Keys::open(self.parties[1], shard, selection, |db| {
+                    selection.source_db(db).is_some()
+                })?,
             };
             while let Some(Page { mut db, keys: mut names }) = keys.next_page()? {
                 if self.has_failed.load(Ordering::Relaxed) {
                     return Ok(());
                 }
-                std::thread::sleep(self.rate.as_ref().map(|rate| rate.delay(names.len())).unwrap_or_default());
+                std::thread::sleep(
+                    self.rate.as_ref().map(|rate| rate.delay(names.len())).unwrap_or_default(),
+                );
                 if pass == Pass::KeysOfB {
                     db = selection.source_db(db).unwrap_or(db);
                     names = pair.a.absent(db, names)?;
@@ -215,7 +270,10 @@ impl Shared<'_> {
                     if a.difference(&b, pair.tolerance).is_some() {
                         let key = Key { db, name };
                         bytes += weight(&key) + 3 * size_of::<Fingerprint>();
-                        suspects.insert(key, Suspect { values_of_a: vec![a], last_of_b: b, is_changing: false });
+                        suspects.insert(
+                            key,
+                            Suspect { values_of_a: vec![a], last_of_b: b, is_changing: false },
+                        );
                     }
                 }
                 if bytes > SUSPECT_BYTES_MAX {
@@ -228,7 +286,12 @@ impl Shared<'_> {
     }
 
     /// Reads the suspects again until they agree or the patience is over, and reports the rest.
-    fn settle(&self, pair: &mut Pair<'_>, mut suspects: BTreeMap<Key, Suspect>, lines: &SyncSender<String>) -> Result<()> {
+    fn settle(
+        &self,
+        pair: &mut Pair<'_>,
+        mut suspects: BTreeMap<Key, Suspect>,
+        lines: &SyncSender<String>,
+    ) -> Result<()> {
         let (begun, mut pause) = (Instant::now(), FIRST_PAUSE);
         while !suspects.is_empty() && begun.elapsed() < self.patience {
             std::thread::sleep(pause);
@@ -236,18 +299,30 @@ impl Shared<'_> {
             let keys: Vec<Key> = suspects.keys().cloned().collect();
             for batch in keys.chunk_by(|a, b| a.db == b.db).flat_map(|run| run.chunks(1000)) {
                 let names: Vec<_> = batch.iter().map(|key| key.name.clone()).collect();
-                for (key, both) in batch.iter().zip(pair.read(batch.first().map_or(0, |key| key.db), &names)?) {
-                    if suspects.get_mut(key).is_some_and(|suspect| suspect.is_cleared_by(both, pair.tolerance)) {
+                for (key, both) in
+                    batch.iter().zip(pair.read(batch.first().map_or(0, |key| key.db), &names)?)
+                {
+                    if suspects
+                        .get_mut(key)
+                        .is_some_and(|suspect| suspect.is_cleared_by(both, pair.tolerance))
+                    {
                         suspects.remove(key);
                     }
                 }
             }
         }
         for (Key { db, name }, suspect) in suspects {
-            let how = suspect.values_of_a.last().and_then(|a| a.difference(&suspect.last_of_b, pair.tolerance));
+            let how = suspect
+                .values_of_a
+                .last()
+                .and_then(|a| a.difference(&suspect.last_of_b, pair.tolerance));
             let place = if db == 0 { String::new() } else { format!(" in database {db}") };
             let remark = if suspect.is_changing { " (it is still changing)" } else { "" };
-            let name = if name.len() > 1000 { shown(&name) + "..." } else { name.escape_ascii().to_string() };
+            let name = if name.len() > 1000 {
+                shown(&name) + "..."
+            } else {
+                name.escape_ascii().to_string()
+            };
             // The receiver outlives all senders.
             let _ = lines.send(format!("'{name}'{place}: {}{remark}", how.unwrap_or_default()));
         }
@@ -259,7 +334,9 @@ impl Suspect {
     fn is_cleared_by(&mut self, [a, b]: [Fingerprint; 2], tolerance: Tolerance) -> bool {
         let agree = |x: &Fingerprint, y: &Fingerprint| x.difference(y, tolerance).is_none();
         let has_b_changed = !agree(&b, &self.last_of_b);
-        if agree(&a, &b) || (has_b_changed && self.values_of_a.iter().any(|earlier| agree(earlier, &b))) {
+        if agree(&a, &b)
+            || (has_b_changed && self.values_of_a.iter().any(|earlier| agree(earlier, &b)))
+        {
             return true;
         }
         if self.values_of_a.last().is_none_or(|last| !agree(last, &a)) {
@@ -290,7 +367,9 @@ impl<'a> Pair<'a> {
         let mut found = [Fingerprints::new(now), Fingerprints::new(now)];
         self.a.read(db, names, &mut found[0])?;
         self.b.read(self.selection.target_db(db), names, &mut found[1])?;
-        let of = |side: &Fingerprints, name| *side.by_name.get(name).unwrap_or_else(|| unreachable!("a reader skipped a key"));
+        let of = |side: &Fingerprints, name| {
+            *side.by_name.get(name).unwrap_or_else(|| unreachable!("a reader skipped a key"))
+        };
         Ok(names.iter().map(|name| found.each_ref().map(|side| of(side, name))).collect())
     }
 }
@@ -311,7 +390,9 @@ impl NodeReader {
     fn abilities(&self) -> Abilities {
         match self {
             NodeReader::Redis(reader) => reader.abilities,
-            NodeReader::Memcached(_) => Abilities { has_notes: true, dump: true, ..Abilities::default() },
+            NodeReader::Memcached(_) => {
+                Abilities { has_notes: true, dump: true, ..Abilities::default() }
+            }
         }
     }
 }
@@ -319,8 +400,12 @@ impl NodeReader {
 impl<'a> Readers<'a> {
     fn open(party: Party<'a>, selection: &Selection) -> Result<Readers<'a>> {
         let open = |shard| match party.endpoint.protocol {
-            Protocol::Redis => Ok(NodeReader::Redis(Reader::open(party.endpoint, shard, selection, PIECE_BYTES)?.into())),
-            Protocol::Memcached => Ok(NodeReader::Memcached(Items::open(party.endpoint, PIECE_BYTES)?.into())),
+            Protocol::Redis => Ok(NodeReader::Redis(
+                Reader::open(party.endpoint, shard, selection, PIECE_BYTES)?.into(),
+            )),
+            Protocol::Memcached => {
+                Ok(NodeReader::Memcached(Items::open(party.endpoint, PIECE_BYTES)?.into()))
+            }
         };
         let nodes = party.shape.shards.iter().map(open).collect::<Result<_>>()?;
         Ok(Readers { shape: party.shape, owners: party.shape.owners(), nodes })
@@ -334,7 +419,10 @@ impl<'a> Readers<'a> {
         names.sort_by_cached_key(|name| Slot::of_key(name).get());
         let mut parts = vec![Vec::new(); self.nodes.len()];
         for name in names {
-            let owner = self.owners.get(Slot::of_key(&name).index()).and_then(|owner| parts.get_mut(*owner));
+            let owner = self
+                .owners
+                .get(Slot::of_key(&name).index())
+                .and_then(|owner| parts.get_mut(*owner));
             owner.unwrap_or_else(|| unreachable!("each slot has an owner")).push(name);
         }
         parts
@@ -347,7 +435,9 @@ impl<'a> Readers<'a> {
                 NodeReader::Memcached(_) => db == 0,
             };
             match node {
-                _ if !has_database => found.by_name.extend(names.into_iter().map(|name| (name, Fingerprint::default()))),
+                _ if !has_database => found
+                    .by_name
+                    .extend(names.into_iter().map(|name| (name, Fingerprint::default()))),
                 NodeReader::Redis(reader) => reader.read(db, &names, found)?,
                 NodeReader::Memcached(items) => items.read(&names, found)?,
             }
@@ -375,8 +465,17 @@ enum Keys {
 }
 
 impl Keys {
-    fn open(party: Party<'_>, shard: &Shard, selection: &Selection, has_db: impl Fn(u64) -> bool) -> Result<Keys> {
-        let databases = side::databases(&shard.info).into_iter().map(|(db, _)| db).filter(|db| has_db(*db)).collect();
+    fn open(
+        party: Party<'_>,
+        shard: &Shard,
+        selection: &Selection,
+        has_db: impl Fn(u64) -> bool,
+    ) -> Result<Keys> {
+        let databases = side::databases(&shard.info)
+            .into_iter()
+            .map(|(db, _)| db)
+            .filter(|db| has_db(*db))
+            .collect();
         Ok(match party.endpoint.protocol {
             Protocol::Redis => {
                 let wire = Wire::new(party.endpoint.open(&shard.address)?);

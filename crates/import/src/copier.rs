@@ -50,8 +50,15 @@ struct LargeKey {
 }
 
 impl<'a> Copier<'a> {
-    pub fn new(job: &'a Job, status: &'a Status, source: Option<&Info>, target: &Shape) -> Copier<'a> {
-        let reads_all = |info: &Info| side::is_larder(info) || source.is_some_and(|it| it.product() == info.product());
+    pub fn new(
+        job: &'a Job,
+        status: &'a Status,
+        source: Option<&Info>,
+        target: &Shape,
+    ) -> Copier<'a> {
+        let reads_all = |info: &Info| {
+            side::is_larder(info) || source.is_some_and(|it| it.product() == info.product())
+        };
         let evicts = |info: &Info| info.text("maxmemory_policy").starts_with("allkeys");
         Copier {
             writer: Writer::new(&job.target, target, &job.traffic, job.piece_bytes / 2),
@@ -61,7 +68,8 @@ impl<'a> Copier<'a> {
             job,
             status,
             takes_any_payload: target.shards.iter().all(|shard| reads_all(&shard.info)),
-            may_evict_pieces: job.allows_eviction && target.shards.iter().any(|shard| evicts(&shard.info)),
+            may_evict_pieces: job.allows_eviction
+                && target.shards.iter().any(|shard| evicts(&shard.info)),
             large: LargeKey::default(),
         }
     }
@@ -76,7 +84,13 @@ impl<'a> Copier<'a> {
         self.writer.write(self.job.selection.target_db(key.db), words)
     }
 
-    fn write_item(&mut self, key: KeyRef<'_>, bytes: &[u8], note: Note, deadline: Option<Millis>) -> Result<()> {
+    fn write_item(
+        &mut self,
+        key: KeyRef<'_>,
+        bytes: &[u8],
+        note: Note,
+        deadline: Option<Millis>,
+    ) -> Result<()> {
         with_item_restore(key.name, bytes, note, deadline, |words| self.write(key, words))
     }
 
@@ -86,23 +100,45 @@ impl<'a> Copier<'a> {
             ValueClass::HashWithFieldTtl => self.volatile_hashes.insert(key.name),
             ValueClass::String | ValueClass::Other => {}
         }
-        if self.takes_any_payload || rdb::payload_version(payload) <= Some(Version::DEFAULT.number()) {
+        if self.takes_any_payload
+            || rdb::payload_version(payload) <= Some(Version::DEFAULT.number())
+        {
             let time = number::decimal_i64(deadline.map_or(0, time_of));
-            return self.write(key, &[b"RESTORE", key.name, time.as_bytes(), payload, b"REPLACE", b"ABSTTL"]);
+            return self.write(
+                key,
+                &[b"RESTORE", key.name, time.as_bytes(), payload, b"REPLACE", b"ABSTTL"],
+            );
         }
         // Redis and Valkey refuse each other's newer payloads, and those of their own later versions.
         let (value, note) = unpack::decode(key, payload)?;
-        let entry = rdb::Entry { offset: 0, db: key.db, key: key.name.to_vec(), deadline, eviction: None, value, note };
-        for command in values::commands(&entry).map_err(|reason| Stop::unsupported(key.name, reason))? {
+        let entry = rdb::Entry {
+            offset: 0,
+            db: key.db,
+            key: key.name.to_vec(),
+            deadline,
+            eviction: None,
+            value,
+            note,
+        };
+        for command in
+            values::commands(&entry).map_err(|reason| Stop::unsupported(key.name, reason))?
+        {
             self.write(key, &command.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
         }
         Ok(())
     }
 
     /// Writes a command for each run of elements, and returns how many keys they count as.
-    fn add<T>(&mut self, key: KeyRef<'_>, name: &[u8], elements: &[T], words_of: impl for<'t> Fn(&'t T) -> [Option<&'t [u8]>; 2]) -> Result<usize> {
+    fn add<T>(
+        &mut self,
+        key: KeyRef<'_>,
+        name: &[u8],
+        elements: &[T],
+        words_of: impl for<'t> Fn(&'t T) -> [Option<&'t [u8]>; 2],
+    ) -> Result<usize> {
         for run in elements.chunks(ELEMENTS_PER_COMMAND) {
-            let words = [name, key.name].into_iter().chain(run.iter().flat_map(&words_of).flatten());
+            let words =
+                [name, key.name].into_iter().chain(run.iter().flat_map(&words_of).flatten());
             self.write(key, &words.collect::<Vec<_>>())?;
             self.mark_first_piece(key)?;
         }
@@ -110,15 +146,25 @@ impl<'a> Copier<'a> {
     }
 
     fn add_fields(&mut self, key: KeyRef<'_>, mut fields: Vec<Field>) -> Result<usize> {
-        let cost = self.add(key, b"HSET", &fields, |field| [Some(&field.name), Some(&field.value)])?;
+        let cost =
+            self.add(key, b"HSET", &fields, |field| [Some(&field.name), Some(&field.value)])?;
         fields.retain(|field| field.deadline.is_some());
         fields.sort_by_key(|field| field.deadline);
-        for run in fields.chunk_by(|a, b| a.deadline == b.deadline).flat_map(|run| run.chunks(ELEMENTS_PER_COMMAND)) {
+        for run in fields
+            .chunk_by(|a, b| a.deadline == b.deadline)
+            .flat_map(|run| run.chunks(ELEMENTS_PER_COMMAND))
+        {
             self.volatile_hashes.insert(key.name);
             let time = run.first().and_then(|field| field.deadline).map_or(1, time_of).to_string();
             let count = run.len().to_string();
             let head = [b"HPEXPIREAT", key.name, time.as_bytes(), b"FIELDS", count.as_bytes()];
-            self.write(key, &head.into_iter().chain(run.iter().map(|field| field.name.as_slice())).collect::<Vec<_>>())?;
+            self.write(
+                key,
+                &head
+                    .into_iter()
+                    .chain(run.iter().map(|field| field.name.as_slice()))
+                    .collect::<Vec<_>>(),
+            )?;
         }
         Ok(cost)
     }
@@ -126,7 +172,11 @@ impl<'a> Copier<'a> {
     /// Creates a stream with its groups. XADD takes only IDs above the last one, so the real counters are set at the end.
     fn begin_stream(&mut self, key: KeyRef<'_>, mut state: Stream) -> Result<()> {
         let counters = state.counters();
-        state.set_counters(Counters { last_id: StreamId::MIN, max_deleted_id: StreamId::MIN, ..counters });
+        state.set_counters(Counters {
+            last_id: StreamId::MIN,
+            max_deleted_id: StreamId::MIN,
+            ..counters
+        });
         self.large.counters = Some(counters);
         self.restore(key, &unpack::payload_of(key, &state.wrap())?, None)?;
         self.mark_first_piece(key)
@@ -167,9 +217,16 @@ impl Sink for Copier<'_> {
             (Whole::Absent, _) => self.write(key, &[b"UNLINK", key.name]),
             (Whole::String(bytes, Some(note)), _) => self.write_item(key, bytes, note, deadline),
             (Whole::String(bytes, None), None) => self.write(key, &[b"SET", key.name, bytes]),
-            (Whole::String(bytes, None), Some(deadline)) => {
-                self.write(key, &[b"SET", key.name, bytes, b"PXAT", number::decimal_i64(time_of(deadline)).as_bytes()])
-            }
+            (Whole::String(bytes, None), Some(deadline)) => self.write(
+                key,
+                &[
+                    b"SET",
+                    key.name,
+                    bytes,
+                    b"PXAT",
+                    number::decimal_i64(time_of(deadline)).as_bytes(),
+                ],
+            ),
             (Whole::Payload(payload), _) => self.restore(key, payload, deadline),
         }?;
         self.count_key()
@@ -199,14 +256,19 @@ impl Sink for Copier<'_> {
                     number::write_f64(&mut digits, it.score);
                     [digits, it.member]
                 });
-                self.add(key, b"ZADD", &written.collect::<Vec<_>>(), |[score, member]| [Some(score), Some(member)])?
+                self.add(key, b"ZADD", &written.collect::<Vec<_>>(), |[score, member]| {
+                    [Some(score), Some(member)]
+                })?
             }
             Piece::Hash(fields) => self.add_fields(key, fields)?,
             Piece::Stream(entries) => {
                 for entry in &entries {
                     let id = id_text(entry.id);
                     let fields = entry.fields.iter().map(Vec::as_slice);
-                    self.write(key, &[b"XADD", key.name, &id].into_iter().chain(fields).collect::<Vec<_>>())?;
+                    self.write(
+                        key,
+                        &[b"XADD", key.name, &id].into_iter().chain(fields).collect::<Vec<_>>(),
+                    )?;
                 }
                 entries.len() / ELEMENTS_PER_KEY
             }
@@ -217,17 +279,34 @@ impl Sink for Copier<'_> {
 
     fn end(&mut self, key: KeyRef<'_>, deadline: Option<Millis>) -> Result<()> {
         let db = self.job.selection.target_db(key.db);
-        if self.may_evict_pieces && self.writer.call(db, &[b"PERSIST", key.name])? != Value::Integer(1) {
+        if self.may_evict_pieces
+            && self.writer.call(db, &[b"PERSIST", key.name])? != Value::Integer(1)
+        {
             return self.whole(key, Whole::Absent, None);
         }
-        if let Some(counters) = self.large.counters.take().filter(|it| it.last_id != StreamId::MIN) {
+        if let Some(counters) = self.large.counters.take().filter(|it| it.last_id != StreamId::MIN)
+        {
             let (last, added) = (id_text(counters.last_id), counters.entries_added.to_string());
             let deleted = id_text(counters.max_deleted_id.min(counters.last_id));
-            self.write(key, &[b"XSETID", key.name, &last, b"ENTRIESADDED", added.as_bytes(), b"MAXDELETEDID", &deleted])?;
+            self.write(
+                key,
+                &[
+                    b"XSETID",
+                    key.name,
+                    &last,
+                    b"ENTRIESADDED",
+                    added.as_bytes(),
+                    b"MAXDELETEDID",
+                    &deleted,
+                ],
+            )?;
         }
         // Last, because a key that expired between two pieces would come back incomplete and without a TTL.
         if let Some(deadline) = deadline {
-            self.write(key, &[b"PEXPIREAT", key.name, number::decimal_i64(time_of(deadline)).as_bytes()])?;
+            self.write(
+                key,
+                &[b"PEXPIREAT", key.name, number::decimal_i64(time_of(deadline)).as_bytes()],
+            )?;
         }
         self.count_key()
     }

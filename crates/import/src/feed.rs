@@ -32,7 +32,11 @@ pub struct Feed {
 }
 
 /// Asks a node to report changes on this connection.
-pub fn subscribe(connection: &mut Connection, method: Method, selection: &Selection) -> Result<(), Error> {
+pub fn subscribe(
+    connection: &mut Connection,
+    method: Method,
+    selection: &Selection,
+) -> Result<(), Error> {
     if method == Method::Events {
         return connection.call(&["PSUBSCRIBE", "__key*@*__:*"]).map(drop);
     }
@@ -66,7 +70,12 @@ impl Feed {
         self.heard.lock().end = end;
     }
 
-    fn read(&self, connection: &mut Connection, selection: &Selection, status: &Status) -> Result<()> {
+    fn read(
+        &self,
+        connection: &mut Connection,
+        selection: &Selection,
+        status: &Status,
+    ) -> Result<()> {
         // The reply to a PING comes behind the reports of all earlier writes.
         let (mut pinged, mut awaits_pong) = (None::<Instant>, false);
         loop {
@@ -84,7 +93,12 @@ impl Feed {
             let message = connection.receive()?;
             let names = match Report::of(connection.checked(message)?) {
                 Report::Changed(names) => names,
-                Report::Emptied => return Err(Stop::Gap(format!("{} was flushed or reloaded", connection.address()))),
+                Report::Emptied => {
+                    return Err(Stop::Gap(format!(
+                        "{} was flushed or reloaded",
+                        connection.address()
+                    )));
+                }
                 Report::Pong => {
                     (self.heard.lock().until, awaits_pong) = (pinged, false);
                     continue;
@@ -114,10 +128,16 @@ impl Report {
         let mut items = wire::into_items(message);
         match (items.first().map_or("", replies::text), items.as_slice()) {
             ("pong", _) => Report::Pong,
-            ("invalidate", _) => items.pop().and_then(wire::into_strings).map_or(Report::Emptied, Report::Changed),
+            ("invalidate", _) => {
+                items.pop().and_then(wire::into_strings).map_or(Report::Emptied, Report::Changed)
+            }
             ("pmessage", [_, _, Value::Bulk(channel), Value::Bulk(text)]) => {
                 let suffix = channel.splitn(2, |byte| *byte == b':').nth(1).unwrap_or_default();
-                let (name, event) = if channel.starts_with(b"__keyspace@") { (suffix, &text[..]) } else { (&text[..], suffix) };
+                let (name, event) = if channel.starts_with(b"__keyspace@") {
+                    (suffix, &text[..])
+                } else {
+                    (&text[..], suffix)
+                };
                 // Our own reads cause this event.
                 Report::Changed((event != b"keymiss").then(|| name.to_vec()).into_iter().collect())
             }

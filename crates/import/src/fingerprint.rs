@@ -78,7 +78,13 @@ fn pair(name: &[u8], value: &[u8]) -> u128 {
 
 impl Fingerprints {
     pub fn new(now: Millis) -> Fingerprints {
-        Fingerprints { by_name: HashMap::new(), now, current: Fingerprint::default(), position: 0, string: None }
+        Fingerprints {
+            by_name: HashMap::new(),
+            now,
+            current: Fingerprint::default(),
+            position: 0,
+            string: None,
+        }
     }
 
     /// A sum does not depend on the order of its parts.
@@ -89,11 +95,14 @@ impl Fingerprints {
 
     fn add_groups(&mut self, stream: &Stream) {
         let groups = stream.groups().map(|group| {
-            let pending = group.pending_from(StreamId::MIN).map(|it| pair(it.owner(), &it.id.to_bytes()));
-            let state = pending.fold(u128::from_be_bytes(group.last_id.to_bytes()), u128::wrapping_add);
+            let pending =
+                group.pending_from(StreamId::MIN).map(|it| pair(it.owner(), &it.id.to_bytes()));
+            let state =
+                pending.fold(u128::from_be_bytes(group.last_id.to_bytes()), u128::wrapping_add);
             pair(group.name().as_bytes(), &state.to_le_bytes())
         });
-        self.current.groups = groups.fold(u128::from_be_bytes(stream.counters().last_id.to_bytes()), u128::wrapping_add);
+        self.current.groups = groups
+            .fold(u128::from_be_bytes(stream.counters().last_id.to_bytes()), u128::wrapping_add);
     }
 
     fn add_value(&mut self, key: KeyRef<'_>, value: &Value, note: Option<Note>) -> Result<()> {
@@ -124,7 +133,9 @@ impl Sink for Fingerprints {
                 Ok((value, note)) => self.add_value(key, &value, note)?,
                 // Two servers that both have a type which Larder lacks can still be compared by its bytes.
                 Err(_) => {
-                    let bytes = payload.get(..payload.len().saturating_sub(FOOTER_BYTES)).unwrap_or_default();
+                    let bytes = payload
+                        .get(..payload.len().saturating_sub(FOOTER_BYTES))
+                        .unwrap_or_default();
                     self.add("value of an unknown type", [XxHash3_128::oneshot(bytes)].into_iter());
                 }
             },
@@ -147,17 +158,27 @@ impl Sink for Fingerprints {
             Piece::Bytes(bytes) => self.string.get_or_insert_with(XxHash3_128::new).write(&bytes),
             Piece::List(elements) => {
                 let numbered = (self.position..).zip(&elements);
-                self.add("list", numbered.map(|(position, element)| pair(&position.to_le_bytes(), element)));
+                self.add(
+                    "list",
+                    numbered.map(|(position, element)| pair(&position.to_le_bytes(), element)),
+                );
                 self.position += elements.len() as u64;
             }
-            Piece::Set(members) => self.add("set", members.iter().map(|member| XxHash3_128::oneshot(member))),
+            Piece::Set(members) => {
+                self.add("set", members.iter().map(|member| XxHash3_128::oneshot(member)))
+            }
             // Adding zero turns -0 into 0, as the compact encodings do.
             Piece::SortedSet(scored) => {
-                self.add("sorted set", scored.iter().map(|it| pair(&(it.score + 0.0).to_le_bytes(), &it.member)));
+                self.add(
+                    "sorted set",
+                    scored.iter().map(|it| pair(&(it.score + 0.0).to_le_bytes(), &it.member)),
+                );
             }
             Piece::Hash(mut fields) => {
                 fields.retain(|field| field.deadline.is_none_or(|deadline| deadline > self.now));
-                let ttls = fields.iter().filter_map(|field| Some(pair(&field.deadline?.0.to_le_bytes(), &field.name)));
+                let ttls = fields
+                    .iter()
+                    .filter_map(|field| Some(pair(&field.deadline?.0.to_le_bytes(), &field.name)));
                 self.current.field_ttls = ttls.fold(self.current.field_ttls, u128::wrapping_add);
                 if !fields.is_empty() {
                     self.add("hash", fields.iter().map(|field| pair(&field.name, &field.value)));
@@ -165,7 +186,12 @@ impl Sink for Fingerprints {
             }
             Piece::Stream(entries) => {
                 let chained = |chain: u128, word: &Vec<u8>| pair(&chain.to_le_bytes(), word);
-                self.add("stream", entries.iter().map(|it| it.fields.iter().fold(u128::from_be_bytes(it.id.to_bytes()), chained)));
+                self.add(
+                    "stream",
+                    entries.iter().map(|it| {
+                        it.fields.iter().fold(u128::from_be_bytes(it.id.to_bytes()), chained)
+                    }),
+                );
             }
         }
         Ok(())

@@ -29,7 +29,11 @@ impl Libraries {
         if side::is_memcached(&shard.info) {
             return Ok(None);
         }
-        let reply = match side.connection(shard)?.call(&["FUNCTION", "LIST", "WITHCODE"]).map_err(Stop::from) {
+        let reply = match side
+            .connection(shard)?
+            .call(&["FUNCTION", "LIST", "WITHCODE"])
+            .map_err(Stop::from)
+        {
             Err(Stop::Failed(_)) => return Ok(None),
             reply => reply?,
         };
@@ -53,19 +57,30 @@ pub struct Librarian {
 }
 
 impl Librarian {
-    pub fn copy(&mut self, wanted: &Libraries, target: &mut Side, shape: &Shape, traffic: &Traffic) -> Result<()> {
+    pub fn copy(
+        &mut self,
+        wanted: &Libraries,
+        target: &mut Side,
+        shape: &Shape,
+        traffic: &Traffic,
+    ) -> Result<()> {
         self.owned.extend(wanted.0.keys().cloned());
         for shard in shape.shards.iter().filter(|_| !self.owned.is_empty()) {
             let held = Libraries::on(target, shard)?.ok_or_else(|| {
-                Failure::new(format!("The source has function libraries, and {} refuses FUNCTION LIST.", shard.address))
-                    .advise("Use a target with functions, and give its user the right +function.")
+                Failure::new(format!(
+                    "The source has function libraries, and {} refuses FUNCTION LIST.",
+                    shard.address
+                ))
+                .advise("Use a target with functions, and give its user the right +function.")
             })?;
             let connection = target.connection(shard)?;
             // Deleting comes first, because a function may have moved to another library.
             for name in held.not_in(wanted).filter(|name| self.owned.contains(*name)) {
                 change(connection, &[b"FUNCTION", b"DELETE", name.as_bytes()], name, traffic)?;
             }
-            for (name, code) in wanted.0.iter().filter(|(name, code)| held.0.get(*name) != Some(code)) {
+            for (name, code) in
+                wanted.0.iter().filter(|(name, code)| held.0.get(*name) != Some(code))
+            {
                 change(connection, &[b"FUNCTION", b"LOAD", b"REPLACE", code], name, traffic)?;
             }
         }
@@ -73,14 +88,24 @@ impl Librarian {
     }
 }
 
-fn change(connection: &mut Connection, words: &[&[u8]], name: &str, traffic: &Traffic) -> Result<()> {
+fn change(
+    connection: &mut Connection,
+    words: &[&[u8]],
+    name: &str,
+    traffic: &Traffic,
+) -> Result<()> {
     traffic.sent.fetch_add(1, Ordering::SeqCst);
     let reply = connection.call(words);
     traffic.answered.fetch_add(1, Ordering::SeqCst);
     match reply.map_err(Stop::from) {
         Err(Stop::Failed(failure)) => {
-            let problem = format!("The function library {name} cannot be copied. {}", failure.problem);
-            Err(Failure { problem, ..failure }.or_advise("Change the library on the source; docs/scripting.md lists what Larder lacks.").into())
+            let problem =
+                format!("The function library {name} cannot be copied. {}", failure.problem);
+            Err(Failure { problem, ..failure }
+                .or_advise(
+                    "Change the library on the source; docs/scripting.md lists what Larder lacks.",
+                )
+                .into())
         }
         reply => reply.map(drop),
     }

@@ -22,7 +22,9 @@ pub fn read_state(wire: &mut Wire, key: &[u8]) -> Result<Option<Stream>> {
         left -= 1;
         match read_once(wire, key) {
             // A missing key or group has no error code of its own.
-            Err(Stop::Failed(_)) if wire.call(&[b"TYPE", key])?.as_bytes() != Some(b"stream") => return Ok(None),
+            Err(Stop::Failed(_)) if wire.call(&[b"TYPE", key])?.as_bytes() != Some(b"stream") => {
+                return Ok(None);
+            }
             Err(Stop::Failed(_)) if left > 0 => {}
             result => return result.map(Some),
         }
@@ -32,12 +34,14 @@ pub fn read_state(wire: &mut Wire, key: &[u8]) -> Result<Option<Stream>> {
 fn read_once(wire: &mut Wire, key: &[u8]) -> Result<Stream> {
     let mut stream = Stream::new();
     for about in items(&wire.call(&[b"XINFO", b"GROUPS", key])?) {
-        let (Some(name), Some(last_id)) = (bytes(about, "name"), id(about, "last-delivered-id")) else {
+        let (Some(name), Some(last_id)) = (bytes(about, "name"), id(about, "last-delivered-id"))
+        else {
             return Err(wire.unexpected("XINFO GROUPS lacks a field"));
         };
         let mut group = Group::new(name, last_id, count(about, "entries-read"));
         for consumer in items(&wire.call(&[b"XINFO", b"CONSUMERS", key, name])?) {
-            let name = bytes(consumer, "name").ok_or_else(|| wire.unexpected("a consumer has no name"))?;
+            let name =
+                bytes(consumer, "name").ok_or_else(|| wire.unexpected("a consumer has no name"))?;
             group.add_consumer(name, ago(field(consumer, "idle")));
         }
         read_pending(wire, key, name, &mut group)?;
@@ -46,10 +50,12 @@ fn read_once(wire: &mut Wire, key: &[u8]) -> Result<Stream> {
     // After the groups, so that every entry that they name is read too.
     let about = wire.call(&[b"XINFO", b"STREAM", key])?;
     let mut counters = stream.counters();
-    counters.last_id = id(&about, "last-generated-id").ok_or_else(|| wire.unexpected("XINFO STREAM lacks a field"))?;
+    counters.last_id = id(&about, "last-generated-id")
+        .ok_or_else(|| wire.unexpected("XINFO STREAM lacks a field"))?;
     // Servers before Redis 7 do not keep these two.
     counters.max_deleted_id = id(&about, "max-deleted-entry-id").unwrap_or(StreamId::MIN);
-    counters.entries_added = count(&about, "entries-added").or(count(&about, "length")).unwrap_or(0);
+    counters.entries_added =
+        count(&about, "entries-added").or(count(&about, "length")).unwrap_or(0);
     stream.set_counters(counters);
     Ok(stream)
 }
@@ -69,7 +75,8 @@ fn read_pending(wire: &mut Wire, key: &[u8], name: &[u8], group: &mut Group) -> 
 
 fn add_pending(group: &mut Group, row: &[Value]) -> Option<StreamId> {
     let [id, owner, idle, count] = row else { return None };
-    let (id, owner, count) = (parse_id(id.as_bytes()?)?, owner.as_bytes()?, count.as_integer()?.unsigned_abs());
+    let (id, owner, count) =
+        (parse_id(id.as_bytes()?)?, owner.as_bytes()?, count.as_integer()?.unsigned_abs());
     // XNACK has released an entry that has no idle time.
     if idle.as_integer()? < 0 {
         group.release(id, count, now());

@@ -32,11 +32,28 @@ pub fn offers(source: &Endpoint, shape: &Shape, selection: &Selection) -> Result
     for shard in &shape.shards {
         let mut connection = source.open(&shard.address)?;
         let key = selection.trial_key();
-        require(&mut connection, &[vec![b"SCAN", b"0", b"COUNT", b"1"], vec![b"TYPE", &key], vec![b"EXISTS", &key], vec![b"PTTL", &key]])?;
+        require(
+            &mut connection,
+            &[
+                vec![b"SCAN", b"0", b"COUNT", b"1"],
+                vec![b"TYPE", &key],
+                vec![b"EXISTS", &key],
+                vec![b"PTTL", &key],
+            ],
+        )?;
         let abilities = Abilities::of(&mut connection, &shard.info, selection)?;
         let events = events(source.open(&shard.address)?, selection)?;
-        let tracking = refusal(feed::subscribe(&mut source.open(&shard.address)?, Method::Tracking, selection))?;
-        let own = Offers { replica: replica(&mut connection, &shard.info, abilities)?, tracking, events, abilities };
+        let tracking = refusal(feed::subscribe(
+            &mut source.open(&shard.address)?,
+            Method::Tracking,
+            selection,
+        ))?;
+        let own = Offers {
+            replica: replica(&mut connection, &shard.info, abilities)?,
+            tracking,
+            events,
+            abilities,
+        };
         all = Some(match all {
             None => own,
             Some(all) => Offers {
@@ -70,12 +87,20 @@ fn refusal<T>(result: Result<T, Error>) -> Result<Result<(), String>> {
     }
 }
 
-fn replica(connection: &mut Connection, info: &Info, abilities: Abilities) -> Result<Result<(), String>> {
+fn replica(
+    connection: &mut Connection,
+    info: &Info,
+    abilities: Abilities,
+) -> Result<Result<(), String>> {
     if info.is_region() {
         return Ok(Err("only a region's own replicas can apply its stream".to_owned()));
     }
     let listed = connection.pipeline(&[vec!["COMMAND", "INFO", "PSYNC"]])?.pop();
-    if listed.as_ref().and_then(Value::as_array).is_some_and(|rows| rows.iter().all(|row| row.as_array().is_none())) {
+    if listed
+        .as_ref()
+        .and_then(Value::as_array)
+        .is_some_and(|rows| rows.iter().all(|row| row.as_array().is_none()))
+    {
         return Ok(Err("the source has no PSYNC".to_owned()));
     }
     if !abilities.dump {
@@ -87,7 +112,8 @@ fn replica(connection: &mut Connection, info: &Info, abilities: Abilities) -> Re
         }
     }
     // The right is checked before the arguments. Servers before Redis 7 would take these for the request of a snapshot.
-    let major: Option<u32> = info.text("redis_version").split('.').next().and_then(|it| it.parse().ok());
+    let major: Option<u32> =
+        info.text("redis_version").split('.').next().and_then(|it| it.parse().ok());
     match (major >= Some(7)).then(|| connection.call(&["PSYNC", "?", "none"])) {
         Some(Err(error)) if error.has_code("NOPERM") => refusal::<()>(Err(error)),
         _ => Ok(Ok(())),
@@ -101,21 +127,40 @@ fn events(mut connection: Connection, selection: &Selection) -> Result<Option<Re
     }
     let Some([_, flags]) = setting.as_ref().map(replies::items) else { return Ok(None) };
     let flags = replies::text(flags);
-    let is_enough = flags.contains(['K', 'E']) && (flags.contains('A') || EVENT_CLASSES.chars().all(|it| flags.contains(it)));
-    Ok(Some(if is_enough { Ok(()) } else { Err(format!("notify-keyspace-events is '{flags}', and KEA is needed")) }))
+    let is_enough = flags.contains(['K', 'E'])
+        && (flags.contains('A') || EVENT_CLASSES.chars().all(|it| flags.contains(it)));
+    Ok(Some(if is_enough {
+        Ok(())
+    } else {
+        Err(format!("notify-keyspace-events is '{flags}', and KEA is needed"))
+    }))
 }
 
 /// Estimates the selected data from the first keys of each database, and notes their types if Larder lacks them.
-pub fn sample(source: &Endpoint, shape: &Shape, selection: &Selection, lacks: &mut Lacks) -> Result<Amount> {
+pub fn sample(
+    source: &Endpoint,
+    shape: &Shape,
+    selection: &Selection,
+    lacks: &mut Lacks,
+) -> Result<Amount> {
     let mut amount = Amount::default();
     for shard in &shape.shards {
         let bytes_per_key = plan::data_bytes(&shard.info) / shard.info.keys().max(1);
-        for (db, count) in side::databases(&shard.info).into_iter().filter(|(db, _)| selection.has_db(*db)) {
-            let mut keys = if side::is_memcached(&shard.info) { Vec::new() } else { first_keys(source, shard, db)? };
+        for (db, count) in
+            side::databases(&shard.info).into_iter().filter(|(db, _)| selection.has_db(*db))
+        {
+            let mut keys = if side::is_memcached(&shard.info) {
+                Vec::new()
+            } else {
+                first_keys(source, shard, db)?
+            };
             let seen = keys.len() as u64;
             keys.retain(|key| selection.has_name(key));
             let selected = (count * keys.len() as u64).checked_div(seen).unwrap_or(count);
-            amount = Amount { keys: amount.keys + selected, bytes: amount.bytes + selected * bytes_per_key };
+            amount = Amount {
+                keys: amount.keys + selected,
+                bytes: amount.bytes + selected * bytes_per_key,
+            };
             if !keys.is_empty() {
                 note_types(Wire::new(source.open(&shard.address)?), db, &keys, lacks)?;
             }
@@ -125,7 +170,12 @@ pub fn sample(source: &Endpoint, shape: &Shape, selection: &Selection, lacks: &m
 }
 
 fn first_keys(source: &Endpoint, shard: &Shard, db: u64) -> Result<Vec<Vec<u8>>> {
-    let mut walk = Walk::new(Wire::new(source.open(&shard.address)?), vec![db], &Selection::default(), u64::MAX);
+    let mut walk = Walk::new(
+        Wire::new(source.open(&shard.address)?),
+        vec![db],
+        &Selection::default(),
+        u64::MAX,
+    );
     let mut keys = Vec::new();
     while keys.len() < SAMPLE_KEYS
         && let Some(page) = walk.next_page()?
@@ -141,7 +191,11 @@ fn note_types(mut wire: Wire, db: u64, keys: &[Vec<u8>], lacks: &mut Lacks) -> R
     for (name, reply) in keys.iter().zip(wire.connection.pipeline(&questions)?) {
         if let Err(error) = wire.connection.checked(reply.clone()) {
             // A key may be on its way to another shard.
-            if wire::is_served(&wire.connection, reply) { continue } else { return Err(error.into()) }
+            if wire::is_served(&wire.connection, reply) {
+                continue;
+            } else {
+                return Err(error.into());
+            }
         }
         let type_name = replies::text(&reply);
         let is_known = type_name == "none"
@@ -155,15 +209,28 @@ fn note_types(mut wire: Wire, db: u64, keys: &[Vec<u8>], lacks: &mut Lacks) -> R
 }
 
 /// Notes the commands and options of the source that Larder lacks.
-pub fn features(source: &mut Side, shape: &Shape, commands: &CommandTable, lacks: &mut Lacks) -> Result<()> {
+pub fn features(
+    source: &mut Side,
+    shape: &Shape,
+    commands: &CommandTable,
+    lacks: &mut Lacks,
+) -> Result<()> {
     let (mut served, mut refused) = (BTreeSet::new(), BTreeSet::new());
     let (mut has_statistics, mut has_options) = (false, false);
     for shard in &shape.shards {
-        for (name, _) in source.statistics(shard)?.figures("cmdstat_", "calls").filter(|(_, calls)| *calls > 0) {
+        for (name, _) in
+            source.statistics(shard)?.figures("cmdstat_", "calls").filter(|(_, calls)| *calls > 0)
+        {
             has_statistics = true;
-            served.extend(commands.find(name).is_none().then(|| name.replace('|', " ").to_uppercase()));
+            served.extend(
+                commands.find(name).is_none().then(|| name.replace('|', " ").to_uppercase()),
+            );
         }
-        let reply = source.connection(shard)?.pipeline(&[vec!["CONFIG", "GET", "*"]])?.pop().unwrap_or(Value::Null);
+        let reply = source
+            .connection(shard)?
+            .pipeline(&[vec!["CONFIG", "GET", "*"]])?
+            .pop()
+            .unwrap_or(Value::Null);
         for [name, value] in replies::items(&reply).as_chunks::<2>().0 {
             has_options = true;
             let (name, value) = (replies::text(name), replies::text(value));
@@ -178,16 +245,23 @@ pub fn features(source: &mut Side, shape: &Shape, commands: &CommandTable, lacks
 }
 
 fn is_refused(name: &str, value: &str) -> bool {
-    let is_missing_feature = options::find(name).is_some_and(|(_, row, _)| matches!(row.support, Support::Later(_)));
+    let is_missing_feature =
+        options::find(name).is_some_and(|(_, row, _)| matches!(row.support, Support::Later(_)));
     is_missing_feature
         && !value.is_empty()
-        && RawConfig::from_arguments(&[format!("--{name}"), value.to_owned()]).and_then(|raw| raw.parse()).is_err()
+        && RawConfig::from_arguments(&[format!("--{name}"), value.to_owned()])
+            .and_then(|raw| raw.parse())
+            .is_err()
 }
 
 /// The names of a side's users, unless the list is forbidden.
 pub fn users(side: &mut Side, shape: &Shape) -> Result<Option<BTreeSet<String>>> {
     let Some(shard) = shape.shards.first() else { return Ok(None) };
-    let names = side.connection(shard)?.pipeline(&[vec!["ACL", "USERS"]])?.pop().and_then(wire::into_strings);
+    let names = side
+        .connection(shard)?
+        .pipeline(&[vec!["ACL", "USERS"]])?
+        .pop()
+        .and_then(wire::into_strings);
     Ok(names.map(|names| names.iter().map(|name| shown(name)).collect()))
 }
 
@@ -196,26 +270,41 @@ pub fn clock_offset(side: &mut Side, shape: &Shape) -> Result<Option<i64>> {
     let Some(shard) = shape.shards.first() else { return Ok(None) };
     let reply = side.connection(shard)?.pipeline(&[vec!["TIME"]])?.pop().unwrap_or(Value::Null);
     let [seconds, micros] = replies::items(&reply) else { return Ok(None) };
-    let parts = replies::text(seconds).parse::<i64>().ok().zip(replies::text(micros).parse::<i64>().ok());
-    Ok(parts.map(|(seconds, micros)| seconds.saturating_mul(1000).saturating_add(micros / 1000).saturating_sub(side::now().0)))
+    let parts =
+        replies::text(seconds).parse::<i64>().ok().zip(replies::text(micros).parse::<i64>().ok());
+    Ok(parts.map(|(seconds, micros)| {
+        seconds.saturating_mul(1000).saturating_add(micros / 1000).saturating_sub(side::now().0)
+    }))
 }
 
 /// Refuses a target that lacks one of the source's databases, or a command that every import needs.
-pub fn require_writable(target: &Endpoint, shape: &Shape, source: &Shape, selection: &Selection) -> Result<()> {
-    let databases = source.shards.iter().flat_map(|shard| side::databases(&shard.info)).map(|(db, _)| db);
-    let databases: BTreeSet<u64> = databases.filter(|db| selection.has_db(*db)).map(|db| selection.target_db(db)).collect();
+pub fn require_writable(
+    target: &Endpoint,
+    shape: &Shape,
+    source: &Shape,
+    selection: &Selection,
+) -> Result<()> {
+    let databases =
+        source.shards.iter().flat_map(|shard| side::databases(&shard.info)).map(|(db, _)| db);
+    let databases: BTreeSet<u64> =
+        databases.filter(|db| selection.has_db(*db)).map(|db| selection.target_db(db)).collect();
     let key = selection.trial_key();
     for shard in &shape.shards {
         let mut connection = target.open(&shard.address)?;
         for db in databases.iter().filter(|db| **db != 0) {
-            connection.call(&["SELECT", &db.to_string()]).map_err(|error| writer::no_database(*db, error))?;
+            connection
+                .call(&["SELECT", &db.to_string()])
+                .map_err(|error| writer::no_database(*db, error))?;
         }
         // Without a transaction, the trials would be real writes.
         if refusal(connection.call(&["MULTI"]))?.is_ok() {
-            let trials: [Vec<&[u8]>; 3] = [vec![b"SET", &key, b""], vec![b"RESTORE", &key, b"0", b""], vec![b"UNLINK", &key]];
+            let trials: [Vec<&[u8]>; 3] =
+                [vec![b"SET", &key, b""], vec![b"RESTORE", &key, b"0", b""], vec![b"UNLINK", &key]];
             for reply in connection.pipeline(&trials)? {
                 match connection.checked(reply) {
-                    Err(error) if error.has_code("NOPERM") || error.has_code("ERR") => return Err(error.into()),
+                    Err(error) if error.has_code("NOPERM") || error.has_code("ERR") => {
+                        return Err(error.into());
+                    }
                     _ => {}
                 }
             }

@@ -44,9 +44,15 @@ impl Ledger {
         let slot = |key: &KeyUse<'_>| Slot::of_key(key.name);
         let is_replayed = step.words.is_some()
             && offset > self.doubtful_until
-            && (!self.is_split || step.keys.windows(2).all(|pair| pair.first().map(slot) == pair.last().map(slot)))
+            && (!self.is_split
+                || step
+                    .keys
+                    .windows(2)
+                    .all(|pair| pair.first().map(slot) == pair.last().map(slot)))
             && step.keys.iter().all(|key| {
-                self.selection.has(key.db, key.name) && !self.is_pending(key) && !self.is_ahead(key, offset)
+                self.selection.has(key.db, key.name)
+                    && !self.is_pending(key)
+                    && !self.is_ahead(key, offset)
             });
         if !is_replayed {
             self.spoil(step, offset);
@@ -92,7 +98,8 @@ impl Ledger {
 
     fn spoil(&mut self, step: &Step<'_>, offset: u64) {
         for key in &step.keys {
-            if key.is_written && self.selection.has(key.db, key.name) && !self.is_ahead(key, offset) {
+            if key.is_written && self.selection.has(key.db, key.name) && !self.is_ahead(key, offset)
+            {
                 self.pending.insert(owned(key));
             }
         }
@@ -103,7 +110,8 @@ impl Ledger {
     }
 
     fn is_ahead(&self, key: &KeyUse<'_>, offset: u64) -> bool {
-        !self.ahead.is_empty() && self.ahead.get(&owned(key)).is_some_and(|copied_at| offset <= *copied_at)
+        !self.ahead.is_empty()
+            && self.ahead.get(&owned(key)).is_some_and(|copied_at| offset <= *copied_at)
     }
 }
 
@@ -165,7 +173,8 @@ mod tests {
             let patterns = Patterns { excluded: vec![b"*x".to_vec()], ..Patterns::default() };
             let selection = Selection { patterns, ..Selection::default() };
             let mut ledger = Ledger::new(selection.clone(), seed % 2 == 0, 1 << 20);
-            let (mut source, mut target, mut log, mut read) = (Data::new(), Data::new(), Vec::<String>::new(), 0);
+            let (mut source, mut target, mut log, mut read) =
+                (Data::new(), Data::new(), Vec::<String>::new(), 0);
             let mut replayed = 0;
             for turn in 0..300 {
                 let is_draining = turn >= 298;
@@ -173,19 +182,30 @@ mod tests {
                     let line = draw(&mut rng);
                     log.extend(run(&mut source, &words(&line)).then_some(line));
                 }
-                let end = if is_draining { log.len() } else { log.len().min(read + rng.below_usize(5)) };
+                let end =
+                    if is_draining { log.len() } else { log.len().min(read + rng.below_usize(5)) };
                 let mut admitted = Vec::new();
                 for (offset, line) in (1..).zip(&log).take(end).skip(read) {
-                    let Effect::Writes(steps) = table.effect(0, &words(line)) else { unreachable!() };
-                    admitted.extend(steps.into_iter().filter(|step| ledger.admit(step, offset)).map(|step| (step, offset)));
+                    let Effect::Writes(steps) = table.effect(0, &words(line)) else {
+                        unreachable!()
+                    };
+                    admitted.extend(
+                        steps
+                            .into_iter()
+                            .filter(|step| ledger.admit(step, offset))
+                            .map(|step| (step, offset)),
+                    );
                 }
                 for (step, offset) in &admitted {
-                    let went_well = rng.below(20) != 0 && run(&mut target, step.words.as_ref().unwrap());
+                    let went_well =
+                        rng.below(20) != 0 && run(&mut target, step.words.as_ref().unwrap());
                     ledger.confirm(step, *offset, went_well);
                 }
                 (read, replayed) = (end, replayed + admitted.len());
                 if is_draining || rng.below(3) == 0 {
-                    for name in ledger.take_pending().into_databases().unwrap().into_values().flatten() {
+                    for name in
+                        ledger.take_pending().into_databases().unwrap().into_values().flatten()
+                    {
                         target.remove(&name);
                         target.extend(source.get(&name).map(|value| (name.clone(), value.clone())));
                         ledger.copied(Key { db: 0, name }, log.len() as u64);

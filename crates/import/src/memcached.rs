@@ -20,7 +20,8 @@ use crate::worker::{Assignment, Job, Leftovers, Status, Sweep};
 const PAGE_KEYS: usize = 256;
 const STATISTICS_MAX: usize = 1000;
 /// The statistics that count changes of items.
-const WRITES: [&str; 6] = ["cmd_set", "cmd_touch", "delete_hits", "incr_hits", "decr_hits", "total_items"];
+const WRITES: [&str; 6] =
+    ["cmd_set", "cmd_touch", "delete_hits", "incr_hits", "decr_hits", "total_items"];
 
 fn open(endpoint: &Endpoint) -> Result<Wire> {
     Ok(Wire::new(Connection::open(&endpoint.address, &endpoint.access, DATA_TIMEOUT)?))
@@ -35,11 +36,15 @@ fn ask(wire: &mut Wire, request: &str) -> Result<Vec<u8>> {
 pub fn info(endpoint: &Endpoint) -> Result<Info> {
     let mut wire = open(endpoint)?;
     if ask(&mut wire, "mn")? != b"MN" {
-        let problem = format!("{} does not answer the meta commands of memcached 1.6.", endpoint.address);
-        return Err(Failure::new(problem).advise("Name a memcached of version 1.6 or later that needs no login.").into());
+        let problem =
+            format!("{} does not answer the meta commands of memcached 1.6.", endpoint.address);
+        return Err(Failure::new(problem)
+            .advise("Name a memcached of version 1.6 or later that needs no login.")
+            .into());
     }
     let (mut line, mut lines) = (ask(&mut wire, "stats")?, Vec::new());
-    while let Some(statistic) = line.strip_prefix(b"STAT ").filter(|_| lines.len() < STATISTICS_MAX) {
+    while let Some(statistic) = line.strip_prefix(b"STAT ").filter(|_| lines.len() < STATISTICS_MAX)
+    {
         lines.push(String::from_utf8_lossy(statistic).replacen(' ', ":", 1));
         line = wire.line()?.0.to_vec();
     }
@@ -62,7 +67,8 @@ pub fn info(endpoint: &Endpoint) -> Result<Info> {
 /// The worker of an import from memcached.
 pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
     let target = job.target_view.lock().shape.clone();
-    let (mut items, mut copier) = (Items::open(&job.source, job.piece_bytes)?, Copier::new(job, status, None, &target));
+    let (mut items, mut copier) =
+        (Items::open(&job.source, job.piece_bytes)?, Copier::new(job, status, None, &target));
     let mut listing = Listing::open(&job.source, &job.selection)?;
     copier.is_walking = true;
     while let Some(page) = listing.next_page()? {
@@ -99,8 +105,14 @@ impl Listing {
             } else if line.starts_with(b"BUSY") && begun.elapsed() < DATA_TIMEOUT {
                 std::thread::sleep(Duration::from_millis(100));
             } else if std::mem::replace(&mut order, "all") == "all" {
-                let problem = format!("{} does not list its items: {}", endpoint.address, line.escape_ascii());
-                return Err(Failure::new(problem).advise("Start memcached without -X and without -o no_lru_crawler.").into());
+                let problem = format!(
+                    "{} does not list its items: {}",
+                    endpoint.address,
+                    line.escape_ascii()
+                );
+                return Err(Failure::new(problem)
+                    .advise("Start memcached without -X and without -o no_lru_crawler.")
+                    .into());
             }
         }
     }
@@ -110,8 +122,15 @@ impl Listing {
         for _ in 0..PAGE_KEYS {
             let Some(line) = self.line.take().filter(|line| line != b"END") else { break };
             let key = parse_listed_key(&line);
-            let key = key.ok_or_else(|| Stop::Gap(format!("memcached broke off its listing: {}", line.escape_ascii())))?;
-            keys.extend(self.selection.has_name(&key).then_some(key));
+            let key = key.ok_or_else(|| {
+                Stop::Gap(format!("memcached broke off its listing: {}", line.escape_ascii()))
+            })?;
+            if self.selection.has_name(&key) {
+                if !can_be_key(&key) {
+                    return Err(Stop::unsupported(&key, "no meta command can name it"));
+                }
+                keys.push(key);
+            }
             self.line = Some(self.wire.line()?.0.to_vec());
         }
         Ok((self.line.is_some() || !keys.is_empty()).then_some(Page { db: 0, keys }))
@@ -147,8 +166,14 @@ impl ItemHead {
     fn parse(line: &[u8]) -> Option<ItemHead> {
         let mut words = line.strip_prefix(b"VA ")?.split(|byte| *byte == b' ');
         let len = usize::try_from(number::parse_u64(words.next()?)?).ok()?;
-        let figure = |letter: &[u8]| words.clone().find_map(|word| number::parse_i64(word.strip_prefix(letter)?));
-        Some(ItemHead { len, flags: u32::try_from(figure(b"f")?).ok()?, seconds_left: Some(figure(b"t")?).filter(|left| *left != -1) })
+        let figure = |letter: &[u8]| {
+            words.clone().find_map(|word| number::parse_i64(word.strip_prefix(letter)?))
+        };
+        Some(ItemHead {
+            len,
+            flags: u32::try_from(figure(b"f")?).ok()?,
+            seconds_left: Some(figure(b"t")?).filter(|left| *left != -1),
+        })
     }
 }
 
@@ -171,7 +196,8 @@ impl Items {
                 sink.whole(key, Whole::Absent, None)?;
                 continue;
             }
-            let head = ItemHead::parse(line).ok_or_else(|| self.wire.unexpected("it is no item"))?;
+            let head =
+                ItemHead::parse(line).ok_or_else(|| self.wire.unexpected("it is no item"))?;
             self.receive(key, &head, sink)?;
         }
         Ok(())
@@ -191,7 +217,11 @@ impl Items {
     fn request(&mut self, keys: &[Vec<u8>], flags: &str) -> Result<()> {
         let mut requests = Vec::new();
         for key in keys.iter().filter(|key| can_be_key(key)) {
-            let name = if is_plain(key) { key.clone() } else { format!("{} b", Base64::encode_string(key)).into_bytes() };
+            let name = if is_plain(key) {
+                key.clone()
+            } else {
+                format!("{} b", Base64::encode_string(key)).into_bytes()
+            };
             requests.extend([b"mg ", &name[..], b" u ", flags.as_bytes(), b"\r\n"].concat());
         }
         Ok(self.wire.connection.write(&requests)?)
@@ -199,7 +229,9 @@ impl Items {
 
     fn receive(&mut self, key: KeyRef<'_>, head: &ItemHead, sink: &mut impl Sink) -> Result<()> {
         let note = (head.flags != 0).then(|| Note { flags: head.flags, ..Note::default() });
-        let deadline = head.seconds_left.map(|left| Millis(side::now().0.saturating_add(left.saturating_mul(1000))));
+        let deadline = head
+            .seconds_left
+            .map(|left| Millis(side::now().0.saturating_add(left.saturating_mul(1000))));
         let mut bytes = Vec::new();
         if head.len <= self.piece_bytes {
             self.wire.append(head.len, &mut bytes)?;

@@ -34,7 +34,10 @@ enum Position {
     SortedSet(Vec<u8>),
     Hash(Vec<u8>),
     /// The entries from `next` to `last`. Later ones belong to a change that came after the groups were read.
-    Stream { next: StreamId, last: StreamId },
+    Stream {
+        next: StreamId,
+        last: StreamId,
+    },
 }
 
 pub struct Pager<'k> {
@@ -76,7 +79,9 @@ pub fn read<'k>(
                 None => turn_pages(wire, reading, std::slice::from_mut(&mut pager))?,
             }
         };
-        if is_watched && wire.call(&[b"MULTI"]).and_then(|_| wire.call(&[b"EXEC"]))?.as_array().is_none() {
+        if is_watched
+            && wire.call(&[b"MULTI"]).and_then(|_| wire.call(&[b"EXEC"]))?.as_array().is_none()
+        {
             torn.push(key);
             continue;
         }
@@ -113,7 +118,8 @@ fn turn_pages(wire: &mut Wire, reading: Reading, pagers: &mut [Pager<'_>]) -> Re
     wire.send()?;
     for (pager, is_last) in pagers.iter_mut().zip(is_last) {
         if reading.abilities.field_ttl && pager.fields().is_some() {
-            let mut times = wire::into_items(pager.typed_reply(wire)?.unwrap_or(Value::Null)).into_iter();
+            let mut times =
+                wire::into_items(pager.typed_reply(wire)?.unwrap_or(Value::Null)).into_iter();
             if let Some(fields) = pager.fields() {
                 fields.retain_mut(|field| {
                     let time = times.next().and_then(|time| time.as_integer()).unwrap_or(-2);
@@ -141,7 +147,14 @@ impl<'k> Pager<'k> {
             "stream" => Position::Stream { next: StreamId::MIN, last: StreamId::MIN },
             _ => return None,
         };
-        Some(Pager { key, position, count: PAGE_MIN, pieces: Vec::new(), expiry: None, is_lost: false })
+        Some(Pager {
+            key,
+            position,
+            count: PAGE_MIN,
+            pieces: Vec::new(),
+            expiry: None,
+            is_lost: false,
+        })
     }
 
     pub fn is_string(&self) -> bool {
@@ -188,16 +201,30 @@ impl<'k> Pager<'k> {
     fn queue_page(&self, wire: &mut Wire) {
         let (key, count) = (self.key.name, self.count.to_string().into_bytes());
         let mut range = |name: &[u8], start: usize, len: usize| {
-            wire.queue(&[name, key, start.to_string().as_bytes(), (start + len - 1).to_string().as_bytes()]);
+            wire.queue(&[
+                name,
+                key,
+                start.to_string().as_bytes(),
+                (start + len - 1).to_string().as_bytes(),
+            ]);
         };
         match &self.position {
-            Position::String(start) => range(b"GETRANGE", *start, self.count * STRING_BYTES_PER_ELEMENT),
+            Position::String(start) => {
+                range(b"GETRANGE", *start, self.count * STRING_BYTES_PER_ELEMENT)
+            }
             Position::List(start) => range(b"LRANGE", *start, self.count),
             Position::Set(cursor) => wire.queue(&[b"SSCAN", key, cursor, b"COUNT", &count]),
             Position::SortedSet(cursor) => wire.queue(&[b"ZSCAN", key, cursor, b"COUNT", &count]),
             Position::Hash(cursor) => wire.queue(&[b"HSCAN", key, cursor, b"COUNT", &count]),
             Position::Stream { next, last } => {
-                wire.queue(&[b"XRANGE", key, &piece::id_text(*next), &piece::id_text(*last), b"COUNT", &count]);
+                wire.queue(&[
+                    b"XRANGE",
+                    key,
+                    &piece::id_text(*next),
+                    &piece::id_text(*last),
+                    b"COUNT",
+                    &count,
+                ]);
             }
         }
     }
@@ -222,10 +249,14 @@ impl<'k> Pager<'k> {
                 *start += elements.len();
                 (elements.len() < asked, Piece::List(elements))
             }
-            Position::Set(cursor) => scanned(cursor, reply).map(|(end, all)| (end, Piece::Set(all)))?,
+            Position::Set(cursor) => {
+                scanned(cursor, reply).map(|(end, all)| (end, Piece::Set(all)))?
+            }
             Position::SortedSet(cursor) => {
                 let (is_last, strings) = scanned(cursor, reply)?;
-                let scored = |[member, score]: [Vec<u8>; 2]| Some(Scored { member, score: number::parse_f64(&score)? });
+                let scored = |[member, score]: [Vec<u8>; 2]| {
+                    Some(Scored { member, score: number::parse_f64(&score)? })
+                };
                 (is_last, Piece::SortedSet(pairs(strings).map(scored).collect::<Option<_>>()?))
             }
             Position::Hash(cursor) => {
@@ -234,7 +265,8 @@ impl<'k> Pager<'k> {
                 (is_last, Piece::Hash(pairs(strings).map(field).collect()))
             }
             Position::Stream { next, .. } => {
-                let entries: Vec<Entry> = wire::into_items(reply).into_iter().map(entry).collect::<Option<_>>()?;
+                let entries: Vec<Entry> =
+                    wire::into_items(reply).into_iter().map(entry).collect::<Option<_>>()?;
                 let following = entries.last().and_then(|entry| entry.id.next());
                 *next = following.unwrap_or(StreamId::MAX);
                 (entries.len() < asked || following.is_none(), Piece::Stream(entries))

@@ -76,11 +76,18 @@ impl Piece {
             ValueRef::List(list) => Piece::List(list.iter().map(bytes).collect()),
             ValueRef::Set(set) => Piece::Set(set.iter().map(bytes).collect()),
             ValueRef::SortedSet(sorted) => Piece::SortedSet(
-                sorted.iter().map(|(member, score)| Scored { member: bytes(member), score }).collect(),
+                sorted
+                    .iter()
+                    .map(|(member, score)| Scored { member: bytes(member), score })
+                    .collect(),
             ),
             ValueRef::Hash(hash) => Piece::Hash(
                 hash.entries()
-                    .map(|(name, value, deadline)| Field { name: bytes(name), value: bytes(value), deadline })
+                    .map(|(name, value, deadline)| Field {
+                        name: bytes(name),
+                        value: bytes(value),
+                        deadline,
+                    })
                     .collect(),
             ),
             ValueRef::Stream(stream) => Piece::Stream(

@@ -95,7 +95,9 @@ impl Method {
             Method::Tracking => "SCAN, with client tracking for the changes",
             Method::Events => "SCAN, with keyspace events for the changes",
             Method::Scan => "SCAN, without the changes that happen meanwhile",
-            Method::Memcached => "lru_crawler metadump, with flags and TTLs; memcached reports no changes, so the import cannot follow",
+            Method::Memcached => {
+                "lru_crawler metadump, with flags and TTLs; memcached reports no changes, so the import cannot follow"
+            }
         }
     }
 }
@@ -127,11 +129,15 @@ pub fn choose(wishes: Wishes, offers: &Offers) -> Result<Choice, Failure> {
         }
         (Some(_), _) => None,
         (None, Err(reason)) => Some(reason.clone()),
-        (None, Ok(())) if wishes.allows_eviction => Some("writes cannot be replayed onto a target that evicts".to_owned()),
+        (None, Ok(())) if wishes.allows_eviction => {
+            Some("writes cannot be replayed onto a target that evicts".to_owned())
+        }
         (None, Ok(())) if wishes.is_rate_limited && by_scan.is_some() => {
             Some("a slow snapshot would burden the source, and --rate is to spare it".to_owned())
         }
-        (None, Ok(())) => return Ok(Choice { method: Method::Replica, fallback: by_scan, reason: None }),
+        (None, Ok(())) => {
+            return Ok(Choice { method: Method::Replica, fallback: by_scan, reason: None });
+        }
     };
     let method = by_scan.ok_or_else(|| {
         let tracking = offers.tracking.clone().err().unwrap_or_default();
@@ -144,7 +150,9 @@ pub fn choose(wishes: Wishes, offers: &Offers) -> Result<Choice, Failure> {
 
 pub fn require_two_sides(source: &Shape, target: &Shape) -> Result<(), Failure> {
     let shares_node = source.run_ids.iter().any(|id| target.run_ids.contains(id))
-        || source.shards.iter().any(|a| target.shards.iter().any(|b| a.address == b.address || is_one_process(&a.info, &b.info)));
+        || source.shards.iter().any(|a| {
+            target.shards.iter().any(|b| a.address == b.address || is_one_process(&a.info, &b.info))
+        });
     match shares_node {
         true => Err(Failure::new("Both addresses lead to the same server, or to the same cluster or group of replicas.")
             .advise("Name two different servers. A replica becomes a server of its own with REPLICAOF NO ONE.")),
@@ -163,23 +171,44 @@ fn is_one_process(a: &Info, b: &Info) -> bool {
 
 /// The memory that a node's keys take.
 pub fn data_bytes(info: &Info) -> u64 {
-    let beyond_start = || info.counted_memory().saturating_sub(info.number("used_memory_startup").unwrap_or(0));
-    if info.keys() == 0 { 0 } else { info.number("used_memory_dataset").unwrap_or_else(beyond_start) }
+    let beyond_start =
+        || info.counted_memory().saturating_sub(info.number("used_memory_startup").unwrap_or(0));
+    if info.keys() == 0 {
+        0
+    } else {
+        info.number("used_memory_dataset").unwrap_or_else(beyond_start)
+    }
 }
 
 /// Says whether the data fits, or refuses a target that is certainly too small. `reuses_memory`: the keys that the target holds
 /// are overwritten.
-pub fn fit(amount: Amount, target: &Shape, reuses_memory: bool, wishes: Wishes) -> Result<String, Failure> {
+pub fn fit(
+    amount: Amount,
+    target: &Shape,
+    reuses_memory: bool,
+    wishes: Wishes,
+) -> Result<String, Failure> {
     let mut verdict = match target.shards.iter().any(|shard| shard.info.memory_limit().is_some()) {
         true => "It fits below the target's maxmemory.".to_owned(),
-        false => "The target has no maxmemory, so it fits if the machines have that much memory free.".to_owned(),
+        false => {
+            "The target has no maxmemory, so it fits if the machines have that much memory free."
+                .to_owned()
+        }
     };
     for shard in &target.shards {
         let Some(limit) = shard.info.memory_limit() else { continue };
-        let kept = shard.info.counted_memory().saturating_sub(if reuses_memory { data_bytes(&shard.info) } else { 0 });
+        let kept = shard.info.counted_memory().saturating_sub(if reuses_memory {
+            data_bytes(&shard.info)
+        } else {
+            0
+        });
         let (room, address) = (limit.saturating_sub(kept), &shard.address);
         let incoming = amount.bytes / Slot::COUNT as u64 * shard.slots.iter().count() as u64;
-        let figures = format!("{address} has room for {}, and its keys take {} on the source", size(room), size(incoming));
+        let figures = format!(
+            "{address} has room for {}, and its keys take {} on the source",
+            size(room),
+            size(incoming)
+        );
         if incoming <= room {
             continue;
         } else if wishes.allows_eviction {
@@ -190,7 +219,8 @@ pub fn fit(amount: Amount, target: &Shape, reuses_memory: bool, wishes: Wishes) 
                 (kept + incoming).div_ceil(1 << 20)
             )));
         } else {
-            verdict = format!("It may not fit: {figures}. The import stops if the target fills up.");
+            verdict =
+                format!("It may not fit: {figures}. The import stops if the target fills up.");
         }
     }
     Ok(verdict)
@@ -199,24 +229,47 @@ pub fn fit(amount: Amount, target: &Shape, reuses_memory: bool, wishes: Wishes) 
 impl Lacks {
     /// Refuses data that the target cannot hold.
     pub fn require_types(&self) -> Result<(), Failure> {
-        let named: Vec<_> = self.types.iter().map(|(name, key)| format!("{name} (such as the key '{key}')")).collect();
+        let named: Vec<_> = self
+            .types
+            .iter()
+            .map(|(name, key)| format!("{name} (such as the key '{key}')"))
+            .collect();
         match named.is_empty() {
             true => Ok(()),
-            false => Err(Failure::new(format!("The source has values of types that Larder lacks: {}.", named.join(", ")))
-                .advise("Leave such keys out with --exclude PATTERN, or convert them on the source.")),
+            false => Err(Failure::new(format!(
+                "The source has values of types that Larder lacks: {}.",
+                named.join(", ")
+            ))
+            .advise("Leave such keys out with --exclude PATTERN, or convert them on the source.")),
         }
     }
 
     pub fn warnings(&self) -> Vec<String> {
         let lists = [
-            (&self.commands, "The source has served commands that Larder lacks", "Check that no client needs them."),
-            (&self.options, "The source uses options that Larder refuses", "See docs/configuration.md."),
-            (&self.users, "The target lacks users of the source", "An import copies no users; create them before the switch."),
+            (
+                &self.commands,
+                "The source has served commands that Larder lacks",
+                "Check that no client needs them.",
+            ),
+            (
+                &self.options,
+                "The source uses options that Larder refuses",
+                "See docs/configuration.md.",
+            ),
+            (
+                &self.users,
+                "The target lacks users of the source",
+                "An import copies no users; create them before the switch.",
+            ),
         ];
         let lists = lists.into_iter().filter(|(names, ..)| !names.is_empty());
-        let mut warnings: Vec<_> = lists.map(|(names, head, cure)| format!("{head}: {}. {cure}", listed(names))).collect();
+        let mut warnings: Vec<_> =
+            lists.map(|(names, head, cure)| format!("{head}: {}. {cure}", listed(names))).collect();
         if !self.unchecked.is_empty() {
-            warnings.push(format!("These could not be checked, for lack of a command or a right: {}.", self.unchecked.join(", ")));
+            warnings.push(format!(
+                "These could not be checked, for lack of a command or a right: {}.",
+                self.unchecked.join(", ")
+            ));
         }
         warnings
     }
@@ -262,18 +315,33 @@ mod tests {
         let offer = |is_offered| if is_offered { Ok(()) } else { Err("no".to_owned()) };
         for bits in 0..64_u8 {
             let bit = |at: u8| bits >> at & 1 == 1;
-            let offers =
-                Offers { replica: offer(bit(0)), tracking: offer(bit(1)), events: Some(offer(bit(2))), abilities: Abilities::default() };
-            let wishes = Wishes { method: None, follows: bit(3), is_rate_limited: bit(4), allows_eviction: bit(5) };
+            let offers = Offers {
+                replica: offer(bit(0)),
+                tracking: offer(bit(1)),
+                events: Some(offer(bit(2))),
+                abilities: Abilities::default(),
+            };
+            let wishes = Wishes {
+                method: None,
+                follows: bit(3),
+                is_rate_limited: bit(4),
+                allows_eviction: bit(5),
+            };
             let is_usable = |method: &Method| match method {
                 Method::Replica => bit(0) && !wishes.allows_eviction,
                 Method::Tracking => bit(1),
                 Method::Events => bit(2),
                 Method::Scan | Method::Memcached => !wishes.follows,
             };
-            let mut usable = [Method::Replica, Method::Tracking, Method::Events, Method::Scan].into_iter().filter(is_usable);
+            let mut usable = [Method::Replica, Method::Tracking, Method::Events, Method::Scan]
+                .into_iter()
+                .filter(is_usable);
             let (best, second) = (usable.next(), usable.next());
-            let expected = if wishes.is_rate_limited && best == Some(Method::Replica) { second.or(best) } else { best };
+            let expected = if wishes.is_rate_limited && best == Some(Method::Replica) {
+                second.or(best)
+            } else {
+                best
+            };
             let choice = choose(wishes, &offers).ok();
             assert_eq!(choice.as_ref().map(|it| it.method), expected, "{wishes:?} {offers:?}");
             assert!(choice.and_then(|it| it.fallback).iter().all(is_usable));
@@ -282,13 +350,26 @@ mod tests {
 
     #[test]
     fn only_a_target_that_is_certainly_too_small_is_refused() {
-        let info = Info::parse("maxmemory:104857600\nused_memory:52428800\nused_memory_dataset:52428800\ndb0:keys=5");
+        let info = Info::parse(
+            "maxmemory:104857600\nused_memory:52428800\nused_memory_dataset:52428800\ndb0:keys=5",
+        );
         let shard = Shard::standalone(Address::new("t", 1), info);
         assert_eq!(shard.slots, SlotSet::all());
-        let target = Shape { is_cluster: false, shards: vec![shard], trouble: None, run_ids: Vec::new() };
+        let target =
+            Shape { is_cluster: false, shards: vec![shard], trouble: None, run_ids: Vec::new() };
         let verdict = |mib: u64, reuses_memory| {
-            let result = fit(Amount { keys: 1, bytes: mib << 20 }, &target, reuses_memory, Wishes::default());
-            result.unwrap_or_else(|failure| failure.problem).split([':', '\'']).next().unwrap().to_owned()
+            let result = fit(
+                Amount { keys: 1, bytes: mib << 20 },
+                &target,
+                reuses_memory,
+                Wishes::default(),
+            );
+            result
+                .unwrap_or_else(|failure| failure.problem)
+                .split([':', '\''])
+                .next()
+                .unwrap()
+                .to_owned()
         };
         assert_eq!(verdict(40, false), "It fits below the target");
         assert_eq!(verdict(70, false), "It may not fit");

@@ -37,7 +37,11 @@ pub struct Abilities {
 }
 
 impl Abilities {
-    pub fn of(connection: &mut Connection, info: &Info, selection: &Selection) -> Result<Abilities> {
+    pub fn of(
+        connection: &mut Connection,
+        info: &Info,
+        selection: &Selection,
+    ) -> Result<Abilities> {
         let key = selection.trial_key();
         let trials: [Vec<&[u8]>; 5] = [
             vec![b"DUMP", &key],
@@ -46,7 +50,14 @@ impl Abilities {
             vec![b"PEXPIRETIME", &key],
             vec![b"HPEXPIRETIME", &key, b"FIELDS", b"1", b"f"],
         ];
-        let mut replies = connection.pipeline(&trials)?.into_iter();
+        let replies = connection.pipeline(&trials)?;
+        // Nothing else shows the TTLs of fields page by page, so they would be lost in silence.
+        if let Some(Err(error)) = replies.last().map(|reply| connection.checked(reply.clone()))
+            && error.has_code("NOPERM")
+        {
+            return Err(error.into());
+        }
+        let mut replies = replies.into_iter();
         let mut next = || {
             let reply = replies.next().unwrap_or(larder_admin::Value::Null);
             // A node that cannot serve at the moment says nothing about the command.
@@ -105,7 +116,12 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub fn open(endpoint: &Endpoint, shard: &Shard, selection: &Selection, piece_bytes: usize) -> Result<Reader> {
+    pub fn open(
+        endpoint: &Endpoint,
+        shard: &Shard,
+        selection: &Selection,
+        piece_bytes: usize,
+    ) -> Result<Reader> {
         let mut connection = endpoint.open(&shard.address)?;
         // Reading every key must not make all keys look hot to the eviction policy. Older servers lack the command.
         connection.pipeline(&[vec!["CLIENT", "NO-TOUCH", "ON"]])?;
@@ -173,7 +189,12 @@ impl Reader {
     }
 
     /// Reads each key at one moment, and returns for each the replication offset of that moment.
-    pub fn read_with_offsets(&mut self, db: u64, keys: &[Vec<u8>], sink: &mut impl Sink) -> Result<Vec<u64>> {
+    pub fn read_with_offsets(
+        &mut self,
+        db: u64,
+        keys: &[Vec<u8>],
+        sink: &mut impl Sink,
+    ) -> Result<Vec<u64>> {
         self.wire.select(db)?;
         let keys: Vec<KeyRef<'_>> = keys.iter().map(|name| KeyRef { db, name }).collect();
         let mut offsets = Vec::new();
@@ -245,10 +266,14 @@ impl Reader {
         self.ttl_look_in = if looks { 16 } else { self.ttl_look_in.saturating_sub(1) };
         if looks {
             let info = self.wire.info_reply()?;
-            self.db_without_ttl = (info.part(&format!("db{db}"), "expires") == Some("0")).then_some(db);
+            self.db_without_ttl =
+                (info.part(&format!("db{db}"), "expires") == Some("0")).then_some(db);
         }
         let expiries: Vec<Expiry> = match (skips_ttls, self.db_without_ttl) {
-            (false, _) => keys.iter().map(|_| self.abilities.read_expiry(&mut self.wire)).collect::<Result<_>>()?,
+            (false, _) => keys
+                .iter()
+                .map(|_| self.abilities.read_expiry(&mut self.wire))
+                .collect::<Result<_>>()?,
             (true, Some(_)) => vec![Expiry::Present(None); keys.len()],
             // A key has got a TTL since the last batch, so this batch is read again.
             (true, None) => vec![Expiry::Absent; keys.len()],
@@ -266,7 +291,9 @@ impl Reader {
                         self.wire.skip(len.saturating_add(2))?;
                         others.push(*key);
                     }
-                    (Head::Null, Expiry::Absent) if !skips_ttls => sink.whole(*key, Whole::Absent, None)?,
+                    (Head::Null, Expiry::Absent) if !skips_ttls => {
+                        sink.whole(*key, Whole::Absent, None)?
+                    }
                     (Head::Null, _) => others.push(*key),
                     _ => return Err(self.wire.unexpected("MGET gave no string")),
                 }
@@ -277,7 +304,13 @@ impl Reader {
         Ok(())
     }
 
-    fn receive_string(&mut self, key: KeyRef<'_>, len: usize, deadline: Option<Millis>, sink: &mut impl Sink) -> Result<()> {
+    fn receive_string(
+        &mut self,
+        key: KeyRef<'_>,
+        len: usize,
+        deadline: Option<Millis>,
+        sink: &mut impl Sink,
+    ) -> Result<()> {
         if len <= self.piece_bytes {
             self.buffer.clear();
             self.wire.append(len, &mut self.buffer)?;
@@ -296,14 +329,17 @@ impl Reader {
 
     fn read_others(&mut self, keys: &[KeyRef<'_>], sink: &mut impl Sink) -> Result<()> {
         if !self.abilities.dump {
-            return keys.chunks(UNMEASURED_KEYS).try_for_each(|batch| self.read_by_type(batch, sink));
+            return keys
+                .chunks(UNMEASURED_KEYS)
+                .try_for_each(|batch| self.read_by_type(batch, sink));
         }
         if !self.abilities.memory_usage {
             return keys.chunks(UNMEASURED_KEYS).try_for_each(|batch| self.dump(batch, sink));
         }
         keys.iter().for_each(|key| self.wire.queue(&[b"MEMORY", b"USAGE", key.name]));
         self.wire.send()?;
-        let sizes: Vec<Option<i64>> = keys.iter().map(|_| self.wire.integer()).collect::<Result<_>>()?;
+        let sizes: Vec<Option<i64>> =
+            keys.iter().map(|_| self.wire.integer()).collect::<Result<_>>()?;
         let (mut small, mut bytes) = (Vec::new(), 0);
         for (key, size) in keys.iter().zip(sizes) {
             // In a slot that is moving, only a command on the key itself is sure to be redirected. So an absent key is dumped too.
@@ -334,7 +370,12 @@ impl Reader {
                 _ if name == "none" => sink.whole(*key, Whole::Absent, None)?,
                 Some(pager) if !(dump && has_notes && pager.is_string()) => pagers.push(pager),
                 _ if dump => dumped.push(*key),
-                _ => return Err(Stop::unsupported(key.name, format!("only DUMP reads its type {name}"))),
+                _ => {
+                    return Err(Stop::unsupported(
+                        key.name,
+                        format!("only DUMP reads its type {name}"),
+                    ));
+                }
             }
         }
         let watches = self.avoids_torn_values && dump;
@@ -368,9 +409,17 @@ impl Reader {
                 sink.whole(key, Whole::Payload(&self.buffer), deadline)?;
             }
             (Expiry::Present(deadline), Head::Bulk(len)) => {
-                let limits = PayloadLimits { piece_bytes: self.piece_bytes, may_have_note: self.abilities.has_notes };
-                unpack::long_payload(&mut self.wire.connection, len, limits, Transfer::new(key, deadline, sink))
-                    .map_err(|stop| stop.about(key.name))?;
+                let limits = PayloadLimits {
+                    piece_bytes: self.piece_bytes,
+                    may_have_note: self.abilities.has_notes,
+                };
+                unpack::long_payload(
+                    &mut self.wire.connection,
+                    len,
+                    limits,
+                    Transfer::new(key, deadline, sink),
+                )
+                .map_err(|stop| stop.about(key.name))?;
             }
             _ => return Err(self.wire.unexpected("DUMP gave no string")),
         }

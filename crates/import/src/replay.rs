@@ -93,8 +93,14 @@ pub struct KeyUse<'a> {
 impl CommandTable {
     /// Takes each command and subcommand with its name in INFO commandstats, such as `xgroup|create`.
     pub fn new(rows: impl Iterator<Item = (String, &'static Command)>) -> CommandTable {
-        let special = |name: &str| SPECIALS.iter().find(|(it, _)| *it == name).map(|(_, special)| *special);
-        CommandTable(rows.map(|(name, command)| (name.clone().into_bytes(), Row { command, special: special(&name) })).collect())
+        let special =
+            |name: &str| SPECIALS.iter().find(|(it, _)| *it == name).map(|(_, special)| *special);
+        CommandTable(
+            rows.map(|(name, command)| {
+                (name.clone().into_bytes(), Row { command, special: special(&name) })
+            })
+            .collect(),
+        )
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<&'static Command> {
@@ -104,7 +110,9 @@ impl CommandTable {
     /// Whether a command may change a consumer group, which neither tracking nor every keyspace event reports.
     pub(crate) fn may_change_groups(&self, name: &str) -> bool {
         self.0.get(name.as_bytes()).is_some_and(|row| {
-            row.command.group == Group::Stream && row.command.flags.has(Flags::WRITE) && row.special.is_none()
+            row.command.group == Group::Stream
+                && row.command.flags.has(Flags::WRITE)
+                && row.special.is_none()
         })
     }
 
@@ -117,13 +125,23 @@ impl CommandTable {
         match row.command.rules.replay {
             _ if row.special == Some(Special::Ignored) => Effect::Nothing,
             // The target has no clients yet that could see half of a transaction. Libraries are compared apart from the stream.
-            Replay::Begin | Replay::Commit | Replay::Heartbeat | Replay::Functions => Effect::Nothing,
+            Replay::Begin | Replay::Commit | Replay::Heartbeat | Replay::Functions => {
+                Effect::Nothing
+            }
             Replay::Publish | Replay::PublishToShard => Effect::Nothing,
-            Replay::Select => words.get(1).and_then(|db| number::parse_u64(db)).map_or(Effect::Untraceable, Effect::Select),
+            Replay::Select => words
+                .get(1)
+                .and_then(|db| number::parse_u64(db))
+                .map_or(Effect::Untraceable, Effect::Select),
             Replay::FlushDatabase => Effect::FlushDatabase,
             Replay::FlushAll => Effect::FlushAll,
             Replay::Swap | Replay::Cluster => Effect::Untraceable,
-            Replay::Handler if matches!(row.command.run, Run::Control) && row.command.subcommands.is_empty() => Effect::Untraceable,
+            Replay::Handler
+                if matches!(row.command.run, Run::Control)
+                    && row.command.subcommands.is_empty() =>
+            {
+                Effect::Untraceable
+            }
             Replay::Handler => row.writes(db, words),
         }
     }
@@ -137,22 +155,33 @@ impl Row {
         let mut keys = Vec::new();
         for spec in self.command.key_specs(args) {
             let is_written = !spec.flags.starts_with("RO");
-            let is_input = !overwrites && !spec.flags.starts_with("OW") && !spec.flags.starts_with("RM");
-            spec.positions(args, |at| keys.extend(words.get(at).map(|name| KeyUse { db, name, is_written, is_input })));
+            let is_input =
+                !overwrites && !spec.flags.starts_with("OW") && !spec.flags.starts_with("RM");
+            spec.positions(args, |at| {
+                keys.extend(words.get(at).map(|name| KeyUse { db, name, is_written, is_input }))
+            });
         }
         if keys.is_empty() {
             return Effect::Unknown;
         }
         if let (Route::Split(_), Some((name, rest))) = (rules.route, words.split_first()) {
             let parts = rest.chunks((rest.len() / keys.len()).max(1)).zip(keys);
-            return Effect::Writes(parts.map(|(part, key)| Step::replayed([&[*name], part].concat(), vec![key])).collect());
+            return Effect::Writes(
+                parts
+                    .map(|(part, key)| Step::replayed([&[*name], part].concat(), vec![key]))
+                    .collect(),
+            );
         }
         let other_db = match rules.touches {
             Touches::TargetDatabase => words.get(2),
-            Touches::OptionalDatabase => (3..words.len()).rfind(|at| args.is(*at, "DB")).and_then(|at| words.get(at + 1)),
+            Touches::OptionalDatabase => {
+                (3..words.len()).rfind(|at| args.is(*at, "DB")).and_then(|at| words.get(at + 1))
+            }
             _ => None,
         };
-        if let (Some(db), Some(last)) = (other_db.and_then(|db| number::parse_u64(db)), keys.last().copied()) {
+        if let (Some(db), Some(last)) =
+            (other_db.and_then(|db| number::parse_u64(db)), keys.last().copied())
+        {
             keys.push(KeyUse { db, is_written: true, ..last });
         }
         // The bytes of a HyperLogLog depend on the server's options.
@@ -166,15 +195,30 @@ impl Row {
 
     fn with_fields<'a>(self, step: Step<'a>, words: &[&'a [u8]]) -> Step<'a> {
         match self.special {
-            Some(Special::Field) => Step { fields: words.get(2).into_iter().copied().collect(), ..step },
+            Some(Special::Field) => {
+                Step { fields: words.get(2).into_iter().copied().collect(), ..step }
+            }
             Some(Special::Fields(width)) => {
-                let mut rest = words.iter().skip(2).skip_while(|word| !word.eq_ignore_ascii_case(b"FIELDS")).skip(1);
-                let count = rest.next().and_then(|count| number::parse_u64(count)).and_then(|it| usize::try_from(it).ok());
+                let mut rest = words
+                    .iter()
+                    .skip(2)
+                    .skip_while(|word| !word.eq_ignore_ascii_case(b"FIELDS"))
+                    .skip(1);
+                let count = rest
+                    .next()
+                    .and_then(|count| number::parse_u64(count))
+                    .and_then(|it| usize::try_from(it).ok());
                 let fields = rest.step_by(width).take(count.unwrap_or(0)).copied();
                 // A command that sets fields depends on them only to keep their TTLs, or under a condition.
-                let is_option = |word: &&[u8]| word.eq_ignore_ascii_case(b"KEEPTTL") || word.eq_ignore_ascii_case(b"FXX");
+                let is_option = |word: &&[u8]| {
+                    word.eq_ignore_ascii_case(b"KEEPTTL") || word.eq_ignore_ascii_case(b"FXX")
+                };
                 let depends = width == 1 || words.iter().any(is_option);
-                Step { fields: fields.filter(|_| depends).collect(), may_set_field_ttl: true, ..step }
+                Step {
+                    fields: fields.filter(|_| depends).collect(),
+                    may_set_field_ttl: true,
+                    ..step
+                }
             }
             Some(Special::Payload) => {
                 let class = words.get(3).map(|payload| ValueClass::of(payload));
@@ -202,7 +246,8 @@ pub mod tests {
     pub fn table() -> CommandTable {
         CommandTable::new(larder_commands::families().flat_map(|command| {
             let sub = |sub: &'static Command| (format!("{}|{}", command.name, sub.name), sub);
-            std::iter::once((command.name.to_owned(), command)).chain(command.subcommands.iter().map(sub))
+            std::iter::once((command.name.to_owned(), command))
+                .chain(command.subcommands.iter().map(sub))
         }))
     }
 
@@ -213,10 +258,17 @@ pub mod tests {
         let mark = |is_set, mark| if is_set { mark } else { "" };
         let text = |step: &Step<'_>| {
             let keys = step.keys.iter().map(|key| {
-                format!(" {}{}{}{}", mark(key.is_input, "<"), mark(key.is_written, ">"), key.db, key.name.escape_ascii())
+                format!(
+                    " {}{}{}{}",
+                    mark(key.is_input, "<"),
+                    mark(key.is_written, ">"),
+                    key.db,
+                    key.name.escape_ascii()
+                )
             });
             let fields = step.fields.iter().map(|field| format!(" .{}", field.escape_ascii()));
-            step.words.as_ref().map_or("copy".to_owned(), |words| words.len().to_string()) + &keys.chain(fields).collect::<String>()
+            step.words.as_ref().map_or("copy".to_owned(), |words| words.len().to_string())
+                + &keys.chain(fields).collect::<String>()
         };
         steps.iter().map(text).collect::<Vec<_>>().join(", ")
     }

@@ -58,26 +58,43 @@ struct Admitted<'a> {
 
 pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
     let shard = &assignment.shard;
-    let (selection, target) = (job.selection.within(&shard.slots), job.target_view.lock().shape.clone());
+    let (selection, target) =
+        (job.selection.within(&shard.slots), job.target_view.lock().shape.clone());
     let mut copier = Copier::new(job, status, Some(&shard.info), &target);
     let mut link = Link::open(&job.source, &shard.address, status)?;
     let db = copy_snapshot(&mut link, &selection, job.piece_bytes, &mut copier)?;
     // Only now, because the node may close a connection that is idle for as long as the snapshot takes.
     let reader = Reader::open(&job.source, shard, &selection, job.piece_bytes)?;
     let ledger = Ledger::new(selection.clone(), target.is_cluster, job.key_bytes / 2);
-    let mut follower = Follower { job, status, selection, link, reader, copier, ledger, db, heard_at: Instant::now() };
+    let mut follower = Follower {
+        job,
+        status,
+        selection,
+        link,
+        reader,
+        copier,
+        ledger,
+        db,
+        heard_at: Instant::now(),
+    };
     follower.clear_leftovers(assignment.leftovers)?;
     follower.follow()
 }
 
 /// Returns the database in which the stream goes on.
-fn copy_snapshot(link: &mut Link, selection: &Selection, piece_bytes: usize, copier: &mut Copier<'_>) -> Result<u64> {
+fn copy_snapshot(
+    link: &mut Link,
+    selection: &Selection,
+    piece_bytes: usize,
+    copier: &mut Copier<'_>,
+) -> Result<u64> {
     let mut splitter = Splitter::of_snapshot(&mut link.wire.connection, piece_bytes)?;
     let mut head = KeyHead::default();
     copier.is_walking = true;
     while splitter.next_key(&mut head)? == Record::Key {
         match selection.has(head.db, &head.key) {
-            true => unpack::snapshot_value(&mut splitter, &head, copier).map_err(|stop| stop.about(&head.key))?,
+            true => unpack::snapshot_value(&mut splitter, &head, copier)
+                .map_err(|stop| stop.about(&head.key))?,
             false => splitter.value(|_| copier.pass_over())?,
         }
     }
@@ -96,7 +113,8 @@ impl Follower<'_> {
             self.ledger.doubt_until(u64::MAX);
         }
         if leftovers == Leftovers::Deleted {
-            let (mut sweep, mut batch) = (Sweep::new(self.job, self.status, &self.selection), Batch::default());
+            let (mut sweep, mut batch) =
+                (Sweep::new(self.job, self.status, &self.selection), Batch::default());
             while !sweep.step(|db, keys| self.reader.absent(db, keys), &mut self.copier)? {
                 self.apply_arrived(&mut batch, Duration::ZERO)?;
                 if self.ledger.is_crowded() {
@@ -139,7 +157,10 @@ impl Follower<'_> {
     }
 
     /// The reader's connection carries no state, so a new one may take the place of one that was closed.
-    fn with_reader<T>(&mut self, read: impl Fn(&mut Reader, &mut Copier<'_>) -> Result<T>) -> Result<T> {
+    fn with_reader<T>(
+        &mut self,
+        read: impl Fn(&mut Reader, &mut Copier<'_>) -> Result<T>,
+    ) -> Result<T> {
         if self.reader.wire.connection.is_stale() {
             self.reader.reopen(&self.job.source, &self.selection)?;
         }
@@ -154,10 +175,12 @@ impl Follower<'_> {
             let read = self.link.read(batch, std::mem::take(&mut patience), self.job.piece_bytes);
             self.apply(batch)?;
             match read {
-                Err(Stop::Gap(reason)) => self.link.resume(&self.job.source, self.status).map_err(|stop| match stop {
-                    Stop::Cancelled => stop,
-                    _ => Stop::Gap(reason),
-                })?,
+                Err(Stop::Gap(reason)) => {
+                    self.link.resume(&self.job.source, self.status).map_err(|stop| match stop {
+                        Stop::Cancelled => stop,
+                        _ => Stop::Gap(reason),
+                    })?
+                }
                 Err(stop) => return Err(stop),
                 Ok(()) if batch.is_empty() => break,
                 Ok(()) => self.heard_at = Instant::now(),
@@ -171,7 +194,11 @@ impl Follower<'_> {
         for command in batch.commands() {
             let offset = command.offset;
             for step in self.steps(command)? {
-                if step.keys.iter().any(|key| key.is_written && self.selection.has(key.db, key.name)) {
+                if step
+                    .keys
+                    .iter()
+                    .any(|key| key.is_written && self.selection.has(key.db, key.name))
+                {
                     self.status.count_changes(1);
                 }
                 if self.ledger.admit(&step, offset) {
@@ -214,7 +241,9 @@ impl Follower<'_> {
         let reply = self.reader.wire.connection.pipeline(&[question])?.pop();
         let Some(names) = reply.and_then(wire::into_strings) else { return Ok(None) };
         let named = words.iter().skip(1).filter(|word| names.iter().any(|name| name == *word));
-        let keys: Vec<_> = named.map(|name| KeyUse { db: self.db, name, is_written: true, is_input: true }).collect();
+        let keys: Vec<_> = named
+            .map(|name| KeyUse { db: self.db, name, is_written: true, is_input: true })
+            .collect();
         Ok((!keys.is_empty()).then(|| Step::copied(keys)))
     }
 
@@ -225,7 +254,9 @@ impl Follower<'_> {
             writer.prepare(self.selection.target_db(key.db))?;
         }
         for Admitted { step, probes, .. } in &mut admitted {
-            let (Some(words), Some(first)) = (&step.words, step.keys.first()) else { unreachable!("it was admitted") };
+            let (Some(words), Some(first)) = (&step.words, step.keys.first()) else {
+                unreachable!("it was admitted")
+            };
             let db = self.selection.target_db(first.db);
             for key in step.keys.iter().filter(|key| key.is_input) {
                 writer.queue(db, key.name, &[b"PTTL", key.name]);
@@ -234,34 +265,52 @@ impl Follower<'_> {
             let is_volatile = step.keys.iter().any(|key| volatile_hashes.may_contain(key.name));
             if is_volatile && !step.fields.is_empty() {
                 let count = step.fields.len().to_string();
-                writer.queue(db, first.name, &[&[b"HPTTL", first.name, b"FIELDS", count.as_bytes()], &step.fields[..]].concat());
+                writer.queue(
+                    db,
+                    first.name,
+                    &[&[b"HPTTL", first.name, b"FIELDS", count.as_bytes()], &step.fields[..]]
+                        .concat(),
+                );
                 *probes += 1;
             }
             if is_volatile || step.may_set_field_ttl {
-                step.keys.iter().filter(|key| key.is_written).for_each(|key| volatile_hashes.insert(key.name));
+                step.keys
+                    .iter()
+                    .filter(|key| key.is_written)
+                    .for_each(|key| volatile_hashes.insert(key.name));
             }
             writer.queue(db, first.name, words);
         }
         let begun = Instant::now();
         let replies = writer.exchange()?;
-        let margin = i64::try_from((begun.elapsed() + EXPIRY_MARGIN).as_millis()).unwrap_or(i64::MAX);
+        let margin =
+            i64::try_from((begun.elapsed() + EXPIRY_MARGIN).as_millis()).unwrap_or(i64::MAX);
         let mut rest = replies.as_slice();
         for Admitted { step, offset, probes } in admitted {
             let Some((asked, [reply, later @ ..])) = rest.split_at_checked(probes) else {
                 unreachable!("each command has a reply");
             };
-            self.ledger.confirm(&step, offset, !reply.is_error() && asked.iter().all(|ttl| outlives(ttl, margin)));
+            self.ledger.confirm(
+                &step,
+                offset,
+                !reply.is_error() && asked.iter().all(|ttl| outlives(ttl, margin)),
+            );
             rest = later;
         }
         Ok(())
     }
 
     fn copy_pending(&mut self) -> Result<()> {
-        let behind = || Stop::NoStream("The source changes keys faster than they can be copied".to_owned());
+        let behind =
+            || Stop::NoStream("The source changes keys faster than they can be copied".to_owned());
         if self.ledger.has_pending() {
             for (db, names) in self.ledger.take_pending().into_databases().ok_or_else(behind)? {
-                let offsets = self.with_reader(|reader, copier| reader.read_with_offsets(db, &names, copier))?;
-                names.into_iter().zip(offsets).for_each(|(name, offset)| self.ledger.copied(Key { db, name }, offset));
+                let offsets = self
+                    .with_reader(|reader, copier| reader.read_with_offsets(db, &names, copier))?;
+                names
+                    .into_iter()
+                    .zip(offsets)
+                    .for_each(|(name, offset)| self.ledger.copied(Key { db, name }, offset));
             }
         }
         self.copier.writer.settle()?;

@@ -23,13 +23,18 @@ pub struct Record {
 }
 
 impl Record {
-    pub fn open(folder: &Path, addresses: [&Address; 2], selection: &Selection) -> Result<Record, Failure> {
+    pub fn open(
+        folder: &Path,
+        addresses: [&Address; 2],
+        selection: &Selection,
+    ) -> Result<Record, Failure> {
         let mut hasher = XxHash3_64::new();
         (addresses, &selection.patterns, selection.only_db).hash(&mut hasher);
         let path = folder.join(format!("import-{:016x}", hasher.finish()));
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let (mut file, mut text) = (fs::create_dir_all(folder).and_then(|()| options.open(&path)), String::new());
+        let (mut file, mut text) =
+            (fs::create_dir_all(folder).and_then(|()| options.open(&path)), String::new());
         if let Ok(file) = &mut file {
             if let Err(TryLockError::WouldBlock) = file.try_lock() {
                 return Err(Failure::new("The same import is already running on this machine.")
@@ -61,7 +66,10 @@ impl Record {
         {
             let text = run_ids.join("\n");
             // Without the record a restart is refused, with the cure.
-            let _ = file.write_all_at(text.as_bytes(), 0).and_then(|()| file.set_len(text.len() as u64)).and_then(|()| file.sync_all());
+            let _ = file
+                .write_all_at(text.as_bytes(), 0)
+                .and_then(|()| file.set_len(text.len() as u64))
+                .and_then(|()| file.sync_all());
         }
         self.run_ids = run_ids;
     }

@@ -92,10 +92,24 @@ pub fn import(
     let (source_shape, target_shape) = (source.whole()?, target.whole()?);
     plan::require_two_sides(&source_shape, &target_shape)?;
     target.require_primary(&target_shape)?;
-    let record = Record::open(&request.state_folder, [&request.source.address, &request.target.address], &selection)?;
+    let record = Record::open(
+        &request.state_folder,
+        [&request.source.address, &request.target.address],
+        &selection,
+    )?;
     let (lacks, warnings) = (Lacks::default(), record.warning().into_iter().collect());
-    let inspection = Inspection { request: &request, selection: &selection, source, target, source_shape, target_shape, lacks, warnings };
-    let Some(start) = inspection.plan(record, options, operator).map_err(Stop::into_failure)? else {
+    let inspection = Inspection {
+        request: &request,
+        selection: &selection,
+        source,
+        target,
+        source_shape,
+        target_shape,
+        lacks,
+        warnings,
+    };
+    let Some(start) = inspection.plan(record, options, operator).map_err(Stop::into_failure)?
+    else {
         return Ok(Ending::DryRun);
     };
     let shards = start.source_shape.shards.len().max(1);
@@ -115,15 +129,23 @@ pub fn import(
     supervisor::run(&job, start, operator, &listen()).map(|()| Ending::Done)
 }
 
-pub fn selection(source: &Endpoint, target: &Endpoint, patterns: &Patterns) -> Result<Selection, Failure> {
+pub fn selection(
+    source: &Endpoint,
+    target: &Endpoint,
+    patterns: &Patterns,
+) -> Result<Selection, Failure> {
     let source_db = source.db.or((source.protocol == Protocol::Memcached).then_some(0));
     let target_db = target.db.or((target.protocol == Protocol::Memcached).then_some(0));
     let only_db = match (source_db, target_db) {
-        (Some(source), target) => Some(DatabasePair { source: source.into(), target: target.unwrap_or(source).into() }),
+        (Some(source), target) => {
+            Some(DatabasePair { source: source.into(), target: target.unwrap_or(source).into() })
+        }
         (None, None | Some(0)) => None,
         (None, Some(db)) => {
             return Err(Failure::new(format!("Only the second address names a database, {db}."))
-                .advise("Name one in the first address too, as in redis://HOST/0, or in neither."));
+                .advise(
+                    "Name one in the first address too, as in redis://HOST/0, or in neither.",
+                ));
         }
     };
     Ok(Selection { patterns: patterns.clone(), only_db, slots: None })
@@ -132,9 +154,15 @@ pub fn selection(source: &Endpoint, target: &Endpoint, patterns: &Patterns) -> R
 fn require_sense(request: &Request) -> Result<(), Failure> {
     let is_memcached = request.source.protocol == Protocol::Memcached;
     let (problem, advice) = if request.target.protocol == Protocol::Memcached {
-        ("The target must be Larder, Redis or Valkey.", "For Larder, name its Redis port. Its memcached port then serves the items.")
+        (
+            "The target must be Larder, Redis or Valkey.",
+            "For Larder, name its Redis port. Its memcached port then serves the items.",
+        )
     } else if is_memcached && request.follows {
-        ("memcached reports no changes, so the import cannot follow it.", "Leave out --follow. Items that change during the copy keep their older value.")
+        (
+            "memcached reports no changes, so the import cannot follow it.",
+            "Leave out --follow. Items that change during the copy keep their older value.",
+        )
     } else if is_memcached && request.method.is_some() {
         ("memcached has only one method.", "Leave out --method.")
     } else if request.follows && request.existing == Existing::Merge {
@@ -150,23 +178,56 @@ fn require_sense(request: &Request) -> Result<(), Failure> {
 
 impl Inspection<'_> {
     /// Shows the plan. Returns `None` after a dry run.
-    fn plan(mut self, record: Record, options: &Options, operator: &mut dyn Operator) -> Result<Option<Start>> {
+    fn plan(
+        mut self,
+        record: Record,
+        options: &Options,
+        operator: &mut dyn Operator,
+    ) -> Result<Option<Start>> {
         let request = self.request;
-        operator.note(&format!("Source: {} ({})", request.source.address, self.source_shape.description()));
-        operator.note(&format!("Target: {} ({})", request.target.address, self.target_shape.description()));
-        let wishes = Wishes { method: request.method, follows: request.follows, is_rate_limited: request.rate.is_some(), allows_eviction: request.allows_eviction };
+        operator.note(&format!(
+            "Source: {} ({})",
+            request.source.address,
+            self.source_shape.description()
+        ));
+        operator.note(&format!(
+            "Target: {} ({})",
+            request.target.address,
+            self.target_shape.description()
+        ));
+        let wishes = Wishes {
+            method: request.method,
+            follows: request.follows,
+            is_rate_limited: request.rate.is_some(),
+            allows_eviction: request.allows_eviction,
+        };
         let choice = self.choose(wishes)?;
         let reason = choice.reason.as_ref().map(|reason| format!(" (not as a replica: {reason})"));
-        operator.note(&format!("Method: {}{}", choice.method.description(), reason.unwrap_or_default()));
-        let amount = inspect::sample(&request.source, &self.source_shape, self.selection, &mut self.lacks)?;
-        inspect::require_writable(&request.target, &self.target_shape, &self.source_shape, self.selection)?;
+        operator.note(&format!(
+            "Method: {}{}",
+            choice.method.description(),
+            reason.unwrap_or_default()
+        ));
+        let amount =
+            inspect::sample(&request.source, &self.source_shape, self.selection, &mut self.lacks)?;
+        inspect::require_writable(
+            &request.target,
+            &self.target_shape,
+            &self.source_shape,
+            self.selection,
+        )?;
         let reuses_memory = request.existing != Existing::Merge && self.selection.is_everything();
         let fit = plan::fit(amount, &self.target_shape, reuses_memory, wishes)?;
-        operator.note(&format!("Data:   about {} and {}. {fit}", plan::keys(amount.keys), plan::size(amount.bytes)));
+        operator.note(&format!(
+            "Data:   about {} and {}. {fit}",
+            plan::keys(amount.keys),
+            plan::size(amount.bytes)
+        ));
         self.find_lacks(operator)?;
 
         let libraries = Libraries::of(&mut self.source, &self.source_shape)?;
-        let held_libraries = Libraries::of(&mut self.target, &self.target_shape)?.unwrap_or_default();
+        let held_libraries =
+            Libraries::of(&mut self.target, &self.target_shape)?.unwrap_or_default();
         let held = self.held_keys();
         let is_resumed = request.existing == Existing::Refuse && record.knows(&self.target_shape);
         if is_resumed {
@@ -179,11 +240,17 @@ impl Inspection<'_> {
         if options.dry_run {
             return Ok(None);
         }
-        if request.existing == Existing::Replace && held > 0 && !operator.confirm("Replace the target's keys?") {
-            return Err(Failure::new("The plan was not confirmed.").advise("Answer y, or add --yes.").into());
+        if request.existing == Existing::Replace
+            && held > 0
+            && !operator.confirm("Replace the target's keys?")
+        {
+            return Err(Failure::new("The plan was not confirmed.")
+                .advise("Answer y, or add --yes.")
+                .into());
         }
         let owns_libraries = request.existing != Existing::Merge && self.selection.is_everything();
-        let owned: BTreeSet<String> = held_libraries.0.into_keys().filter(|_| owns_libraries).collect();
+        let owned: BTreeSet<String> =
+            held_libraries.0.into_keys().filter(|_| owns_libraries).collect();
         // Clients may have written to the target while it was inspected.
         self.target_shape = self.target.whole()?;
         let leftovers = match request.existing {
@@ -216,8 +283,11 @@ impl Inspection<'_> {
         let offers = inspect::offers(&self.request.source, &self.source_shape, self.selection)?;
         let choice = plan::choose(wishes, &offers)?;
         if !offers.abilities.dump {
-            let loss = if offers.abilities.has_notes { ", and memcached flags are lost" } else { "" };
-            self.warnings.push(format!("The source forbids DUMP, so values are read type by type. That is slower{loss}."));
+            let loss =
+                if offers.abilities.has_notes { ", and memcached flags are lost" } else { "" };
+            self.warnings.push(format!(
+                "The source forbids DUMP, so values are read type by type. That is slower{loss}."
+            ));
         }
         if choice.method == Method::Events && offers.events.is_none() {
             self.warnings.push("The source's notify-keyspace-events cannot be read. Unless it is KEA, changes are missed.".to_owned());
@@ -239,22 +309,31 @@ impl Inspection<'_> {
             _ => lacks.unchecked.push("the users"),
         }
         if Libraries::of(source, source_shape)?.is_none() {
-            self.warnings.push("The source refuses FUNCTION LIST, so no function library is copied.".to_owned());
+            self.warnings.push(
+                "The source refuses FUNCTION LIST, so no function library is copied.".to_owned(),
+            );
         }
         let warnings = lacks.warnings();
         if warnings.is_empty() {
             operator.note("Checks: nothing was found that the source uses and the target lacks.");
         }
         self.warnings.extend(warnings);
-        let clocks = inspect::clock_offset(source, source_shape)?.zip(inspect::clock_offset(target, target_shape)?);
-        self.warnings.extend(clocks.and_then(|(source, target)| plan::clock_warning(target.saturating_sub(source))));
+        let clocks = inspect::clock_offset(source, source_shape)?
+            .zip(inspect::clock_offset(target, target_shape)?);
+        self.warnings.extend(
+            clocks.and_then(|(source, target)| plan::clock_warning(target.saturating_sub(source))),
+        );
         Ok(())
     }
 
     /// The keys in the target's selected databases.
     fn held_keys(&self) -> u64 {
         self.target_shape.total(|info| {
-            side::databases(info).iter().filter(|(db, _)| self.selection.source_db(*db).is_some()).map(|(_, keys)| keys).sum()
+            side::databases(info)
+                .iter()
+                .filter(|(db, _)| self.selection.source_db(*db).is_some())
+                .map(|(_, keys)| keys)
+                .sum()
         })
     }
 
@@ -264,18 +343,38 @@ impl Inspection<'_> {
         if self.request.allows_flush || self.selection.has_patterns() || 2 * left >= held {
             return Ok(());
         }
-        let problem = format!("The source has only {}, and the target has {held} from an earlier run. The source may have been flushed.", plan::keys(left));
-        Err(Failure::new(problem).advise("Add --replace to make the target equal to the source all the same.").into())
+        let problem = format!(
+            "The source has only {}, and the target has {held} from an earlier run. The source may have been flushed.",
+            plan::keys(left)
+        );
+        Err(Failure::new(problem)
+            .advise("Add --replace to make the target equal to the source all the same.")
+            .into())
     }
 
-    fn require_nothing_else(&self, libraries: Option<&Libraries>, held: &Libraries, operator: &mut dyn Operator) -> Result<()> {
-        let is_in_the_way = |name: &&String| self.selection.is_everything() || libraries.is_some_and(|it| it.0.contains_key(*name));
-        let mut foreign = libraries.and_then(|it| held.not_in(it).find(is_in_the_way)).map(|name| format!("function library {name}"));
+    fn require_nothing_else(
+        &self,
+        libraries: Option<&Libraries>,
+        held: &Libraries,
+        operator: &mut dyn Operator,
+    ) -> Result<()> {
+        let is_in_the_way = |name: &&String| {
+            self.selection.is_everything() || libraries.is_some_and(|it| it.0.contains_key(*name))
+        };
+        let mut foreign = libraries
+            .and_then(|it| held.not_in(it).find(is_in_the_way))
+            .map(|name| format!("function library {name}"));
         if foreign.is_none() && self.held_keys() > 0 {
             let source = Party { endpoint: &self.request.source, shape: &self.source_shape };
             let target = Party { endpoint: &self.request.target, shape: &self.target_shape };
-            let mut progress = |seen| operator.progress(&format!("Compared {} of the target with the source.", plan::keys(seen)));
-            foreign = compare::foreign_key(source, target, self.selection, &mut progress)?.map(|key| format!("key '{}'", shown(&key)));
+            let mut progress = |seen| {
+                operator.progress(&format!(
+                    "Compared {} of the target with the source.",
+                    plan::keys(seen)
+                ))
+            };
+            foreign = compare::foreign_key(source, target, self.selection, &mut progress)?
+                .map(|key| format!("key '{}'", shown(&key)));
         }
         let Some(foreign) = foreign else { return Ok(()) };
         Err(Failure::new(format!("The target holds other data: its {foreign} is missing or different on the source."))
@@ -283,12 +382,20 @@ impl Inspection<'_> {
             .into())
     }
 
-    fn steps(&self, amount: Amount, libraries: Option<&Libraries>, is_resumed: bool) -> Vec<String> {
+    fn steps(
+        &self,
+        amount: Amount,
+        libraries: Option<&Libraries>,
+        is_resumed: bool,
+    ) -> Vec<String> {
         let names: Vec<String> = libraries.iter().flat_map(|it| it.0.keys().cloned()).collect();
         let mut steps: Vec<String> = Vec::new();
-        steps.extend((!names.is_empty()).then(|| format!("Load these function libraries on each primary: {}", plan::listed(&names))));
+        steps.extend((!names.is_empty()).then(|| {
+            format!("Load these function libraries on each primary: {}", plan::listed(&names))
+        }));
         let again = if is_resumed { " again, because an earlier run was interrupted" } else { "" };
-        let pace = self.request.rate.map(|rate| format!(", at most {rate} a second")).unwrap_or_default();
+        let pace =
+            self.request.rate.map(|rate| format!(", at most {rate} a second")).unwrap_or_default();
         steps.push(format!("Copy about {}{again}{pace}", plan::keys(amount.keys)));
         if self.request.existing != Existing::Merge && self.held_keys() > 0 {
             let which = if self.selection.is_everything() { "" } else { " selected" };

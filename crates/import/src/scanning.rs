@@ -46,7 +46,8 @@ struct Scanner<'a> {
 pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
     let Assignment { shard, method, leftovers } = assignment;
     let (selection, feed) = (&job.selection.within(&shard.slots), &Feed::new(job.key_bytes));
-    let mut reports = (*method != Method::Scan).then(|| job.source.open(&shard.address)).transpose()?;
+    let mut reports =
+        (*method != Method::Scan).then(|| job.source.open(&shard.address)).transpose()?;
     if let Some(connection) = &mut reports {
         feed::subscribe(connection, *method, selection)?;
     }
@@ -91,7 +92,9 @@ impl Scanner<'_> {
         })?;
         if leftovers == Leftovers::Deleted {
             let mut sweep = Sweep::new(self.job, self.status, self.selection);
-            self.between_rounds(|this| sweep.step(|db, keys| this.reader.absent(db, keys), &mut this.copier))?;
+            self.between_rounds(|this| {
+                sweep.step(|db, keys| this.reader.absent(db, keys), &mut this.copier)
+            })?;
         }
         self.copier.writer.settle()
     }
@@ -119,7 +122,9 @@ impl Scanner<'_> {
                 self.copy_streams()?;
             }
             self.copier.writer.settle()?;
-            if let Some(time) = heard_until.filter(|time| *time >= walked_at && !self.are_groups_stale) {
+            if let Some(time) =
+                heard_until.filter(|time| *time >= walked_at && !self.are_groups_stale)
+            {
                 self.status.reach(time);
                 // Further rounds would only leave keys half written when the import ends.
                 if !self.job.follows {
@@ -136,7 +141,12 @@ impl Scanner<'_> {
         if let Some(end) = heard.end {
             return Err(end);
         }
-        let overflow = || Stop::Gap(format!("Keys change on {} faster than they can be copied", self.shard.address));
+        let overflow = || {
+            Stop::Gap(format!(
+                "Keys change on {} faster than they can be copied",
+                self.shard.address
+            ))
+        };
         let changed = heard.keys.into_databases().ok_or_else(overflow)?;
         // After the reports, so that the database of each of them is known.
         self.look()?;
@@ -150,14 +160,25 @@ impl Scanner<'_> {
 
     /// Finds new databases, and whether consumer groups may have changed.
     fn look(&mut self) -> Result<()> {
-        let replies = self.reader.wire.connection.pipeline(&[vec!["INFO", "keyspace"], vec!["INFO", "commandstats"]])?;
-        let info = |reply: Value| Info::parse(&String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()));
+        let replies = self
+            .reader
+            .wire
+            .connection
+            .pipeline(&[vec!["INFO", "keyspace"], vec!["INFO", "commandstats"]])?;
+        let info = |reply: Value| {
+            Info::parse(&String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()))
+        };
         let mut replies = replies.into_iter();
-        let keyspace = info(self.reader.wire.connection.checked(replies.next().unwrap_or(Value::Null))?);
+        let keyspace =
+            info(self.reader.wire.connection.checked(replies.next().unwrap_or(Value::Null))?);
         let databases = side::databases(&keyspace).into_iter().map(|(db, _)| db);
         self.databases.extend(databases.filter(|db| self.selection.has_db(*db)));
-        let calls = Activity::group_calls(&replies.next().map(info).unwrap_or_default(), &self.job.commands);
-        self.are_groups_stale |= (calls.is_none() || calls != self.group_calls) && !self.copier.streams.is_empty();
+        let calls = Activity::group_calls(
+            &replies.next().map(info).unwrap_or_default(),
+            &self.job.commands,
+        );
+        self.are_groups_stale |=
+            (calls.is_none() || calls != self.group_calls) && !self.copier.streams.is_empty();
         self.group_calls = calls;
         Ok(())
     }
@@ -166,7 +187,9 @@ impl Scanner<'_> {
     fn copy_streams(&mut self) -> Result<()> {
         let begun = Instant::now();
         match self.copier.streams.take().into_databases() {
-            Some(streams) => streams.iter().try_for_each(|(db, names)| self.reader.read(*db, names, &mut self.copier))?,
+            Some(streams) => streams
+                .iter()
+                .try_for_each(|(db, names)| self.reader.read(*db, names, &mut self.copier))?,
             None => {
                 let mut walk = self.walk()?.only_streams();
                 while let Some(page) = walk.next_page()? {
@@ -181,6 +204,11 @@ impl Scanner<'_> {
 
     fn walk(&self) -> Result<Walk> {
         let wire = Wire::new(self.job.source.open(&self.shard.address)?);
-        Ok(Walk::new(wire, self.databases.iter().copied().collect(), self.selection, self.job.page_keys()))
+        Ok(Walk::new(
+            wire,
+            self.databases.iter().copied().collect(),
+            self.selection,
+            self.job.page_keys(),
+        ))
     }
 }

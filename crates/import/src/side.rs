@@ -157,7 +157,9 @@ impl Shape {
     /// The product and the form, such as `Valkey 9.1.0, a cluster of 3 shards`.
     pub fn description(&self) -> String {
         let product = match self.shards.first().map(|shard| &shard.info) {
-            Some(info) if is_memcached(info) => return format!("memcached {}", info.text("memcached_version")),
+            Some(info) if is_memcached(info) => {
+                return format!("memcached {}", info.text("memcached_version"));
+            }
             info => info.map(Info::product).unwrap_or_default(),
         };
         match (self.is_cluster, self.shards.len()) {
@@ -194,8 +196,10 @@ impl Side {
         let address = &self.endpoint.address;
         let info = Info::parse(&self.pool.text(address, &["INFO"]).map_err(stop::failure)?);
         match info.primary().filter(|_| !shape.is_cluster && info.is_replica()) {
-            Some(primary) => Err(Failure::new(format!("The target {address} is a replica of {primary}."))
-                .advise("Name the primary, or promote the replica with REPLICAOF NO ONE.")),
+            Some(primary) => {
+                Err(Failure::new(format!("The target {address} is a replica of {primary}."))
+                    .advise("Name the primary, or promote the replica with REPLICAOF NO ONE."))
+            }
             None => Ok(()),
         }
     }
@@ -222,10 +226,11 @@ impl Side {
         // After a failover, the old primary may be back at the given address without any data.
         let known = self.standalone.as_ref().and_then(|shape| shape.shards.first());
         let seed = known.map_or(&self.endpoint.address, |shard| &shard.address).clone();
-        let surveyed = self.pool.survey(&seed).or_else(|error| match seed == self.endpoint.address {
-            true => Err(error),
-            false => self.pool.survey(&self.endpoint.address),
-        });
+        let surveyed =
+            self.pool.survey(&seed).or_else(|error| match seed == self.endpoint.address {
+                true => Err(error),
+                false => self.pool.survey(&self.endpoint.address),
+            });
         let shape = self.shape_of(&surveyed.map_err(stop::failure)?);
         if shape.trouble.is_some() {
             // The name of a managed service leads to its new primary only on a new connection.
@@ -261,7 +266,8 @@ impl Side {
             let info = survey.info(node.id).filter(|info| info.is_ready() && !info.is_replica());
             let Some(info) = info else {
                 let reason = state.and_then(|it| it.error.as_deref()).unwrap_or("it is not ready");
-                shape.trouble = Some(format!("The primary {} does not serve: {reason}", node.address));
+                shape.trouble =
+                    Some(format!("The primary {} does not serve: {reason}", node.address));
                 continue;
             };
             missing = missing.difference(&node.slots);
@@ -277,7 +283,8 @@ impl Side {
         let seed = &self.endpoint.address;
         if !is_cluster && !shape.shards.is_empty() {
             // Its other replicas may still name the primary that has failed.
-            shape.trouble = (shape.shards.len() > 1).then(|| format!("{seed} leads to two primaries"));
+            shape.trouble =
+                (shape.shards.len() > 1).then(|| format!("{seed} leads to two primaries"));
         } else if !missing.is_empty() && shape.trouble.is_none() {
             shape.trouble = Some(format!("Some slots of {seed} have no primary"));
         }

@@ -6,7 +6,8 @@ use larder_admin::{Cause, Error};
 use larder_persist::rdb::{self, Reason};
 
 pub const SOURCE_RIGHTS: &str = "~* &* +@read +@connection +@transaction +info +role +time +cluster +function|list +psync +replconf";
-pub const TARGET_RIGHTS: &str = "~* +@read +@write +@connection +@transaction +info +time +cluster +function";
+pub const TARGET_RIGHTS: &str =
+    "~* +@read +@write +@connection +@transaction +info +time +cluster +function";
 
 /// The end of a worker, or of one of its steps.
 #[derive(Debug)]

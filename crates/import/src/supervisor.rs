@@ -79,7 +79,12 @@ struct Supervisor<'scope, 'env> {
     last_note: String,
 }
 
-pub fn run(job: &Job, plan: Start, operator: &mut dyn Operator, is_stopped: &AtomicBool) -> Result<(), Failure> {
+pub fn run(
+    job: &Job,
+    plan: Start,
+    operator: &mut dyn Operator,
+    is_stopped: &AtomicBool,
+) -> Result<(), Failure> {
     std::thread::scope(|scope| {
         let mut supervisor = Supervisor {
             scope,
@@ -115,7 +120,10 @@ impl Supervisor<'_, '_> {
             let is_last = is_stopped.load(Ordering::Relaxed);
             let lag = self.round(is_last)?;
             let first_look_ended = *first_look_ended.get_or_insert_with(Instant::now);
-            if !self.job.follows && lag.is_some() && self.workers.iter().all(|worker| worker.thread.is_none()) {
+            if !self.job.follows
+                && lag.is_some()
+                && self.workers.iter().all(|worker| worker.thread.is_none())
+            {
                 self.report_end(begun.elapsed(), self.written > first_look_ended);
                 return Ok(());
             } else if is_last && self.verdict == Verdict::Safe {
@@ -129,10 +137,17 @@ impl Supervisor<'_, '_> {
             if std::mem::replace(&mut work, done) != done {
                 progressed = Instant::now();
             } else if !self.job.follows && progressed.elapsed() > self.plan.timeout {
-                return Err(Failure::passing(format!("The import has made no progress for {} s.", self.plan.timeout.as_secs())).into());
+                return Err(Failure::passing(format!(
+                    "The import has made no progress for {} s.",
+                    self.plan.timeout.as_secs()
+                ))
+                .into());
             }
             let next_look = Instant::now() + LOOK_PERIOD;
-            while Instant::now() < next_look && !is_stopped.load(Ordering::Relaxed) && !self.workers.iter().any(Worker::is_finished) {
+            while Instant::now() < next_look
+                && !is_stopped.load(Ordering::Relaxed)
+                && !self.workers.iter().any(Worker::is_finished)
+            {
                 std::thread::sleep(TICK);
             }
         }
@@ -141,7 +156,8 @@ impl Supervisor<'_, '_> {
     /// Looks at the workers and both sides, and acts. Returns the lag, once every shard has been copied.
     fn round(&mut self, is_last: bool) -> Result<Option<Duration>> {
         let ends = self.collect_ended();
-        let checkpoints: Option<Vec<Instant>> = self.workers.iter().map(|worker| worker.status.checkpoint()).collect();
+        let checkpoints: Option<Vec<Instant>> =
+            self.workers.iter().map(|worker| worker.status.checkpoint()).collect();
         // The look comes first, because it may know the cause of a worker's end.
         let is_steady = match self.look() {
             Err(Stop::Gap(reason)) => {
@@ -150,9 +166,12 @@ impl Supervisor<'_, '_> {
             }
             result => result.map(|()| true)?,
         };
-        let is_undisturbed = ends.is_empty() && self.workers.iter().all(|worker| !worker.is_outdated);
+        let is_undisturbed =
+            ends.is_empty() && self.workers.iter().all(|worker| !worker.is_outdated);
         ends.into_iter().try_for_each(|stop| self.handle(stop))?;
-        let is_covered = is_steady && is_undisturbed && self.workers.len() == self.plan.source_shape.shards.len();
+        let is_covered = is_steady
+            && is_undisturbed
+            && self.workers.len() == self.plan.source_shape.shards.len();
         let reached = checkpoints.filter(|_| is_covered).and_then(|times| times.into_iter().min());
         if reached.is_some() {
             self.failures = 0;
@@ -168,8 +187,11 @@ impl Supervisor<'_, '_> {
     fn collect_ended(&mut self) -> Vec<Stop> {
         let mut ends = Vec::new();
         self.workers.retain_mut(|worker| {
-            let result = worker.thread.take_if(|thread| thread.is_finished()).map(ScopedJoinHandle::join);
-            match result.map(|joined| joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))) {
+            let result =
+                worker.thread.take_if(|thread| thread.is_finished()).map(ScopedJoinHandle::join);
+            match result
+                .map(|joined| joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            {
                 None | Some(Ok(())) => return worker.thread.is_some() || !worker.is_outdated,
                 Some(Err(Stop::Gap(_) | Stop::Cancelled)) if worker.is_outdated => {}
                 Some(Err(stop)) => ends.push(stop),
@@ -188,7 +210,8 @@ impl Supervisor<'_, '_> {
         };
         // Workers that fail together count once.
         if Instant::now() >= self.starts_at {
-            self.starts_at = Instant::now() + FIRST_PAUSE.saturating_mul(1 << self.failures.min(16)).min(LONGEST_PAUSE);
+            self.starts_at = Instant::now()
+                + FIRST_PAUSE.saturating_mul(1 << self.failures.min(16)).min(LONGEST_PAUSE);
             self.failures += 1;
         }
         if self.failures > REPLICA_ATTEMPTS && self.plan.choice.fallback.is_some() {
@@ -196,7 +219,10 @@ impl Supervisor<'_, '_> {
         } else if self.failures >= ATTEMPTS && !self.job.follows {
             return Err(Stop::Gap(reason));
         }
-        self.tell(format!("{}. Changes may have been missed, so the import copies and compares that shard again.", reason.trim_end_matches('.')));
+        self.tell(format!(
+            "{}. Changes may have been missed, so the import copies and compares that shard again.",
+            reason.trim_end_matches('.')
+        ));
         Ok(())
     }
 
@@ -206,7 +232,8 @@ impl Supervisor<'_, '_> {
             (self.plan.choice.method, self.failures) = (method, 0);
             self.tell(format!("{reason}. From now on the method is {}.", method.description()));
         } else if self.plan.choice.method == Method::Replica {
-            let failure = Failure::new(format!("The source cannot be read as a replica: {reason}."));
+            let failure =
+                Failure::new(format!("The source cannot be read as a replica: {reason}."));
             return Err(failure.advise("Run the command again with --method scan.").into());
         }
         Ok(())
@@ -223,7 +250,8 @@ impl Supervisor<'_, '_> {
         }
         let Start { source, target, source_shape, target_shape, librarian, .. } = &mut self.plan;
         if let Some(librarian) = librarian {
-            let wanted = Libraries::of(source, source_shape)?.ok_or_else(|| Stop::Gap("The source refuses FUNCTION LIST".to_owned()))?;
+            let wanted = Libraries::of(source, source_shape)?
+                .ok_or_else(|| Stop::Gap("The source refuses FUNCTION LIST".to_owned()))?;
             if !self.is_target_in_use {
                 librarian.copy(&wanted, target, target_shape, &self.job.traffic)?;
             }
@@ -233,7 +261,9 @@ impl Supervisor<'_, '_> {
 
     fn look_at_target(&mut self) -> Result<()> {
         let (job, at) = (self.job, Instant::now());
-        let look = self.target_watch.look(&mut self.plan.target, job, |db| job.selection.source_db(db).is_some())?;
+        let look = self
+            .target_watch
+            .look(&mut self.plan.target, job, |db| job.selection.source_db(db).is_some())?;
         let evictions: u64 = look.changes.iter().map(|change| change.events.evictions).sum();
         if evictions > 0 && !job.allows_eviction && !self.is_target_in_use {
             return Err(Failure::new(format!("The target is too small: it has evicted {}.", plan::keys(evictions)))
@@ -241,12 +271,20 @@ impl Supervisor<'_, '_> {
                 .into());
         }
         if look.has_lost_primary {
-            self.retire(|_| true, "A primary of the target has changed, so it may have lost writes");
+            self.retire(
+                |_| true,
+                "A primary of the target has changed, so it may have lost writes",
+            );
         } else if look.changes.iter().any(|change| change.events.is_rearranged) {
             self.retire(|_| true, "Another client has flushed or swapped a database of the target");
         }
         let is_at_rest = look.shape.continues(&self.plan.target_shape);
-        if look.has_foreign_writes && is_at_rest && self.verdict == Verdict::Safe && job.selection.is_everything() && !self.is_target_in_use {
+        if look.has_foreign_writes
+            && is_at_rest
+            && self.verdict == Verdict::Safe
+            && job.selection.is_everything()
+            && !self.is_target_in_use
+        {
             self.is_target_in_use = true;
             self.plan.record.forget();
             self.tell("Other clients write to the target. Once all clients have switched, end the import with Ctrl-C.".to_owned());
@@ -261,12 +299,16 @@ impl Supervisor<'_, '_> {
 
     fn look_at_source(&mut self) -> Result<()> {
         let job = self.job;
-        let look = self.source_watch.look(&mut self.plan.source, job, |db| job.selection.has_db(db))?;
+        let look =
+            self.source_watch.look(&mut self.plan.source, job, |db| job.selection.has_db(db))?;
         for Change { slots, events } in &look.changes {
             if events.is_emptied && !self.plan.allows_flush {
                 return Err(Stop::Flushed);
             } else if events.is_emptied || events.is_rearranged {
-                self.retire(|shard| shard.slots.intersects(slots), "A database of the source was flushed or swapped");
+                self.retire(
+                    |shard| shard.slots.intersects(slots),
+                    "A database of the source was flushed or swapped",
+                );
             }
             if events.evictions > 0 && !std::mem::replace(&mut self.has_told_of_evictions, true) {
                 self.tell("The source is at its maxmemory and evicts keys, which the target then lacks too. Raise the source's maxmemory to keep them.".to_owned());
@@ -277,7 +319,10 @@ impl Supervisor<'_, '_> {
         // Reports of changes are a sign of clients only while the source removes nothing by itself.
         let changes = self.workers.iter().map(|worker| worker.status.changes()).sum();
         let has_changes = std::mem::replace(&mut self.changes, changes) != changes;
-        if look.is_first_of_some || look.has_writes() || (has_changes && !self.source_watch.removes_keys()) {
+        if look.is_first_of_some
+            || look.has_writes()
+            || (has_changes && !self.source_watch.removes_keys())
+        {
             self.written = Instant::now();
         }
         self.plan.source_shape = look.shape;
@@ -286,7 +331,11 @@ impl Supervisor<'_, '_> {
 
     fn retire(&mut self, is_concerned: impl Fn(&Shard) -> bool, reason: &str) {
         let mut count = 0;
-        for worker in self.workers.iter_mut().filter(|worker| !worker.is_outdated && is_concerned(&worker.shard)) {
+        for worker in self
+            .workers
+            .iter_mut()
+            .filter(|worker| !worker.is_outdated && is_concerned(&worker.shard))
+        {
             worker.is_outdated = true;
             worker.status.cancel();
             count += 1;
@@ -298,8 +347,11 @@ impl Supervisor<'_, '_> {
     }
 
     fn start_workers(&mut self) -> Result<()> {
-        let is_free = |shard: &&Shard| !self.workers.iter().any(|worker| worker.shard.slots.intersects(&shard.slots));
-        let free: Vec<Shard> = self.plan.source_shape.shards.iter().filter(is_free).cloned().collect();
+        let is_free = |shard: &&Shard| {
+            !self.workers.iter().any(|worker| worker.shard.slots.intersects(&shard.slots))
+        };
+        let free: Vec<Shard> =
+            self.plan.source_shape.shards.iter().filter(is_free).cloned().collect();
         if self.is_target_in_use && !free.is_empty() {
             return Err(Failure::new("The import would have to copy again, and that would undo the writes of the target's clients.")
                 .advise("If the switch is complete, nothing is left to do. Otherwise run the command again with --replace.")
@@ -307,12 +359,18 @@ impl Supervisor<'_, '_> {
         }
         let mut is_first = false;
         for shard in free.into_iter().filter(|shard| self.source_watch.is_at_rest(shard)) {
-            let assignment = Assignment { shard: shard.clone(), method: self.plan.choice.method, leftovers: self.plan.leftovers };
+            let assignment = Assignment {
+                shard: shard.clone(),
+                method: self.plan.choice.method,
+                leftovers: self.plan.leftovers,
+            };
             let (job, status) = (self.job, Arc::new(Status::default()));
             let own = Arc::clone(&status);
             let thread = self.scope.spawn(move || match assignment.method {
                 Method::Replica => replica::run(job, &assignment, &own),
-                Method::Tracking | Method::Events | Method::Scan => scanning::run(job, &assignment, &own),
+                Method::Tracking | Method::Events | Method::Scan => {
+                    scanning::run(job, &assignment, &own)
+                }
                 Method::Memcached => memcached::run(job, &assignment, &own),
             });
             self.workers.push(Worker { shard, status, thread: Some(thread), is_outdated: false });
@@ -357,15 +415,28 @@ impl Supervisor<'_, '_> {
     fn show_progress(&mut self, lag: Option<Duration>, elapsed: Duration) {
         let is_moving = self.plan.source_shape.shards.iter().any(|shard| shard.is_moving);
         let text = match lag {
-            _ if is_moving => "Waiting for the source's slot moves to end. If one is stuck, repair that cluster.".to_owned(),
+            _ if is_moving => {
+                "Waiting for the source's slot moves to end. If one is stuck, repair that cluster."
+                    .to_owned()
+            }
             None => {
                 let (copied, expected) = (self.copied(), self.plan.expected_keys);
-                format!("Copied {copied} of about {} after {} s.", plan::keys(expected.max(copied)), elapsed.as_secs())
+                format!(
+                    "Copied {copied} of about {} after {} s.",
+                    plan::keys(expected.max(copied)),
+                    elapsed.as_secs()
+                )
             }
-            Some(_) if self.verdict == Verdict::Safe => "Lag 0 s: the source is quiet, and the target has all its writes.".to_owned(),
+            Some(_) if self.verdict == Verdict::Safe => {
+                "Lag 0 s: the source is quiet, and the target has all its writes.".to_owned()
+            }
             Some(lag) => {
                 let writers = self.source_watch.writers();
-                let cause = if writers.is_empty() { String::new() } else { format!(" The source is running {}.", plan::listed(&writers)) };
+                let cause = if writers.is_empty() {
+                    String::new()
+                } else {
+                    format!(" The source is running {}.", plan::listed(&writers))
+                };
                 format!("Lag {:.1} s, {} changes so far.{cause}", lag.as_secs_f64(), self.changes)
             }
         };
@@ -374,10 +445,18 @@ impl Supervisor<'_, '_> {
 
     fn report_end(&mut self, elapsed: Duration, was_written: bool) {
         if was_written {
-            let cure = if self.plan.choice.method == Method::Memcached { "" } else { " Use --follow to get them." };
+            let cure = if self.plan.choice.method == Method::Memcached {
+                ""
+            } else {
+                " Use --follow to get them."
+            };
             self.operator.note(&format!("The source was written to during the copy, so the target may lack its latest writes.{cure}"));
         }
-        self.operator.note(&format!("Done. Copied {} in {:.1} s.", plan::keys(self.copied()), elapsed.as_secs_f64()));
+        self.operator.note(&format!(
+            "Done. Copied {} in {:.1} s.",
+            plan::keys(self.copied()),
+            elapsed.as_secs_f64()
+        ));
     }
 }
 

@@ -62,7 +62,15 @@ pub struct Transfer<'a, S> {
 
 impl<'a, S: Sink> Transfer<'a, S> {
     pub fn new(key: KeyRef<'a>, deadline: Option<Millis>, sink: &'a mut S) -> Transfer<'a, S> {
-        Transfer { key, deadline, sink, note: None, awaits_note: false, has_begun: false, spool: None }
+        Transfer {
+            key,
+            deadline,
+            sink,
+            note: None,
+            awaits_note: false,
+            has_begun: false,
+            spool: None,
+        }
     }
 
     fn accept(&mut self, part: Part<'_>) -> Result<()> {
@@ -77,7 +85,9 @@ impl<'a, S: Sink> Transfer<'a, S> {
                 self.sink.whole(key, Whole::Payload(&payload_of(key, &stream.wrap())?), deadline)
             }
             Part::Bytes(bytes) => self.pass(Piece::Bytes(bytes.to_vec())),
-            Part::Elements(entries @ Value::Stream(_)) => self.hold_back(&payload_of(key, &entries)?),
+            Part::Elements(entries @ Value::Stream(_)) => {
+                self.hold_back(&payload_of(key, &entries)?)
+            }
             Part::Elements(elements) => self.pass_elements(&elements),
             Part::StreamState(state) => self.pass(Piece::StreamState(state)),
         }
@@ -143,8 +153,10 @@ impl Spool {
     fn create() -> io::Result<Spool> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("larder-import-{}-{number}", std::process::id()));
-        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        let path =
+            std::env::temp_dir().join(format!("larder-import-{}-{number}", std::process::id()));
+        let file =
+            OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
         fs::remove_file(path)?;
         Ok(Spool { file, lengths: Vec::new() })
     }
@@ -157,5 +169,7 @@ impl Spool {
 
 fn no_room(error: io::Error) -> Stop {
     let problem = format!("A large value needs a temporary file, which failed: {error}.");
-    Failure::new(problem).advise("Set TMPDIR to a writable folder with room for the largest stream.").into()
+    Failure::new(problem)
+        .advise("Set TMPDIR to a writable folder with room for the largest stream.")
+        .into()
 }

@@ -25,7 +25,12 @@ pub struct Walk {
 
 impl Walk {
     /// `page_keys_max` keeps the pages of a slow walk short.
-    pub fn new(wire: Wire, mut databases: Vec<u64>, selection: &Selection, page_keys_max: u64) -> Walk {
+    pub fn new(
+        wire: Wire,
+        mut databases: Vec<u64>,
+        selection: &Selection,
+        page_keys_max: u64,
+    ) -> Walk {
         databases.reverse();
         let count = page_keys_max.clamp(1, PAGE_KEYS).to_string();
         let mut options = vec![b"COUNT".to_vec(), count.into_bytes()];
@@ -52,7 +57,8 @@ impl Walk {
             }
         };
         let page = wire::into_page(self.wire.reply()?);
-        let (cursor, mut keys) = page.ok_or_else(|| self.wire.unexpected("it is no page of SCAN"))?;
+        let (cursor, mut keys) =
+            page.ok_or_else(|| self.wire.unexpected("it is no page of SCAN"))?;
         if cursor != b"0" {
             self.request(&cursor)?;
             self.awaited = Some(db);

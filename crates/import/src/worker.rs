@@ -88,8 +88,11 @@ impl Rate {
     pub fn delay(&self, keys: usize) -> Duration {
         let (mut due, now) = (self.due.lock(), Instant::now());
         let earliest = now.checked_sub(RATE_SLACK).unwrap_or(now);
-        *due = (*due).max(earliest) + Duration::from_secs_f64(keys as f64 / self.keys_per_second as f64);
-        Some(due.saturating_duration_since(now)).filter(|delay| *delay > RATE_SLACK).unwrap_or_default()
+        *due = (*due).max(earliest)
+            + Duration::from_secs_f64(keys as f64 / self.keys_per_second as f64);
+        Some(due.saturating_duration_since(now))
+            .filter(|delay| *delay > RATE_SLACK)
+            .unwrap_or_default()
     }
 }
 
@@ -169,13 +172,27 @@ pub struct Sweep<'a> {
 impl<'a> Sweep<'a> {
     pub fn new(job: &'a Job, status: &'a Status, selection: &Selection) -> Sweep<'a> {
         let began_with = job.target_view.lock().shape.clone();
-        let is_concerned = |shard: &&Shard| selection.slots.as_ref().is_none_or(|own| own.intersects(&shard.slots));
+        let is_concerned = |shard: &&Shard| {
+            selection.slots.as_ref().is_none_or(|own| own.intersects(&shard.slots))
+        };
         let shards = began_with.shards.iter().filter(is_concerned).cloned().collect();
-        Sweep { job, status, selection: selection.clone(), began_with, shards, walk: None, ended_at: None }
+        Sweep {
+            job,
+            status,
+            selection: selection.clone(),
+            began_with,
+            shards,
+            walk: None,
+            ended_at: None,
+        }
     }
 
     /// Returns whether the sweep is complete. `absent` picks the keys that a database of the source lacks.
-    pub fn step(&mut self, absent: impl FnOnce(u64, Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>>, copier: &mut Copier<'_>) -> Result<bool> {
+    pub fn step(
+        &mut self,
+        absent: impl FnOnce(u64, Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>>,
+        copier: &mut Copier<'_>,
+    ) -> Result<bool> {
         if let Some(walk) = &mut self.walk {
             let Some(page) = walk.next_page()? else {
                 self.walk = None;
@@ -193,11 +210,20 @@ impl<'a> Sweep<'a> {
             let mut connection = self.job.target.open(&shard.address)?;
             let info = Info::parse(&connection.text(&["INFO", "keyspace"])?);
             let databases = side::databases(&info).into_iter().map(|(db, _)| db);
-            let databases = databases.filter(|db| self.selection.source_db(*db).is_some()).collect();
-            self.walk = Some(Walk::new(Wire::new(connection), databases, &self.selection, self.job.page_keys()));
+            let databases =
+                databases.filter(|db| self.selection.source_db(*db).is_some()).collect();
+            self.walk = Some(Walk::new(
+                Wire::new(connection),
+                databases,
+                &self.selection,
+                self.job.page_keys(),
+            ));
         } else {
             // SCAN misses a key that moves between two shards, so the sweep counts only if no slot has moved.
-            let (ended_at, view) = (*self.ended_at.get_or_insert_with(Instant::now), self.job.target_view.lock().clone());
+            let (ended_at, view) = (
+                *self.ended_at.get_or_insert_with(Instant::now),
+                self.job.target_view.lock().clone(),
+            );
             if view.at < ended_at {
                 self.status.sleep(NAP / 5)?;
             } else if view.shape.continues(&self.began_with) {

@@ -80,7 +80,12 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(endpoint: &'a Endpoint, shape: &Shape, traffic: &'a Traffic, batch_bytes: usize) -> Writer<'a> {
+    pub fn new(
+        endpoint: &'a Endpoint,
+        shape: &Shape,
+        traffic: &'a Traffic,
+        batch_bytes: usize,
+    ) -> Writer<'a> {
         Writer {
             endpoint,
             traffic,
@@ -137,7 +142,9 @@ impl<'a> Writer<'a> {
     /// Adds a command for the owner of `key` to the batch.
     pub fn queue(&mut self, db: u64, key: &[u8], words: &[&[u8]]) {
         let position = self.lane_of(key);
-        let Some(Lane { queued, .. }) = self.lanes.get_mut(position) else { unreachable!("each owner has a lane") };
+        let Some(Lane { queued, .. }) = self.lanes.get_mut(position) else {
+            unreachable!("each owner has a lane")
+        };
         let before = queued.bytes.len();
         if self.uses_databases && queued.items.last().is_none_or(|last| last.db != db) {
             encode_command(&mut queued.bytes, &["SELECT", &db.to_string()]);
@@ -173,7 +180,11 @@ impl<'a> Writer<'a> {
     }
 
     fn lane_of(&self, key: &[u8]) -> usize {
-        if self.is_cluster { self.owners.get(Slot::of_key(key).index()).copied().unwrap_or(0) } else { 0 }
+        if self.is_cluster {
+            self.owners.get(Slot::of_key(key).index()).copied().unwrap_or(0)
+        } else {
+            0
+        }
     }
 
     fn advance(&mut self) -> Result<()> {
@@ -185,7 +196,10 @@ impl<'a> Writer<'a> {
         self.order.clear();
         self.queued_bytes = 0;
         for lane in self.lanes.iter_mut().filter(|lane| !lane.queued.items.is_empty()) {
-            assert!(lane.sent.items.is_empty(), "a batch was sent before the last one was answered");
+            assert!(
+                lane.sent.items.is_empty(),
+                "a batch was sent before the last one was answered"
+            );
             lane.connection(self.endpoint)?;
             std::mem::swap(&mut lane.queued, &mut lane.sent);
             self.traffic.sent.fetch_add(lane.sent.items.len() as u64, Ordering::SeqCst);
@@ -204,7 +218,9 @@ impl<'a> Writer<'a> {
             lane.forget_sent(self.traffic);
             result?;
         }
-        refused.into_iter().try_for_each(|it| self.insist(it.db, &it.words, Some(it.error)).map(drop))
+        refused
+            .into_iter()
+            .try_for_each(|it| self.insist(it.db, &it.words, Some(it.error)).map(drop))
     }
 
     /// Sends one command until a node runs it.
@@ -229,10 +245,14 @@ impl<'a> Writer<'a> {
             }
             attempts += 1;
             let position = asked.unwrap_or(self.lane_of(key));
-            let Some(lane) = self.lanes.get_mut(position) else { unreachable!("each owner has a lane") };
+            let Some(lane) = self.lanes.get_mut(position) else {
+                unreachable!("each owner has a lane")
+            };
             let connection = lane.connection(self.endpoint)?;
             if self.uses_databases {
-                connection.call(&["SELECT", &db.to_string()]).map_err(|error| no_database(db, error))?;
+                connection
+                    .call(&["SELECT", &db.to_string()])
+                    .map_err(|error| no_database(db, error))?;
             }
             if asked.is_some() {
                 connection.call(&["ASKING"])?;
@@ -302,7 +322,8 @@ impl Lane {
                 continue;
             }
             let parsed = response::parse(bytes.unwrap_or_default()).ok().flatten();
-            let words = parsed.and_then(|(command, _)| wire::into_strings(command)).unwrap_or_default();
+            let words =
+                parsed.and_then(|(command, _)| wire::into_strings(command)).unwrap_or_default();
             let key = Key { db: item.db, name: words.get(1).cloned().unwrap_or_default() };
             match reply {
                 Ok(()) => overtaken |= refused_keys.contains(&key),
@@ -315,7 +336,9 @@ impl Lane {
         let is_lasting = |it: &Refused| redirection(&it.error).is_none() && !is_brief(&it.error);
         match refused.iter().position(is_lasting).map(|at| refused.swap_remove(at)) {
             Some(Refused { words, error, .. }) => Err(refusal_of(&words, error)),
-            None if overtaken => Err(Stop::Gap(format!("{} ran the commands of a key out of order", self.address))),
+            None if overtaken => {
+                Err(Stop::Gap(format!("{} ran the commands of a key out of order", self.address)))
+            }
             None => Ok(()),
         }
     }
@@ -355,7 +378,11 @@ pub fn no_database(db: u64, error: Error) -> Stop {
 fn refusal_of(words: &[Vec<u8>], error: Error) -> Stop {
     let key = words.get(1).map_or(&[][..], Vec::as_slice);
     let decoded = words.get(3).map(|payload| rdb::restore(payload, &Default::default()));
-    if let Some(Err(DumpError::Format(rdb::Error { reason: reason @ (Reason::Unsupported(_) | Reason::Unknown(_)), .. }))) = decoded {
+    if let Some(Err(DumpError::Format(rdb::Error {
+        reason: reason @ (Reason::Unsupported(_) | Reason::Unknown(_)),
+        ..
+    }))) = decoded
+    {
         return Stop::unsupported(key, reason);
     }
     let is_full = error.has_code("OOM");

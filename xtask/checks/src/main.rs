@@ -41,6 +41,7 @@ fn main() -> Result<()> {
         "memcached-differential" => check::memcached::differential::run(args),
         "field-ttl" => check::field_ttl::run(args),
         "flips" => check::flips::run(args),
+        "import" => check::import::run(args),
         "manifests" => check::manifests::run(args),
         "monitoring" => check::monitoring::run(args),
         "operate" => check::operate::run(args),

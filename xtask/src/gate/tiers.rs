@@ -171,6 +171,7 @@ pub const LONG: Tier = Tier {
         ),
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --seed 2")]),
         step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
+        step("import", &[REDIS_88, VALKEY_91, Need::Memcached], &[Check("import")]),
         step("manifests", &[Need::Namespaces], &[Check("manifests")]),
         step("counting", &[], &[Check("counting --kills 10|20")]),
         step("flips", &[], &[Check("flips --kilobytes 16|64")]),
@@ -230,6 +231,7 @@ pub const LONG: Tier = Tier {
         timed(step("bad-input", &[REDIS_74], &[Check("bad-input")])),
         timed(step("disk-faults", &[], &[Check("faults --count 25|50")])),
         timed(step("partitions", &[Need::Namespaces], &[Check("partitions --faults 20|100")])),
+        timed(step("import-speed", &[REDIS_88], &[Check("import speed")])),
         timed(step("endure", &[], &[Check("endure")])),
         timed(step(
             "client-crate",

@@ -62,26 +62,56 @@ impl Logins {
     /// # Errors
     /// An address is malformed, or the options do not fit it.
     pub fn endpoints(&self, [first, second]: [&str; 2]) -> Result<[Endpoint; 2], String> {
-        [first, second].into_iter().filter(|text| text.contains('@')).for_each(login::hide_argument);
-        let source = Own { name: "source", cacert: &self.source_cacert, cert: &self.source_cert, key: &self.source_key };
-        let target = Own { name: "target", cacert: &self.target_cacert, cert: &self.target_cert, key: &self.target_key };
+        [first, second]
+            .into_iter()
+            .filter(|text| text.contains('@'))
+            .for_each(login::hide_argument);
+        let source = Own {
+            name: "source",
+            cacert: &self.source_cacert,
+            cert: &self.source_cert,
+            key: &self.source_key,
+        };
+        let target = Own {
+            name: "target",
+            cacert: &self.target_cacert,
+            cert: &self.target_cert,
+            key: &self.target_key,
+        };
         let endpoints = [self.endpoint(first, &source)?, self.endpoint(second, &target)?];
-        if (self.cacert.is_some() || self.cert.is_some()) && endpoints.iter().all(|it| it.access.tls.is_none()) {
-            return Err("--cacert and --cert are for TLS, and neither address begins with rediss://.".to_owned());
+        if (self.cacert.is_some() || self.cert.is_some())
+            && endpoints.iter().all(|it| it.access.tls.is_none())
+        {
+            return Err(
+                "--cacert and --cert are for TLS, and neither address begins with rediss://."
+                    .to_owned(),
+            );
         }
         Ok(endpoints)
     }
 
     fn endpoint(&self, text: &str, own: &Own<'_>) -> Result<Endpoint, String> {
         if let Some((scheme @ ("memcached" | "memcacheds"), server)) = text.split_once("://") {
-            let access = Access { tls: self.tls(scheme == "memcacheds", own)?, ..Access::default() };
-            return Ok(Endpoint { protocol: Protocol::Memcached, address: memcached_address(server)?, access, db: None });
+            let access =
+                Access { tls: self.tls(scheme == "memcacheds", own)?, ..Access::default() };
+            return Ok(Endpoint {
+                protocol: Protocol::Memcached,
+                address: memcached_address(server)?,
+                access,
+                db: None,
+            });
         }
-        let url: address::Endpoint = text.parse().map_err(|reason| format!("The {}'s address is wrong. {reason}", own.name))?;
+        let url: address::Endpoint = text
+            .parse()
+            .map_err(|reason| format!("The {}'s address is wrong. {reason}", own.name))?;
         // A password for one side must not reach the other, so LARDER_PASSWORD is not used.
         let inherited = own.variable("PASSWORD");
         let credentials = url.credentials(inherited.is_some());
-        let access = Access { user: credentials.user, password: credentials.password.or(inherited), tls: self.tls(url.is_tls, own)? };
+        let access = Access {
+            user: credentials.user,
+            password: credentials.password.or(inherited),
+            tls: self.tls(url.is_tls, own)?,
+        };
         Ok(Endpoint { protocol: Protocol::Redis, address: url.address, access, db: url.db })
     }
 
@@ -89,13 +119,18 @@ impl Logins {
         let name = own.name;
         if !is_wanted {
             return match own.cacert.is_some() || own.cert.is_some() {
-                true => Err(format!("--{name}-cacert and --{name}-cert are for TLS, and the {name}'s address does not begin with rediss://.")),
+                true => Err(format!(
+                    "--{name}-cacert and --{name}-cert are for TLS, and the {name}'s address does not begin with rediss://."
+                )),
                 false => Ok(None),
             };
         }
         let trusted = own.cacert.as_ref().or(self.cacert.as_ref());
-        let trusted = trusted.ok_or(format!("TLS to the {name} needs --{name}-cacert FILE, the CA that issued its certificates."))?;
-        let (cert, key) = if own.cert.is_some() { (own.cert, own.key) } else { (&self.cert, &self.key) };
+        let trusted = trusted.ok_or(format!(
+            "TLS to the {name} needs --{name}-cacert FILE, the CA that issued its certificates."
+        ))?;
+        let (cert, key) =
+            if own.cert.is_some() { (own.cert, own.key) } else { (&self.cert, &self.key) };
         let shown = cert.as_ref().map(|certificate| KeyFile {
             certificate: certificate.clone(),
             key: key.as_ref().unwrap_or(certificate).clone(),
@@ -107,16 +142,21 @@ impl Logins {
 
 impl Own<'_> {
     fn variable(&self, suffix: &str) -> Option<String> {
-        std::env::var(format!("LARDER_{}_{suffix}", self.name.to_uppercase())).ok().filter(|value| !value.is_empty())
+        std::env::var(format!("LARDER_{}_{suffix}", self.name.to_uppercase()))
+            .ok()
+            .filter(|value| !value.is_empty())
     }
 }
 
 fn memcached_address(server: &str) -> Result<Address, String> {
     if server.contains('@') {
-        return Err("A memcached that needs a login cannot be read. Name one that needs none.".to_owned());
+        return Err(
+            "A memcached that needs a login cannot be read. Name one that needs none.".to_owned()
+        );
     }
     let server = server.trim_end_matches('/');
     let has_port = server.contains(':') && !server.ends_with(']');
-    let parsed = if has_port { server.parse() } else { format!("{server}:{MEMCACHED_PORT}").parse() };
+    let parsed =
+        if has_port { server.parse() } else { format!("{server}:{MEMCACHED_PORT}").parse() };
     parsed.map_err(|_| "Write a memcached server as memcached://HOST:PORT.".to_owned())
 }

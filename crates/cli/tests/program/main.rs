@@ -26,6 +26,7 @@ mod forwarding;
 mod full_cache;
 mod harness;
 mod http;
+mod import;
 mod large_values;
 mod manual;
 mod memcached;

@@ -73,21 +73,40 @@ impl Link {
     /// Replaces a lost connection with one that goes on at the same offset. Fails if the node no longer has those writes.
     pub fn resume(&mut self, endpoint: &Endpoint, status: &Status) -> Result<()> {
         let address = self.wire.connection.address().clone();
-        let mut link = Link::request(endpoint, &address, &self.history, &(self.offset + 1).to_string())?;
+        let mut link =
+            Link::request(endpoint, &address, &self.history, &(self.offset + 1).to_string())?;
         match link.next_line(status)?.split(' ').collect::<Vec<_>>()[..] {
             ["+CONTINUE", history] if history == self.history => {}
-            _ => return Err(Stop::Gap(format!("The link to {address} broke, and writes are missing"))),
+            _ => {
+                return Err(Stop::Gap(format!(
+                    "The link to {address} broke, and writes are missing"
+                )));
+            }
         }
         (self.wire, self.acknowledged) = (link.wire, None);
         Ok(())
     }
 
-    fn request(endpoint: &Endpoint, address: &Address, history: &str, offset: &str) -> Result<Link> {
+    fn request(
+        endpoint: &Endpoint,
+        address: &Address,
+        history: &str,
+        offset: &str,
+    ) -> Result<Link> {
         let mut connection = endpoint.open(address)?;
         // Valkey sends the TTLs of hash fields only to a replica that announces this version. Redis refuses that option.
-        connection.pipeline(&[vec!["REPLCONF", "capa", "eof", "capa", "psync2"], vec!["REPLCONF", "version", "9.0.0"]])?;
+        connection.pipeline(&[
+            vec!["REPLCONF", "capa", "eof", "capa", "psync2"],
+            vec!["REPLCONF", "version", "9.0.0"],
+        ])?;
         connection.send(&["PSYNC", history, offset])?;
-        Ok(Link { wire: Wire::new(connection), history: String::new(), offset: 0, mark: Vec::new(), acknowledged: None })
+        Ok(Link {
+            wire: Wire::new(connection),
+            history: String::new(),
+            offset: 0,
+            mark: Vec::new(),
+            acknowledged: None,
+        })
     }
 
     /// A node sends empty lines while it prepares the snapshot.
@@ -96,10 +115,12 @@ impl Link {
             status.check()?;
             let line = String::from_utf8_lossy(self.wire.line()?.0).into_owned();
             if let Some(text) = line.strip_prefix('-') {
-                return Err(match self.wire.connection.error(Cause::Reply(text.to_owned())).into() {
-                    Stop::Failed(failure) => Stop::NoStream(failure.problem),
-                    other => other,
-                });
+                return Err(
+                    match self.wire.connection.error(Cause::Reply(text.to_owned())).into() {
+                        Stop::Failed(failure) => Stop::NoStream(failure.problem),
+                        other => other,
+                    },
+                );
             }
             if !line.is_empty() {
                 return Ok(line);
@@ -111,12 +132,21 @@ impl Link {
     pub fn end_snapshot(&mut self) -> Result<()> {
         let mut found = Vec::new();
         self.wire.append(self.mark.len().min(MARK_BYTES), &mut found)?;
-        if found == self.mark { Ok(()) } else { Err(self.wire.unexpected("the snapshot lacks its end mark")) }
+        if found == self.mark {
+            Ok(())
+        } else {
+            Err(self.wire.unexpected("the snapshot lacks its end mark"))
+        }
     }
 
     /// Fills the batch with the commands that have arrived, up to about `bytes_max`. After an error, the batch holds the whole
     /// commands before it.
-    pub fn read(&mut self, batch: &mut Batch, mut patience: Duration, bytes_max: usize) -> Result<()> {
+    pub fn read(
+        &mut self,
+        batch: &mut Batch,
+        mut patience: Duration,
+        bytes_max: usize,
+    ) -> Result<()> {
         batch.bytes.clear();
         batch.arguments.clear();
         batch.commands.clear();
@@ -124,10 +154,14 @@ impl Link {
             self.wire.connection.send(&["REPLCONF", "ACK", "0"])?;
             self.acknowledged = Some(Instant::now());
         }
-        while batch.weight() < bytes_max && self.wire.connection.has_input(std::mem::take(&mut patience))? {
+        while batch.weight() < bytes_max
+            && self.wire.connection.has_input(std::mem::take(&mut patience))?
+        {
             let first = batch.arguments.len();
             self.offset += self.read_command(batch, bytes_max)?;
-            batch.commands.push(Extent { arguments: first..batch.arguments.len(), offset: self.offset });
+            batch
+                .commands
+                .push(Extent { arguments: first..batch.arguments.len(), offset: self.offset });
         }
         Ok(())
     }
@@ -135,15 +169,21 @@ impl Link {
     /// Returns the bytes that the command took in the stream.
     fn read_command(&mut self, batch: &mut Batch, bytes_max: usize) -> Result<u64> {
         let (Head::Array(count), mut taken) = self.wire.sized_head()? else {
-            return Err(Stop::NoStream("The replication stream holds something that is no command".to_owned()));
+            return Err(Stop::NoStream(
+                "The replication stream holds something that is no command".to_owned(),
+            ));
         };
         for _ in 0..count {
             let (Head::Bulk(len), head_bytes) = self.wire.sized_head()? else {
-                return Err(Stop::NoStream("A command in the replication stream is malformed".to_owned()));
+                return Err(Stop::NoStream(
+                    "A command in the replication stream is malformed".to_owned(),
+                ));
             };
             let start = batch.bytes.len();
             if batch.weight() > EXCESS * bytes_max {
-                return Err(Stop::NoStream("A command in the replication stream is too large".to_owned()));
+                return Err(Stop::NoStream(
+                    "A command in the replication stream is too large".to_owned(),
+                ));
             } else if len <= SHORT_BYTES || start.saturating_add(len) <= EXCESS / 8 * bytes_max {
                 self.wire.append(len, &mut batch.bytes)?;
                 batch.arguments.push(Some(start..start + len));
@@ -166,7 +206,9 @@ impl Batch {
     pub fn commands(&self) -> impl Iterator<Item = Received<'_>> {
         self.commands.iter().map(|extent| {
             let arguments = self.arguments.get(extent.arguments.clone()).unwrap_or_default();
-            let word = |range: &Option<Range<usize>>| range.clone().and_then(|it| self.bytes.get(it)).unwrap_or(LEFT_OUT);
+            let word = |range: &Option<Range<usize>>| {
+                range.clone().and_then(|it| self.bytes.get(it)).unwrap_or(LEFT_OUT)
+            };
             Received {
                 words: arguments.iter().map(word).collect(),
                 is_whole: arguments.iter().all(Option::is_some),

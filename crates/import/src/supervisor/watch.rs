@@ -54,7 +54,12 @@ impl Look {
 
 impl Watch {
     /// A side that cannot be reached as a whole is a gap.
-    pub fn look(&mut self, side: &mut Side, job: &Job, is_selected: impl Fn(u64) -> bool) -> Result<Look> {
+    pub fn look(
+        &mut self,
+        side: &mut Side,
+        job: &Job,
+        is_selected: impl Fn(u64) -> bool,
+    ) -> Result<Look> {
         let answered = job.traffic.answered.load(Ordering::SeqCst);
         let shape = side.whole().map_err(|failure| match failure.remedy {
             Remedy::Advice(_) => Stop::Failed(failure),
@@ -62,24 +67,44 @@ impl Watch {
         })?;
         let (mut seen, mut changes) = (Vec::new(), Vec::new());
         for shard in &shape.shards {
-            let activity = Activity::of(&shard.info, &side.statistics(shard)?, &job.commands, &is_selected);
+            let activity =
+                Activity::of(&shard.info, &side.statistics(shard)?, &job.commands, &is_selected);
             let same_process = self.seen.iter().find(|it| it.shard.term == shard.term);
-            let earlier = same_process.or_else(|| self.seen.iter().find(|it| it.shard.slots == shard.slots));
+            let earlier =
+                same_process.or_else(|| self.seen.iter().find(|it| it.shard.slots == shard.slots));
             let events = earlier.map(|it| activity.since(&it.activity, &job.selection));
             changes.extend(events.map(|events| Change { slots: shard.slots.clone(), events }));
-            let is_at_rest = earlier.map_or(self.seen.is_empty() && !shard.is_moving, |it| shard.continues(&it.shard));
+            let is_at_rest = earlier
+                .map_or(self.seen.is_empty() && !shard.is_moving, |it| shard.continues(&it.shard));
             seen.push(Seen { shard: shard.clone(), activity, is_at_rest });
         }
         let calls: u64 = changes.iter().flat_map(|change| change.events.writes.values()).sum();
-        let own = job.traffic.sent.load(Ordering::SeqCst).saturating_sub(std::mem::replace(&mut self.answered, answered));
-        let lacks_some = |all: &[Seen], of: &[Seen]| of.iter().any(|a| !all.iter().any(|b| a.shard.term == b.shard.term));
-        let (has_lost_primary, is_first_of_some) = (lacks_some(&seen, &self.seen), lacks_some(&self.seen, &seen));
+        let own = job
+            .traffic
+            .sent
+            .load(Ordering::SeqCst)
+            .saturating_sub(std::mem::replace(&mut self.answered, answered));
+        let lacks_some = |all: &[Seen], of: &[Seen]| {
+            of.iter().any(|a| !all.iter().any(|b| a.shard.term == b.shard.term))
+        };
+        let (has_lost_primary, is_first_of_some) =
+            (lacks_some(&seen, &self.seen), lacks_some(&self.seen, &seen));
         if changes.iter().any(|change| change.events.has_removed) {
             self.removed_at = Some(Instant::now());
         }
-        self.writers = changes.iter().flat_map(|change| change.events.writes.keys()).map(|name| name.replace('|', " ").to_uppercase()).collect();
+        self.writers = changes
+            .iter()
+            .flat_map(|change| change.events.writes.keys())
+            .map(|name| name.replace('|', " ").to_uppercase())
+            .collect();
         self.seen = seen;
-        Ok(Look { shape, changes, has_lost_primary, is_first_of_some, has_foreign_writes: calls > own })
+        Ok(Look {
+            shape,
+            changes,
+            has_lost_primary,
+            is_first_of_some,
+            has_foreign_writes: calls > own,
+        })
     }
 
     /// Whether two looks in a row have found this shard unchanged. A resharding pauses between two slots.

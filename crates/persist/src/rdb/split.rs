@@ -141,7 +141,14 @@ impl<R: BufRead> Splitter<R> {
     }
 
     fn over(reader: Reader<R>, part_bytes: usize, kind: u8) -> Splitter<R> {
-        Splitter { reader, part_bytes: part_bytes.max(1), kind, producers: None, stream_db: 0, out: Vec::new() }
+        Splitter {
+            reader,
+            part_bytes: part_bytes.max(1),
+            kind,
+            producers: None,
+            stream_db: 0,
+            out: Vec::new(),
+        }
     }
 
     /// The class of the value that comes next.
@@ -410,7 +417,8 @@ impl<R: BufRead> Splitter<R> {
             input.append(packed, count)?;
             unread -= count;
             let mut rest = packed.as_slice();
-            while let bytes @ [_, ..] = expander.expand(&mut rest, part_bytes).ok_or_else(invalid)?
+            while let bytes @ [_, ..] =
+                expander.expand(&mut rest, part_bytes).ok_or_else(invalid)?
             {
                 missing = missing.checked_sub(bytes.len()).ok_or_else(invalid)?;
                 accept(Part::Bytes(bytes))?;

@@ -590,3 +590,75 @@ fn a_pending_entry_has_one_consumer() {
         assert!(read(&wrong).is_err(), "{wrong:?}");
     }
 }
+
+/// The elements of a value as texts, sorted unless their order is part of the value.
+fn elements(value: &Value) -> Vec<String> {
+    match value {
+        Value::Text(text) => text.iter().map(u8::to_string).collect(),
+        Value::List(list) => list.iter().map(|it| format!("{:?}", it.to_vec())).collect(),
+        Value::Set(set) => set.iter().map(|it| format!("{:?}", it.to_vec())).collect(),
+        Value::Hash(hash) => hash
+            .entries()
+            .map(|(f, v, when)| format!("{:?}", (f.to_vec(), v.to_vec(), when)))
+            .collect(),
+        Value::SortedSet(sorted) => {
+            sorted.iter().map(|(m, score)| format!("{:?}", (m.to_vec(), score + 0.0))).collect()
+        }
+        Value::Stream(stream) => stream
+            .range(StreamId::MIN, StreamId::MAX)
+            .map(|it| format!("{:?}", (it.id, it.len())))
+            .collect(),
+        Value::Module(_) => vec![picture(value)],
+    }
+}
+
+/// Each key with the elements of all its parts.
+fn split_all(file: &[u8], part_bytes: usize) -> Result<Vec<(KeyHead, Vec<String>)>, Error> {
+    let mut splitter =
+        Splitter::of_snapshot(std::io::BufReader::with_capacity(37, file), part_bytes)?;
+    let (mut keys, mut head) = (Vec::new(), KeyHead::default());
+    while splitter.next_key(&mut head)? == Record::Key {
+        let mut found = Vec::new();
+        splitter.value(|part| {
+            found.extend(match part {
+                Part::String(bytes) | Part::Bytes(bytes) => {
+                    bytes.iter().map(u8::to_string).collect()
+                }
+                Part::Payload(payload) => {
+                    restore(payload, &Thresholds::default()).iter().flat_map(elements).collect()
+                }
+                Part::Stream(stream) | Part::StreamState(stream) => elements(&stream.wrap()),
+                Part::Elements(value) => elements(&value),
+            });
+            Ok::<(), Error>(())
+        })?;
+        keys.push((std::mem::take(&mut head), found));
+    }
+    Ok(keys)
+}
+
+#[test]
+fn the_parts_of_a_value_add_up_to_it_and_damage_causes_no_panic() {
+    for seed in 0..40 {
+        let rng = &mut Rng::new(seed);
+        let (mut file, _) = random_file(seed, version_of(rng.below_usize(5)), 12);
+        let part_bytes = [1, 7, 60, 2000, 1 << 20][rng.below_usize(5)];
+        let mut reader = Reader::new(file.as_slice(), &Thresholds::default()).unwrap();
+        let mut split = split_all(&file, part_bytes).unwrap().into_iter();
+        while let Some(item) = reader.next_item().unwrap() {
+            let Item::Entry(entry) = item else { continue };
+            let ((head, mut found), mut expected) = (split.next().unwrap(), elements(&entry.value));
+            if matches!(entry.value, Value::Set(_) | Value::Hash(_) | Value::SortedSet(_)) {
+                [&mut found, &mut expected].into_iter().for_each(|all| all.sort());
+            }
+            assert_eq!(
+                (head.key, head.deadline, found),
+                (entry.key, entry.deadline, expected),
+                "seed {seed}"
+            );
+        }
+        assert!(split.next().is_none());
+        damage(&mut file, rng);
+        let _ = split_all(&file, part_bytes);
+    }
+}

@@ -15,6 +15,7 @@ pub mod faults;
 pub mod field_ttl;
 pub mod flips;
 pub mod forwarding;
+pub mod import;
 pub mod installed;
 pub mod manifests;
 pub mod memcached;

@@ -1,0 +1,201 @@
+//! `cargo xtask import`: `larder import` moves data between real servers under continuous writes, through failovers, slot moves
+//! and a kill of the tool. `larder compare` and the servers' own digests must then find both sides equal.
+
+mod items;
+mod load;
+mod site;
+mod speed;
+mod tool;
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use larder_testing::{Folder, Peer};
+
+use crate::foreign;
+use load::Load;
+use site::{Form, Site};
+use tool::Tool;
+
+/// The rights that docs/migrating.md asks for.
+const SOURCE_RIGHTS: &str = "~* &* +@read +@connection +@transaction +info +role +time +cluster +function|list +psync +replconf";
+const TARGET_RIGHTS: &str =
+    "~* +@read +@write +@connection +@transaction +info +time +cluster +function";
+/// What a managed service takes away.
+const RENAMED: [&str; 4] = ["PSYNC", "SYNC", "CONFIG", "MIGRATE"];
+
+/// `None` stands for Larder.
+struct Case {
+    name: &'static str,
+    source: (Option<Peer>, Form),
+    target: (Option<Peer>, Form),
+    /// Taken from the rights of the source's user.
+    denied: &'static str,
+    /// What the plan must say.
+    method: &'static str,
+}
+
+const PAIR: Form = Form { shards: 0, has_replica: true, has_tls: false, is_restricted: false };
+const LONE: Form = Form { has_replica: false, ..PAIR };
+const VALKEY: Option<Peer> = Some(Peer::Valkey91);
+const REDIS: Option<Peer> = Some(Peer::Redis88);
+
+const CASES: [Case; 6] = [
+    Case {
+        name: "redis",
+        source: (REDIS, PAIR),
+        target: (None, Form { shards: 3, ..PAIR }),
+        denied: "",
+        method: "as a replica, with",
+    },
+    Case {
+        name: "valkey-cluster",
+        source: (VALKEY, Form { shards: 3, has_tls: true, ..PAIR }),
+        target: (None, Form { shards: 4, has_tls: true, ..LONE }),
+        denied: "",
+        method: "as a replica, with",
+    },
+    Case {
+        name: "managed",
+        source: (VALKEY, Form { is_restricted: true, ..LONE }),
+        target: (None, Form { shards: 3, ..LONE }),
+        denied: "",
+        method: "client tracking",
+    },
+    Case {
+        name: "back",
+        source: (None, Form { shards: 2, ..PAIR }),
+        target: (VALKEY, LONE),
+        denied: "",
+        method: "as a replica, with",
+    },
+    Case {
+        name: "no-dump",
+        source: (REDIS, PAIR),
+        target: (None, LONE),
+        denied: "-psync -dump",
+        method: "type by type",
+    },
+    Case {
+        name: "events",
+        source: (REDIS, PAIR),
+        target: (VALKEY, LONE),
+        denied: "-psync -client|tracking +config|get",
+        method: "keyspace events",
+    },
+];
+
+/// The programs and the size of one run.
+pub struct Setup {
+    /// The program whose `import` is checked, and the one that serves as Larder.
+    tool: String,
+    server: String,
+    keys: usize,
+}
+
+/// Plays the cases that the arguments name, or all but `speed`.
+pub fn run(args: &[String]) -> Result<()> {
+    let value =
+        |name: &str| args.iter().position(|arg| arg == name).and_then(|at| args.get(at + 1));
+    let is_named = |name: &str| args.iter().any(|arg| arg == name);
+    let tool = if is_named("speed") { foreign::measured(args)? } else { foreign::subject(args)? };
+    let server =
+        value("--server").map_or(Ok(tool.clone()), |program| foreign::absolute(program))?;
+    let keys =
+        value("--keys").map(|count| count.parse()).transpose().context("--keys wants a number")?;
+    let setup = |default| Setup {
+        tool: tool.clone(),
+        server: server.clone(),
+        keys: keys.unwrap_or(default),
+    };
+    if is_named("speed") {
+        return speed::run(&setup(5_000_000));
+    }
+    let wants_all = !is_named("memcached") && !CASES.iter().any(|case| is_named(case.name));
+    for case in CASES.iter().filter(|case| wants_all || is_named(case.name)) {
+        println!(
+            "{}: {}",
+            case.name,
+            play(case, &setup(200_000)).with_context(|| format!("importing: {}", case.name))?
+        );
+    }
+    if wants_all || is_named("memcached") {
+        println!("memcached: {}", items::run(&setup(200_000)).context("importing: memcached")?);
+    }
+    Ok(())
+}
+
+fn play(case: &Case, setup: &Setup) -> Result<String> {
+    let folder = Folder::new(&format!("import-{}", case.name));
+    ensure!(
+        Command::new(&setup.tool)
+            .arg("tls-init")
+            .arg(folder.path("tls"))
+            .output()?
+            .status
+            .success(),
+        "tls-init fails"
+    );
+    let start = |(peer, form): (Option<Peer>, Form), rights: &str| {
+        Site::start(&peer.map_or(Ok(setup.server.clone()), foreign::peer)?, form, rights, &folder)
+    };
+    let mut source = start(case.source, &format!("{SOURCE_RIGHTS} {}", case.denied))?;
+    let mut target = start(case.target, TARGET_RIGHTS)?;
+    let has_databases = case.source.1.shards == 0 && case.target.1.shards == 0;
+    load::fill(&source, setup.keys, has_databases)?;
+    let load = Load::start(source.ports(), has_databases);
+    let line = |source: &Site, target: &Site, command: &str| {
+        let tls = folder.path("tls").display().to_string();
+        let files = format!("--cacert {tls}/ca.crt --cert {tls}/client.crt --key {tls}/client.key");
+        format!(
+            "{command} {} {} {}",
+            source.url(),
+            target.url(),
+            if case.source.1.has_tls { &files } else { "" }
+        )
+    };
+    let import = line(&source, &target, "import --follow");
+
+    let mut tool = Tool::start(&setup.tool, &import, &folder)?;
+    tool.wait_for(case.method)?;
+    tool.wait_for("In sync")?;
+    load.wait_for_batches(20)?;
+    drop(tool);
+    load.wait_for_batches(20)?;
+    let mut tool = Tool::start(&setup.tool, &import, &folder)?;
+    tool.wait_for("an earlier run was interrupted")?;
+    tool.wait_for("In sync")?;
+    source.fail_over()?;
+    tool.wait_for("again.")?;
+    tool.wait_for("In sync")?;
+    if case.source.1.shards > 1 {
+        source.move_slot_of("{1}")?;
+        tool.wait_for("again.")?;
+        tool.wait_for("In sync")?;
+    }
+    if case.target.1.has_replica {
+        target.fail_over()?;
+        tool.wait_for("again.")?;
+        tool.wait_for("In sync")?;
+    }
+    if case.target.1.shards > 1 {
+        target.move_slot_of("{1}")?;
+    }
+    // These writes reach the target only by following.
+    load.wait_for_batches(100)?;
+    tool.skip_output()?;
+    let commands = load.stop()?;
+    tool.wait_for("Safe to switch")?;
+
+    Tool::start(&setup.tool, &line(&source, &target, "compare"), &folder)?.succeed()?;
+    let (expected, found) = (source.digests()?, target.digests()?);
+    let differing: Vec<_> = expected.symmetric_difference(&found).take(10).collect();
+    ensure!(differing.is_empty(), "the digests differ: {differing:#?}");
+    ensure!(
+        target.ask_primaries("FCALL answer 0")?.iter().all(|reply| reply == "42"),
+        "a library is missing"
+    );
+    let output = tool.interrupt()?;
+    ensure!(!output.contains(site::PASSWORD), "a password was printed");
+    Ok(format!("{} keys are equal after {commands} commands, a kill and a failover", found.len()))
+}
