@@ -40,6 +40,7 @@ struct Scanner<'a> {
     /// The calls of the commands that change consumer groups, if the node counts them.
     group_calls: Option<u64>,
     are_groups_stale: bool,
+    groups_changed_at: Instant,
     groups_due: Instant,
 }
 
@@ -65,6 +66,7 @@ pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
         databases: BTreeSet::new(),
         group_calls: None,
         are_groups_stale: false,
+        groups_changed_at: Instant::now(),
         groups_due: Instant::now(),
     };
     std::thread::scope(|scope| {
@@ -118,7 +120,9 @@ impl Scanner<'_> {
         loop {
             let begun = Instant::now();
             let heard_until = if self.feed.is_some() { self.copy_changed()? } else { Some(begun) };
-            if self.are_groups_stale && begun >= self.groups_due {
+            // Once the groups are left alone, a switch may be waiting for them.
+            let is_calm = self.groups_changed_at.elapsed() >= GROUPS_PERIOD;
+            if self.are_groups_stale && (begun >= self.groups_due || is_calm) {
                 self.copy_streams()?;
             }
             self.copier.writer.settle()?;
@@ -177,8 +181,10 @@ impl Scanner<'_> {
             &replies.next().map(info).unwrap_or_default(),
             &self.job.commands,
         );
-        self.are_groups_stale |=
-            (calls.is_none() || calls != self.group_calls) && !self.copier.streams.is_empty();
+        if calls.is_none() || calls != self.group_calls {
+            self.are_groups_stale |= !self.copier.streams.is_empty();
+            self.groups_changed_at = Instant::now();
+        }
         self.group_calls = calls;
         Ok(())
     }

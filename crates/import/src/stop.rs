@@ -5,7 +5,7 @@ use larder_admin::restore::values::shown;
 use larder_admin::{Cause, Error};
 use larder_persist::rdb::{self, Reason};
 
-pub const SOURCE_RIGHTS: &str = "~* &* +@read +@connection +@transaction +info +role +time +cluster +function|list +psync +replconf";
+pub const SOURCE_RIGHTS: &str = "~* &* +@read +@connection +@transaction +info +role +time +cluster +function|list +psubscribe +psync +replconf";
 pub const TARGET_RIGHTS: &str =
     "~* +@read +@write +@connection +@transaction +info +time +cluster +function";
 

@@ -395,6 +395,9 @@ impl Supervisor<'_, '_> {
         if before == verdict || !self.job.follows {
             return;
         }
+        if before == Verdict::Copying {
+            self.tell("The copy is complete, and the import follows the changes.".to_owned());
+        }
         self.tell(match (before, verdict) {
             (_, Verdict::Safe) => format!(
                 "Safe to switch: the source has had no writes for {} s, and the target has all earlier ones. Point the clients at the target, and end the import with Ctrl-C.",
@@ -403,7 +406,7 @@ impl Supervisor<'_, '_> {
             (Verdict::Safe, Verdict::InSync) => "Do not switch now: the source is being written to again.".to_owned(),
             (Verdict::Safe, _) => "Do not switch now: the target is no longer in sync.".to_owned(),
             (_, Verdict::InSync) => "In sync. For a switch without loss, stop the writes to the source and wait for the next message.".to_owned(),
-            (_, Verdict::Behind) => "The target is catching up with the source.".to_owned(),
+            (_, Verdict::Behind) => "The target lags behind. It catches up when the writes to the source slow down or stop.".to_owned(),
             (_, Verdict::Copying) => return,
         });
     }

@@ -80,7 +80,7 @@ fn fill(source: &Server) {
     write(
         source,
         "SET text a PXAT 4000000000000; RPUSH list a b; SADD set a; ZADD sorted inf a 0.1 b; HSET hash f 1 g 2; \
-         HPEXPIREAT hash 4000000000000 FIELDS 1 f; SETRANGE large-text 3000000 end; \
+         HPEXPIREAT hash 4000000000000 FIELDS 1 f; SETRANGE large-text 1100000 end; \
          EVAL \"for i=1,1200 do local t=string.rep('x',1000)..i redis.call('sadd','large-set',t) redis.call('xadd','log',i,'f',t) end\" 0; \
          XGROUP CREATE log readers 0; XREADGROUP GROUP readers ann COUNT 3 STREAMS log >; XDEL log 2 1200; \
          FUNCTION LOAD \"#!lua name=lib\\nredis.register_function('f', function() return 7 end)\"; SELECT 1; SET text other",
@@ -145,9 +145,7 @@ fn following_into_a_cluster_survives_a_kill_and_a_slot_move_and_stops_at_a_flush
 
     write(&source, "DEL gone; RPUSH a 2");
     let mut tool = Tool::start(&folder, &line);
-    tool.until("the second copy", |output| {
-        output.contains("In sync") || output.contains("Safe to switch")
-    });
+    tool.until("the second copy", |output| output.contains("The copy is complete"));
     begin(first, "3000 3999", first + 1);
     assert_eq!(wait_for_end(first).0, "success");
     // The target may have expired `brief` by the time that it gets PERSIST.

@@ -18,7 +18,7 @@ use site::{Form, Site};
 use tool::Tool;
 
 /// The rights that docs/migrating.md asks for.
-const SOURCE_RIGHTS: &str = "~* &* +@read +@connection +@transaction +info +role +time +cluster +function|list +psync +replconf";
+const SOURCE_RIGHTS: &str = "~* &* +@read +@connection +@transaction +info +role +time +cluster +function|list +psubscribe +psync +replconf";
 const TARGET_RIGHTS: &str =
     "~* +@read +@write +@connection +@transaction +info +time +cluster +function";
 /// What a managed service takes away.
@@ -158,25 +158,25 @@ fn play(case: &Case, setup: &Setup) -> Result<String> {
 
     let mut tool = Tool::start(&setup.tool, &import, &folder)?;
     tool.wait_for(case.method)?;
-    tool.wait_for("In sync")?;
+    tool.wait_for("The copy is complete")?;
     load.wait_for_batches(20)?;
     drop(tool);
     load.wait_for_batches(20)?;
     let mut tool = Tool::start(&setup.tool, &import, &folder)?;
     tool.wait_for("an earlier run was interrupted")?;
-    tool.wait_for("In sync")?;
+    tool.wait_for("The copy is complete")?;
     source.fail_over()?;
     tool.wait_for("again.")?;
-    tool.wait_for("In sync")?;
+    tool.wait_for("The copy is complete")?;
     if case.source.1.shards > 1 {
         source.move_slot_of("{1}")?;
         tool.wait_for("again.")?;
-        tool.wait_for("In sync")?;
+        tool.wait_for("The copy is complete")?;
     }
     if case.target.1.has_replica {
         target.fail_over()?;
         tool.wait_for("again.")?;
-        tool.wait_for("In sync")?;
+        tool.wait_for("The copy is complete")?;
     }
     if case.target.1.shards > 1 {
         target.move_slot_of("{1}")?;

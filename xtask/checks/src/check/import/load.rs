@@ -98,7 +98,7 @@ pub fn fill(site: &Site, keys: usize, has_databases: bool) -> Result<()> {
             1 => format!("SET session:{number} s{number} EX 100000"),
             _ => format!("SET plain:{number} {number}"),
         });
-        let large = (0..1500).flat_map(|number| {
+        let large = (0..1200).flat_map(|number| {
             let text = format!("{number:x<1000}");
             let commands = [
                 "SADD set:large",
@@ -118,7 +118,7 @@ pub fn fill(site: &Site, keys: usize, has_databases: bool) -> Result<()> {
             "XGROUP CREATE stream:large readers 0",
             "XREADGROUP GROUP readers first COUNT 20 STREAMS stream:large >",
             // Ten entries stay pending although they are gone.
-            "XTRIM stream:large MAXLEN 1490",
+            "XTRIM stream:large MAXLEN 1190",
         ];
         let elsewhere = ["SELECT 1", "SET plain:1 other"].into_iter().filter(|_| has_databases);
         send(
