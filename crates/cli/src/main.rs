@@ -14,6 +14,7 @@ mod geo;
 mod hints;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 mod hosts;
+mod import;
 mod keys;
 mod login;
 mod manual;

@@ -42,6 +42,7 @@ fn main() -> Result<()> {
         "field-ttl" => check::field_ttl::run(args),
         "flips" => check::flips::run(args),
         "key-prefixes" => check::key_prefixes::run(args),
+        "import" => check::import::run(args),
         "manifests" => check::manifests::run(args),
         "monitoring" => check::monitoring::run(args),
         "operate" => check::operate::run(args),

@@ -29,6 +29,7 @@ mod full_cache;
 mod harness;
 mod held_settings;
 mod http;
+mod import;
 mod key_prefixes;
 mod large_values;
 mod manual;
