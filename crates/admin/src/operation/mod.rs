@@ -30,6 +30,7 @@ pub use repair::{Promotion, failover, fix, rebalance};
 pub use restart::{RestartOptions, restart};
 pub use session::{Operator, Options, Outcome, Plan, Session, Task};
 pub use settings::joining::NodeLogin;
+pub use settings::secret::new_secret;
 pub use settings::{
     Change, Listed, Rotation, change_settings, list_options, list_users, plan_changes,
     rotate_password,

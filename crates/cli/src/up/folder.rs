@@ -12,6 +12,7 @@ use larder_cluster::membership::Lasting;
 use larder_cluster::nodes_conf::{NodeLine, NodesConf};
 use larder_cluster::roster::Saved;
 use larder_server::cluster::conf_file::ConfFile;
+use larder_server::server::held_settings::start::store_secret;
 
 use super::arguments::Arguments;
 use super::layout::{self, Layout, Shape};
@@ -117,13 +118,16 @@ pub fn create(layout: &Layout, options: &Options) -> Result<(), String> {
     if let Some(path) = paths.find(|path| path.exists()) {
         return Err(format!("cluster-config-file {} belongs to another cluster", path.display()));
     }
-    for node in &layout.nodes {
+    // Every node gets the secret now, so that one which is down during the first change of the settings can catch up.
+    let secret = larder_admin::operation::new_secret().map_err(|failure| failure.problem)?;
+    for (index, node) in (0..).zip(&layout.nodes) {
         let (folder, path) = (options.node_folder(node.ports), options.nodes_conf(node.ports));
         let text = layout.nodes_conf(node, &options.network);
         fs::create_dir_all(path.parent().unwrap_or(&folder))
             .and_then(|()| fs::File::create_new(&path)?.write_all(text.as_bytes()))
             .and_then(|()| fs::create_dir_all(&folder))
             .map_err(|error| format!("Can't write {}: {error}", path.display()))?;
+        store_secret(&options.node_config(index, &node.zone)?, &secret)?;
     }
     Ok(())
 }

@@ -110,12 +110,19 @@ impl Options {
             let more = (!self.network.is_localhost()).then_some(host.as_str());
             tls_init::make(&folder, more.as_slice())?;
         }
-        let (_, config) = parse(&self.defaults, &self.arguments(0, "zone")?)?;
+        let config = self.node_config(0, "zone")?;
         // A relative path is left only for files that each node has in its own folder.
         if input_paths(&config).all(|(_, path)| Path::new(path).is_absolute()) {
             certificates::read(&config)?;
         }
         Ok(())
+    }
+
+    /// The options of the node with this index.
+    pub fn node_config(&self, index: u16, zone: &str) -> Result<Config, String> {
+        let mut config = parse(&self.defaults, &self.arguments(index, zone)?)?.1;
+        config.dir = self.node_folder(self.network.ports(index)?).display().to_string();
+        Ok(config)
     }
 
     /// The whole configuration of the node with this index, as a file. `ps` would show arguments to everybody.
@@ -141,6 +148,7 @@ impl Options {
         ];
         own.extend(config.pidfile.as_deref().map(|path| ("pidfile", own_file(path))));
         own.extend(config.unixsocket.as_deref().map(|path| ("unixsocket", own_file(path))));
+        own.extend(config.settings_file.as_deref().map(|path| ("settings-file", own_file(path))));
         own.extend(self.network.port_options(index)?);
         own.extend(self.network.extra_port_options(index));
         let on_stop = ["--shutdown-on-sigint", "now"].into_iter().chain(on_stop).map(str::to_owned);

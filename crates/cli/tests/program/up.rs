@@ -306,3 +306,12 @@ fn a_removed_node_stays_down_and_does_not_hinder_the_next_start() {
     until("no restart is planned", || in_log(&folder, "died (signal 9)\n"));
     up.stop();
 }
+
+#[test]
+fn all_nodes_start_with_the_same_secret() {
+    let (folder, port) = (Folder::new("up-secret"), free_ports(2));
+    let up = Up::start(&folder, &format!("--port {port} --shards 1 --replicas 1"));
+    let [first, second] = [port, port + 1].map(|port| Client::to(port).ask("SETTINGS SECRET"));
+    assert_eq!((first[0].len(), &first), (64, &second));
+    assert!(!up.stop().contains(&first[0]));
+}

@@ -64,7 +64,11 @@ pub fn task(session: &mut Session, new: &[NodeId]) -> Result<Option<Task<'static
     })))
 }
 
-fn new_secret() -> Result<Vec<u8>, Failure> {
+/// A random secret for a new cluster.
+///
+/// # Errors
+/// The system gives no randomness.
+pub fn new_secret() -> Result<Vec<u8>, Failure> {
     let mut bytes = [0; SECRET_BYTES];
     getrandom::fill(&mut bytes)
         .map_err(|error| Failure::new(format!("The system gives no randomness: {error}.")))?;

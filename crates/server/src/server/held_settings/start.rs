@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder_acl::Users;
-use larder_settings::{Key, Kind, Stored};
+use larder_settings::{Key, Kind, Secret, Stored};
 
 use super::{COMPARING, Origins, State, conflicts, options, users};
+use crate::config::rewrite::replace_file;
 use crate::config::{self, Config, RawConfig, StoredSettings};
 use crate::server::Server;
 use crate::server::users::is_open;
@@ -65,6 +66,20 @@ pub fn read(raw: &RawConfig, files: Config) -> Result<Starting, String> {
         }
     }
     Ok(Starting { origins, state, config })
+}
+
+/// Gives a node that has not started yet the secret of its new cluster, unless one is configured.
+///
+/// # Errors
+/// If the settings file cannot be written.
+pub fn store_secret(config: &Config, secret: &[u8]) -> Result<(), String> {
+    if !config.cluster_secret.is_empty() {
+        return Ok(());
+    }
+    let path = Path::new(&config.dir).join(file_of(config));
+    let stored = Stored { secret: Secret::new(secret), ..Stored::default() };
+    replace_file(&path, |_| Ok(stored.encode()))
+        .map_err(|error| format!("Can't write {}: {error}", path.display()))
 }
 
 /// Nodes that share a folder have different cluster configuration files, and need different settings files too.
