@@ -155,6 +155,16 @@ groups:
           summary: "More than 1 % of the commands on {{ $labels.instance }} run longer than 10 ms."
           description: "SLOWLOG GET and the status page show which."
 
+      - alert: LarderBackupOld
+        # For daily backups. A node that has missed a backup reports an older one, or 0, so the newest time counts.
+        expr: time() - max by (job) (redis_backup_last_time_seconds{job=~"larder.*"} > 0) > 26 * 3600
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last backup of {{ $labels.job }} is more than 26 hours old."
+          description: "The log of the timer or the CronJob shows why."
+
       - alert: LarderCertificateExpiring
         expr: redis_tls_cert_expires_in_seconds{job=~"larder.*"} < 14 * 86400
         for: 1h

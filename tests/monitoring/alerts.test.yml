@@ -41,6 +41,23 @@ tests:
           - exp_labels: { severity: warning, job: larder, instance: a }
             exp_annotations: { summary: a uses 95% of maxmemory and does not evict. }
 
+  - name: the newest backup that any node knows of counts, and a cluster without backups raises no alert
+    interval: 1m
+    input_series:
+      - { series: 'redis_backup_last_time_seconds{job="larder", instance="a"}', values: 1+0x1800 }
+      - { series: 'redis_backup_last_time_seconds{job="larder", instance="b"}', values: 7200+0x1800 }
+      - { series: 'redis_backup_last_time_seconds{job="larder-none", instance="c"}', values: 0+0x1800 }
+    alert_rule_test:
+      - eval_time: 27h
+        alertname: LarderBackupOld
+      - eval_time: 29h
+        alertname: LarderBackupOld
+        exp_alerts:
+          - exp_labels: { severity: warning, job: larder }
+            exp_annotations:
+              summary: The last backup of larder is more than 26 hours old.
+              description: The log of the timer or the CronJob shows why.
+
   - name: one node that is cut off does not count as the cluster being down
     interval: 1m
     input_series:

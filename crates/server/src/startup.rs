@@ -100,6 +100,7 @@ fn run(
     if !memcached.as_ref().is_some_and(AsMemcached::is_pure_cache) {
         leftovers::remove(Path::new("."), &server.config().dbfilename);
         warn_unless_writable(&server.config().dir);
+        server.durability.last_backup.load(&server.config().dbfilename);
     }
     let snapshot_limit = server.budget.limit.load(Ordering::Relaxed) as u64;
     if let Some(advice) = memory_limit::advice(server.config().maxmemory, snapshot_limit) {

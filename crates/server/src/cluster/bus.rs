@@ -384,6 +384,8 @@ impl Bus {
             Action::DeleteAll => slots::delete_all(&*server),
             Action::LeaveRegion => {
                 server.exclusively(|_| crate::durability::region_state::leave(&*server));
+                // Only a reset leaves the region, and with it the cluster that was backed up.
+                server.durability().last_backup.forget(&server.config().dbfilename);
                 held_settings::observe(&*server);
                 server.discard_settings();
             }

@@ -1,5 +1,5 @@
-//! SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF: the commands around the files of the data. How they are written, `durability`
-//! knows.
+//! SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF, BACKUP.RECORD: the commands around the files of the data. How they are written,
+//! `durability` knows.
 
 use larder_commands::rules::Rules;
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
@@ -7,12 +7,25 @@ use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::durability::save;
 use crate::durability::save_state::SaveError;
+use crate::system::clock::now;
 
 const BASE: Draft = Command { ..Command::control(Group::Server) };
 const RARE: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
 
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[
+    ControlCommand::new(
+        Command {
+            name: "backup.record",
+            arity: 2,
+            since: "0.2.0",
+            flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+            summary: "Records that a complete backup began so many seconds ago, for INFO and the metrics.",
+            usage: "seconds",
+            ..BASE.with(Rules::LOCAL)
+        },
+        record_backup,
+    ),
     ControlCommand::new(
         Command {
             name: "bgrewriteaof",
@@ -127,6 +140,21 @@ fn save_command(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandE
             let (dir, file) = (&config.dir, &config.dbfilename);
             CommandError::new(format!("ERR The data can't be saved to {dir}/{file}: {other}"))
         }
+    })?;
+    call.reply().ok();
+    Ok(())
+}
+
+fn record_backup(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let (server, age_s, now_s) = (call.runner.server, args.i64(1)?, now().0 / 1000);
+    if !(0..now_s).contains(&age_s) {
+        return Err(CommandError::text("ERR the age of the backup is out of range"));
+    }
+    let saved = server.durability.last_backup.record(now_s - age_s, &server.config().dbfilename);
+    saved.map_err(|error| {
+        CommandError::new(format!(
+            "ERR the time is kept only until a restart, because dir cannot be written: {error}"
+        ))
     })?;
     call.reply().ok();
     Ok(())

@@ -10,6 +10,7 @@ use larder_engine::restrictions::Restrictions;
 
 use super::aof_state::{Aof, LAG_BYTES_MAX};
 use super::gate::CommitGate;
+use super::last_backup::LastBackup;
 use super::point::Point;
 use super::progress::Progress;
 use super::save_state::Saves;
@@ -21,6 +22,8 @@ use crate::system::clock::now;
 pub struct Durability {
     /// How saving to disk stands.
     pub saves: Saves,
+    /// When the last backup was taken.
+    pub last_backup: LastBackup,
     /// How far the loading is.
     pub load_progress: Progress,
     /// The append-only file, which is written from the journal.
@@ -34,6 +37,7 @@ impl Durability {
     pub fn new(restrictions: &Restrictions) -> Durability {
         Durability {
             saves: Saves::new(now().0 / 1000, restrictions.clone()),
+            last_backup: LastBackup::default(),
             load_progress: Progress::default(),
             aof: Aof::default(),
             gate: CommitGate::new(restrictions.clone()),

@@ -13,6 +13,7 @@ pub mod databases;
 pub mod files;
 pub mod gate;
 pub mod host;
+pub mod last_backup;
 pub mod leftovers;
 mod pace;
 pub mod point;

@@ -8,6 +8,7 @@ use crate::observe::metric::Metric;
 use crate::observe::metric::Unit::{Bytes, Flag, Number, Percentage, Seconds};
 use crate::observe::metric::Value::{self, Absent, Count, Decimal, Signed, Word};
 use crate::observe::snapshot::Snapshot;
+use crate::system::clock::now;
 use crate::telemetry::snapshot_memory::SnapshotMemory;
 
 fn running_save(snapshot: &Snapshot<'_>) -> [usize; 2] {
@@ -106,6 +107,21 @@ pub const PERSISTENCE: &[Metric] = &[
         Seconds,
         "When the data was saved last; the start, if never.",
         |s| Signed(s.server.durability.saves.last().at_s),
+    ),
+    Metric::gauge(
+        "backup_last_time",
+        Seconds,
+        "When the last complete backup of the cluster began; 0 if this node knows of none.",
+        |s| Signed(s.server.durability.last_backup.time().unwrap_or(0)),
+    ),
+    Metric::gauge(
+        "backup_age_seconds",
+        Seconds,
+        "The time since the last complete backup of the cluster began, if this node knows of one.",
+        |s| {
+            let time = s.server.durability.last_backup.time();
+            time.map_or(Absent, |at_s| Signed((now().0 / 1000 - at_s).max(0)))
+        },
     ),
     Metric::text("rdb_last_bgsave_status", "The result of the last save: ok or err.", |s| {
         Word(if s.server.durability.saves.last().ok { "ok" } else { "err" })

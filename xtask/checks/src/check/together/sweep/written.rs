@@ -29,6 +29,7 @@ const LINES: &[(&str, Check, &str)] = &[
     ("acl|save", Answered, "ACL SAVE"),
     ("acl|setuser", Success, "ACL SETUSER other on ~other:* +get"),
     ("auth", Success, "AUTH default $PASSWORD"),
+    ("backup.record", Success, "BACKUP.RECORD 0"),
     ("bgrewriteaof", Answered, "BGREWRITEAOF"),
     ("bgsave", Answered, "BGSAVE ; BGSAVE SCHEDULE ; BGSAVE CANCEL"),
     ("client|caching", Exact, "CLIENT TRACKING ON OPTIN ; CLIENT CACHING YES ; GET $K0"),
