@@ -122,6 +122,14 @@ pub fn libfaketime() -> Result<PathBuf> {
         .context("install libfaketime (Debian: libfaketime), or set LIBFAKETIME to its path")
 }
 
+/// The program of SeaweedFS, from `LARDER_SEAWEEDFS` or as the long tier has fetched it.
+pub fn seaweedfs() -> Result<PathBuf> {
+    let named = std::env::var_os("LARDER_SEAWEEDFS").map(PathBuf::from);
+    named
+        .or_else(|| Some(tool_folder("seaweedfs").join("bin/weed")).filter(|path| path.exists()))
+        .context("SeaweedFS is missing: `cargo xtask long object-store` fetches it")
+}
+
 /// The folder with the Node clients and their scripts.
 pub fn node_clients() -> Result<PathBuf> {
     node("clients/node", &root().join("tests/clients/node"))

@@ -184,8 +184,9 @@ fn debian(program: &Program, target: &Path) -> Result<String> {
     run_program(Command::new("gzip").arg("-9n").arg(staged.join("usr/share/man/man1/larder.1")))?;
     configure(program, &staged, &["dir /var/lib/larder"])?;
     let own = root().join("packaging");
-    let unit = fs::read(own.join("larder.service"))?;
-    put(&staged, "usr/lib/systemd/system/larder.service", &unit, 0o644)?;
+    for name in ["larder.service", "larder-backup.service", "larder-backup.timer"] {
+        put(&staged, &format!("usr/lib/systemd/system/{name}"), &fs::read(own.join(name))?, 0o644)?;
+    }
     licences(&staged)?;
     for script in ["postinst", "prerm", "postrm"] {
         let text = fs::read(own.join("debian").join(script))?;

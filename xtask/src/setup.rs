@@ -54,6 +54,8 @@ pub enum Need {
     Prometheus,
     /// The browser that shows the status page.
     Chromium,
+    /// An S3-compatible store for backups.
+    SeaweedFs,
 }
 
 /// The needs that cannot be met on this machine, each with the reason.
@@ -130,6 +132,10 @@ impl Need {
             Need::Chromium => {
                 require(&[(&["chromium", "--version"], "Chromium (Debian: chromium)")])
             }
+            Need::SeaweedFs if foreign::seaweedfs().is_ok() => Ok(()),
+            // An exact release, because its command line changes.
+            Need::SeaweedFs => conda("seaweedfs=4.18", &tool_folder("seaweedfs"))
+                .context("set LARDER_SEAWEEDFS to the path of `weed`"),
             Need::CargoDeny if works(&["cargo", "deny", "--version"]) => Ok(()),
             // Compiling it takes minutes, so a built one comes first.
             Need::CargoDeny => conda("cargo-deny", &tool_folder("cargo-deny")).or_else(|_| {
@@ -153,6 +159,7 @@ impl fmt::Display for Need {
             Need::CargoDeny => out.write_str("cargo-deny"),
             Need::Prometheus => out.write_str("Prometheus"),
             Need::Chromium => out.write_str("Chromium"),
+            Need::SeaweedFs => out.write_str("SeaweedFS"),
         }
     }
 }

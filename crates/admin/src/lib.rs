@@ -4,7 +4,7 @@
 //! - [`Survey`]: the state of a whole cluster, found from any one address by [`Pool::survey`].
 //! - [`plan`]: the steps that lead from one layout to another, without I/O.
 //! - [`operation`]: the commands that confirm and take such steps.
-//! - [`backup`] and [`restore`]: the two commands that move all data between a cluster and files.
+//! - [`backup`] and [`restore`]: the two commands that move all data between a cluster and a folder or a bucket.
 //! - [`regions`]: the commands that join servers and clusters into active-active regions.
 
 pub mod backup;

@@ -4,6 +4,7 @@ use larder_cluster::layout::{Finding, Layout, Node};
 use larder_cluster::{NodeId, SlotSet};
 use serde::{Serialize, Serializer};
 
+use crate::backup::age;
 use crate::info::Info;
 use crate::survey::Survey;
 
@@ -12,6 +13,7 @@ struct Report<'a> {
     verdict: &'static str,
     mode: &'static str,
     no_loss: bool,
+    backup_age_seconds: Option<u64>,
     findings: Vec<FindingReport>,
     nodes: Vec<NodeReport<'a>>,
     moves: Vec<MoveReport<'a>>,
@@ -70,6 +72,7 @@ impl Serialize for Survey {
             verdict: layout.verdict().name(),
             mode: if layout.is_standalone { "standalone" } else { "cluster" },
             no_loss: layout.is_no_loss,
+            backup_age_seconds: age::seconds(self),
             findings: layout.findings().iter().map(|found| finding(layout, found)).collect(),
             nodes: layout.nodes.iter().map(|member| node(self, member)).collect(),
             moves: moves.collect(),

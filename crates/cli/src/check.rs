@@ -1,32 +1,43 @@
-//! `larder check FILE`: verifies an RDB file, a log, a manifest or a configuration, and with `--fix` cuts the torn tail of a
-//! log. Opens the files; what is in them is for `persist` and for the server's configuration to know.
+//! `larder check FILE`: verifies an RDB file, a log, a manifest, a configuration or a backup, and with `--fix` cuts the torn tail
+//! of a log. Opens the files; what is in them is for `persist`, `admin` and the server's configuration to know.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
+use larder_admin::backup::{Place, manifest};
+use larder_admin::restore;
 use larder_persist::check::{CheckError, Summary, check};
 use larder_server::config::{RawConfig, meant, text};
 use larder_server::control::table::catalog;
 use larder_server::server::acl_file;
 use larder_server::startup::{registry, rehearsal};
 
+use crate::cluster::console;
+
 const BUFFER_BYTES: usize = 256 << 10;
+const NOT_FIXED: &str = "nothing was changed: only the torn tail of a log can be cut";
+/// The longest silence of a store.
+const STORE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(clap::Args)]
 pub struct Arguments {
     /// Cut off the incomplete tail of an append-only file
     #[arg(long)]
     fix: bool,
-    /// The file to verify
+    /// The file to verify; or a backup, as a folder or s3://BUCKET/PATH
     file: PathBuf,
 }
 
 /// Verifies the file, and says where it breaks.
 pub fn run(arguments: &Arguments) -> ExitCode {
     let path = &arguments.file;
+    if let Some(folder) = backup_folder(path) {
+        return verify_backup(folder, arguments.fix);
+    }
     if is_configuration(path) {
         return verify_configuration(path);
     }
@@ -53,6 +64,41 @@ fn verify(path: &Path) -> Result<Summary, CheckError> {
     rehearsal::with(crate::memory_probe(), |rehearsal| {
         check(source, &mut |name| open(&beside(path, name)), rehearsal)
     })
+}
+
+/// The folder or URL of the backup that a path stands for, if it does.
+fn backup_folder(path: &Path) -> Option<&Path> {
+    if path.is_dir() {
+        Some(path)
+    } else if path.ends_with(manifest::FILE_NAME) {
+        path.parent().filter(|folder| !folder.as_os_str().is_empty()).or(Some(Path::new(".")))
+    } else {
+        Place::is_url(path).then_some(path)
+    }
+}
+
+fn verify_backup(folder: &Path, fix: bool) -> ExitCode {
+    let mut operator = console::operator(false);
+    let verified = Place::parse(folder, STORE_TIMEOUT).and_then(|place| {
+        restore::verify(&place, &mut |text| operator.progress(text)).map_err(|failure| {
+            let failure = failure.or_advise("Name a sound backup, or a single file.");
+            format!("{failure}\n{}", failure.advice())
+        })
+    });
+    drop(operator);
+    match verified {
+        Ok(report) => {
+            console::say(&report);
+            ExitCode::SUCCESS
+        }
+        Err(reason) => {
+            eprintln!("{}", console::printable(&reason));
+            if fix {
+                eprintln!("{NOT_FIXED}");
+            }
+            ExitCode::from(1)
+        }
+    }
 }
 
 /// Whether it is a redis.conf, by its name or by its first line that is no comment.
@@ -114,7 +160,7 @@ fn beside(path: &Path, name: &[u8]) -> PathBuf {
 fn refused(path: &Path, error: &CheckError, fix: bool) -> ExitCode {
     let Some((name, len)) = error.cut() else {
         if fix {
-            eprintln!("nothing was changed: only the torn tail of a log can be cut");
+            eprintln!("{NOT_FIXED}");
         }
         return ExitCode::from(1);
     };

@@ -61,7 +61,7 @@ enum Action {
     Config(settings::Config),
     /// Change a password on all nodes without interrupting replication
     RotatePassword(settings::RotatePassword),
-    /// Save a snapshot of each shard in a folder, from replicas where possible
+    /// Save a snapshot of each shard in a folder or an S3 bucket, from replicas where possible
     Backup(backup::Backup),
     /// Write a backup or plain RDB files into a cluster of any shape, or into a single server
     Restore(backup::Restore),

@@ -31,7 +31,7 @@ enum Command {
     Cli(cli::Arguments),
     /// Show what a server or a whole cluster is doing
     Top(top::Arguments),
-    /// Verify an RDB file, an append-only file, its manifest or a configuration file
+    /// Verify an RDB file, an append-only file, its manifest, a configuration file or a backup
     Check(check::Arguments),
     /// Create a CA and certificates for trying out TLS
     TlsInit(tls_init::Arguments),

@@ -43,6 +43,7 @@ fn main() -> Result<()> {
         "flips" => check::flips::run(args),
         "manifests" => check::manifests::run(args),
         "monitoring" => check::monitoring::run(args),
+        "object-store" => check::object_store::run(args),
         "operate" => check::operate::run(args),
         "forwarding" => check::forwarding::run(args),
         "partitions" => check::partitions::run(args),

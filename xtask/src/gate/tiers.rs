@@ -172,6 +172,7 @@ pub const LONG: Tier = Tier {
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --seed 2")]),
         step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
         step("manifests", &[Need::Namespaces], &[Check("manifests")]),
+        step("object-store", &[Need::SeaweedFs], &[Check("object-store --megabytes 40|200")]),
         step("counting", &[], &[Check("counting --kills 10|20")]),
         step("flips", &[], &[Check("flips --kilobytes 16|64")]),
         step("prometheus", &[Node, Need::Prometheus], &[Check("monitoring prometheus")]),

@@ -1,9 +1,7 @@
-//! The files of a backup: the lock on their folder, their checksums, and the keys and functions in them. It must never know
-//! servers.
+//! The snapshots of a backup: their checksums, and the keys and functions in them. It must never know servers.
 
-use std::fs::{self, File, TryLockError};
-use std::io::{self, BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use larder_base::Slot;
 use larder_cluster::SlotSet;
@@ -12,12 +10,24 @@ use larder_persist::rdb::{Entry, Item, Reader};
 use larder_store::{DbIndex, Thresholds};
 use sha2::{Digest, Sha256};
 
-const BUFFER_BYTES: usize = 256 << 10;
+use super::place::Place;
+use crate::operation::Failure;
+
+pub const BUFFER_BYTES: usize = 256 << 10;
 
 /// An RDB file, and the slots whose keys count in it.
 pub struct Snapshot {
-    pub path: PathBuf,
+    pub file: Place,
     pub slots: SlotSet,
+    /// A plain RDB file has none.
+    pub checksum: Option<Checksum>,
+}
+
+/// The size of a file, and its SHA-256 checksum in hexadecimal.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Checksum {
+    pub bytes: u64,
+    pub sha256: String,
 }
 
 /// What a snapshot holds.
@@ -31,98 +41,133 @@ pub enum Content {
     AofBase,
 }
 
+/// Why a file was not read to its end.
+enum Stop {
+    Unreadable(String),
+    Visitor(Failure),
+}
+
 impl Snapshot {
-    /// Opens the file. Its checksum is verified when the iterator ends.
-    pub fn read(&self) -> Result<impl Iterator<Item = Result<Content, String>>, String> {
-        let named = |error: &dyn std::fmt::Display| format!("{}: {error}", self.path.display());
-        let file = File::open(&self.path).map_err(|error| named(&error))?;
-        let source = BufReader::with_capacity(BUFFER_BYTES, file);
-        let reader = Reader::new(source, &Thresholds::default()).map_err(|error| named(&error))?;
+    /// Reads the file as a stream. Its checksums are verified at the end, after `take` has seen all of it.
+    pub fn visit(&self, take: impl FnMut(Content) -> Result<(), Failure>) -> Result<(), Failure> {
+        let (file, count) = (&self.file, AtomicU64::new(0));
+        let mut source = Summed::new(file.open().map_err(|it| file.failure("read", &it))?, &count);
+        let unreadable =
+            match self.decode(BufReader::with_capacity(BUFFER_BYTES, &mut source), take) {
+                Ok(()) => None,
+                Err(Stop::Unreadable(reason)) => Some(reason),
+                Err(Stop::Visitor(failure)) => return Err(failure),
+            };
+        if self.checksum.is_some() && source.failure.is_none() {
+            // The checksum tells damage from a format that we cannot read. `source` keeps any error.
+            let _ = io::copy(&mut source, &mut io::sink());
+        }
+        if let Some(error) = &source.failure {
+            return Err(file.failure("read", error));
+        }
+        if self.checksum.as_ref().is_some_and(|expected| *expected != source.checksum()) {
+            let problem =
+                format!("{file} is damaged: its size or checksum is not the recorded one.");
+            return Err(Failure::new(problem).advise("Check the storage, and use another backup."));
+        }
+        unreadable.map_or(Ok(()), |reason| Err(Failure::new(format!("{file}: {reason}."))))
+    }
+
+    fn decode(
+        &self,
+        source: impl BufRead,
+        mut take: impl FnMut(Content) -> Result<(), Failure>,
+    ) -> Result<(), Stop> {
+        fn unreadable(error: impl ToString) -> Stop {
+            Stop::Unreadable(error.to_string())
+        }
+        let mut reader = Reader::new(source, &Thresholds::default()).map_err(unreadable)?;
         let (mut slots, mut is_region) = (self.slots.clone(), false);
-        Ok(items(reader).filter_map(move |item| match item {
-            Err(error) => Some(Err(named(&error))),
-            Ok(Item::Aux(name, value)) if halves::marks_base(&name, &value) => {
-                Some(Ok(Content::AofBase))
-            }
-            Ok(Item::Aux(name, _)) => {
-                is_region |= name == larder_regions::Settings::NOTE.as_bytes();
-                None
-            }
-            // A region keeps its stamps there. Restored keys are new writes, and get new ones.
-            Ok(Item::Entry(entry)) if is_region && entry.db == u64::from(DbIndex::SHADOW.0) => None,
-            Ok(Item::Entry(entry)) => {
-                slots.contains(Slot::of_key(&entry.key)).then_some(Ok(Content::Key(entry)))
-            }
-            Ok(Item::Function(source)) => Some(Ok(Content::Library(source))),
-            Ok(Item::ModuleAux(name)) => Some(Ok(Content::Module(name))),
-            Ok(Item::SlotImport { ranges, .. }) => {
-                // An unfinished import is a partial copy of another shard's keys.
-                let slot = |number| u16::try_from(number).unwrap_or(u16::MAX).min(16_383);
-                for (first, last) in ranges {
-                    slots = slots.difference(&SlotSet::of_range(slot(first)..=slot(last)));
+        while let Some(item) = reader.next_item().map_err(unreadable)? {
+            let content = match item {
+                Item::Aux(name, value) if halves::marks_base(&name, &value) => Content::AofBase,
+                Item::Aux(name, _) => {
+                    is_region |= name == larder_regions::Settings::NOTE.as_bytes();
+                    continue;
                 }
-                None
-            }
-            Ok(_) => None,
-        }))
+                // A region keeps its stamps there. Restored keys are new writes, and get new ones.
+                Item::Entry(entry) if is_region && entry.db == u64::from(DbIndex::SHADOW.0) => {
+                    continue;
+                }
+                Item::Entry(entry) if slots.contains(Slot::of_key(&entry.key)) => {
+                    Content::Key(entry)
+                }
+                Item::Function(source) => Content::Library(source),
+                Item::ModuleAux(name) => Content::Module(name),
+                Item::SlotImport { ranges, .. } => {
+                    // An unfinished import is a partial copy of another shard's keys.
+                    let slot = |number| u16::try_from(number).unwrap_or(u16::MAX).min(16_383);
+                    for (first, last) in ranges {
+                        slots = slots.difference(&SlotSet::of_range(slot(first)..=slot(last)));
+                    }
+                    continue;
+                }
+                _ => continue,
+            };
+            take(content).map_err(Stop::Visitor)?;
+        }
+        match halves::commands_follow(reader.into_source().map_err(unreadable)?)
+            .map_err(unreadable)?
+        {
+            true => Err(unreadable(format!("{}. {}", halves::COMMANDS_FOLLOW, halves::CURE))),
+            false => Ok(()),
+        }
     }
 }
 
-/// The items of a file. They end with an error if the file goes on with the commands of an AOF.
-fn items(reader: Reader<BufReader<File>>) -> impl Iterator<Item = Result<Item, String>> {
-    let mut reader = Some(reader);
-    let mut next = move || -> Result<Option<Item>, Box<dyn std::error::Error>> {
-        let Some(mut open) = reader.take() else { return Ok(None) };
-        if let Some(item) = open.next_item()? {
-            reader = Some(open);
-            return Ok(Some(item));
-        }
-        match halves::commands_follow(open.into_source()?)? {
-            true => Err(format!("{}. {}", halves::COMMANDS_FOLLOW, halves::CURE).into()),
-            false => Ok(None),
-        }
-    };
-    std::iter::from_fn(move || next().map_err(|error| error.to_string()).transpose())
+/// A reader or a writer that keeps the checksum of what has passed it.
+pub struct Summed<'a, T> {
+    pub inner: T,
+    sum: Sha256,
+    /// The number of bytes, where another thread can see it.
+    count: &'a AtomicU64,
+    /// The error of a read. A decoder would turn it into text, without its cure.
+    failure: Option<io::Error>,
 }
 
-/// The size of a file, and its SHA-256 checksum in hexadecimal.
-pub fn checksum(path: &Path) -> Result<(u64, String), String> {
-    let read = || -> io::Result<(u64, String)> {
-        let mut source = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
-        let (mut sum, mut bytes) = (Sha256::new(), 0);
-        while let part @ [_, ..] = source.fill_buf()? {
-            let count = part.len();
-            sum.update(part);
-            source.consume(count);
-            bytes += count as u64;
-        }
-        Ok((bytes, sum.finalize().iter().map(|byte| format!("{byte:02x}")).collect()))
-    };
-    read().map_err(|error| format!("{}: {error}", path.display()))
-}
+impl<'a, T> Summed<'a, T> {
+    pub fn new(inner: T, count: &'a AtomicU64) -> Summed<'a, T> {
+        count.store(0, Ordering::Relaxed);
+        Summed { inner, sum: Sha256::new(), count, failure: None }
+    }
 
-/// Locks a folder until the result is dropped. `try_lock` is that of [`File`] for writers, or the shared one for readers.
-pub fn lock(
-    folder: &Path,
-    try_lock: fn(&File) -> Result<(), TryLockError>,
-) -> Result<File, String> {
-    let handle = File::open(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-    match try_lock(&handle) {
-        Err(TryLockError::WouldBlock) => {
-            Err(format!("Another backup or restore is using {}", folder.display()))
-        }
-        // Some network file systems cannot lock a folder.
-        Ok(()) | Err(TryLockError::Error(_)) => Ok(handle),
+    pub fn checksum(&self) -> Checksum {
+        Checksum { bytes: self.count.load(Ordering::Relaxed), sha256: hex(self.sum.clone()) }
+    }
+
+    fn add(&mut self, bytes: &[u8], count: usize) -> usize {
+        self.sum.update(bytes.get(..count).unwrap_or(bytes));
+        self.count.fetch_add(count as u64, Ordering::Relaxed);
+        count
     }
 }
 
-/// The names in a folder, sorted.
-pub fn names_in(folder: &Path) -> Result<Vec<String>, String> {
-    let name =
-        |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
-    let names: io::Result<Vec<String>> =
-        fs::read_dir(folder).and_then(|entries| entries.map(name).collect());
-    let mut names = names.map_err(|error| format!("{}: {error}", folder.display()))?;
-    names.sort();
-    Ok(names)
+impl<T: Read> Read for Summed<'_, T> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self.inner.read(buffer) {
+            Ok(count) => Ok(self.add(buffer, count)),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(error),
+            Err(error) => Err(self.failure.insert(error).kind().into()),
+        }
+    }
+}
+
+impl<T: Write> Write for Summed<'_, T> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.inner.write(bytes).map(|count| self.add(bytes, count))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}
+
+/// A checksum in hexadecimal.
+pub fn hex(sum: Sha256) -> String {
+    sum.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,9 +1,15 @@
-//! The manifest of a backup: which files it has, which slots each of them stands for, and their checksums. It must never know
-//! files or servers.
+//! The manifest of a backup: which files it has, which slots each of them stands for, their checksums, and the users and options.
+//! It must never know files or servers.
+
+use std::collections::BTreeMap;
 
 use larder_base::Slot;
 use larder_cluster::SlotSet;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::counted;
+use super::files::hex;
 
 /// The name of the manifest in a backup's folder. A backup is complete once this file exists.
 pub const FILE_NAME: &str = "manifest.json";
@@ -19,6 +25,30 @@ pub struct Manifest {
     pub created_ms: i64,
     /// Together they have each slot once.
     pub shards: Vec<Shard>,
+    /// Backups of version 0.1 have none, and that version ignores them.
+    #[serde(default, flatten)]
+    pub settings: Settings,
+    /// The checksum of the settings, because no other file vouches for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    settings_sha256: Option<String>,
+}
+
+/// The users and the options of the source. Each is `None` if the source did not show them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// The rules of each user as ACL LIST shows them, so with hashes in place of passwords.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub users: Option<BTreeMap<String, String>>,
+    /// The values of the options that are neither secret nor a matter of one node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub options: Option<BTreeMap<String, String>>,
+}
+
+impl Settings {
+    fn checksum(&self) -> Option<String> {
+        let text = serde_json::to_vec(self).ok().filter(|_| *self != Settings::default())?;
+        Some(hex(Sha256::new_with_prefix(text)))
+    }
 }
 
 /// The snapshot of one shard.
@@ -41,8 +71,29 @@ pub struct Shard {
 impl Manifest {
     /// A manifest of the current version.
     #[must_use]
-    pub fn new(created_ms: i64, shards: Vec<Shard>) -> Manifest {
-        Manifest { format: FORMAT.to_owned(), version: VERSION, created_ms, shards }
+    pub fn new(created_ms: i64, shards: Vec<Shard>, settings: Settings) -> Manifest {
+        let (format, settings_sha256) = (FORMAT.to_owned(), settings.checksum());
+        Manifest { format, version: VERSION, created_ms, shards, settings, settings_sha256 }
+    }
+
+    /// The number of keys in all shards.
+    #[must_use]
+    pub fn keys(&self) -> u64 {
+        self.shards.iter().fold(0, |sum, shard| sum.saturating_add(shard.keys))
+    }
+
+    /// What the backup holds, in words.
+    #[must_use]
+    pub fn contents(&self) -> String {
+        let bytes = self.shards.iter().fold(0, |sum: u64, shard| sum.saturating_add(shard.bytes));
+        let count = |map: &Option<BTreeMap<_, _>>| map.as_ref().map_or(0, |map| map.len() as u64);
+        format!(
+            "{} in {}, {} and {}",
+            counted(self.keys(), "key"),
+            counted(bytes, "byte"),
+            counted(count(&self.settings.users), "user"),
+            counted(count(&self.settings.options), "option")
+        )
     }
 
     /// Reads and validates a manifest.
@@ -78,6 +129,9 @@ impl Manifest {
         if !manifest.shards.iter().all(|shard| is_shard_file(&shard.file)) {
             return Err("it is damaged: a shard has a wrong file name".to_owned());
         }
+        if manifest.settings_sha256 != manifest.settings.checksum() {
+            return Err("it is damaged: its users and options have a wrong checksum".to_owned());
+        }
         Ok(manifest)
     }
 
@@ -108,13 +162,15 @@ pub(crate) fn shard_file(created_ms: i64, number: usize) -> String {
     format!("shard-{created_ms}-{number}.rdb")
 }
 
+/// The time in a name that [`shard_file`] could have made.
+pub(crate) fn shard_time(name: &str) -> Option<i64> {
+    let (time, number) = name.strip_prefix("shard-")?.strip_suffix(".rdb")?.split_once('-')?;
+    time.parse().ok().filter(|_| time.len() >= 13 && number.parse::<u64>().is_ok())
+}
+
 /// Whether [`shard_file`] could have made this name.
 pub(crate) fn is_shard_file(name: &str) -> bool {
-    let numbers =
-        name.strip_prefix("shard-").and_then(|rest| rest.strip_suffix(".rdb")?.split_once('-'));
-    numbers.is_some_and(|(time, number)| {
-        time.len() >= 13 && [time, number].iter().all(|it| it.parse::<u64>().is_ok())
-    })
+    shard_time(name).is_some()
 }
 
 #[cfg(test)]
@@ -135,6 +191,10 @@ mod tests {
         Manifest::new(
             1_700_000_000_000,
             vec![shard(1, &[(0, 9), (20, 16_383)]), shard(2, &[(10, 19)])],
+            Settings {
+                users: Some([("app".to_owned(), "on ~app:* +get".to_owned())].into()),
+                options: Some([("maxmemory".to_owned(), "100".to_owned())].into()),
+            },
         )
     }
 
@@ -149,6 +209,8 @@ mod tests {
             ("[10,19]", "[10,20]", "each slot once"),
             ("16383", "16384", "each slot once"),
             ("\"shard-", "\"../shard-", "file name"),
+            ("+get", "+set", "wrong checksum"),
+            ("\"users", "\"usurs", "wrong checksum"),
         ] {
             let error = Manifest::parse(text.replace(right, wrong).as_bytes()).unwrap_err();
             assert!(error.contains(reason), "{wrong}: {error}");
@@ -157,10 +219,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_changed_byte_is_refused_or_leaves_the_slots_as_they_were(at: prop::sample::Index, byte: u8) {
+        fn a_changed_byte_is_refused_or_leaves_slots_and_settings_as_they_were(at: prop::sample::Index, byte: u8) {
             let mut text = sample().render().unwrap().into_bytes();
             *at.get_mut(&mut text) = byte;
             if let Ok(manifest) = Manifest::parse(&text) {
+                prop_assert_eq!(&manifest.settings, &sample().settings);
                 let slots = |manifest: Manifest| manifest.shards.iter().map(Shard::slot_set).collect::<Vec<_>>();
                 prop_assert!(slots(manifest) == slots(sample()));
             }

@@ -2,37 +2,39 @@
 //! version 0.1 do not. It must never know servers.
 
 use std::error::Error;
-use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter};
-use std::path::Path;
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 
 use larder_persist::rdb::{Item, Options, Reader, Writer};
 use larder_regions::Settings;
 use larder_store::{DbIndex, Payload, Thresholds};
 
-/// Rewrites the file as an ordinary one if it is a region's.
-pub fn strip_region(path: &Path) -> io::Result<()> {
-    let draft = path.with_extension("new");
-    let result = rewrite(path, &draft).map_err(io::Error::other);
-    if result.is_err() {
-        // It may not exist.
-        let _ = fs::remove_file(&draft);
+use super::files::BUFFER_BYTES;
+
+/// Enough for the first item of a region's snapshot, which holds its settings.
+const HEAD_BYTES: u64 = 1 << 20;
+
+/// Copies a snapshot, and makes it an ordinary one if it is a region's.
+pub fn copy(mut source: impl Read, sink: &mut impl Write) -> io::Result<()> {
+    let mut head = Vec::new();
+    source.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
+    // The caller reports a snapshot that is unreadable from the start.
+    let first = Reader::new(&*head, &Thresholds::default()).ok().map(|mut it| it.next_item());
+    let is_region =
+        matches!(first, Some(Ok(Some(Item::Aux(name, _)))) if name == Settings::NOTE.as_bytes());
+    let mut source = BufReader::with_capacity(BUFFER_BYTES, head.chain(source));
+    if is_region {
+        rewrite(&mut source, sink).map_err(io::Error::other)
+    } else {
+        io::copy(&mut source, sink).map(drop)
     }
-    result
 }
 
-fn rewrite(path: &Path, draft: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let source = BufReader::new(File::open(path)?);
-    // A region's file begins with its settings. The caller reports a file that is unreadable from the start.
-    let Ok(mut reader) = Reader::new(source, &Thresholds::default()) else { return Ok(()) };
-    let settings: Settings = match reader.next_item() {
-        Ok(Some(Item::Aux(name, text))) if name == Settings::NOTE.as_bytes() => {
-            String::from_utf8(text)?.parse()?
-        }
-        _ => return Ok(()),
-    };
+fn rewrite(source: impl BufRead, sink: impl Write) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let mut reader = Reader::new(source, &Thresholds::default())?;
+    let Some(Item::Aux(_, text)) = reader.next_item()? else { return Err("no settings".into()) };
+    let settings: Settings = String::from_utf8(text)?.parse()?;
     let options = Options { version: reader.version(), ..Options::default() };
-    let mut writer = Writer::new(BufWriter::new(super::create(draft)?), options)?;
+    let mut writer = Writer::new(BufWriter::new(sink), options)?;
     writer.aux(Settings::BACKUP_NOTE.as_bytes(), settings.origin().to_string().as_bytes())?;
     let shadow = u64::from(DbIndex::SHADOW.0);
     while let Some(item) = reader.next_item()? {
@@ -51,8 +53,7 @@ fn rewrite(path: &Path, draft: &Path) -> Result<(), Box<dyn Error + Send + Sync>
             _ => {}
         }
     }
-    writer.finish()?.into_inner()?.sync_all()?;
-    Ok(fs::rename(draft, path)?)
+    Ok(writer.finish()?.flush()?)
 }
 
 #[cfg(test)]
@@ -64,8 +65,7 @@ mod tests {
 
     #[test]
     fn the_file_of_a_region_keeps_its_keys_and_functions_and_nothing_else() {
-        let path = std::env::temp_dir().join(format!("larder-region-{}.rdb", std::process::id()));
-        let mut writer = Writer::new(File::create(&path).unwrap(), Options::default()).unwrap();
+        let mut writer = Writer::new(Vec::new(), Options::default()).unwrap();
         let settings = b"larder-regions 1\nself eu\nregion eu 0 1 h:1\nshared *\n";
         writer.aux(Settings::NOTE.as_bytes(), settings).unwrap();
         for name in [Settings::MARKS_NOTE, "redis-ver", "repl-id"] {
@@ -78,10 +78,9 @@ mod tests {
             let value = Payload::Boxed(ValueRef::Text(&text));
             writer.entry(b"key", Some(Millis(7)), None, &value).unwrap();
         }
-        writer.finish().unwrap();
-        strip_region(&path).unwrap();
+        let mut bytes = Vec::new();
+        copy(&*writer.finish().unwrap(), &mut bytes).unwrap();
 
-        let bytes = fs::read(&path).unwrap();
         let mut reader = Reader::new(&bytes[..], &Thresholds::default()).unwrap();
         let items = std::iter::from_fn(|| reader.next_item().unwrap());
         let shown = items.filter_map(|item| match item {
@@ -94,8 +93,8 @@ mod tests {
             shown.collect::<Vec<_>>().join(", "),
             "larder-unstamped, redis-ver, code, select 0, key until 7, select 3, key until 7"
         );
-        strip_region(&path).unwrap();
-        assert_eq!(fs::read(&path).unwrap(), bytes, "an ordinary file stays as it is");
-        fs::remove_file(path).unwrap();
+        let mut again = Vec::new();
+        copy(&*bytes, &mut again).unwrap();
+        assert_eq!(again, bytes, "an ordinary file stays as it is");
     }
 }

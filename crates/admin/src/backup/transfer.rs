@@ -1,14 +1,14 @@
 //! Fetches a snapshot from a server the way that a replica does. It must never know files or the format of the snapshot.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read};
 
 use larder_remote::{Cause, Connection, Error};
 
+use super::files::BUFFER_BYTES;
 use crate::info::Info;
 
 /// Longer than any line that precedes a snapshot.
 const LINE_BYTES_MAX: u64 = 1024;
-const BUFFER_BYTES: usize = 256 << 10;
 
 /// A point in a primary's stream of writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,26 +30,26 @@ impl Position {
     }
 }
 
-/// Why a transfer failed.
-#[derive(Debug)]
-pub enum Broken {
-    /// Another node may do better.
-    Server(Error),
-    Sink(io::Error),
+/// A snapshot that is arriving. Reading it ends where the snapshot ends.
+pub struct Incoming<R> {
+    /// The position that the snapshot shows.
+    pub position: Position,
+    /// Why a read has failed, if the server was the cause.
+    pub failure: Option<Cause>,
+    source: R,
+    /// A snapshot is announced with its length, or with a random mark that follows it.
+    left: usize,
+    mark: Vec<u8>,
+    /// Bytes that have arrived, of which the first `given` have been read. The last ones may be the mark.
+    held: Vec<u8>,
+    given: usize,
 }
 
-impl From<Error> for Broken {
-    fn from(error: Error) -> Broken {
-        Broken::Server(error)
-    }
-}
-
-/// Writes a snapshot to `sink`, and returns the position that it shows. `info` is the server's.
-pub fn fetch(
+/// Asks a server for a snapshot. `info` is the server's.
+pub fn begin(
     mut connection: Connection,
     info: &Info,
-    sink: &mut impl Write,
-) -> Result<Position, Broken> {
+) -> Result<Incoming<BufReader<Connection>>, Error> {
     let mut options = vec![vec!["REPLCONF", "capa", "eof"], vec!["REPLCONF", "rdb-only", "1"]];
     if info.product().starts_with("Valkey") {
         // Valkey sends the TTLs of hash fields only to a replica that announces this version.
@@ -60,71 +60,72 @@ pub fn fetch(
     replies.into_iter().take(2).try_for_each(|reply| connection.checked(reply).map(drop))?;
     connection.send(&["PSYNC", "?", "-1"])?;
     let address = connection.address().clone();
-    receive(&mut BufReader::with_capacity(BUFFER_BYTES, connection), sink).map_err(
-        |stop| match stop {
-            Stop::Source(cause) => Broken::Server(Error { address, cause }),
-            Stop::Sink(error) => Broken::Sink(error),
-        },
-    )
+    Incoming::new(BufReader::with_capacity(BUFFER_BYTES, connection))
+        .map_err(|cause| Error { address, cause })
 }
 
-#[derive(Debug)]
-enum Stop {
-    Source(Cause),
-    Sink(io::Error),
-}
-
-impl From<io::Error> for Stop {
-    fn from(error: io::Error) -> Stop {
-        Stop::Source(error.into())
+impl<R: BufRead> Incoming<R> {
+    fn new(mut source: R) -> Result<Incoming<R>, Cause> {
+        let unexpected = |line: &str| Cause::Unexpected(line.escape_debug().to_string());
+        let line = next_line(&mut source)?;
+        let position = match line.split(' ').collect::<Vec<_>>().as_slice() {
+            ["+FULLRESYNC", history, offset] => Position {
+                history: (*history).to_owned(),
+                offset: offset.parse().map_err(|_| unexpected(&line))?,
+            },
+            _ => return Err(unexpected(&line)),
+        };
+        let line = next_line(&mut source)?;
+        let (left, mark) = match (line.strip_prefix("$EOF:"), line.strip_prefix('$')) {
+            (Some(mark), _) if !mark.is_empty() => (usize::MAX, mark.as_bytes().to_vec()),
+            (_, Some(length)) => (length.parse().map_err(|_| unexpected(&line))?, Vec::new()),
+            _ => return Err(unexpected(&line)),
+        };
+        Ok(Incoming { position, failure: None, source, left, mark, held: Vec::new(), given: 0 })
     }
-}
 
-fn receive(source: &mut impl BufRead, sink: &mut impl Write) -> Result<Position, Stop> {
-    let unexpected = |line: &str| Stop::Source(Cause::Unexpected(line.escape_debug().to_string()));
-    let line = next_line(source)?;
-    let position = match line.split(' ').collect::<Vec<_>>().as_slice() {
-        ["+FULLRESYNC", history, offset] => Position {
-            history: (*history).to_owned(),
-            offset: offset.parse().map_err(|_| unexpected(&line))?,
-        },
-        _ => return Err(unexpected(&line)),
-    };
-    // The snapshot is announced with its length, or with a random mark that follows it.
-    let line = next_line(source)?;
-    let (mut left, mark) = match (line.strip_prefix("$EOF:"), line.strip_prefix('$')) {
-        (Some(mark), _) if !mark.is_empty() => (usize::MAX, mark.as_bytes()),
-        (_, Some(length)) => (length.parse().map_err(|_| unexpected(&line))?, &[][..]),
-        _ => return Err(unexpected(&line)),
-    };
-    let mut held = Vec::new();
-    while left > 0 && (mark.is_empty() || held != mark) {
-        let part = source.fill_buf()?;
-        let part = part.get(..left).unwrap_or(part);
-        let count = part.len();
-        if count == 0 {
-            return Err(Stop::Source(Cause::Closed));
+    /// Waits for bytes that certainly belong to the snapshot. There are none at its end.
+    fn available(&mut self) -> Result<&[u8], Cause> {
+        while self.held.len() - self.given <= self.mark.len() {
+            self.held.drain(..std::mem::take(&mut self.given));
+            if self.left == 0 || (!self.mark.is_empty() && self.held == self.mark) {
+                return Ok(&[]);
+            }
+            let part = self.source.fill_buf()?;
+            let part = part.get(..self.left).unwrap_or(part);
+            let count = part.len();
+            if count == 0 {
+                return Err(Cause::Closed);
+            }
+            self.held.extend_from_slice(part);
+            self.source.consume(count);
+            self.left -= count;
         }
-        held.extend_from_slice(part);
-        source.consume(count);
-        left -= count;
-        let tail = held.split_off(held.len().saturating_sub(mark.len()));
-        sink.write_all(&held).map_err(Stop::Sink)?;
-        held = tail;
+        Ok(self.held.get(self.given..self.held.len() - self.mark.len()).unwrap_or_default())
     }
-    Ok(position)
+}
+
+impl<R: BufRead> Read for Incoming<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = match self.available() {
+            Ok(mut bytes) => bytes.read(buffer)?,
+            Err(cause) => return Err(io::Error::other(self.failure.insert(cause).to_string())),
+        };
+        self.given += count;
+        Ok(count)
+    }
 }
 
 /// A server sends empty lines while it prepares the snapshot.
-fn next_line(source: &mut impl BufRead) -> Result<String, Stop> {
+fn next_line(source: &mut impl BufRead) -> Result<String, Cause> {
     loop {
         let mut line = Vec::new();
         if source.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
-            return Err(Stop::Source(Cause::Closed));
+            return Err(Cause::Closed);
         }
         let line = String::from_utf8_lossy(line.trim_ascii()).into_owned();
         if let Some(error) = line.strip_prefix('-') {
-            return Err(Stop::Source(Cause::Reply(error.to_owned())));
+            return Err(Cause::Reply(error.to_owned()));
         }
         if !line.is_empty() {
             return Ok(line);
@@ -148,10 +149,13 @@ mod tests {
             let head = format!("\n+FULLRESYNC id 7\r\n\n\n${head}\r\n");
             let wire = [head.as_bytes(), &snapshot, mark.as_bytes()].concat();
             let mut sink = Vec::new();
-            let position = receive(&mut BufReader::with_capacity(piece, &*wire), &mut sink).unwrap();
+            let mut incoming = Incoming::new(BufReader::with_capacity(piece, &*wire)).unwrap();
+            incoming.read_to_end(&mut sink).unwrap();
+            let position = incoming.position;
             prop_assert_eq!((position.history.as_str(), position.offset, &sink), ("id", 7, &snapshot));
             let cut = &wire[..cut.index(wire.len())];
-            prop_assert!(snapshot.is_empty() || receive(&mut &*cut, &mut Vec::new()).is_err());
+            let is_whole = Incoming::new(cut).is_ok_and(|mut it| it.read_to_end(&mut sink).is_ok());
+            prop_assert!(snapshot.is_empty() || !is_whole);
         }
     }
 }

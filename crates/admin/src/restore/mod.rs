@@ -5,12 +5,13 @@
 
 mod checks;
 mod region;
+mod settings;
 mod source;
 mod values;
+mod verify;
 mod whole;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use larder_base::Slot;
 use larder_cluster::NodeId;
@@ -18,11 +19,12 @@ use larder_cluster::layout::{Address, Health};
 use larder_persist::rdb::Entry;
 use larder_remote::{Connection, Error};
 
-use crate::backup::{counted, now, stamp, total};
+use crate::backup::{Place, age, counted, now, stamp, total};
 use crate::info::Info;
 use crate::operation::{Failure, Outcome, Plan, Session, Task};
 use crate::survey::Survey;
 use source::Source;
+pub use verify::verify;
 
 /// The most keys and bytes that wait for one primary, besides the last key.
 const BATCH_KEYS: usize = 500;
@@ -41,20 +43,56 @@ pub enum Existing {
     Replace,
 }
 
+/// What a restore brings back.
+#[derive(Clone, Copy, Debug)]
+pub struct Wanted {
+    /// How to treat the target's data. `None` restores no keys and no functions.
+    pub data: Option<Existing>,
+    /// The users of the backup, with their limits.
+    pub users: bool,
+    /// The options of the backup.
+    pub options: bool,
+}
+
 /// Restores backups, folders of RDB files or single RDB files into a cluster or a standalone server.
 ///
 /// # Errors
 /// A file is damaged or the target is unfit, and nothing was written; or the target fails meanwhile.
 pub fn restore(
     session: &mut Session,
-    paths: &[PathBuf],
-    existing: Existing,
+    places: &[Place],
+    wanted: Wanted,
 ) -> Result<Outcome, Failure> {
     session.operator.progress("Verifying the files.");
-    let source = &Source::verify(paths, now()).map_err(|reason| {
-        Failure::new(format!("{reason}.")).advise("Name a sound backup, or sound RDB files.")
-    })?;
+    let source = match wanted.data {
+        Some(_) => Source::verify(places, now(), &mut |text| session.operator.progress(text)),
+        None => Source::without_data(places),
+    };
+    let source = &source.map_err(|it| it.or_advise("Name a sound backup, or sound RDB files."))?;
+    for backup in &source.backups {
+        let (folder, age) = (&backup.folder, age::of(&backup.manifest));
+        session.operator.note(&format!("The backup in {folder} is {age} old."));
+    }
     session.lock()?;
+    let mut plan = match wanted.data {
+        Some(existing) => plan_data(session, source, existing)?,
+        None => Plan::default(),
+    };
+    // After the keys, because the checks of the data hold for the target's present options.
+    let Plan { tasks, warnings } = settings::plan(session, source, wanted)?;
+    plan.tasks.extend(tasks);
+    plan.warnings.extend(warnings);
+    if plan.tasks.is_empty() {
+        plan.warnings.iter().for_each(|text| session.operator.note(&format!("Warning: {text}")));
+    }
+    session.execute(&plan)
+}
+
+fn plan_data<'a>(
+    session: &mut Session,
+    source: &'a Source,
+    existing: Existing,
+) -> Result<Plan<'a>, Failure> {
     stamp::await_steady(session)?;
     session.require_inspected(|_| true)?;
     let evictions = checks::require_fit(session, source, existing)?;
@@ -110,7 +148,7 @@ pub fn restore(
     }));
     let text = "Wait for the replicas, and check that no primary has changed meanwhile";
     plan.tasks.push(Task::new(text, move |session| confirm(session, &terms, evicted)));
-    session.execute(&plan)
+    Ok(plan)
 }
 
 /// Each shard's primary, with a text that changes when it restarts or is promoted again.

@@ -1,28 +1,33 @@
 //! What is to be restored: a backup or plain RDB files, verified from the first byte to the last. It must never know servers.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::fs::{self, File};
+use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
-use std::path::{Path, PathBuf};
 
 use larder_base::{Millis, Slot};
 use larder_cluster::SlotSet;
 use larder_persist::rdb::Entry;
 
 use super::{values, whole};
-use crate::backup::files::{self, Content, Snapshot};
+use crate::backup::files::{Checksum, Content, Snapshot};
 use crate::backup::manifest::{self, Manifest, Shard};
+use crate::backup::series::{self, State};
+use crate::backup::{Place, counted};
 use crate::memory::Amount;
 use crate::operation::Failure;
 
 /// The memory that a key takes besides its name and its value: the head of its record, and its place in a table.
 const KEY_OVERHEAD: usize = 48;
+/// Progress is reported after this many keys.
+const REPORT_KEYS: u64 = 4096;
 
 /// Verified files, and what a target must offer to hold them.
 pub struct Source {
     snapshots: Vec<Snapshot>,
     /// Keeps a new backup from replacing the files.
-    _locks: Vec<File>,
+    locks: Vec<File>,
+    /// The backups among the files.
+    pub backups: Vec<Backup>,
     /// The number of keys, with those that have expired.
     pub keys: u64,
     pub expired: u64,
@@ -37,21 +42,75 @@ pub struct Source {
     pub warnings: BTreeSet<String>,
 }
 
+/// A complete backup.
+pub struct Backup {
+    /// Where it is. For a series, this is the subfolder that was chosen.
+    pub folder: Place,
+    /// What it holds.
+    pub manifest: Manifest,
+}
+
+/// A file to read, with the number of its keys if a manifest states it.
+struct Listed {
+    snapshot: Snapshot,
+    keys: Option<u64>,
+}
+
+impl Listed {
+    fn plain(file: Place) -> Listed {
+        Listed { snapshot: Snapshot { file, slots: SlotSet::all(), checksum: None }, keys: None }
+    }
+
+    fn of(shard: &Shard, folder: &Place) -> Listed {
+        let checksum = Some(Checksum { bytes: shard.bytes, sha256: shard.sha256.clone() });
+        let snapshot =
+            Snapshot { file: folder.join(&shard.file), slots: shard.slot_set(), checksum };
+        Listed { snapshot, keys: Some(shard.keys) }
+    }
+}
+
 impl Source {
     /// Reads backups, folders of RDB files and single RDB files.
-    pub fn verify(paths: &[PathBuf], now: Millis) -> Result<Source, String> {
-        let (mut listed, mut locks) = (Vec::new(), Vec::new());
-        for path in paths {
-            if path.is_dir() {
-                locks.push(files::lock(path, File::try_lock_shared)?);
-                listed.extend(list(path)?);
-            } else {
-                listed.push((Snapshot { path: path.clone(), slots: SlotSet::all() }, None));
+    pub fn verify(
+        places: &[Place],
+        now: Millis,
+        progress: &mut dyn FnMut(&str),
+    ) -> Result<Source, Failure> {
+        let (mut source, listed) = Source::find(places)?;
+        let slots: usize = listed.iter().map(|file| file.snapshot.slots.len()).sum();
+        let mut seen = (slots > Slot::COUNT).then(SeenKeys::default);
+        for Listed { snapshot, keys } in listed {
+            let (file, before) = (&snapshot.file, source.keys);
+            if keys.is_none() {
+                whole::check_file(file)?;
             }
+            snapshot.visit(|content| {
+                if source.keys % REPORT_KEYS == 0 {
+                    progress(&format!("Verified {}.", counted(source.keys, "key")));
+                }
+                let scanned = source.scan(content, file, seen.as_mut(), now);
+                scanned.map_err(|reason| Failure::new(format!("{reason}.")))
+            })?;
+            if keys.is_some_and(|keys| keys != source.keys - before) {
+                let problem =
+                    format!("The manifest is damaged: {file} has another number of keys.");
+                return Err(Failure::new(problem));
+            }
+            source.snapshots.push(snapshot);
         }
+        Ok(source)
+    }
+
+    /// Reads only the manifests. The result has no keys and no functions.
+    pub fn without_data(places: &[Place]) -> Result<Source, Failure> {
+        Ok(Source::find(places)?.0)
+    }
+
+    fn find(places: &[Place]) -> Result<(Source, Vec<Listed>), Failure> {
         let mut source = Source {
             snapshots: Vec::new(),
-            _locks: locks,
+            locks: Vec::new(),
+            backups: Vec::new(),
             keys: 0,
             expired: 0,
             slot_bytes: vec![Amount::default(); Slot::COUNT],
@@ -61,25 +120,56 @@ impl Source {
             libraries: BTreeMap::new(),
             warnings: BTreeSet::new(),
         };
-        let slots: usize = listed.iter().map(|(snapshot, _)| snapshot.slots.len()).sum();
-        let mut seen = (slots > Slot::COUNT).then(SeenKeys::default);
-        for (snapshot, shard) in listed {
-            let (path, before) = (snapshot.path.display(), source.keys);
-            if let Some(Shard { bytes, sha256, .. }) = &shard
-                && files::checksum(&snapshot.path)? != (*bytes, sha256.clone())
-            {
-                return Err(format!(
-                    "{path} is damaged: its size or checksum is not that in the manifest"
-                ));
+        let mut listed = Vec::new();
+        for place in places {
+            match place.is_folder()? {
+                true => listed.extend(source.list(place)?),
+                false => listed.push(Listed::plain(place.clone())),
             }
-            whole::check_file(&snapshot.path)?;
-            source.scan(&snapshot, seen.as_mut(), now)?;
-            if shard.is_some_and(|shard| shard.keys != source.keys - before) {
-                return Err(format!("The manifest is damaged: {path} has another number of keys"));
-            }
-            source.snapshots.push(snapshot);
         }
-        Ok(source)
+        Ok((source, listed))
+    }
+
+    /// The snapshots of the newest complete backup in a folder, or else its plain RDB files.
+    fn list(&mut self, folder: &Place) -> Result<Vec<Listed>, Failure> {
+        self.locks.extend(folder.lock(File::try_lock_shared)?);
+        let names = folder.names()?;
+        let mut incomplete =
+            names.files.iter().any(|name| manifest::is_shard_file(name)).then(|| folder.clone());
+        for member in series::members(folder, &names)? {
+            match member.state()? {
+                State::Complete(manifest) => {
+                    let listed = manifest.shards.iter().map(|it| Listed::of(it, &member.folder));
+                    let listed = listed.collect();
+                    self.backups.push(Backup { folder: member.folder, manifest });
+                    return Ok(listed);
+                }
+                State::Incomplete => {
+                    let skipped = format!("The newer backup in {} is incomplete.", member.folder);
+                    self.warnings.insert(skipped);
+                    incomplete.get_or_insert(member.folder);
+                }
+                State::Empty => {}
+                // Older data must not take its place unasked.
+                State::Unknown(reason) => {
+                    let advice = "To use an older backup, name its folder.";
+                    return Err(series::unusable(&member.folder, &reason).advise(advice));
+                }
+            }
+        }
+        if let Some(folder) = incomplete {
+            return Err(Failure::new(format!(
+                "The backup in {folder} is incomplete: it has no {}. To restore what is there, name its RDB files.",
+                manifest::FILE_NAME
+            )));
+        }
+        whole::check_folder(folder, &names)?;
+        let plain = names.files.iter().filter(|name| name.ends_with(".rdb"));
+        let listed: Vec<_> = plain.map(|name| Listed::plain(folder.join(name))).collect();
+        if listed.is_empty() {
+            return Err(Failure::new(format!("{folder} holds neither a backup nor RDB files.")));
+        }
+        Ok(listed)
     }
 
     /// The number of files.
@@ -92,50 +182,46 @@ impl Source {
         &self,
         mut visit: impl FnMut(Entry) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        for snapshot in &self.snapshots {
-            for content in snapshot.read().map_err(Failure::new)? {
-                if let Content::Key(entry) = content.map_err(Failure::new)? {
-                    visit(entry)?;
-                }
-            }
-        }
-        Ok(())
+        self.snapshots.iter().try_for_each(|snapshot| {
+            snapshot.visit(|content| match content {
+                Content::Key(entry) => visit(entry),
+                _ => Ok(()),
+            })
+        })
     }
 
     fn scan(
         &mut self,
-        snapshot: &Snapshot,
+        content: Content,
+        path: &Place,
         mut seen: Option<&mut SeenKeys>,
         now: Millis,
     ) -> Result<(), String> {
-        let path = snapshot.path.display();
-        for content in snapshot.read()? {
-            match content? {
-                Content::Key(entry) if seen.as_mut().is_some_and(|seen| !seen.insert(&entry)) => {
-                    return Err(format!(
-                        "The key '{}' of {path} is in an earlier file too. Name one file for each shard, or restore the \
-                         files one after another with --merge",
-                        values::shown(&entry.key)
+        match content {
+            Content::Key(entry) if seen.as_mut().is_some_and(|seen| !seen.insert(&entry)) => {
+                return Err(format!(
+                    "The key '{}' of {path} is in an earlier file too. Name one file for each shard, or restore the \
+                     files one after another with --merge",
+                    values::shown(&entry.key)
+                ));
+            }
+            Content::Key(entry) => self.count(entry, now)?,
+            Content::Library(code) => {
+                let name =
+                    library_name(&code).ok_or(format!("{path} has a library without a name"))?;
+                if *self.libraries.entry(name.clone()).or_insert_with(|| code.clone()) != code {
+                    self.warnings.insert(format!(
+                        "The files differ in the library {name}; the first version is used."
                     ));
                 }
-                Content::Key(entry) => self.count(entry, now)?,
-                Content::Library(code) => {
-                    let name = library_name(&code)
-                        .ok_or(format!("{path} has a library without a name"))?;
-                    if *self.libraries.entry(name.clone()).or_insert_with(|| code.clone()) != code {
-                        self.warnings.insert(format!(
-                            "The files differ in the library {name}; the first version is used."
-                        ));
-                    }
-                }
-                Content::AofBase => {
-                    self.warnings.insert(format!(
+            }
+            Content::AofBase => {
+                self.warnings.insert(format!(
                         "{path} is the base of an append-only file. Writes that came after it are not in it."
                     ));
-                }
-                Content::Module(name) => {
-                    self.warnings.insert(format!("The data of the module {name} is left out."));
-                }
+            }
+            Content::Module(name) => {
+                self.warnings.insert(format!("The data of the module {name} is left out."));
             }
         }
         Ok(())
@@ -160,37 +246,6 @@ impl Source {
         }
         Ok(())
     }
-}
-
-/// The snapshots in a folder, with what the manifest says of them if there is one.
-fn list(folder: &Path) -> Result<Vec<(Snapshot, Option<Shard>)>, String> {
-    let names = files::names_in(folder)?;
-    if names.iter().any(|name| name == manifest::FILE_NAME) {
-        let path = folder.join(manifest::FILE_NAME);
-        let manifest = fs::read(&path)
-            .map_err(|error| error.to_string())
-            .and_then(|text| Manifest::parse(&text));
-        let manifest =
-            manifest.map_err(|reason| format!("Can't use {}: {reason}", path.display()))?;
-        let listed = |shard: Shard| {
-            (Snapshot { path: folder.join(&shard.file), slots: shard.slot_set() }, Some(shard))
-        };
-        return Ok(manifest.shards.into_iter().map(listed).collect());
-    }
-    if names.iter().any(|name| manifest::is_shard_file(name)) {
-        return Err(format!(
-            "The backup in {} is incomplete: it has no {}. To restore what is there, name its RDB files",
-            folder.display(),
-            manifest::FILE_NAME
-        ));
-    }
-    whole::check_folder(folder, &names)?;
-    let plain = |name: &String| (Snapshot { path: folder.join(name), slots: SlotSet::all() }, None);
-    let listed: Vec<_> = names.iter().filter(|name| name.ends_with(".rdb")).map(plain).collect();
-    if listed.is_empty() {
-        return Err(format!("{} holds neither a backup nor RDB files", folder.display()));
-    }
-    Ok(listed)
 }
 
 /// The name in the first line of a library, such as `#!lua name=shop`.

@@ -40,6 +40,12 @@ struct Console {
     shows_progress: bool,
 }
 
+/// The terminal or the log as the operator of a command.
+pub fn operator(says_yes: bool) -> Box<dyn Operator> {
+    let is_terminal = io::stdout().is_terminal();
+    Box::new(Console { says_yes, is_terminal, printed: Instant::now(), shows_progress: false })
+}
+
 /// The connections of one command.
 pub fn pool(access: Access) -> Pool {
     Pool::new(access, REQUEST_TIMEOUT)
@@ -77,18 +83,17 @@ pub fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
 }
 
 impl Conduct {
+    /// The longest wait for anything that makes no progress.
+    pub fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout.into())
+    }
+
     /// The options of a command, and the terminal as its operator.
     pub fn operator(&self) -> (Options, Box<dyn Operator>) {
-        let timeout = Duration::from_secs(self.timeout.into());
+        let timeout = self.timeout();
         let options =
             Options { dry_run: self.dry_run, timeout, key_by_key: false, saves_files: true };
-        let console = Console {
-            says_yes: self.yes,
-            is_terminal: io::stdout().is_terminal(),
-            printed: Instant::now(),
-            shows_progress: false,
-        };
-        (options, Box::new(console))
+        (options, operator(self.yes))
     }
 
     /// Runs a command against the cluster of `seed`, and reports how it ended.
@@ -169,7 +174,7 @@ pub fn say(text: &str) {
 }
 
 /// Names and error texts come from the nodes, and must not control the terminal.
-fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     text.replace(|it: char| it.is_control() && it != '\n', "?")
 }
 

@@ -4,6 +4,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use larder_admin::backup::age;
 use larder_admin::operation::Failure;
 use larder_admin::{Access, Address, Info, Pool, Survey};
 use larder_cluster::layout::{Node, Verdict, ranges_text};
@@ -53,6 +54,10 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>) -> ExitCode {
         say(&format!("{:#}", serde_json::json!(survey)));
     } else {
         say(&format!("{}\n{}", table(&survey), summary(&survey.layout)));
+        say(&match age::seconds(&survey) {
+            Some(seconds) => format!("The last backup is {} old.", age::text(seconds)),
+            None => "No backup is recorded.".to_owned(),
+        });
     }
     ExitCode::from(survey.layout.verdict().exit_code())
 }

@@ -10,6 +10,7 @@
 
 mod addresses;
 mod backup;
+mod backup_series;
 mod beside;
 mod cache_races;
 mod cache_waits;

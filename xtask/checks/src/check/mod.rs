@@ -19,6 +19,7 @@ pub mod installed;
 pub mod manifests;
 pub mod memcached;
 pub mod monitoring;
+pub mod object_store;
 pub mod operate;
 pub mod partitions;
 pub mod propagation;
