@@ -37,7 +37,7 @@ enum Command {
     Import(Box<import::ImportArguments>),
     /// Name the keys that differ between two servers or clusters
     Compare(Box<import::CompareArguments>),
-    /// Verify an RDB file, an append-only file, its manifest or a configuration file
+    /// Verify an RDB file, an append-only file, its manifest, a configuration file or a backup
     Check(check::Arguments),
     /// Create a CA and certificates for trying out TLS
     TlsInit(tls_init::Arguments),

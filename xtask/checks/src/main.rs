@@ -45,6 +45,7 @@ fn main() -> Result<()> {
         "import" => check::import::run(args),
         "manifests" => check::manifests::run(args),
         "monitoring" => check::monitoring::run(args),
+        "object-store" => check::object_store::run(args),
         "operate" => check::operate::run(args),
         "forwarding" => check::forwarding::run(args),
         "partitions" => check::partitions::run(args),

@@ -173,6 +173,7 @@ pub const LONG: Tier = Tier {
         step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
         step("import", &[REDIS_88, VALKEY_91, Need::Memcached], &[Check("import")]),
         step("manifests", &[Need::Namespaces], &[Check("manifests")]),
+        step("object-store", &[Need::SeaweedFs], &[Check("object-store --megabytes 40|200")]),
         step("counting", &[], &[Check("counting --kills 10|20")]),
         step("flips", &[], &[Check("flips --kilobytes 16|64")]),
         step("prometheus", &[Node, Need::Prometheus], &[Check("monitoring prometheus")]),

@@ -40,6 +40,11 @@ struct Console {
     shows_progress: bool,
 }
 
+/// The terminal or the log as the operator of a command.
+pub fn operator(says_yes: bool) -> Box<dyn Operator> {
+    Box::new(Console::new(says_yes))
+}
+
 /// The connections of one command.
 pub fn pool(access: Access) -> Pool {
     Pool::new(access, REQUEST_TIMEOUT)
@@ -77,12 +82,17 @@ pub fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
 }
 
 impl Conduct {
+    /// The longest wait for anything that makes no progress.
+    pub fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout.into())
+    }
+
     /// The options of a command, and the terminal as its operator.
     pub fn operator(&self) -> (Options, Box<dyn Operator>) {
-        let timeout = Duration::from_secs(self.timeout.into());
+        let timeout = self.timeout();
         let options =
             Options { dry_run: self.dry_run, timeout, key_by_key: false, saves_files: true };
-        (options, Box::new(Console::new(self.yes)))
+        (options, operator(self.yes))
     }
 
     /// Runs a command against the cluster of `seed`, and reports how it ended.

@@ -11,6 +11,7 @@
 mod address_forms;
 mod addresses;
 mod backup;
+mod backup_series;
 mod beside;
 mod cache_races;
 mod cache_waits;

@@ -21,6 +21,7 @@ pub mod key_prefixes;
 pub mod manifests;
 pub mod memcached;
 pub mod monitoring;
+pub mod object_store;
 pub mod operate;
 pub mod partitions;
 pub mod propagation;
