@@ -16,7 +16,7 @@ pub const SETTINGS: &[Metric] = &[
         |s| Text(state(s.server).into()),
     ),
     Metric::text("settings_digest", "Nodes with equal digests hold equal settings.", |s| {
-        Text(s.server.held_settings().state().stored.map.digest().to_string().into())
+        Text(s.server.held_settings().state().stored.map.digest().to_string())
     }),
     Metric::gauge(
         "settings_version",
