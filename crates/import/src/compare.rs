@@ -412,7 +412,7 @@ impl<'a> Readers<'a> {
     }
 
     /// The names that each node owns, with those of a slot together.
-    fn split(&self, mut names: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
+    fn by_owner(&self, mut names: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
         if !self.shape.is_cluster {
             return vec![names];
         }
@@ -429,7 +429,7 @@ impl<'a> Readers<'a> {
     }
 
     fn read(&mut self, db: u64, names: &[Vec<u8>], found: &mut Fingerprints) -> Result<()> {
-        for (names, node) in self.split(names.to_vec()).into_iter().zip(&mut self.nodes) {
+        for (names, node) in self.by_owner(names.to_vec()).into_iter().zip(&mut self.nodes) {
             let has_database = match node {
                 NodeReader::Redis(reader) => reader.has_database(db)?,
                 NodeReader::Memcached(_) => db == 0,
@@ -447,7 +447,7 @@ impl<'a> Readers<'a> {
 
     fn absent(&mut self, db: u64, names: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
         let mut absent = Vec::new();
-        for (names, node) in self.split(names).into_iter().zip(&mut self.nodes) {
+        for (names, node) in self.by_owner(names).into_iter().zip(&mut self.nodes) {
             absent.extend(match node {
                 NodeReader::Redis(reader) => reader.absent(db, names)?,
                 NodeReader::Memcached(items) if db == 0 => items.absent(names)?,

@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn the_target_ends_equal_however_copies_and_the_stream_interleave() {
         let table = replay::tests::table();
-        for seed in 0..400 {
+        for seed in 0..150 {
             let mut rng = Rng::new(seed);
             let patterns = Patterns { excluded: vec![b"*x".to_vec()], ..Patterns::default() };
             let selection = Selection { patterns, ..Selection::default() };

@@ -7,7 +7,7 @@
 //! | Job | Modules | I/O |
 //! |---|---|---|
 //! | Decide | `plan`, `selection`, `replay`, `ledger`, `changes`, `activity`, `piece`, `fingerprint` | None |
-//! | Read | `side`, `wire`, `walk`, `reader`, `pages`, `groups`, `unpack`, `feed`, `memcached` | Blocking |
+//! | Read | `side`, `wire`, `walk`, `reader`, `pages`, `groups`, `unpack`, `spool`, `feed`, `memcached` | Blocking |
 //! | Write | `writer`, `copier`, `functions` | Blocking |
 //! | Run | `inspect`, `resume`, `run`, `supervisor`, `worker`, `scanning`, `replica`, `compare` | A thread for each shard of the source |
 //!
@@ -35,6 +35,7 @@ mod run;
 mod scanning;
 mod selection;
 mod side;
+mod spool;
 mod stop;
 mod supervisor;
 mod unpack;

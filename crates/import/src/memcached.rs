@@ -12,6 +12,7 @@ use crate::copier::Copier;
 use crate::piece::{KeyRef, Piece, Sink, Whole};
 use crate::selection::Selection;
 use crate::side::{self, DATA_TIMEOUT, Endpoint};
+use crate::spool::Spool;
 use crate::stop::{Result, Stop};
 use crate::walk::Page;
 use crate::wire::Wire;
@@ -87,53 +88,73 @@ pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
 
 /// The keys that the crawler lists.
 pub struct Listing {
-    wire: Wire,
     selection: Selection,
-    /// `None` after the end.
-    line: Option<Vec<u8>>,
+    /// Pages of lines.
+    pages: Spool,
 }
 
 impl Listing {
+    /// Receives the whole listing at once. The crawler holds an item's lock while it waits for a slow reader, which would stall
+    /// the server for all its clients.
     pub fn open(endpoint: &Endpoint, selection: &Selection) -> Result<Listing> {
-        let (mut wire, begun) = (open(endpoint)?, Instant::now());
+        let (mut wire, mut pages) = (open(endpoint)?, Spool::default());
+        let first = Listing::request(&mut wire)?;
+        let (mut line, mut page, mut count) = (first.as_slice(), Vec::new(), 0);
+        while line != b"END" {
+            if !line.starts_with(b"key=") {
+                return Err(Stop::Gap(format!(
+                    "memcached broke off its listing: {}",
+                    line.escape_ascii()
+                )));
+            }
+            page.extend_from_slice(line.split(|byte| *byte == b' ').next().unwrap_or(line));
+            page.push(b'\n');
+            count += 1;
+            if count % PAGE_KEYS == 0 {
+                pages.push(&std::mem::take(&mut page))?;
+            }
+            line = wire.line()?.0;
+        }
+        pages.push(&page)?;
+        Ok(Listing { selection: selection.clone(), pages })
+    }
+
+    /// Returns the first line of the listing.
+    fn request(wire: &mut Wire) -> Result<Vec<u8>> {
         // A walk of the LRU lists misses items that move between them, so the walk of the hash table is preferred.
-        let mut order = "hash";
+        let (mut order, begun) = ("hash", Instant::now());
         loop {
-            let line = ask(&mut wire, &format!("lru_crawler metadump {order}"))?;
+            let line = ask(wire, &format!("lru_crawler metadump {order}"))?;
             if line == b"END" || line.starts_with(b"key=") {
-                return Ok(Listing { wire, selection: selection.clone(), line: Some(line) });
+                return Ok(line);
             } else if line.starts_with(b"BUSY") && begun.elapsed() < DATA_TIMEOUT {
                 std::thread::sleep(Duration::from_millis(100));
             } else if std::mem::replace(&mut order, "all") == "all" {
-                let problem = format!(
-                    "{} does not list its items: {}",
-                    endpoint.address,
+                let address = wire.connection.address();
+                return Err(Failure::new(format!(
+                    "{address} does not list its items: {}",
                     line.escape_ascii()
-                );
-                return Err(Failure::new(problem)
-                    .advise("Start memcached without -X and without -o no_lru_crawler.")
-                    .into());
+                ))
+                .advise("Start memcached without -X and without -o no_lru_crawler.")
+                .into());
             }
         }
     }
 
     pub fn next_page(&mut self) -> Result<Option<Page>> {
+        let Some(lines) = self.pages.pop()? else { return Ok(None) };
         let mut keys = Vec::new();
-        for _ in 0..PAGE_KEYS {
-            let Some(line) = self.line.take().filter(|line| line != b"END") else { break };
-            let key = parse_listed_key(&line);
-            let key = key.ok_or_else(|| {
-                Stop::Gap(format!("memcached broke off its listing: {}", line.escape_ascii()))
-            })?;
+        for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+            let key = parse_listed_key(line)
+                .ok_or_else(|| Stop::unsupported(line, "its listing is malformed"))?;
             if self.selection.has_name(&key) {
                 if !can_be_key(&key) {
                     return Err(Stop::unsupported(&key, "no meta command can name it"));
                 }
                 keys.push(key);
             }
-            self.line = Some(self.wire.line()?.0.to_vec());
         }
-        Ok((self.line.is_some() || !keys.is_empty()).then_some(Page { db: 0, keys }))
+        Ok(Some(Page { db: 0, keys }))
     }
 }
 
@@ -272,7 +293,7 @@ mod tests {
                 false => format!("%{byte:02X}"),
             }).collect();
             prop_assert_eq!(parse_listed_key(format!("key={encoded} exp=-1 la=5").as_bytes()), Some(key));
-            parse_listed_key(&[b"key=", &noise[..]].concat());
+            let _ = parse_listed_key(&[b"key=", &noise[..]].concat());
             ItemHead::parse(&[b"VA 1 ", &noise[..]].concat());
         }
     }

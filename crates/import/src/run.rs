@@ -256,6 +256,9 @@ impl Inspection<'_> {
         let leftovers = match request.existing {
             Existing::Merge => Leftovers::Kept,
             _ if self.held_keys() == 0 => Leftovers::None,
+            Existing::Refuse if held == 0 && self.selection.is_everything() => {
+                return Err(Failure::passing("A client has just written to the target.").into());
+            }
             _ => Leftovers::Deleted,
         };
         Ok(Some(Start {

@@ -3,17 +3,14 @@
 //! RDB has a stream's groups behind its entries, and a payload has an item's flags behind its bytes. A target needs both first,
 //! because only RESTORE creates them exactly. The earlier parts of such a large value wait in a temporary file.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead, Read, Seek, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::io::BufRead;
 
-use larder_admin::operation::Failure;
 use larder_base::Millis;
 use larder_persist::rdb::{self, KeyHead, Part, Splitter, Version};
 use larder_store::{Note, Payload, Thresholds, Typed, Value};
 
 use crate::piece::{KeyRef, Piece, Sink, Whole};
+use crate::spool::Spool;
 use crate::stop::{Result, Stop};
 
 /// Passes on the value of a snapshot's key.
@@ -57,7 +54,7 @@ pub struct Transfer<'a, S> {
     note: Option<Note>,
     awaits_note: bool,
     has_begun: bool,
-    spool: Option<Spool>,
+    spool: Spool,
 }
 
 impl<'a, S: Sink> Transfer<'a, S> {
@@ -69,7 +66,7 @@ impl<'a, S: Sink> Transfer<'a, S> {
             note: None,
             awaits_note: false,
             has_begun: false,
-            spool: None,
+            spool: Spool::default(),
         }
     }
 
@@ -77,7 +74,7 @@ impl<'a, S: Sink> Transfer<'a, S> {
         let (key, deadline) = (self.key, self.deadline);
         match part {
             Part::String(bytes) | Part::Bytes(bytes) if self.awaits_note => {
-                self.hold_back(&rdb::dump_string(bytes))
+                self.spool.push(&rdb::dump_string(bytes))
             }
             Part::String(bytes) => self.sink.whole(key, Whole::String(bytes, self.note), deadline),
             Part::Payload(payload) => self.sink.whole(key, Whole::Payload(payload), deadline),
@@ -86,7 +83,7 @@ impl<'a, S: Sink> Transfer<'a, S> {
             }
             Part::Bytes(bytes) => self.pass(Piece::Bytes(bytes.to_vec())),
             Part::Elements(entries @ Value::Stream(_)) => {
-                self.hold_back(&payload_of(key, &entries)?)
+                self.spool.push(&payload_of(key, &entries)?)
             }
             Part::Elements(elements) => self.pass_elements(&elements),
             Part::StreamState(state) => self.pass(Piece::StreamState(state)),
@@ -108,22 +105,9 @@ impl<'a, S: Sink> Transfer<'a, S> {
         self.pass(piece.ok_or_else(|| Stop::unsupported(self.key.name, "its type has no pieces"))?)
     }
 
-    fn hold_back(&mut self, payload: &[u8]) -> Result<()> {
-        let spool = match &mut self.spool {
-            Some(spool) => spool,
-            none => none.insert(Spool::create().map_err(no_room)?),
-        };
-        spool.push(payload).map_err(no_room)
-    }
-
     fn finish(mut self) -> Result<()> {
-        if let Some(mut spool) = self.spool.take() {
-            spool.file.rewind().map_err(no_room)?;
-            for len in spool.lengths {
-                let mut payload = vec![0; len];
-                spool.file.read_exact(&mut payload).map_err(no_room)?;
-                self.pass_elements(&decode(self.key, &payload)?.0)?;
-            }
+        while let Some(payload) = self.spool.pop()? {
+            self.pass_elements(&decode(self.key, &payload)?.0)?;
         }
         if self.has_begun { self.sink.end(self.key, self.deadline) } else { Ok(()) }
     }
@@ -141,35 +125,4 @@ pub fn decode(key: KeyRef<'_>, payload: &[u8]) -> Result<(Value, Option<Note>)> 
         rdb::DumpError::Format(error) => Stop::unsupported(key.name, error.reason),
         _ => Stop::unsupported(key.name, "its DUMP payload has an unknown version"),
     })
-}
-
-/// Payloads in a file without a name, which only this user could ever open.
-struct Spool {
-    file: File,
-    lengths: Vec<usize>,
-}
-
-impl Spool {
-    fn create() -> io::Result<Spool> {
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let path =
-            std::env::temp_dir().join(format!("larder-import-{}-{number}", std::process::id()));
-        let file =
-            OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-        fs::remove_file(path)?;
-        Ok(Spool { file, lengths: Vec::new() })
-    }
-
-    fn push(&mut self, payload: &[u8]) -> io::Result<()> {
-        self.lengths.push(payload.len());
-        self.file.write_all(payload)
-    }
-}
-
-fn no_room(error: io::Error) -> Stop {
-    let problem = format!("A large value needs a temporary file, which failed: {error}.");
-    Failure::new(problem)
-        .advise("Set TMPDIR to a writable folder with room for the largest stream.")
-        .into()
 }
