@@ -13,18 +13,19 @@ use larder_admin::restore::values::shown;
 use larder_base::Slot;
 use parking_lot::Mutex;
 
+use crate::abilities::Abilities;
 use crate::changes::weight;
 use crate::fingerprint::{Fingerprint, Fingerprints, Tolerance};
 use crate::functions::Libraries;
 use crate::memcached::{Items, Listing};
-use crate::reader::{Abilities, Reader};
+use crate::plan;
+use crate::reader::Reader;
 use crate::selection::{Key, Patterns, Selection};
 use crate::side::{self, Endpoint, Protocol, Shape, Shard, Side};
 use crate::stop::{Result, Stop};
 use crate::walk::{Page, Walk};
 use crate::wire::Wire;
 use crate::worker::Rate;
-use crate::{plan, run};
 
 const THREADS_MAX: usize = 4;
 const PIECE_BYTES: usize = 512 << 10;
@@ -96,7 +97,7 @@ struct Pair<'a> {
 /// # Errors
 /// A side cannot be read, or its primaries or slots have changed meanwhile.
 pub fn compare(comparison: &Comparison, report: &mut dyn FnMut(Finding)) -> Result<u64, Failure> {
-    let selection = run::selection(&comparison.a, &comparison.b, &comparison.patterns)?;
+    let selection = side::selection(&comparison.a, &comparison.b, &comparison.patterns)?;
     let mut sides = [Side::new(&comparison.a), Side::new(&comparison.b)];
     let [shape_a, shape_b] = [sides[0].whole()?, sides[1].whole()?];
     if comparison.a.db == comparison.b.db {
@@ -460,8 +461,8 @@ impl<'a> Readers<'a> {
 
 /// The selected keys of one node.
 enum Keys {
-    Redis(Walk),
-    Memcached(Listing),
+    Redis(Box<Walk>),
+    Memcached(Box<Listing>),
 }
 
 impl Keys {
@@ -479,9 +480,13 @@ impl Keys {
         Ok(match party.endpoint.protocol {
             Protocol::Redis => {
                 let wire = Wire::new(party.endpoint.open(&shard.address)?);
-                Keys::Redis(Walk::new(wire, databases, &selection.within(&shard.slots), u64::MAX))
+                Keys::Redis(
+                    Walk::new(wire, databases, &selection.within(&shard.slots), u64::MAX).into(),
+                )
             }
-            Protocol::Memcached => Keys::Memcached(Listing::open(party.endpoint, selection)?),
+            Protocol::Memcached => {
+                Keys::Memcached(Listing::open(party.endpoint, selection)?.into())
+            }
         })
     }
 

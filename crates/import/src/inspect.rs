@@ -9,10 +9,10 @@ use larder_admin::{Connection, Error, Info, Value, replies};
 use larder_config::{RawConfig, Support, options};
 use larder_store::value::module;
 
+use crate::abilities::Abilities;
 use crate::pages::Pager;
 use crate::piece::KeyRef;
 use crate::plan::{self, Amount, Lacks, Method, Offers};
-use crate::reader::Abilities;
 use crate::replay::CommandTable;
 use crate::selection::Selection;
 use crate::side::{self, Endpoint, Shape, Shard, Side};

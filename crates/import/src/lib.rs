@@ -7,16 +7,18 @@
 //! | Job | Modules | I/O |
 //! |---|---|---|
 //! | Decide | `plan`, `selection`, `replay`, `ledger`, `changes`, `activity`, `piece`, `fingerprint` | None |
-//! | Read | `side`, `wire`, `walk`, `reader`, `pages`, `groups`, `unpack`, `spool`, `feed`, `memcached` | Blocking |
-//! | Write | `writer`, `copier`, `functions` | Blocking |
-//! | Run | `inspect`, `resume`, `run`, `supervisor`, `worker`, `scanning`, `replica`, `compare` | A thread for each shard of the source |
+//! | Read | `side`, `wire`, `abilities`, `walk`, `reader`, `pages`, `groups`, `unpack`, `spool`, `feed`, `memcached`, `memcached_stats` | Blocking |
+//! | Write | `writer`, `copier`, `sweep`, `functions` | Blocking |
+//! | Run | `inspect`, `resume`, `run`, `supervisor`, `worker`, `scanning`, `replica`, `crawling`, `compare` | A thread for each shard of the source |
 //!
 //! A value of a further type travels as a DUMP payload, and its commands are replayed by their rows in the command table.
 
+mod abilities;
 mod activity;
 mod changes;
 mod compare;
 mod copier;
+mod crawling;
 mod feed;
 mod fingerprint;
 mod functions;
@@ -24,6 +26,7 @@ mod groups;
 mod inspect;
 mod ledger;
 mod memcached;
+mod memcached_stats;
 mod pages;
 mod piece;
 mod plan;
@@ -38,6 +41,7 @@ mod side;
 mod spool;
 mod stop;
 mod supervisor;
+mod sweep;
 mod unpack;
 mod walk;
 mod wire;

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use base64ct::{Base64, Encoding};
+use larder_admin::Connection;
 use larder_admin::operation::Failure;
-use larder_admin::{Connection, Info};
 use larder_base::{Millis, number};
 use larder_store::Note;
 
-use crate::copier::Copier;
+use crate::memcached_stats::ask;
 use crate::piece::{KeyRef, Piece, Sink, Whole};
 use crate::selection::Selection;
 use crate::side::{self, DATA_TIMEOUT, Endpoint};
@@ -16,74 +16,11 @@ use crate::spool::Spool;
 use crate::stop::{Result, Stop};
 use crate::walk::Page;
 use crate::wire::Wire;
-use crate::worker::{Assignment, Job, Leftovers, Status, Sweep};
 
 const PAGE_KEYS: usize = 256;
-const STATISTICS_MAX: usize = 1000;
-/// The statistics that count changes of items.
-const WRITES: [&str; 6] =
-    ["cmd_set", "cmd_touch", "delete_hits", "incr_hits", "decr_hits", "total_items"];
 
 fn open(endpoint: &Endpoint) -> Result<Wire> {
     Ok(Wire::new(Connection::open(&endpoint.address, &endpoint.access, DATA_TIMEOUT)?))
-}
-
-fn ask(wire: &mut Wire, request: &str) -> Result<Vec<u8>> {
-    wire.connection.write(format!("{request}\r\n").as_bytes())?;
-    Ok(wire.line()?.0.to_vec())
-}
-
-/// The server's statistics, under the names that INFO has for them.
-pub fn info(endpoint: &Endpoint) -> Result<Info> {
-    let mut wire = open(endpoint)?;
-    if ask(&mut wire, "mn")? != b"MN" {
-        let problem =
-            format!("{} does not answer the meta commands of memcached 1.6.", endpoint.address);
-        return Err(Failure::new(problem)
-            .advise("Name a memcached of version 1.6 or later that needs no login.")
-            .into());
-    }
-    let (mut line, mut lines) = (ask(&mut wire, "stats")?, Vec::new());
-    while let Some(statistic) = line.strip_prefix(b"STAT ").filter(|_| lines.len() < STATISTICS_MAX)
-    {
-        lines.push(String::from_utf8_lossy(statistic).replacen(' ', ":", 1));
-        line = wire.line()?.0.to_vec();
-    }
-    let stats = Info::parse(&lines.join("\n"));
-    let count = |name: &str| stats.number(name).unwrap_or(0);
-    let fields = [
-        format!("memcached_version:{}", stats.text("version")),
-        format!("run_id:{}/{}", endpoint.address, count("pid")),
-        format!("process_id:{}", count("pid")),
-        format!("uptime_in_seconds:{}", count("uptime")),
-        format!("used_memory_dataset:{}", count("bytes")),
-        format!("evicted_keys:{}", count("evictions")),
-        format!("db0:keys={}", count("curr_items")),
-        format!("cmdstat_flushall:calls={}", count("cmd_flush")),
-        format!("cmdstat_set:calls={}", WRITES.map(count).into_iter().fold(0, u64::wrapping_add)),
-    ];
-    Ok(Info::parse(&fields.join("\n")))
-}
-
-/// The worker of an import from memcached.
-pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
-    let target = job.target_view.lock().shape.clone();
-    let (mut items, mut copier) =
-        (Items::open(&job.source, job.piece_bytes)?, Copier::new(job, status, None, &target));
-    let mut listing = Listing::open(&job.source, &job.selection)?;
-    copier.is_walking = true;
-    while let Some(page) = listing.next_page()? {
-        status.check()?;
-        items.read(&page.keys, &mut copier)?;
-    }
-    copier.is_walking = false;
-    if assignment.leftovers == Leftovers::Deleted {
-        let mut sweep = Sweep::new(job, status, &job.selection);
-        while !sweep.step(|_, keys| items.absent(keys), &mut copier)? {}
-    }
-    copier.writer.settle()?;
-    status.reach(Instant::now());
-    Ok(())
 }
 
 /// The keys that the crawler lists.

@@ -6,9 +6,9 @@ use larder_admin::Value;
 use larder_base::{Millis, number};
 use larder_store::value::stream::StreamId;
 
+use crate::abilities::{Abilities, Expiry};
 use crate::groups;
 use crate::piece::{self, Entry, Field, KeyRef, Piece, Scored, Sink, Whole};
-use crate::reader::{Abilities, Expiry};
 use crate::stop::{Result, Stop};
 use crate::wire::{self, Wire};
 

@@ -6,7 +6,7 @@ use larder_admin::Info;
 use larder_admin::operation::Failure;
 use larder_base::Slot;
 
-use crate::reader::Abilities;
+use crate::abilities::Abilities;
 use crate::side::{self, Shape};
 
 /// Larder needs at least about this many hundredths of the memory that another server needs for the same data.

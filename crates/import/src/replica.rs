@@ -18,7 +18,8 @@ use crate::replay::{Effect, KeyUse, Step};
 use crate::selection::{Key, Selection};
 use crate::side::DATA_TIMEOUT;
 use crate::stop::{Result, Stop};
-use crate::worker::{Assignment, Job, Leftovers, Status, Sweep};
+use crate::sweep::Sweep;
+use crate::worker::{Assignment, Job, Leftovers, Status};
 use crate::{unpack, wire};
 use link::{Batch, LEFT_OUT, Link, Received};
 

@@ -17,7 +17,7 @@ use crate::inspect;
 use crate::plan::{self, Amount, Choice, Existing, Lacks, Method, Wishes};
 use crate::replay::CommandTable;
 use crate::resume::Record;
-use crate::selection::{DatabasePair, Patterns, Selection};
+use crate::selection::{Patterns, Selection};
 use crate::side::{self, Endpoint, Protocol, Shape, Side};
 use crate::stop::{Result, Stop};
 use crate::supervisor::{self, Start};
@@ -87,7 +87,7 @@ pub fn import(
     listen: impl FnOnce() -> Arc<AtomicBool>,
 ) -> Result<Ending, Failure> {
     require_sense(&request)?;
-    let selection = selection(&request.source, &request.target, &request.patterns)?;
+    let selection = side::selection(&request.source, &request.target, &request.patterns)?;
     let (mut source, mut target) = (Side::new(&request.source), Side::new(&request.target));
     let (source_shape, target_shape) = (source.whole()?, target.whole()?);
     plan::require_two_sides(&source_shape, &target_shape)?;
@@ -127,28 +127,6 @@ pub fn import(
         commands: request.commands,
     };
     supervisor::run(&job, start, operator, &listen()).map(|()| Ending::Done)
-}
-
-pub fn selection(
-    source: &Endpoint,
-    target: &Endpoint,
-    patterns: &Patterns,
-) -> Result<Selection, Failure> {
-    let source_db = source.db.or((source.protocol == Protocol::Memcached).then_some(0));
-    let target_db = target.db.or((target.protocol == Protocol::Memcached).then_some(0));
-    let only_db = match (source_db, target_db) {
-        (Some(source), target) => {
-            Some(DatabasePair { source: source.into(), target: target.unwrap_or(source).into() })
-        }
-        (None, None | Some(0)) => None,
-        (None, Some(db)) => {
-            return Err(Failure::new(format!("Only the second address names a database, {db}."))
-                .advise(
-                    "Name one in the first address too, as in redis://HOST/0, or in neither.",
-                ));
-        }
-    };
-    Ok(Selection { patterns: patterns.clone(), only_db, slots: None })
 }
 
 fn require_sense(request: &Request) -> Result<(), Failure> {

@@ -17,9 +17,10 @@ use crate::reader::Reader;
 use crate::selection::Selection;
 use crate::side::{self, Shard};
 use crate::stop::{Result, Stop};
+use crate::sweep::Sweep;
 use crate::walk::Walk;
 use crate::wire::Wire;
-use crate::worker::{Assignment, Job, Leftovers, Status, Sweep};
+use crate::worker::{Assignment, Job, Leftovers, Status};
 
 /// The least time from one round of changed keys to the next. A hot key is copied once in each.
 const ROUND: Duration = Duration::from_millis(50);

@@ -7,7 +7,8 @@ use larder_admin::{Access, Address, Connection, Info, Pool, Survey};
 use larder_base::{Millis, Slot};
 use larder_cluster::SlotSet;
 
-use crate::memcached;
+use crate::memcached_stats;
+use crate::selection::{DatabasePair, Patterns, Selection};
 use crate::stop::{self, Result, Stop};
 
 /// A node that is silent for longer while it is surveyed counts as unreachable.
@@ -85,6 +86,29 @@ impl Endpoint {
         connection.set_timeout(DATA_TIMEOUT);
         Ok(connection)
     }
+}
+
+/// The keys and databases that two addresses and the patterns select.
+pub fn selection(
+    source: &Endpoint,
+    target: &Endpoint,
+    patterns: &Patterns,
+) -> Result<Selection, Failure> {
+    let source_db = source.db.or((source.protocol == Protocol::Memcached).then_some(0));
+    let target_db = target.db.or((target.protocol == Protocol::Memcached).then_some(0));
+    let only_db = match (source_db, target_db) {
+        (Some(source), target) => {
+            Some(DatabasePair { source: source.into(), target: target.unwrap_or(source).into() })
+        }
+        (None, None | Some(0)) => None,
+        (None, Some(db)) => {
+            return Err(Failure::new(format!("Only the second address names a database, {db}."))
+                .advise(
+                    "Name one in the first address too, as in redis://HOST/0, or in neither.",
+                ));
+        }
+    };
+    Ok(Selection { patterns: patterns.clone(), only_db, slots: None })
 }
 
 impl Shard {
@@ -216,7 +240,10 @@ impl Side {
     /// The present shape.
     pub fn look(&mut self) -> Result<Shape, Failure> {
         if self.endpoint.protocol == Protocol::Memcached {
-            let info = memcached::info(&self.endpoint).map_err(Stop::into_failure)?;
+            let Endpoint { address, access, .. } = &self.endpoint;
+            let connection =
+                Connection::open(address, access, DATA_TIMEOUT).map_err(stop::failure)?;
+            let info = memcached_stats::info(connection).map_err(Stop::into_failure)?;
             let shards = vec![Shard::standalone(self.endpoint.address.clone(), info)];
             return Ok(Shape { is_cluster: false, shards, trouble: None, run_ids: Vec::new() });
         }

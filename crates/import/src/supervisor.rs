@@ -20,7 +20,7 @@ use crate::resume::Record;
 use crate::side::{Shape, Shard, Side};
 use crate::stop::{Result, Stop};
 use crate::worker::{Assignment, Job, Leftovers, Status, View};
-use crate::{memcached, replica, scanning};
+use crate::{crawling, replica, scanning};
 use watch::{Change, Watch};
 
 const LOOK_PERIOD: Duration = Duration::from_millis(400);
@@ -371,7 +371,7 @@ impl Supervisor<'_, '_> {
                 Method::Tracking | Method::Events | Method::Scan => {
                     scanning::run(job, &assignment, &own)
                 }
-                Method::Memcached => memcached::run(job, &assignment, &own),
+                Method::Memcached => crawling::run(job, &assignment, &own),
             });
             self.workers.push(Worker { shard, status, thread: Some(thread), is_outdated: false });
             is_first |= self.plan.leftovers == Leftovers::None;

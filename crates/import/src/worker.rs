@@ -1,21 +1,16 @@
-//! What the worker of a source's shard shares with the others and with the supervisor, and the sweep that both methods use. It
+//! What the worker of a source's shard shares with the others and with the supervisor. It
 //! must never decide when a worker starts.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use larder_admin::Info;
 use parking_lot::Mutex;
 
-use crate::copier::Copier;
-use crate::piece::{KeyRef, Sink, Whole};
 use crate::plan::Method;
 use crate::replay::CommandTable;
 use crate::selection::Selection;
-use crate::side::{self, Endpoint, Shape, Shard};
+use crate::side::{Endpoint, Shape, Shard};
 use crate::stop::{Result, Stop};
-use crate::walk::Walk;
-use crate::wire::Wire;
 use crate::writer::Traffic;
 
 /// A sleeping worker looks this often whether it is still wanted.
@@ -155,83 +150,5 @@ impl Status {
 
     pub fn checkpoint(&self) -> Option<Instant> {
         *self.checkpoint.lock()
-    }
-}
-
-/// Deletes the selected keys that the target has and the source lacks, a page at a time.
-pub struct Sweep<'a> {
-    job: &'a Job,
-    status: &'a Status,
-    selection: Selection,
-    began_with: Shape,
-    shards: Vec<Shard>,
-    walk: Option<Walk>,
-    ended_at: Option<Instant>,
-}
-
-impl<'a> Sweep<'a> {
-    pub fn new(job: &'a Job, status: &'a Status, selection: &Selection) -> Sweep<'a> {
-        let began_with = job.target_view.lock().shape.clone();
-        let is_concerned = |shard: &&Shard| {
-            selection.slots.as_ref().is_none_or(|own| own.intersects(&shard.slots))
-        };
-        let shards = began_with.shards.iter().filter(is_concerned).cloned().collect();
-        Sweep {
-            job,
-            status,
-            selection: selection.clone(),
-            began_with,
-            shards,
-            walk: None,
-            ended_at: None,
-        }
-    }
-
-    /// Returns whether the sweep is complete. `absent` picks the keys that a database of the source lacks.
-    pub fn step(
-        &mut self,
-        absent: impl FnOnce(u64, Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>>,
-        copier: &mut Copier<'_>,
-    ) -> Result<bool> {
-        if let Some(walk) = &mut self.walk {
-            let Some(page) = walk.next_page()? else {
-                self.walk = None;
-                return Ok(false);
-            };
-            if let Some(db) = self.selection.source_db(page.db) {
-                let delay = self.job.rate.as_ref().map(|rate| rate.delay(page.keys.len()));
-                for name in absent(db, page.keys)? {
-                    copier.whole(KeyRef { db, name: &name }, Whole::Absent, None)?;
-                }
-                self.status.count_piece();
-                self.status.sleep(delay.unwrap_or_default())?;
-            }
-        } else if let Some(shard) = self.shards.pop() {
-            let mut connection = self.job.target.open(&shard.address)?;
-            let info = Info::parse(&connection.text(&["INFO", "keyspace"])?);
-            let databases = side::databases(&info).into_iter().map(|(db, _)| db);
-            let databases =
-                databases.filter(|db| self.selection.source_db(*db).is_some()).collect();
-            self.walk = Some(Walk::new(
-                Wire::new(connection),
-                databases,
-                &self.selection,
-                self.job.page_keys(),
-            ));
-        } else {
-            // SCAN misses a key that moves between two shards, so the sweep counts only if no slot has moved.
-            let (ended_at, view) = (
-                *self.ended_at.get_or_insert_with(Instant::now),
-                self.job.target_view.lock().clone(),
-            );
-            if view.at < ended_at {
-                self.status.sleep(NAP / 5)?;
-            } else if view.shape.continues(&self.began_with) {
-                return Ok(true);
-            } else {
-                *self = Sweep::new(self.job, self.status, &self.selection);
-            }
-        }
-        Ok(false)
     }
 }
