@@ -13,18 +13,19 @@ use larder_admin::restore::values::shown;
 use larder_base::Slot;
 use parking_lot::Mutex;
 
+use crate::abilities::Abilities;
 use crate::changes::weight;
 use crate::fingerprint::{Fingerprint, Fingerprints, Tolerance};
 use crate::functions::Libraries;
 use crate::memcached::{Items, Listing};
-use crate::reader::{Abilities, Reader};
+use crate::plan;
+use crate::reader::Reader;
 use crate::selection::{Key, Patterns, Selection};
 use crate::side::{self, Endpoint, Protocol, Shape, Shard, Side};
 use crate::stop::{Result, Stop};
 use crate::walk::{Page, Walk};
 use crate::wire::Wire;
 use crate::worker::Rate;
-use crate::{plan, run};
 
 const THREADS_MAX: usize = 4;
 const PIECE_BYTES: usize = 512 << 10;
@@ -96,7 +97,7 @@ struct Pair<'a> {
 /// # Errors
 /// A side cannot be read, or its primaries or slots have changed meanwhile.
 pub fn compare(comparison: &Comparison, report: &mut dyn FnMut(Finding)) -> Result<u64, Failure> {
-    let selection = run::selection(&comparison.a, &comparison.b, &comparison.patterns)?;
+    let selection = side::selection(&comparison.a, &comparison.b, &comparison.patterns)?;
     let mut sides = [Side::new(&comparison.a), Side::new(&comparison.b)];
     let [shape_a, shape_b] = [sides[0].whole()?, sides[1].whole()?];
     if comparison.a.db == comparison.b.db {
@@ -412,7 +413,7 @@ impl<'a> Readers<'a> {
     }
 
     /// The names that each node owns, with those of a slot together.
-    fn split(&self, mut names: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
+    fn by_owner(&self, mut names: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
         if !self.shape.is_cluster {
             return vec![names];
         }
@@ -429,7 +430,7 @@ impl<'a> Readers<'a> {
     }
 
     fn read(&mut self, db: u64, names: &[Vec<u8>], found: &mut Fingerprints) -> Result<()> {
-        for (names, node) in self.split(names.to_vec()).into_iter().zip(&mut self.nodes) {
+        for (names, node) in self.by_owner(names.to_vec()).into_iter().zip(&mut self.nodes) {
             let has_database = match node {
                 NodeReader::Redis(reader) => reader.has_database(db)?,
                 NodeReader::Memcached(_) => db == 0,
@@ -447,7 +448,7 @@ impl<'a> Readers<'a> {
 
     fn absent(&mut self, db: u64, names: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
         let mut absent = Vec::new();
-        for (names, node) in self.split(names).into_iter().zip(&mut self.nodes) {
+        for (names, node) in self.by_owner(names).into_iter().zip(&mut self.nodes) {
             absent.extend(match node {
                 NodeReader::Redis(reader) => reader.absent(db, names)?,
                 NodeReader::Memcached(items) if db == 0 => items.absent(names)?,
@@ -460,8 +461,8 @@ impl<'a> Readers<'a> {
 
 /// The selected keys of one node.
 enum Keys {
-    Redis(Walk),
-    Memcached(Listing),
+    Redis(Box<Walk>),
+    Memcached(Box<Listing>),
 }
 
 impl Keys {
@@ -479,9 +480,13 @@ impl Keys {
         Ok(match party.endpoint.protocol {
             Protocol::Redis => {
                 let wire = Wire::new(party.endpoint.open(&shard.address)?);
-                Keys::Redis(Walk::new(wire, databases, &selection.within(&shard.slots), u64::MAX))
+                Keys::Redis(
+                    Walk::new(wire, databases, &selection.within(&shard.slots), u64::MAX).into(),
+                )
             }
-            Protocol::Memcached => Keys::Memcached(Listing::open(party.endpoint, selection)?),
+            Protocol::Memcached => {
+                Keys::Memcached(Listing::open(party.endpoint, selection)?.into())
+            }
         })
     }
 
