@@ -258,6 +258,9 @@ fn settings_lie_between_the_files_and_the_command_line_and_a_damaged_file_stops_
     assert_eq!(ask(port, "CONFIG GET maxmemory"), format!("maxmemory {}", 1 << 30));
     assert!(ask(port, "SETTINGS CONFLICTS").starts_with("option maxmemory command-line"));
     assert_eq!(field(port, "settings_conflicts"), "1");
+    change(port, "OPTION maxmemory 2gb");
+    assert_eq!(ask(port, "CONFIG GET maxmemory"), format!("maxmemory {}", 2_u64 << 30));
+    assert!(ask(port, "SETTINGS CONFLICTS").starts_with("option maxmemory command-line"));
     drop(server);
 
     let server = restart(&["--stored-settings", "ignore"]);

@@ -79,7 +79,7 @@ impl Difference {
             }
             Topic::Functions => differ("functions") + " Load the same libraries on every primary.",
             Topic::Overridden => format!(
-                "The command line of {nodes} overrides the cluster's settings{names}. Remove those arguments, or unset the settings."
+                "The command line of {nodes} overrides the cluster's settings at each start{names}. Remove those arguments, or unset the settings."
             ),
             Topic::Refused => format!(
                 "Some of the cluster's settings cannot be applied on {nodes}{names}. SETTINGS CONFLICTS tells why."

@@ -28,7 +28,9 @@ pub fn apply(server: &Server, map: &Map, is_first: bool) {
     }
     server.exclusively_unless(&server.stopping, |others| {
         let mut all = Users::clone(&server.users.all());
-        for key in keys.iter().copied().filter(|key| !held.origins().pinned.contains(key)) {
+        // The command line wins when the node starts or joins. A later change takes effect, as CONFIG SET does.
+        let is_overridden = |key: &Key| is_first && held.origins().pinned.contains(key);
+        for key in keys.iter().copied().filter(|key| !is_overridden(key)) {
             let applied = apply_option(server, map, key)
                 .and_then(|()| users::apply_entry(server, &mut all, &server.config(), map, key));
             match applied {

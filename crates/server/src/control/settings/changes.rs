@@ -78,18 +78,21 @@ pub fn plan(
     let origins = server.held_settings().origins();
     let before =
         Setup { config: (*server.config()).clone(), users: Users::clone(&server.users.all()) };
-    let (mut after, mut warnings) = (before.clone(), Vec::new());
+    // A restart brings back the command line's options, such as an old `masterauth`, and must lock nobody out either.
+    let mut at_start = before.clone();
+    for key in origins.pinned.iter().filter(|key| key.kind == Kind::OPTION) {
+        let name = String::from_utf8_lossy(&key.name);
+        at_start.config = at_start.config.with_value_of(&origins.files, &name);
+    }
+    let (mut after, mut restarted, mut warnings) = (before.clone(), at_start.clone(), Vec::new());
     // Options sort before users, which depend on `requirepass`.
     for Edit { key, value } in &edits {
-        let changed = options::with_entry(&after.config, origins, &next, key).map_err(refused)?;
-        let names: Vec<&str> =
-            changed.options.iter().filter_map(|id| Some(row(*id)?.name)).collect();
-        check_here(server, &changed.config, &names).map_err(options::explain).map_err(refused)?;
+        apply(server, &mut after, &next, key).map_err(refused)?;
         if !origins.pinned.contains(key) {
-            after.config = changed.config;
-            users::apply_entry(server, &mut after.users, &after.config, &next, key)
-                .map_err(refused)?;
-        } else if key.kind == Kind::USER || (value.is_some() && changed.config != after.config) {
+            apply(server, &mut restarted, &next, key).map_err(refused)?;
+        } else if (value.is_some() || key.kind == Kind::USER)
+            && conflicts::differs_from_start(server, &next, key)
+        {
             warnings.push(conflicts::overridden(key));
         }
     }
@@ -98,9 +101,20 @@ pub fn plan(
         certificates::read(&after.config)
             .map_err(|reason| refused(format!("TLS would fail: {reason}")))?;
     }
-    lockout::check(server, &before, &after, caller, args)
-        .map_err(|reason| CommandError::new(format!("LOCKOUT {reason}")))?;
+    for (before, after) in [(&before, &after), (&at_start, &restarted)] {
+        lockout::check(server, before, after, caller, args)
+            .map_err(|reason| CommandError::new(format!("LOCKOUT {reason}")))?;
+    }
     Ok(Plan { edits, warnings })
+}
+
+/// Applies one entry of `map` to a setup, unless this node would refuse it.
+fn apply(server: &Server, setup: &mut Setup, map: &Map, key: &Key) -> Result<(), String> {
+    let changed = options::with_entry(&setup.config, server.held_settings().origins(), map, key)?;
+    let names: Vec<&str> = changed.options.iter().filter_map(|id| Some(row(*id)?.name)).collect();
+    check_here(server, &changed.config, &names).map_err(options::explain)?;
+    setup.config = changed.config;
+    users::apply_entry(server, &mut setup.users, &setup.config, map, key)
 }
 
 /// The values that the changes so far have produced.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use larder_acl::Users;
-use larder_settings::{Key, Kind};
+use larder_settings::{Key, Kind, Map};
 use parking_lot::Mutex;
 
 use super::{State, options, users};
@@ -14,7 +14,7 @@ use crate::system::log::warning;
 /// Why an entry is not in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The command line overrides it.
+    /// The command line overrides it, or will at the next start.
     CommandLine,
     /// This node cannot apply it.
     Refused,
@@ -56,7 +56,28 @@ struct Found {
 
 /// The sentence for an entry that the command line overrides.
 pub fn overridden(key: &Key) -> String {
-    format!("The command line sets the {key}, and overrides the settings. Remove it there")
+    format!(
+        "The command line sets the {key}, and overrides the settings at each start. Remove it there"
+    )
+}
+
+/// Whether an entry differs from what the node's files and command line say.
+pub fn differs_from_start(server: &Server, map: &Map, key: &Key) -> bool {
+    let held = server.held_settings();
+    let users = held.file_users.lock().clone();
+    users.is_some_and(|users| !is_in(server, &held.origins().files, &users, map, key))
+}
+
+/// Whether these options and users are as an entry says.
+fn is_in(server: &Server, config: &Config, users: &Users, map: &Map, key: &Key) -> bool {
+    if key.kind != Kind::USER {
+        let changed = options::with_entry(config, server.held_settings().origins(), map, key);
+        return changed.is_ok_and(|changed| changed.config == *config);
+    }
+    let (catalog, mut wanted) = (server.users.catalog, Users::new(server.users.catalog));
+    let describe = |users: &Users| Some(users.find(&key.name)?.describe(catalog));
+    users::apply_entry(server, &mut wanted, config, map, key).is_ok()
+        && describe(&wanted) == describe(users)
 }
 
 /// All conflicts. A node that ignores its settings has none.
@@ -72,22 +93,14 @@ pub fn find(server: &Server) -> Arc<[Conflict]> {
     }
     let entries = state.stored.map.iter().filter(|_| !held.is_ignored());
     let entries = entries.filter(|(key, entry)| entry.value.is_some() || key.kind != Kind::OPTION);
-    let mut scratch = Users::clone(&users);
     let conflict = |key: &Key| {
         let map = &state.stored.map;
-        let is_in_force = if key.kind == Kind::USER {
-            let describe =
-                |users: &Users| Some(users.find(&key.name)?.describe(server.users.catalog));
-            users::apply_entry(server, &mut scratch, &config, map, key).is_ok()
-                && describe(&scratch) == describe(&users)
-        } else {
-            options::with_entry(&config, held.origins(), map, key)
-                .is_ok_and(|it| it.config == *config)
-        };
+        let is_overridden =
+            held.origins().pinned.contains(key) && differs_from_start(server, map, key);
         let (cause, text) = match state.refused.get(key) {
-            _ if is_in_force => return None,
+            None if is_overridden => (Cause::CommandLine, overridden(key)),
+            _ if is_in(server, &config, &users, map, key) => return None,
             Some(reason) => (Cause::Refused, format!("This node cannot apply the {key}. {reason}")),
-            None if held.origins().pinned.contains(key) => (Cause::CommandLine, overridden(key)),
             None => (
                 Cause::Local,
                 format!("The {key} was changed on this node alone, until it restarts"),

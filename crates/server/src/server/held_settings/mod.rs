@@ -1,8 +1,8 @@
 //! The users and options that the cluster holds, as the rest of the server sees them. The crate `settings` has the rules, and the
 //! thread in `control::settings::runtime` runs them. Here is the state that this thread shares, and its inbox.
 //!
-//! Settings override the node's files, and the command line overrides the settings: [`options`] and [`users`] compute the
-//! result, [`start`] does so before the server opens, and [`conflicts`] lists the entries that are not in force.
+//! Settings override the node's files, and at each start the command line overrides the settings. [`options`] and
+//! [`users`] compute the result, [`start`] does so before the server opens, and [`conflicts`] lists the entries that are not in force.
 
 pub mod conflicts;
 pub mod options;
