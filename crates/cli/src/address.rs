@@ -2,8 +2,6 @@
 //! before clap reads them, so a subcommand only declares an argument named `address`, and its `Login` receives the login of a
 //! URL. This module must never know what a subcommand does with the address.
 
-mod endpoint;
-
 use std::any::TypeId;
 use std::ffi::OsString;
 
@@ -11,9 +9,8 @@ use clap::{Arg, ArgAction, Command};
 use larder_admin::Address;
 use larder_admin::regions::NamedRegion;
 
-use endpoint::DEFAULT_PORT;
-pub use endpoint::{Endpoint, redact};
-
+use crate::endpoint::DEFAULT_PORT;
+pub use crate::endpoint::Endpoint;
 use crate::{complain, login};
 
 /// The names of the argument that `-h` and `-p` stand for.

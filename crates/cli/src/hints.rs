@@ -4,8 +4,8 @@ use std::path::Path;
 
 use larder_server::config::meant;
 
-use crate::address::Endpoint;
 use crate::commands;
+use crate::endpoint::Endpoint;
 
 /// What other programs call our commands.
 const SYNONYMS: &[(&str, &str)] = &[

@@ -8,7 +8,7 @@ use larder_net::{KeyFile, TlsConfig};
 use larder_server::system::arguments::blot_out;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use crate::address::Endpoint;
+use crate::endpoint::Endpoint;
 
 /// The environment variables that may hold the password. The first one that is set counts.
 const PASSWORD_VARIABLES: [&str; 2] = ["LARDER_PASSWORD", "REDISCLI_AUTH"];
@@ -47,16 +47,13 @@ pub struct Login {
 }
 
 impl Login {
-    /// Finds the password, reads the certificates, and hides the secrets from `ps`.
+    /// Finds the password, reads the certificates, and hides the secrets from `ps`. Options override a URL, and a URL overrides
+    /// the environment.
     ///
     /// # Errors
     /// The options contradict each other, or a file cannot be used.
     pub fn access(&self) -> Result<Access, String> {
-        self.access_with(self.login_url.as_ref())
-    }
-
-    /// Options override the URL, and the URL overrides the environment.
-    fn access_with(&self, url: Option<&Endpoint>) -> Result<Access, String> {
+        let url = self.login_url.as_ref();
         for secret in self.pass.iter().chain(&self.key_pass) {
             hide_argument(secret);
         }

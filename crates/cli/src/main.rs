@@ -9,6 +9,7 @@ mod cli;
 mod cluster;
 mod commands;
 mod container;
+mod endpoint;
 mod geo;
 mod hints;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
@@ -128,5 +129,5 @@ fn finish(result: Result<(), String>) -> ExitCode {
 
 /// Says why it ends, where that can be said: the disk that is full may be this one, too.
 fn complain(reason: &dyn std::fmt::Display) {
-    let _ = writeln!(std::io::stderr(), "{}", address::redact(&reason.to_string()));
+    let _ = writeln!(std::io::stderr(), "{}", endpoint::redact(&reason.to_string()));
 }

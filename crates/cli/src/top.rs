@@ -17,6 +17,7 @@ use larder_admin::{Address, Cause, Error, Pool};
 use fleet::Fleet;
 use terminal::{Event, Terminal};
 
+use crate::endpoint::DEFAULT_PORT;
 use crate::login::{self, Login};
 use crate::up;
 
@@ -24,7 +25,6 @@ use crate::up;
 const PERIOD: Duration = Duration::from_secs(1);
 /// A server that is silent for longer counts as down.
 const TIMEOUT: Duration = Duration::from_secs(1);
-const DEFAULT_PORT: u16 = 6379;
 /// The width of a table that is written into a file or a pipe.
 const PLAIN_WIDTH: usize = 200;
 
