@@ -8,7 +8,7 @@ use larder_testing::{free_port, free_ports};
 use crate::harness::follower::Follower;
 use crate::harness::memcached::Memcached;
 use crate::harness::nodes::{ask, join};
-use crate::harness::{Folder, PROGRAM, Server, until};
+use crate::harness::{Folder, PROGRAM, Server, run, until};
 use crate::whole_slots::{begin, wait_for_end};
 
 /// A running subcommand whose output goes to a file. It is killed when it is dropped.
@@ -154,8 +154,12 @@ fn following_into_a_cluster_survives_a_kill_and_a_slot_move_and_stops_at_a_flush
         "RENAME a b; RPUSH b 3; SUNIONSTORE t s s; SADD t 2; MSET x 1 y 2; MULTI; SET brief 1 PX 1; APPEND brief 2; PERSIST brief; EXEC; SET last 1",
     );
     tool.until("the changes", |_| target.ask("last", "GET last") == "1");
-    Tool::start(&folder, &format!("compare {} {first} --wait 50", source.port))
-        .ends(0, &["Compared 7 keys"]);
+    // A comparison refuses a cluster in which some node still sees the slots move.
+    let compare =
+        ["compare", &source.port.to_string(), &first.to_string(), "--wait", "0"].map(str::to_owned);
+    until("both sides are equal", || {
+        run(&compare.each_ref().map(String::as_str)).stdout.ends_with(b"Equal. Compared 7 keys.\n")
+    });
     assert_eq!(target.ask_all("b", "LRANGE b 0 -1"), ["1", "2", "3"]);
 
     write(&source, "FLUSHALL");
