@@ -73,9 +73,11 @@ impl Site {
         until(&format!("the link shows '{words}'"), || self.field("region_peer0").contains(words));
     }
 
-    /// Kills the server and starts it again. With `appendfsync everysec` the AOF lags, so the kill waits for it.
+    /// Kills the server if it runs, and starts it again. With `appendfsync everysec` the AOF lags, so the kill waits for it.
     fn restart(&mut self) {
-        until("the AOF is written", || matches!(&*self.field("aof_buffer_length"), "" | "0"));
+        if self.server.child.try_wait().unwrap().is_none() {
+            until("the AOF is written", || matches!(&*self.field("aof_buffer_length"), "" | "0"));
+        }
         self.server.kill().unwrap();
         self.server.start_again().unwrap();
     }
