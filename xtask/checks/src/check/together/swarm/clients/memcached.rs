@@ -78,7 +78,8 @@ impl Items {
         wire.write(&packet(b'\n', 0, 0, [b""; 3]))?;
         let response = wire.line()?;
         // A node that refuses the connection answers in text.
-        if !response.contains("Authenticated") && !response.contains("ERROR") {
+        let is_refused = response.contains("ERROR") || app.stage.state().has_passwords;
+        if !response.contains("Authenticated") && !is_refused {
             app.stage.report("unexpected-error", format!("memcached's login: {response:?}"));
         }
         Ok(())

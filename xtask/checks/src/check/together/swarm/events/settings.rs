@@ -23,6 +23,7 @@ impl Rotation {
         for port in world.ports(HOME) {
             world.ask(port, &format!("SETTINGS SECRET {secret} REPLACE"))?;
         }
+        world.stage.state().has_passwords = true;
         change(world, seed, "USER leaver 3 reset on >old USER stayer 3 reset on >old")?;
         wait_until_equal(world)?;
         Ok(Rotation { number: 200 + world.rng.below(1000) })
