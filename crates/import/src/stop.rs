@@ -67,7 +67,7 @@ pub fn failure(error: Error) -> Failure {
         ))
     } else if is_login {
         failure.advise(
-            "Give the user in the address, as in redis://USER@HOST, and set LARDER_SOURCE_PASSWORD or LARDER_TARGET_PASSWORD.",
+            "Put USER@ before the host in the URL, and set LARDER_SOURCE_PASSWORD or LARDER_TARGET_PASSWORD.",
         )
     } else if is_closed {
         let advice = "Check that the server runs, and write rediss:// if this is its TLS port.";
