@@ -36,6 +36,11 @@ pub fn wait_for_end(port: u16) -> (String, String) {
     last
 }
 
+/// After a failed move, the target refuses its slots until it has deleted the keys that had arrived.
+pub fn wait_for_cleanup(target: u16, slot: u16) {
+    until("it is cleared up", || ask(target, &format!("CLUSTER SETSLOT {slot} STABLE")) == "OK");
+}
+
 #[test]
 fn slots_move_whole_under_load() {
     let folder = Folder::new("whole");
@@ -103,6 +108,7 @@ fn a_move_that_breaks_off_leaves_all_at_the_source() {
     assert_eq!(wait_for_end(first).0, "cancelled");
     assert_eq!(wait_for_end(target).0, "failed");
     until("they are deleted", || arrived() == "0");
+    wait_for_cleanup(target, 5);
     all_here(&mut follower);
 
     // The target dies, and has some of them in its log.
@@ -113,6 +119,7 @@ fn a_move_that_breaks_off_leaves_all_at_the_source() {
     assert_eq!(wait_for_end(first).0, "failed");
     nodes[2] = node(&folder, target);
     until("they are deleted", || arrived() == "0");
+    wait_for_cleanup(target, 5);
     all_here(&mut follower);
 
     until("it is heard again", || {
@@ -344,6 +351,6 @@ fn a_flush_at_the_target_leaves_the_slots_with_their_keys_at_the_source() {
         assert_eq!(wait_for_end(first + 1), ("failed".into(), "Data was flushed".into()));
         assert_eq!(wait_for_end(first).0, "failed");
         assert_eq!(ask(first, "GET b"), "1", "{flush}");
-        until("it is cleared up", || ask(first + 1, "CLUSTER SETSLOT 3300 STABLE") == "OK");
+        wait_for_cleanup(first + 1, 3300);
     }
 }

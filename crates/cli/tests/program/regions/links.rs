@@ -13,7 +13,7 @@ use larder_testing::{Relay, free_port};
 use super::{Site, cluster, create, geo, pair, set_cut, settle};
 use crate::harness::operated::Operated;
 use crate::harness::{Folder, PROGRAM, Server, until};
-use crate::whole_slots::{begin, newest, wait_for_end};
+use crate::whole_slots::{begin, newest, wait_for_cleanup, wait_for_end};
 
 const SHARED: &str = "--shared s:";
 const DURABLE: &str = "--appendonly yes";
@@ -319,5 +319,6 @@ fn a_slot_import_is_a_client_and_ends_with_the_rights_of_its_user() {
         target.ask(end);
         assert_eq!(wait_for_end(source.server.port).0, "failed", "{end}");
         assert_eq!(wait_for_end(target.server.port).0, "failed", "{end}");
+        wait_for_cleanup(target.server.port, 5);
     }
 }
