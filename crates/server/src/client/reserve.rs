@@ -1,6 +1,6 @@
-//! The few places beyond `maxclients` in which an administrator can log in. Nobody knows who a connection is before its login,
-//! so any connection may enter, and those that have shown the least right to stay make room for new ones. Which logins and
-//! requests show that right is decided in `dispatch::limits`.
+//! Reserved connection slots that let an administrator log in when `maxclients` is reached. A connection's user is unknown until
+//! it authenticates, so any connection may take a slot. When all are taken, the oldest connection with the weakest [`Proof`] is
+//! closed to admit a new one. `dispatch::limits` decides which logins and commands count as proof.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
