@@ -34,6 +34,9 @@ pub const MEMCACHED_CLIENTS: Environment = Environment {
 /// Django. Only the long tier uses it, and installs it then.
 pub const DJANGO: Environment =
     Environment { folder: "clients/django", requirements: "tests/clients/python/django.txt" };
+/// RedisVL, LangGraph, LangChain and Redis OM. Only the long tier uses them, and installs them then.
+pub const SEARCH_FRAMEWORKS: Environment =
+    Environment { folder: "clients/search", requirements: "tests/clients/python/search.txt" };
 /// What examples/cities imports.
 pub const CITIES: Environment =
     Environment { folder: "cities", requirements: "examples/cities/requirements.txt" };

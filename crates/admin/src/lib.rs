@@ -5,12 +5,14 @@
 //! - [`plan`]: the steps that lead from one layout to another, without I/O.
 //! - [`operation`]: the commands that confirm and take such steps.
 //! - [`backup`] and [`restore`]: the two commands that move all data between a cluster and a folder or a bucket.
+//! - [`indexes`]: the search indexes of a server, for backups and imports.
 //! - [`keys`]: what fills a cache, by key prefix.
 //! - [`regions`]: the commands that join servers and clusters into active-active regions.
 
 pub mod backup;
 mod definitions;
 mod discovery;
+pub mod indexes;
 mod info;
 pub mod keys;
 mod memory;

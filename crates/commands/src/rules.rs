@@ -189,6 +189,21 @@ pub enum Route {
     Nodes(Merge),
     /// On the owner of the slot in its cursor.
     Scan,
+    /// On the owners of all slots, also from the usual port. [`Forwarding::Search`] says what they compute.
+    EverySlot,
+}
+
+/// The commands of search that concern the keys of all shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SearchForm {
+    /// It finds keys.
+    Search,
+    /// It finds keys, and groups them.
+    Aggregate,
+    /// It reports the figures of an index.
+    Info,
+    /// It drops an index, and may delete its keys.
+    Drop,
 }
 
 /// How the replies of several nodes become one. Unless it says otherwise, any error becomes the reply.
@@ -240,6 +255,8 @@ pub enum Forwarding {
     SumKeyspace,
     /// A new setting for keyspace notifications is sent to the other nodes.
     SpreadEvents,
+    /// The entry node gathers a result from every slot.
+    Search(SearchForm),
 }
 
 /// A command that combines its keys and stores nothing.

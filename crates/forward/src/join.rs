@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use crate::combine::{self, Combine};
 use crate::frame::{array, elements, error, integer, is_error, unexpected};
+use crate::gather::Gather;
 use crate::part::{Kind, Needs, Part};
 use crate::pops::{self, Pop};
 use crate::refusal::Refusal;
@@ -67,6 +68,8 @@ pub enum Join {
     Combine(Box<Combine>),
     /// One step of a BLPOP or BRPOP across slots.
     Pop(Box<Pop>),
+    /// One round of a request that must cover every slot.
+    Gather(Box<Gather>),
     /// The keyspace sections of the other primaries.
     Info {
         /// The entry node's reply of INFO, into which they are summed.
@@ -104,6 +107,7 @@ impl Join {
         let first = replies.first().copied().unwrap_or_default();
         Joined::Reply(match self {
             Join::Nothing => return Joined::Nothing,
+            Join::Gather(gather) => return gather.after(replies, topology),
             Join::Pop(mut pop) => match pop.after(replies) {
                 pops::Next::Reply(reply) => reply,
                 pops::Next::Send(parts) => return Joined::Then(Plan::alone(parts, Join::Pop(pop))),

@@ -10,6 +10,7 @@
 pub mod buffer;
 mod combine;
 pub mod frame;
+pub mod gather;
 pub mod info;
 pub mod join;
 pub mod link;

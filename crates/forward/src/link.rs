@@ -270,9 +270,15 @@ impl Link {
                  the same hash tag",
                 self.node
             )),
-            Needs::Nothing | Needs::Forwarding(_) | Needs::Streams(_) | Needs::SlotCursors => {
-                Ok(())
-            }
+            Needs::Search if !self.is_stream => Err(format!(
+                "ERR Node {} is Redis, Valkey or Larder 0.1, so its slots cannot be searched. Upgrade it, or move its slots away",
+                self.node
+            )),
+            Needs::Nothing
+            | Needs::Forwarding(_)
+            | Needs::Streams(_)
+            | Needs::SlotCursors
+            | Needs::Search => Ok(()),
         }
     }
 

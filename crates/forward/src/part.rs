@@ -63,6 +63,8 @@ pub enum Needs {
     Streams(&'static str),
     /// SCAN cursors that contain their slot.
     SlotCursors,
+    /// A trunk and the internal commands of search.
+    Search,
 }
 
 /// What the reply of a part means beyond itself.
@@ -102,6 +104,8 @@ pub struct Part {
     pub(crate) writes: bool,
     /// The timeout among its arguments.
     pub(crate) timeout: Option<Timeout>,
+    /// The part repeats an earlier one, so it waits this long before it is sent, and is given up at its deadline.
+    pub(crate) pause_ms: i64,
     /// Hashes of its keys.
     pub(crate) keys: SmallVec<[u32; 4]>,
 }
@@ -119,6 +123,7 @@ impl Part {
             caching: None,
             writes: false,
             timeout: None,
+            pause_ms: 0,
             keys: SmallVec::new(),
         }
     }

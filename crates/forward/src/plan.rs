@@ -80,7 +80,8 @@ impl Planner<'_> {
                     scan::part(request).ok_or(CommandError::text("ERR invalid cursor"))?;
                 Plan::alone([part], Join::Scan(slot))
             }
-            Route::Entry | Route::Primary => {
+            // The server plans a search itself, because only it can read one.
+            Route::Entry | Route::Primary | Route::EverySlot => {
                 Plan::alone([whole(self.topology.home.ok_or(NO_SHARD)?, request)], Join::Only)
             }
         };

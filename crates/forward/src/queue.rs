@@ -258,11 +258,11 @@ impl Queue {
         self.bytes += parts.iter().map(|part| part.bytes.len()).sum::<usize>();
         let begin = |part: Part| Progress {
             asks: matches!(part.target, Target::Watched(Watched { asks: true, .. })),
+            is_delayed: part.pause_ms > 0,
             part,
             state: State::Unsent(Millis(0)),
             deadline,
             failures: 0,
-            is_delayed: false,
             is_queued: false,
             is_on_stream: false,
             is_final: false,
@@ -334,6 +334,12 @@ impl Queue {
             // One of the dropped parts may have overtaken it.
             State::Unsent(_) if self.is_cut_off && progress.failures > 0 => {
                 return Some(progress.failure());
+            }
+            State::Unsent(_) if progress.part.pause_ms > 0 => {
+                let progress = self.progress_mut(ticket)?;
+                let pause = std::mem::take(&mut progress.part.pause_ms);
+                progress.state = State::Unsent(now.saturating_add(pause));
+                return None;
             }
             State::Unsent(from) if now >= from => {}
             State::Sent(..) if progress.is_optional() && now >= progress.deadline => {

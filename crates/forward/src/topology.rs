@@ -1,8 +1,10 @@
 //! What planning needs to know of the routing table. It is derived once per table, not per request.
 
+use std::collections::BTreeMap;
+
 use larder_base::Slot;
-use larder_cluster::NodeId;
 use larder_cluster::routing::{Role, RoutingTable};
+use larder_cluster::{NodeId, SlotSet};
 use larder_commands::rules::Route;
 
 /// The shards of a cluster, as one node sees them.
@@ -12,6 +14,8 @@ pub struct Topology {
     pub(crate) runs: Vec<(Slot, Option<NodeId>)>,
     /// Each primary that owns slots, with the first of them.
     pub shards: Vec<(NodeId, Slot)>,
+    /// All slots, by their owner if they have one.
+    pub(crate) slots_by_owner: BTreeMap<Option<NodeId>, SlotSet>,
     /// The nodes without slots: replicas and spare primaries.
     pub others: Vec<NodeId>,
     /// All nodes, this one included.
@@ -30,6 +34,8 @@ impl Topology {
         while let Some(first) = next {
             let (last, owner) = (table.end_of_run(first), table.owner(first).map(|node| node.id));
             topology.runs.push((last, owner));
+            let owned = topology.slots_by_owner.entry(owner).or_default();
+            *owned = owned.union(&SlotSet::of_range(first.get()..=last.get()));
             topology.shards.extend(owner.map(|owner| (owner, first)));
             next = Slot::new(last.get() + 1);
         }
@@ -64,7 +70,7 @@ impl Topology {
 /// Whether a command with this route misses other nodes if it runs on one primary alone, as it does in a script.
 pub fn needs_several_nodes(route: Route, table: &RoutingTable) -> bool {
     match route {
-        Route::All { .. } | Route::Scan => !is_one_shard(table),
+        Route::All { .. } | Route::Scan | Route::EverySlot => !is_one_shard(table),
         Route::Nodes(_) => table.nodes.len() > 1,
         Route::Entry | Route::Primary | Route::Owner | Route::Split(_) => false,
     }

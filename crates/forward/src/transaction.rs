@@ -65,7 +65,7 @@ impl Planner<'_> {
     fn check(&self, request: &Request<'_>) -> Result<(), CommandError> {
         let is_allowed = match request.route() {
             Route::Owner | Route::Split(_) | Route::Primary => true,
-            Route::All { .. } | Route::Scan => self.topology.is_one_shard,
+            Route::All { .. } | Route::Scan | Route::EverySlot => self.topology.is_one_shard,
             Route::Nodes(_) => false,
             Route::Entry => {
                 let subscribes = request.has(Flags::PUBSUB.or(Flags::NOSCRIPT));

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | Decide | `plan`, `selection`, `replay`, `ledger`, `changes`, `activity`, `piece`, `fingerprint` | None |
 //! | Read | `side`, `wire`, `abilities`, `walk`, `reader`, `pages`, `groups`, `unpack`, `spool`, `feed`, `memcached`, `memcached_stats` | Blocking |
-//! | Write | `writer`, `copier`, `sweep`, `functions` | Blocking |
+//! | Write | `writer`, `copier`, `sweep`, `functions`, `indexes` | Blocking |
 //! | Run | `inspect`, `resume`, `run`, `supervisor`, `worker`, `scanning`, `replica`, `crawling`, `compare` | A thread for each shard of the source |
 //!
 //! A value of a further type travels as a DUMP payload, and its commands are replayed by their rows in the command table.
@@ -23,6 +23,7 @@ mod feed;
 mod fingerprint;
 mod functions;
 mod groups;
+mod indexes;
 mod inspect;
 mod ledger;
 mod memcached;

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
+use larder_admin::indexes;
 use larder_admin::operation::{Failure, Operator, Options};
 use larder_admin::restore::values::shown;
 use parking_lot::Mutex;
 
 use crate::compare::{self, Party};
 use crate::functions::{Librarian, Libraries};
+use crate::indexes::{Indexer, Outlook};
 use crate::inspect;
 use crate::plan::{self, Amount, Choice, Existing, Lacks, Method, Wishes};
 use crate::replay::CommandTable;
@@ -213,7 +215,8 @@ impl Inspection<'_> {
         } else if request.existing == Existing::Refuse {
             self.require_nothing_else(libraries.as_ref(), &held_libraries, operator)?;
         }
-        let steps = self.steps(amount, libraries.as_ref(), is_resumed);
+        let mut steps = self.steps(amount, libraries.as_ref(), is_resumed);
+        let indexer = self.plan_indexes(is_resumed, &mut steps)?;
         operator.show_plan(&steps.iter().map(String::as_str).collect::<Vec<_>>(), &self.warnings);
         if options.dry_run {
             return Ok(None);
@@ -248,10 +251,46 @@ impl Inspection<'_> {
             leftovers,
             expected_keys: amount.keys,
             librarian: libraries.map(|_| Librarian { owned }),
+            indexer,
             record,
             allows_flush: request.allows_flush,
             timeout: options.timeout,
         }))
+    }
+
+    /// Puts the step for the search indexes before the others.
+    fn plan_indexes(
+        &mut self,
+        is_resumed: bool,
+        steps: &mut Vec<String>,
+    ) -> Result<Option<Indexer>> {
+        let source = (&mut self.source, &self.source_shape);
+        let target = (&mut self.target, &self.target_shape);
+        let outlook = Outlook::of(source, target, self.selection, &mut self.warnings)?;
+        let Some(Outlook { wanted, held }) = outlook else { return Ok(None) };
+        let existing = self.request.existing;
+        if let Some(other) = held.conflict(&wanted)
+            && existing == Existing::Refuse
+            && !is_resumed
+        {
+            let name = other.name.escape_ascii();
+            return Err(Failure::new(format!("The target holds other data: its search index {name} differs from the source's."))
+                .advise("Add --replace to make the target equal to the source, or --merge to overwrite only what has the same name.")
+                .into());
+        }
+        if !wanted.is_empty() {
+            let names = plan::listed(&indexes::names(&wanted));
+            steps.insert(0, format!("Create these search indexes: {names}"));
+        }
+        // An application may have created its indexes on the target beforehand, so only --replace drops any.
+        let replaces = existing == Existing::Replace && self.selection.is_everything();
+        let mut others = held.definitions;
+        others.retain(|old| replaces && wanted.iter().all(|new| new.name != old.name));
+        if !others.is_empty() {
+            let names = plan::listed(&indexes::names(&others));
+            steps.insert(0, format!("Drop these search indexes of the target: {names}"));
+        }
+        Ok(Some(Indexer { owned: others.into_iter().map(|old| old.name).collect() }))
     }
 
     fn choose(&mut self, wishes: Wishes) -> Result<Choice> {

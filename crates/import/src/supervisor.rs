@@ -15,6 +15,7 @@ use larder_admin::operation::{Failure, Operator};
 
 use crate::activity::{QUIET, Verdict};
 use crate::functions::{Librarian, Libraries};
+use crate::indexes::{self, Indexer};
 use crate::plan::{self, Choice, Method};
 use crate::resume::Record;
 use crate::side::{Shape, Shard, Side};
@@ -44,6 +45,8 @@ pub struct Start {
     pub expected_keys: u64,
     /// `None` if the source's libraries cannot be read.
     pub librarian: Option<Librarian>,
+    /// `None` if search indexes are not copied.
+    pub indexer: Option<Indexer>,
     pub record: Record,
     pub allows_flush: bool,
     /// An import that does not follow gives up after so long without progress.
@@ -248,13 +251,20 @@ impl Supervisor<'_, '_> {
             (Err(Stop::Gap(_)), Err(stop)) | (Err(stop), _) | (_, Err(stop)) => return Err(stop),
             (Ok(()), Ok(())) => {}
         }
-        let Start { source, target, source_shape, target_shape, librarian, .. } = &mut self.plan;
+        let Start { source, target, source_shape, target_shape, librarian, indexer, .. } =
+            &mut self.plan;
         if let Some(librarian) = librarian {
             let wanted = Libraries::of(source, source_shape)?
                 .ok_or_else(|| Stop::Gap("The source refuses FUNCTION LIST".to_owned()))?;
             if !self.is_target_in_use {
                 librarian.copy(&wanted, target, target_shape, &self.job.traffic)?;
             }
+        }
+        if let Some(indexer) = indexer.as_mut().filter(|_| !self.is_target_in_use) {
+            let wanted = indexes::of(source, source_shape)?.ok_or_else(|| {
+                Stop::Gap("The source does not list its search indexes".to_owned())
+            })?;
+            indexer.copy(&wanted.definitions, target, target_shape, &self.job.traffic)?;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 //!
 //! - `view`: the routing table and the options, as planning needs them;
 //! - `requests`: turns a request into a pending reply;
+//! - `search`: does the same for the commands of search, on the usual port too;
 //! - `links`: the connections to other nodes, and the streams on them;
 //! - `network`: chooses the link for a part;
 //! - `mirroring`: keeps a client's watches, tracking and subscriptions on other nodes in step with its session.
@@ -11,6 +12,7 @@ mod links;
 mod mirroring;
 mod network;
 mod requests;
+mod search;
 mod view;
 
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 //!
 //! | Sender | Step | Content |
 //! |---|---|---|
-//! | Caller | `Hello` | Nothing but the caller's nonce, which every message repeats |
+//! | Caller | `Hello` | The caller's nonce, which every message repeats; one more byte asks for a public exchange |
 //! | Responder | `Challenge` | The responder's nonce |
 //! | Caller | `Proof` | Sealed: the digest of the caller's map |
 //! | Responder | `Welcome` or `Refused` | Sealed: the responder's map, or nothing if the digests are equal |
@@ -11,7 +11,8 @@
 //!
 //! Sealed content is encrypted with AES-256-CBC and then signed with HMAC-SHA-256. Both keys derive from the secret, the step, both
 //! nonces and the responder's name, so a recorded message is useless and a host that relays the exchange reads nothing. The
-//! caller proves first, so a stranger who connects gets nothing to test guesses against.
+//! caller proves first, so a stranger who connects gets nothing to test guesses against. A public exchange takes the same steps
+//! with a secret that everybody knows.
 
 use std::fmt;
 
@@ -36,6 +37,11 @@ impl Secret {
     #[must_use]
     pub fn new(bytes: &[u8]) -> Option<Secret> {
         (!bytes.is_empty()).then(|| Secret(bytes.to_vec()))
+    }
+
+    /// What stands in for the secret in a public exchange.
+    pub(crate) fn public() -> Secret {
+        Secret(b"public".to_vec())
     }
 
     /// The secret itself.

@@ -9,6 +9,9 @@
 //! 4. A change first agrees with the majority of the voters, and succeeds once that majority has stored it. A node that starts
 //!    or joins compares with the same majority before it serves. Outside a cluster the primary alone decides ([`Machine`]).
 //! 5. A node stores a map ([`file`]) before it applies, announces or confirms it.
+//! 6. A map that holds only search indexes is *public*: members exchange it without the secret, unless one is configured. Applications
+//!    create indexes in clusters that never got a secret, and any member of the bus can already do more harm by claiming slots.
+//!    A public exchange never carries another kind of entry, in either direction.
 
 mod bytes;
 pub mod exchange;
@@ -19,7 +22,9 @@ mod view;
 
 pub use exchange::Secret;
 pub use file::Stored;
-pub use machine::{Access, CHANGE_MS, ChangeError, Host, Machine, Peer, SecretError, Standing};
+pub use machine::{
+    Access, CHANGE_MS, ChangeError, Host, Machine, Peer, SecretError, Standing, Subject,
+};
 pub use map::{Digest, Edit, Entry, Key, Kind, Map, NodeName};
 pub use view::{Heard, Member, Place, Summary, View};
 

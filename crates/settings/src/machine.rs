@@ -11,7 +11,7 @@ use larder_base::time::Millis;
 
 use self::calls::{Answering, Contact};
 use self::changes::Changes;
-pub use self::changes::{CHANGE_MS, ChangeError};
+pub use self::changes::{CHANGE_MS, ChangeError, Subject};
 pub use self::comparing::{Access, Standing};
 use crate::exchange::{Nonce, Secret, derive};
 use crate::file::Stored;
@@ -119,8 +119,8 @@ impl Machine {
 
     /// The summary for the first messages of a node that starts with this map.
     #[must_use]
-    pub fn first_summary(map: &Map) -> Summary {
-        Summary::of(map)
+    pub fn first_summary(map: &Map, has_configured_secret: bool) -> Summary {
+        Summary { is_public: map.is_public() && !has_configured_secret, ..Summary::of(map) }
     }
 
     /// What the node has stored.
@@ -214,6 +214,22 @@ impl Machine {
         self.configured.as_ref().or(self.stored.secret.as_ref())
     }
 
+    /// Whether this node exchanges its map without the secret.
+    fn is_public(&self) -> bool {
+        self.configured.is_none() && self.view().is_some() && self.stored.map.is_public()
+    }
+
+    /// Whether a call to this member goes without the secret. A change of users or options must find out whether the voters have
+    /// the secret before it writes anything.
+    fn calls_in_public(&self, member: &Member) -> bool {
+        self.is_public() && member.summary().is_public && !self.changes.needs_secret()
+    }
+
+    /// The secret for an exchange of this kind, if the node takes part in one.
+    fn key(&self, is_public: bool) -> Option<Secret> {
+        if is_public { self.is_public().then(Secret::public) } else { self.secret().cloned() }
+    }
+
     const fn view(&self) -> Option<&View> {
         match &self.place {
             Place::Cluster(view) => Some(view),
@@ -274,6 +290,7 @@ impl Machine {
         let summary = Summary {
             voters: u16::try_from(view.voters()).unwrap_or(u16::MAX),
             is_behind: self.is_promoted,
+            is_public: self.is_public(),
             ..if self.hides_map() { Summary::default() } else { Summary::of(&self.stored.map) }
         };
         let before = self.announced.replace(summary);

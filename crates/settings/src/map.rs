@@ -30,6 +30,8 @@ impl Kind {
     pub const OPTION: Kind = Kind(Cow::Borrowed("option"));
     /// The limits of a user.
     pub const LIMITS: Kind = Kind(Cow::Borrowed("limits"));
+    /// The definition of a search index, with its aliases.
+    pub const INDEX: Kind = Kind(Cow::Borrowed("index"));
 
     /// Its name in files and replies.
     #[must_use]
@@ -140,6 +142,12 @@ impl Map {
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.id.is_none()
+    }
+
+    /// Whether it holds nothing but search indexes, which need no secret.
+    #[must_use]
+    pub fn is_public(&self) -> bool {
+        self.entries.keys().all(|key| key.kind == Kind::INDEX)
     }
 
     /// Equal digests mean equal maps.

@@ -21,12 +21,22 @@ fn number_from(variable: &str) -> Option<u64> {
 fn play(seed: u64) -> World {
     let voters = [1, 2, 3, 3, 3, 5][usize::try_from(seed % 6).unwrap()];
     let mut world = World::new(seed, voters, voters + 2);
-    for _ in 0..30 {
+    // Some clusters hold only indexes, and most of their nodes have no secret. Others hold both kinds.
+    let kinds = match seed % 5 {
+        3 => vec![Kind::INDEX],
+        4 => vec![Kind::INDEX, Kind::INDEX, Kind::USER],
+        _ => vec![Kind::USER],
+    };
+    if kinds == [Kind::INDEX] {
+        (1..world.nodes.len()).for_each(|node| world.drop_secret(node));
+    }
+    for step in 0..30 {
         let node = world.rng.below_usize(world.nodes.len());
         match world.rng.below(12) {
             0..=3 => {
                 let (name, deletes) = (world.rng.below(3), world.rng.below(3) == 0);
-                world.change(node, &format!("user{name}"), deletes);
+                let kind = kinds[step % kinds.len()].clone();
+                world.edit(node, kind.key(format!("name{name}").as_bytes()), deletes);
             }
             4 => world.crash(node),
             5 | 6 => world.start(node),
@@ -133,4 +143,36 @@ fn first_changes_at_the_same_time_end_in_one_map() {
         world.heal();
         world.check_outcome();
     }
+}
+
+#[test]
+fn an_index_needs_no_secret_and_is_on_every_node_when_its_change_ends() {
+    let mut world = World::new(5, 3, 5);
+    (0..5).for_each(|node| world.drop_secret(node));
+    world.run(2000);
+    let key = Kind::INDEX.key(b"answers");
+    world.edit(4, key.clone(), false);
+    while world.changes[0].result.is_none() {
+        world.run(10);
+    }
+    assert_eq!(world.changes[0].result, Some(Ok(())));
+    assert!((0..5).all(|node| world.map(node).value(&key).is_some()));
+    world.change(0, "shop", false);
+    assert_eq!(world.changes[1].result, Some(Err(ChangeError::NoSecret)));
+}
+
+#[test]
+fn a_node_without_the_secret_gets_indexes_but_no_user() {
+    let mut world = World::new(6, 3, 4);
+    world.drop_secret(3);
+    world.edit(0, Kind::INDEX.key(b"answers"), false);
+    world.run(4000);
+    assert_eq!(world.map(3), world.map(0));
+    assert_eq!(world.machine(3).access().standing, Standing::Current);
+    world.change(0, "shop", false);
+    world.edit(3, Kind::INDEX.key(b"meanwhile"), false);
+    world.run(20_000);
+    assert_eq!(world.changes[1].result, Some(Ok(())));
+    assert!(world.map(3).is_public());
+    assert_eq!(world.machine(3).access().standing, Standing::NoSecret);
 }

@@ -4,7 +4,8 @@ use crate::bytes::Reader;
 use crate::map::{ClusterId, Map, NodeName};
 
 const BEHIND: u16 = 0x8000;
-const VOTERS_MAX: u16 = BEHIND - 2;
+const PUBLIC: u16 = 0x4000;
+const VOTERS_MAX: u16 = PUBLIC - 2;
 
 /// The beginning of a map's digest.
 pub(crate) type ShortDigest = [u8; 7];
@@ -19,6 +20,8 @@ pub struct Summary {
     pub(crate) voters: u16,
     /// The sender has just become a voter and may lack what its predecessor stored, so it does not count for a majority yet.
     pub(crate) is_behind: bool,
+    /// The sender exchanges its map without the secret.
+    pub(crate) is_public: bool,
 }
 
 impl Summary {
@@ -33,7 +36,9 @@ impl Summary {
     /// Its bytes. They are never all zeros, which is what other servers send in their place.
     #[must_use]
     pub fn encode(&self) -> [u8; Summary::BYTES] {
-        let word = (self.voters.min(VOTERS_MAX) + 1) | if self.is_behind { BEHIND } else { 0 };
+        let flag = |is_set: bool, bit: u16| if is_set { bit } else { 0 };
+        let flags = flag(self.is_behind, BEHIND) | flag(self.is_public, PUBLIC);
+        let word = (self.voters.min(VOTERS_MAX) + 1) | flags;
         let id = self.id.map_or(0, ClusterId::get);
         let mut bytes = word.to_be_bytes().into_iter().chain(id.to_be_bytes()).chain(self.digest);
         std::array::from_fn(|_| bytes.next().unwrap_or(0))
@@ -45,8 +50,9 @@ impl Summary {
         let mut reader = Reader(bytes);
         let word = u16::from_be_bytes(reader.array()?);
         Some(Summary {
-            voters: (word & !BEHIND).checked_sub(1)?,
+            voters: (word & !(BEHIND | PUBLIC)).checked_sub(1)?,
             is_behind: word & BEHIND != 0,
+            is_public: word & PUBLIC != 0,
             id: ClusterId::new(u32::from_be_bytes(reader.array()?)),
             digest: reader.array()?,
         })

@@ -192,6 +192,7 @@ pub const LONG: Tier = Tier {
             &[REDIS_70, PythonPackages, Node],
             &[Check("clients forwarding")],
         ),
+        step("search-frameworks", &[REDIS_70, PythonPackages], &[Check("clients search")]),
         step("bus-interop", &[REDIS_70], &[Cargo("test --workspace --test interop -- --ignored")]),
         step(
             "simulator",

@@ -35,6 +35,8 @@ pub enum Content {
     Key(Entry),
     /// The source of a library of functions.
     Library(Vec<u8>),
+    /// The encoded search indexes of a server outside a cluster.
+    Indexes(Vec<u8>),
     /// The name of a module whose data is left out.
     Module(String),
     /// The file says that it is the base of an AOF.
@@ -86,6 +88,9 @@ impl Snapshot {
         while let Some(item) = reader.next_item().map_err(unreadable)? {
             let content = match item {
                 Item::Aux(name, value) if halves::marks_base(&name, &value) => Content::AofBase,
+                Item::Aux(name, value) if name == larder_search::RDB_FIELD.as_bytes() => {
+                    Content::Indexes(value)
+                }
                 Item::Aux(name, _) => {
                     is_region |= name == larder_regions::Settings::NOTE.as_bytes();
                     continue;

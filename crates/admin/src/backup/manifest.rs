@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::counted;
 use super::files::hex;
+use crate::indexes::Definition;
 
 /// The name of the manifest in a backup's folder. A backup is complete once this file exists.
 pub const FILE_NAME: &str = "manifest.json";
@@ -33,7 +34,7 @@ pub struct Manifest {
     settings_sha256: Option<String>,
 }
 
-/// The users and the options of the source. Each is `None` if the source did not show them.
+/// The users, options and search indexes of the source. Each is `None` if the source did not show them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// The rules of each user as ACL LIST shows them, so with hashes in place of passwords.
@@ -42,9 +43,26 @@ pub struct Settings {
     /// The values of the options that are neither secret nor a matter of one node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<BTreeMap<String, String>>,
+    /// The encoded search indexes, in hexadecimal because their names may be any bytes. The files of a cluster do not hold them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub indexes: Option<String>,
 }
 
 impl Settings {
+    /// Notes the search indexes.
+    pub fn set_indexes(&mut self, definitions: &[Definition]) {
+        let digits =
+            || Definition::encode_all(definitions).into_iter().map(|it| format!("{it:02x}"));
+        self.indexes = (!definitions.is_empty()).then(|| digits().collect());
+    }
+
+    /// The bytes of the search indexes. The checksum has vouched for their digits.
+    #[must_use]
+    pub fn encoded_indexes(&self) -> Option<Vec<u8>> {
+        let byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
+        Some(self.indexes.as_ref()?.as_bytes().chunks(2).map_while(byte).collect())
+    }
+
     fn checksum(&self) -> Option<String> {
         let text = serde_json::to_vec(self).ok().filter(|_| *self != Settings::default())?;
         Some(hex(Sha256::new_with_prefix(text)))
@@ -194,6 +212,7 @@ mod tests {
             Settings {
                 users: Some([("app".to_owned(), "on ~app:* +get".to_owned())].into()),
                 options: Some([("maxmemory".to_owned(), "100".to_owned())].into()),
+                indexes: None,
             },
         )
     }

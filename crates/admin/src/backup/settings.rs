@@ -1,4 +1,4 @@
-//! Reads the users and options that go into a backup. It must never let a password or another plain secret through.
+//! Reads the users, options and search indexes that go into a backup. It must never let a password or another plain secret through.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use larder_remote::{Connection, Error};
 
 use super::manifest::Settings;
 use crate::definitions::{self, is_secret_option};
+use crate::indexes::Indexes;
 use crate::operation::{Failure, Session};
 
 /// Rules by user, or values by option.
@@ -35,8 +36,22 @@ pub fn collect(session: &mut Session, warnings: &mut Vec<String>) -> Result<Sett
         }
         Ok(chosen.map(|(map, _)| map.clone()))
     };
-    let mut settings =
-        Settings { users: read("users", users)?, options: read("options", options)? };
+    let (users, options) = (read("users", users)?, read("options", options)?);
+    let mut settings = Settings { users, options, indexes: None };
+    if let Some(address) = addresses.first() {
+        match Indexes::read(session.pool.connection(address)?) {
+            Ok(found) => {
+                let found = found.unwrap_or_default();
+                settings.set_indexes(&found.definitions);
+                warnings.extend(found.left_out);
+            }
+            // The snapshot of a single server holds them anyway.
+            Err(error) if error.reply().is_some() && session.layout().is_standalone => {}
+            Err(error) if error.reply().is_some() => warnings
+                .push(format!("The backup will hold no search indexes. {}", Failure::from(error))),
+            Err(error) => return Err(error.into()),
+        }
+    }
     for users in settings.users.iter_mut() {
         users.retain(|name, rules| {
             let is_text = !format!("{name}{rules}").contains(char::REPLACEMENT_CHARACTER);

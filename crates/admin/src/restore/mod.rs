@@ -1,9 +1,10 @@
-//! `restore`: writes the keys and functions of a backup, or of plain RDB files, to the primaries that own their slots now. It
+//! `restore`: writes the keys, functions and search indexes of a backup, or of plain RDB files, to the primaries that own their slots now. It
 //! must never write before the files and the target have been checked.
 //!
 //! It leaves no trace of its progress. A second run recognises the work of an interrupted one by comparing values.
 
 mod checks;
+mod indexes;
 mod region;
 mod settings;
 mod source;
@@ -132,6 +133,9 @@ fn plan_data<'a>(
         let text = format!("Load these function libraries on each primary: {names}");
         plan.tasks.push(Task::new(text, |session| load_libraries(session, source)));
     }
+    let indexes = indexes::plan(session, source, existing)?;
+    plan.tasks.extend(indexes.tasks);
+    plan.warnings.extend(indexes.warnings);
     let keys = counted(source.keys - source.expired, "key");
     let overwriting = if existing == Existing::Merge { ", over keys of the same name" } else { "" };
     let text = format!(

@@ -13,6 +13,7 @@ use crate::backup::files::{Checksum, Content, Snapshot};
 use crate::backup::manifest::{self, Manifest, Shard};
 use crate::backup::series::{self, State};
 use crate::backup::{Place, counted};
+use crate::indexes::Definition;
 use crate::memory::Amount;
 use crate::operation::Failure;
 
@@ -39,6 +40,8 @@ pub struct Source {
     pub longest: (usize, Vec<u8>),
     /// The source code of each library of functions, by name.
     pub libraries: BTreeMap<String, Vec<u8>>,
+    /// The search indexes.
+    pub indexes: Vec<Definition>,
     pub warnings: BTreeSet<String>,
 }
 
@@ -77,6 +80,12 @@ impl Source {
         progress: &mut dyn FnMut(&str),
     ) -> Result<Source, Failure> {
         let (mut source, listed) = Source::find(places)?;
+        for backup in &source.backups {
+            let encoded = backup.manifest.settings.encoded_indexes();
+            let place = &backup.folder;
+            add_indexes(&mut source.indexes, encoded.as_deref(), place, &mut source.warnings)
+                .map_err(|reason| Failure::new(format!("{reason}.")))?;
+        }
         let slots: usize = listed.iter().map(|file| file.snapshot.slots.len()).sum();
         let mut seen = (slots > Slot::COUNT).then(SeenKeys::default);
         for Listed { snapshot, keys } in listed {
@@ -118,6 +127,7 @@ impl Source {
             has_field_ttl: false,
             longest: (0, Vec::new()),
             libraries: BTreeMap::new(),
+            indexes: Vec::new(),
             warnings: BTreeSet::new(),
         };
         let mut listed = Vec::new();
@@ -215,6 +225,9 @@ impl Source {
                     ));
                 }
             }
+            Content::Indexes(encoded) => {
+                add_indexes(&mut self.indexes, Some(&encoded), path, &mut self.warnings)?;
+            }
             Content::AofBase => {
                 self.warnings.insert(format!(
                         "{path} is the base of an append-only file. Writes that came after it are not in it."
@@ -246,6 +259,28 @@ impl Source {
         }
         Ok(())
     }
+}
+
+/// Adds the search indexes of a manifest or a file, if it has any.
+fn add_indexes(
+    all: &mut Vec<Definition>,
+    encoded: Option<&[u8]>,
+    place: &Place,
+    warnings: &mut BTreeSet<String>,
+) -> Result<(), String> {
+    let decoded = encoded.map(Definition::decode_all).transpose();
+    let unreadable = |_| format!("{place} has search indexes that this program cannot read");
+    for new in decoded.map_err(unreadable)?.unwrap_or_default() {
+        match all.iter().find(|old| old.name == new.name) {
+            None => all.push(new),
+            Some(old) if *old == new => {}
+            Some(_) => drop(warnings.insert(format!(
+                "The files differ in the search index {}; the first version is used.",
+                new.name.escape_ascii()
+            ))),
+        }
+    }
+    Ok(())
 }
 
 /// The name in the first line of a library, such as `#!lua name=shop`.

@@ -6,6 +6,7 @@ mod commands;
 mod faults;
 mod listening;
 mod neighbours;
+mod searching;
 mod users;
 
 use std::fs;

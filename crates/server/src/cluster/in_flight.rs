@@ -2,8 +2,10 @@
 //! meanwhile: a client that was sent to the target would read the old value there, or write one that MIGRATE then overwrites.
 //! It knows no values and no connections.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use larder_base::Slot;
+use larder_cluster::SlotSet;
 use larder_store::DbIndex;
 use parking_lot::{Condvar, Mutex};
 
@@ -22,6 +24,8 @@ struct Keys {
     claimed: BTreeSet<Name>,
     /// Those of them that were here, and have not left yet.
     held: BTreeSet<Name>,
+    /// How many keys of each slot have ever been claimed.
+    claims: BTreeMap<Slot, u64>,
 }
 
 impl Keys {
@@ -30,6 +34,7 @@ impl Keys {
         let names: Vec<Name> = keys.iter().map(|key| by_slot::name(db, key)).collect();
         let are_free = !names.iter().any(|name| self.claimed.contains(name));
         if are_free {
+            names.iter().for_each(|(_, slot, _)| *self.claims.entry(*slot).or_default() += 1);
             self.claimed.extend(names);
         }
         are_free
@@ -58,6 +63,13 @@ impl InFlight {
     pub fn try_claim<'f>(&'f self, db: DbIndex, keys: &'f [Vec<u8>]) -> Option<Claim<'f>> {
         let is_claimed = self.keys.lock().claim(db, keys);
         is_claimed.then(|| Claim { all: self, db, keys })
+    }
+
+    /// A number that stays the same as long as no key of these slots moves; `None` while one is on its way.
+    pub fn stamp(&self, slots: &SlotSet) -> Option<u64> {
+        let keys = self.keys.lock();
+        let is_quiet = !keys.claimed.iter().any(|(_, slot, _)| slots.contains(*slot));
+        is_quiet.then(|| slots.iter().filter_map(|slot| keys.claims.get(&slot)).sum())
     }
 
     /// Whether requests for a key are served here, whether it exists or not.

@@ -6,6 +6,7 @@
 //! - [`outbox`]: published messages that wait for it;
 //! - [`migrate`]: keys that go to another server, over a connection of [`peer`], and are [`in_flight`] meanwhile;
 //! - [`moves`]: replicas hear of slots on the move before that begins;
+//! - [`coverage`]: the slots for which this node can answer a search;
 //! - [`judge`]: where a blocked client is to go when its slot has moved;
 //! - [`slot_export`], [`slot_import`]: slots that move whole, with [`slot_jobs`], the list of them, and [`slot_stream`] and
 //!   [`slot_words`], what is said;
@@ -20,6 +21,7 @@
 pub mod bus;
 pub mod conf_file;
 pub mod connections;
+pub mod coverage;
 pub mod handover;
 mod held_settings;
 pub mod host;

@@ -141,7 +141,7 @@ fn caller(call: &Call<'_, '_, '_>) -> Caller {
 }
 
 /// Lets the client wait for the thread's answer.
-fn hand_over(
+pub(super) fn hand_over(
     call: &mut Call<'_, '_, '_>,
     args: Args<'_>,
     request: Request,

@@ -75,6 +75,7 @@ impl Here<'_> {
             Route::All { .. } => self.has_all_slots() || self.knows_scripts_of(request),
             Route::Nodes(_) => self.server.cluster.table().nodes.len() <= 1,
             Route::Scan => self.has_all_slots() && !scan::is_tagged(request.args.at(1)),
+            Route::EverySlot => self.has_all_slots(),
             Route::Primary => {
                 let table = self.server.cluster.table();
                 table.role == Role::Primary && !table.own_slots.is_empty()

@@ -5,7 +5,7 @@ use larder_base::time::Millis;
 use larder_cluster::fence::{self, Access, Refusal, WhenDown};
 use larder_cluster::routing::{ClusterState, DownReason, Role, RoutingTable};
 use larder_commands::Flags;
-use larder_commands::rules::{Special, Touches};
+use larder_commands::rules::{Route, Special, Touches};
 use larder_engine::registry::Entry;
 use larder_forward::topology::is_one_shard;
 use larder_store::{DbIndex, ExpiryMode};
@@ -195,6 +195,14 @@ fn look_closer(
         return Ok(
             forwarding::of_request(server, session, (request.entry, request.args), now).into()
         );
+    }
+    if request.entry.command.rules.route == Route::EverySlot
+        && session.via == Via::Direct
+        && session.multi.is_none()
+        && !alone
+    {
+        let site = forwarding::of_request(server, session, (request.entry, request.args), now);
+        return Ok(site.into());
     }
     if takes_any_keys(server, session) && server.cluster.is_before_deadline(now) {
         return Ok(Verdict::Served);

@@ -23,7 +23,7 @@ use super::links::Channel;
 use super::network::ClientNetwork;
 use super::{Forwarder, Turn};
 use crate::client::connection::Client;
-use crate::client::session::Session;
+use crate::client::session::{Session, Via};
 use crate::node::client_slots::WorkerState;
 use crate::tracking::{Mode, Tracker};
 
@@ -258,10 +258,15 @@ fn broadcasts(session: &Session) -> bool {
 }
 
 fn profile_of(session: &Session) -> Profile {
+    let (user, is_resp3) = (Some(session.username().to_vec()), session.version == Version::Resp3);
+    // On the usual port only searches use links, and they need nothing else of the session.
+    if session.via == Via::Direct {
+        return Profile { user, is_resp3, ..Profile::default() };
+    }
     Profile {
-        user: Some(session.username().to_vec()),
+        user,
         db: session.db.0,
-        is_resp3: session.version == Version::Resp3,
+        is_resp3,
         no_touch: session.modes.no_touch,
         tracking: session.tracker.as_deref().map(tracking_options),
     }

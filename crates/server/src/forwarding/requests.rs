@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::Slot;
-use larder_commands::rules::ScriptForm;
+use larder_commands::rules::{Forwarding, ScriptForm};
 use larder_commands::{Args, CommandError, Flags};
 use larder_engine::registry::Entry;
 use larder_forward::join::Plan;
@@ -16,7 +16,7 @@ use larder_script::ScriptDigest;
 use larder_store::keyspace::Located;
 
 use super::view::Known;
-use super::{Forwarder, Turn};
+use super::{Forwarder, Turn, search};
 use crate::client::codec;
 use crate::client::connection::Client;
 use crate::control::scripting::{Code, may_need_several_nodes};
@@ -83,11 +83,15 @@ impl Forwarder {
             caching: session.modes.caching,
             random,
         };
-        let planned = match entry.is_exec {
-            true => plan_transaction(turn.server, &planner, client),
-            false => {
-                plan_request(turn.server, &planner, client, &Request::new(entry.command, args))
+        let mut deadline = self.view.deadline(turn.now);
+        let request = || Request::new(entry.command, args);
+        let planned = match entry.command.rules.forwarding {
+            _ if entry.is_exec => plan_transaction(turn.server, &planner, client),
+            Forwarding::Search(form) => {
+                search::plan(turn, &planner, &mut client.session, form, &request(), &mut deadline)
+                    .map(Some)
             }
+            _ => plan_request(turn.server, &planner, client, &request()),
         };
         let Client { connection, session } = client;
         let taken = match planned {
@@ -95,8 +99,7 @@ impl Forwarder {
                 return Taken::NotYet;
             }
             Ok(Some(plan)) => {
-                let (is_wanted, mut deadline) =
-                    (session.takes_reply(), self.view.deadline(turn.now));
+                let is_wanted = session.takes_reply();
                 if connection.codec.is_memcached() {
                     deadline = *connection.forwarding.get_deadline.get_or_insert(deadline);
                 }

@@ -168,7 +168,8 @@ impl ClusterHost for Server {
     }
 
     fn first_settings_summary(&self) -> Summary {
-        Machine::first_summary(&self.held_settings().state().stored.map)
+        let has_secret = !self.config().cluster_secret.is_empty();
+        Machine::first_summary(&self.held_settings().state().stored.map, has_secret)
     }
 
     fn observe_members(&self, view: View) {

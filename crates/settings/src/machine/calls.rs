@@ -18,6 +18,8 @@ const CATCH_UP_CALLS_MAX: usize = 8;
 const ANSWERING_MAX: usize = 2048;
 /// The responder's name in an exchange on the client port.
 const UNNAMED: NodeName = [0; 40];
+/// The content of a `Hello` that asks for a public exchange.
+const IN_PUBLIC: &[u8] = &[1];
 
 /// What this node knows from its calls to one peer.
 #[derive(Default)]
@@ -51,6 +53,7 @@ struct Call {
     sent: Digest,
     /// The peer's summary when the call began.
     announced: Summary,
+    is_public: bool,
 }
 
 /// An exchange that another node has begun.
@@ -59,6 +62,7 @@ pub(super) struct Answering {
     call: Nonce,
     awaited: Step,
     session: Session,
+    is_public: bool,
 }
 
 impl Contact {
@@ -72,7 +76,7 @@ impl Machine {
     pub fn receive(&mut self, host: &mut dyn Host, from: Peer, bytes: &[u8]) {
         let Some(message) = Message::decode(bytes) else { return };
         match message.step {
-            Step::Hello => self.challenge(host, from, message.call),
+            Step::Hello => self.challenge(host, from, &message),
             Step::Proof | Step::Offer => self.answer(host, from, &message),
             Step::Challenge | Step::Welcome | Step::Stored | Step::Refused => {
                 self.continue_call(host, from, &message);
@@ -106,13 +110,13 @@ impl Machine {
     /// The peers that this node has a reason to call.
     pub(super) fn wanted_peers(&self) -> Vec<Peer> {
         match &self.place {
-            _ if self.secret().is_none() => Vec::new(),
-            Place::Primary(_) => Vec::new(),
-            Place::Replica => vec![Peer::Primary],
+            Place::Replica if self.secret().is_some() => vec![Peer::Primary],
+            Place::Primary(_) | Place::Replica => Vec::new(),
             Place::Cluster(view) => {
                 let is_wanted = |member: &&Member| {
                     matches!(member.heard, Heard::Summary(_))
                         && (self.lacks_settings_of(member) || self.awaits_confirmation(member))
+                        && (self.secret().is_some() || self.calls_in_public(member))
                 };
                 view.others.iter().filter(is_wanted).map(|it| Peer::Member(it.name)).collect()
             }
@@ -143,11 +147,14 @@ impl Machine {
             let mut members = self.view().into_iter().flat_map(|view| &view.others);
             let member = members.find(|member| Peer::Member(member.name) == peer);
             let announced = member.map(Member::summary).unwrap_or_default();
+            let is_public = member.is_some_and(|member| self.calls_in_public(member));
             let (awaited, session) = (Step::Challenge, None);
             let contact = self.contacts.entry(peer).or_default();
-            contact.call = Some(Call { nonce, round, awaited, session, sent, announced });
+            contact.call =
+                Some(Call { nonce, round, awaited, session, sent, announced, is_public });
             contact.wait_from(now);
-            host.send(peer, Message { step: Step::Hello, call: nonce, content: &[] }.encode());
+            let content = if is_public { IN_PUBLIC } else { &[] };
+            host.send(peer, Message { step: Step::Hello, call: nonce, content }.encode());
         }
     }
 
@@ -167,6 +174,8 @@ impl Machine {
         // Whatever goes wrong from here on, the next call waits.
         contact.failures = contact.failures.saturating_add(1);
         let outcome = match message.step {
+            // The peer has got a user or an option meanwhile, which its next summary will show.
+            Step::Refused if call.is_public => return,
             Step::Refused => return self.note_refusal(host, peer),
             Step::Challenge => self.prove(host, peer, &mut call, message.content),
             _ => {
@@ -215,7 +224,7 @@ impl Machine {
     ) -> Option<Progress> {
         let responder = if let Peer::Member(name) = peer { name } else { UNNAMED };
         let challenge = challenge.try_into().ok()?;
-        let session = Session::new(self.secret()?, call.nonce, challenge, &responder);
+        let session = Session::new(&self.key(call.is_public)?, call.nonce, challenge, &responder);
         call.sent = self.stored.map.digest();
         host.send(peer, session.seal(Step::Proof, &call.sent.0));
         (call.session, call.awaited) = (Some(session), Step::Welcome);
@@ -237,7 +246,7 @@ impl Machine {
             return Some(Progress::Done);
         }
         let theirs = Map::decode(plain)?;
-        self.merge(host, &theirs)?;
+        self.merge(host, &theirs, call.is_public)?;
         // The peer's last summary may be that of an earlier map, which this one contains.
         if call.announced.id == theirs.id() {
             self.note_contained(call.announced);
@@ -267,7 +276,11 @@ impl Machine {
         Some(Progress::Done)
     }
 
-    fn merge(&mut self, host: &mut dyn Host, theirs: &Map) -> Option<()> {
+    /// A public exchange ends here if either map has more than indexes, so nothing else is read or written without the secret.
+    fn merge(&mut self, host: &mut dyn Host, theirs: &Map, is_public: bool) -> Option<()> {
+        if is_public && !(self.is_public() && theirs.is_public()) {
+            return None;
+        }
         let merged = self.stored.map.merged(theirs)?;
         let result = self.extend(host, merged);
         self.check_stored(host, result)?;
@@ -284,17 +297,20 @@ impl Machine {
         result.map_err(warn).ok()
     }
 
-    fn challenge(&mut self, host: &mut dyn Host, from: Peer, call: Nonce) {
+    fn challenge(&mut self, host: &mut dyn Host, from: Peer, hello: &Message<'_>) {
+        let call = hello.call;
+        let is_public = hello.content == IN_PUBLIC && from != Peer::Client;
         // A replica that has not compared yet has nothing to vouch for.
         if from == Peer::Client && self.comparing.is_some() {
             return;
         }
         let nonce = self.draw_nonce();
-        let Some(secret) = self.secret() else { return refuse(host, from, call) };
+        let Some(secret) = self.key(is_public) else { return refuse(host, from, call) };
         let me = self.view().filter(|_| from != Peer::Client).map_or(UNNAMED, |view| view.me);
-        let session = Session::new(secret, call, &nonce, &me);
+        let session = Session::new(&secret, call, &nonce, &me);
         self.answering.truncate(ANSWERING_MAX - 1);
-        self.answering.push_front(Answering { from, call, awaited: Step::Proof, session });
+        let awaited = Step::Proof;
+        self.answering.push_front(Answering { from, call, awaited, session, is_public });
         host.send(from, Message { step: Step::Challenge, call, content: &nonce }.encode());
     }
 
@@ -304,11 +320,14 @@ impl Machine {
         };
         let found = self.answering.iter().position(is_it);
         let Some(answering) = found.and_then(|at| self.answering.remove(at)) else { return };
-        let Some(plain) = answering.session.open(message) else {
+        let is_public = answering.is_public;
+        let plain = answering.session.open(message).filter(|_| !is_public || self.is_public());
+        let Some(plain) = plain else {
             return refuse(host, from, message.call);
         };
         if message.step == Step::Offer {
-            if Map::decode(&plain).and_then(|theirs| self.merge(host, &theirs)).is_some() {
+            if Map::decode(&plain).and_then(|theirs| self.merge(host, &theirs, is_public)).is_some()
+            {
                 host.send(from, answering.session.seal(Step::Stored, &[]));
             }
             return;

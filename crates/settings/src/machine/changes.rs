@@ -34,6 +34,15 @@ pub enum ChangeError {
     Uncertain,
 }
 
+/// What a change concerns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject {
+    /// Users, their limits, or options. The change needs the secret.
+    Administration,
+    /// Only search indexes. The client may ask any node next, so the change also waits for all members that can be reached.
+    Indexes,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Reading,
@@ -43,14 +52,23 @@ enum Phase {
 /// The changes that wait, and the state of the oldest one.
 #[derive(Default)]
 pub(super) struct Changes {
-    deadlines: VecDeque<Millis>,
+    waiting: VecDeque<(Subject, Millis)>,
     phase: Option<Phase>,
     rounds: u64,
 }
 
 impl Changes {
     pub fn is_empty(&self) -> bool {
-        self.deadlines.is_empty()
+        self.waiting.is_empty()
+    }
+
+    /// Whether the oldest change concerns users or options.
+    pub fn needs_secret(&self) -> bool {
+        self.subject() == Some(Subject::Administration)
+    }
+
+    fn subject(&self) -> Option<Subject> {
+        self.waiting.front().map(|(subject, _)| *subject)
     }
 
     /// The map that the running change was made in is gone, so the change must be made again.
@@ -66,13 +84,32 @@ impl Changes {
 
 impl Machine {
     /// Queues a change. It ends with [`Host::finish`], or with a refusal by [`Host::prepare`].
-    pub fn request_change(&mut self, now: Millis) {
-        self.changes.deadlines.push_back(now.saturating_add(CHANGE_MS));
+    pub fn request_change(&mut self, subject: Subject, now: Millis) {
+        self.changes.waiting.push_back((subject, now.saturating_add(CHANGE_MS)));
     }
 
     /// Whether the running round still needs an exchange with this member.
     pub(super) fn awaits_confirmation(&self, member: &Member) -> bool {
-        member.is_voter && self.changes.phase.is_some() && !self.has_confirmed(member)
+        (member.is_voter || self.reaches_all())
+            && self.changes.phase.is_some()
+            && !self.has_confirmed(member)
+    }
+
+    /// Whether the running round stores a change on all members.
+    fn reaches_all(&self) -> bool {
+        self.changes.phase == Some(Phase::Writing) && !self.changes.needs_secret()
+    }
+
+    /// Whether a member that could confirm the running change has yet to do so.
+    fn has_stragglers(&self) -> bool {
+        let straggles = |member: &Member| {
+            let contact = self.contacts.get(&Peer::Member(member.name));
+            member.is_reachable
+                && !self.has_confirmed(member)
+                && !contact.is_some_and(|contact| contact.has_refused)
+                && self.key(self.calls_in_public(member)).is_some()
+        };
+        self.reaches_all() && self.view().is_some_and(|view| view.others.iter().any(straggles))
     }
 
     fn has_confirmed(&self, member: &Member) -> bool {
@@ -92,9 +129,10 @@ impl Machine {
     }
 
     pub(super) fn advance_changes(&mut self, host: &mut dyn Host) {
-        while let Some(deadline) = self.changes.deadlines.front().copied() {
+        while let Some((_, deadline)) = self.changes.waiting.front().copied() {
             let is_late = deadline <= self.now;
             let result = match (self.changes.phase, self.writer()) {
+                (Some(Phase::Writing), _) if !is_late && self.has_stragglers() => return,
                 (Some(Phase::Writing), _) if self.has_majority() => Some(Ok(())),
                 (Some(Phase::Writing), _) if is_late => Some(Err(ChangeError::Uncertain)),
                 (Some(Phase::Writing), _) => return,
@@ -113,7 +151,7 @@ impl Machine {
                 }
                 (None | Some(Phase::Reading), Ok(_)) => return,
             };
-            self.changes.deadlines.pop_front();
+            self.changes.waiting.pop_front();
             self.changes.phase = None;
             if let Some(result) = result {
                 host.finish(result);
@@ -132,7 +170,8 @@ impl Machine {
                 None => view.me,
             },
         };
-        self.secret().map(|_| name).ok_or(ChangeError::NoSecret)
+        let is_public = self.is_public() && !self.changes.needs_secret();
+        self.key(is_public).map(|_| name).ok_or(ChangeError::NoSecret)
     }
 
     fn begin_round(&mut self, phase: Phase) {

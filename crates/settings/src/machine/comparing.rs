@@ -70,7 +70,7 @@ impl Machine {
             standing,
             // A node with a secret and no settings may have been down during the first change.
             waits: waited.is_some_and(|waited| waited < PATIENCE_MS)
-                && self.secret().is_some()
+                && (self.secret().is_some() || standing == Standing::Comparing)
                 && standing != Standing::NoSecret,
             accepts_logins: standing != Standing::Comparing || is_orphan,
         }
@@ -84,14 +84,15 @@ impl Machine {
         };
         let Some(view) = self.view() else { return self.primary_holds && refuses(Peer::Primary) };
         let is_closed = |member: &&Member| {
-            !self.contains(member.summary()) && refuses(Peer::Member(member.name))
+            let is_public = self.is_public() && member.summary().is_public;
+            !is_public && !self.contains(member.summary()) && refuses(Peer::Member(member.name))
         };
         let closed = view.other_voters().filter(is_closed).count();
         match self.comparing {
-            // With settings of its own, the node may only have met a member that has the wrong secret.
-            Some(_) if self.secret().is_none() || self.stored.map.is_empty() => closed > 0,
+            // With users or options of its own, the node may only have met a member that has the wrong secret.
+            Some(_) if self.secret().is_none() || self.stored.map.is_public() => closed > 0,
             Some(_) => closed >= view.quorum(),
-            None => self.stored.map.is_empty() && closed >= view.quorum(),
+            None => self.stored.map.is_public() && closed >= view.quorum(),
         }
     }
 

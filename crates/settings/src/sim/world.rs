@@ -7,7 +7,7 @@ use larder_base::time::Millis;
 
 use crate::{
     ChangeError, Edit, Entry, Heard, Host, Key, Kind, Machine, Map, Member, NodeName, Peer, Place,
-    Secret, Standing, Stored, Summary, View,
+    Secret, Standing, Stored, Subject, Summary, View,
 };
 
 pub const SECRET: &[u8] = b"the secret of the cluster";
@@ -192,7 +192,7 @@ impl World {
         let node = &mut self.nodes[at];
         node.machine = Some(Machine::new(node.host.disk.clone(), place, key, Millis(self.now)));
         (node.started, node.has_compared) = (self.now, false);
-        node.host.summary = Machine::first_summary(&node.host.disk.map);
+        node.host.summary = Machine::first_summary(&node.host.disk.map, false);
         node.host.is_urgent = true;
         self.drive(at, None);
     }
@@ -216,14 +216,26 @@ impl World {
     }
 
     pub fn change(&mut self, at: usize, user: &str, deletes: bool) {
+        self.edit(at, Kind::USER.key(user.as_bytes()), deletes);
+    }
+
+    /// Takes the secret from a node, which restarts.
+    pub fn drop_secret(&mut self, at: usize) {
+        self.crash(at);
+        self.nodes[at].host.disk.secret = None;
+        self.start(at);
+    }
+
+    pub fn edit(&mut self, at: usize, key: Key, deletes: bool) {
+        let subject =
+            if key.kind == Kind::INDEX { Subject::Indexes } else { Subject::Administration };
         let node = &mut self.nodes[at];
         let Some(machine) = &mut node.machine else { return };
         let value = [PASSWORD, &self.changes.len().to_be_bytes()].concat();
-        let edit =
-            Edit { key: Kind::USER.key(user.as_bytes()), value: (!deletes).then_some(value) };
+        let edit = Edit { key, value: (!deletes).then_some(value) };
         node.host.waiting.push_back((self.changes.len(), edit.clone()));
         self.changes.push(Change { edit, begun: self.now, ended: None, entry: None, result: None });
-        machine.request_change(Millis(self.now));
+        machine.request_change(subject, Millis(self.now));
         self.drive(at, None);
     }
 

@@ -14,6 +14,7 @@ use crate::process::Server;
 
 mod cluster;
 mod forwarding;
+mod search;
 mod tls;
 
 type Check = fn(&Server) -> Result<String>;
@@ -59,13 +60,22 @@ pub fn run(args: &[String]) -> Result<()> {
     for (name, setting, check) in forwarding::CHECKS {
         all.push((name, Box::new(|| setting(&subject, *check))));
     }
+    for (name, setting) in search::CHECKS {
+        all.push((name, Box::new(|| setting(&subject))));
+    }
+    let is_search = |name: &str| search::CHECKS.iter().any(|(other, _)| *other == name);
     let is_forwarded = |name: &str| forwarding::CHECKS.iter().any(|(other, ..)| *other == name);
     let named = |name: &str| {
-        args.iter().any(|arg| arg == name || arg == "forwarding" && is_forwarded(name))
+        args.iter().any(|arg| {
+            arg == name
+                || arg == "forwarding" && is_forwarded(name)
+                || arg == "search" && is_search(name)
+        })
     };
     let some = all.iter().any(|(name, _)| named(name));
-    let needs_name =
-        |name: &str| NAMED_ONLY.iter().any(|(only, _)| *only == name) || is_forwarded(name);
+    let needs_name = |name: &str| {
+        NAMED_ONLY.iter().any(|(only, _)| *only == name) || is_forwarded(name) || is_search(name)
+    };
     let mut failed = 0;
     for (name, check) in all {
         if !(named(name) || !some && !needs_name(name)) {

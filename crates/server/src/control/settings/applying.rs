@@ -10,7 +10,7 @@ use crate::client::session::Session;
 use crate::control::{config, user_changes};
 use crate::node::client_slots::Others;
 use crate::server::held_settings::start::names_for_log;
-use crate::server::held_settings::{State, conflicts, options, users};
+use crate::server::held_settings::{State, conflicts, indexes, options, users};
 use crate::server::{Server, client_limits};
 use crate::system::log::notice;
 
@@ -23,7 +23,9 @@ pub fn apply(server: &Server, map: &Map, is_first: bool) {
     keys.sort();
     let stored = Stored { secret: before.stored.secret.clone(), map: map.clone() };
     let mut state = State { stored, refused: before.refused.clone() };
-    if held.is_ignored() || keys.is_empty() {
+    // Indexes lock nobody out, so a node that ignores its settings still has them.
+    keys.retain(|key| key.kind == Kind::INDEX || !held.is_ignored());
+    if keys.is_empty() {
         return held.set_state(state);
     }
     server.exclusively_unless(&server.stopping, |others| {
@@ -42,6 +44,9 @@ pub fn apply(server: &Server, map: &Map, is_first: bool) {
             client_limits::enact(server, others);
         }
         enact_users(server, others, all, is_first);
+        if keys.iter().any(|key| key.kind == Kind::INDEX) {
+            indexes::install(server, &mut state);
+        }
         held.set_state(state);
     });
     server.wake_all();

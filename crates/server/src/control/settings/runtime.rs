@@ -16,7 +16,7 @@ use larder_protocol::reply::Reply;
 use larder_settings::map::MAP_BYTES_MAX;
 use larder_settings::{
     ChangeError, Edit, Host, Machine, Map, Peer, Place, Secret, SecretError, Standing, Stored,
-    Summary,
+    Subject, Summary,
 };
 
 use super::{BUSY, applying, changes, follower};
@@ -24,7 +24,7 @@ use crate::blocking::Waiter;
 use crate::config::rewrite::replace_file;
 use crate::node::worker_messages::WorkerMessage;
 use crate::server::Server;
-use crate::server::held_settings::{Caller, Input, News, Request, State};
+use crate::server::held_settings::{Caller, Input, News, Request, State, indexes};
 use crate::system::clock::{now, uptime};
 use crate::system::log::{notice, warning};
 
@@ -33,11 +33,18 @@ const CHANGES_MAX: usize = 64;
 const SECRET_BYTES_MIN: usize = 16;
 const SECRET_BYTES_MAX: usize = 1024;
 
+/// A change that waits.
+enum Wanted {
+    /// SETTINGS CHANGE, whose arguments are in the waiter.
+    Settings(Caller),
+    Index(Box<larder_search::Change>),
+}
+
 /// The server as the state machine sees it.
 struct Runtime {
     server: Arc<Server>,
     /// The clients whose changes wait, the oldest first.
-    changes: VecDeque<(Caller, Arc<Waiter>)>,
+    changes: VecDeque<(Wanted, Arc<Waiter>)>,
     /// The answer to the SETTINGS EXCHANGE that is being handled.
     answer: Option<Vec<u8>>,
     to_primary: Option<SyncSender<Vec<u8>>>,
@@ -148,10 +155,16 @@ impl Runtime {
     fn handle(&mut self, machine: &mut Machine, request: Request, waiter: Arc<Waiter>) {
         let argument = waiter.args.get(2).map_or(&[][..], Vec::as_slice);
         match request {
-            Request::Change(_) if self.changes.len() >= CHANGES_MAX => self.refuse(&waiter, BUSY),
+            Request::Change(_) | Request::Index(_) if self.changes.len() >= CHANGES_MAX => {
+                self.refuse(&waiter, BUSY);
+            }
             Request::Change(caller) => {
-                self.changes.push_back((caller, waiter));
-                machine.request_change(clock());
+                self.changes.push_back((Wanted::Settings(caller), waiter));
+                machine.request_change(Subject::Administration, clock());
+            }
+            Request::Index(change) => {
+                self.changes.push_back((Wanted::Index(change), waiter));
+                machine.request_change(Subject::Indexes, clock());
             }
             Request::Secret => match self.set_secret(machine, argument, waiter.args.len() > 3) {
                 Ok(()) => self.reply(&waiter, |reply| reply.ok()),
@@ -267,16 +280,19 @@ impl Host for Runtime {
     }
 
     fn prepare(&mut self, map: &Map) -> Option<Vec<Edit>> {
-        let (caller, waiter) = self.changes.front()?;
+        let (wanted, waiter) = self.changes.front()?;
         let words: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
         let args = Args::new(&words);
-        // The first round may have brought the deletion of the caller's own user.
-        let plan = match self.server.users.all().find(&caller.user) {
-            Some(_) => changes::plan(&self.server, map, args, caller),
-            None => Err(CommandError::text("NOPERM The user has been deleted")),
+        let edits = match wanted {
+            Wanted::Index(change) => indexes::edits(map, change),
+            // The first round may have brought the deletion of the caller's own user.
+            Wanted::Settings(caller) => match self.server.users.all().find(&caller.user) {
+                Some(_) => changes::plan(&self.server, map, args, caller).map(|plan| plan.edits),
+                None => Err(CommandError::text("NOPERM The user has been deleted")),
+            },
         };
-        match plan {
-            Ok(plan) => Some(plan.edits),
+        match edits {
+            Ok(edits) => Some(edits),
             Err(error) => {
                 self.refuse(waiter, &String::from_utf8_lossy(error.as_bytes()));
                 self.changes.pop_front();
@@ -286,11 +302,17 @@ impl Host for Runtime {
     }
 
     fn finish(&mut self, result: Result<(), ChangeError>) {
-        let Some((_, waiter)) = self.changes.pop_front() else { return };
+        let Some((wanted, waiter)) = self.changes.pop_front() else { return };
         let digest = self.server.held_settings().state().stored.map.digest().to_string();
-        match result {
-            Ok(()) => self.reply(&waiter, |reply| reply.bulk(digest.as_bytes())),
-            Err(error) => self.refuse(&waiter, &explain(&error)),
+        match (wanted, result) {
+            (Wanted::Settings(_), Ok(())) => {
+                self.reply(&waiter, |reply| reply.bulk(digest.as_bytes()));
+            }
+            (Wanted::Index(_), Ok(())) => self.reply(&waiter, |reply| reply.ok()),
+            (Wanted::Index(_), Err(ChangeError::Unsupported(name))) => {
+                self.refuse(&waiter, &indexes::unsupported(&name));
+            }
+            (_, Err(error)) => self.refuse(&waiter, &explain(&error)),
         }
     }
 

@@ -61,6 +61,10 @@ pub fn overridden(key: &Key) -> String {
     )
 }
 
+fn refusal(key: &Key, reason: &str) -> String {
+    format!("This node cannot apply the {key}. {reason}")
+}
+
 /// Whether an entry differs from what the node's files and command line say.
 pub fn differs_from_start(server: &Server, map: &Map, key: &Key) -> bool {
     let held = server.held_settings();
@@ -99,8 +103,9 @@ pub fn find(server: &Server) -> Arc<[Conflict]> {
             held.origins().pinned.contains(key) && differs_from_start(server, map, key);
         let (cause, text) = match state.refused.get(key) {
             None if is_overridden => (Cause::CommandLine, overridden(key)),
+            Some(reason) if key.kind == Kind::INDEX => (Cause::Refused, refusal(key, reason)),
             _ if is_in(server, &config, &users, map, key) => return None,
-            Some(reason) => (Cause::Refused, format!("This node cannot apply the {key}. {reason}")),
+            Some(reason) => (Cause::Refused, refusal(key, reason)),
             None => (
                 Cause::Local,
                 format!("The {key} was changed on this node alone, until it restarts"),

@@ -5,6 +5,7 @@
 //! [`users`] compute the result, [`start`] does so before the server opens, and [`conflicts`] lists the entries that are not in force.
 
 pub mod conflicts;
+pub mod indexes;
 pub mod options;
 pub mod start;
 pub mod users;
@@ -81,6 +82,8 @@ pub enum Input {
 pub enum Request {
     /// SETTINGS CHANGE.
     Change(Caller),
+    /// FT.CREATE, or another change of an index or alias.
+    Index(Box<larder_search::Change>),
     /// SETTINGS SECRET with a secret.
     Secret,
     /// SETTINGS EXCHANGE.

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use larder_acl::Users;
 use larder_settings::{Key, Kind, Secret, Stored};
 
-use super::{COMPARING, Origins, State, conflicts, options, users};
+use super::{COMPARING, Origins, State, conflicts, indexes, options, users};
 use crate::config::rewrite::replace_file;
 use crate::config::{self, Config, RawConfig, StoredSettings};
 use crate::server::Server;
@@ -147,6 +147,7 @@ impl Starting {
                 held.enact(&mut held.inbox.lock(), &server.restrictions, COMPARING);
             }
         }
+        indexes::install(server, &mut state);
         held.set_state(state);
         conflicts::log(server, |_| true);
     }

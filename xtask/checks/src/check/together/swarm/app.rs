@@ -34,13 +34,15 @@ pub struct App<'s> {
     /// The node that gets the requests for a site and a slot.
     routes: BTreeMap<(usize, u16), u16>,
     last_error: String,
+    /// Further errors that the running request may get, by words that they contain.
+    excuses: Vec<&'static str>,
 }
 
 impl<'s> App<'s> {
     /// Sends its commands to the usual or the forwarding port.
     pub fn new(stage: &'s Stage, port: Port, seed: u64) -> App<'s> {
-        let (wires, routes, last_error) = Default::default();
-        App { stage, rng: Rng::new(seed), served: 0, port, wires, routes, last_error }
+        let (wires, routes, last_error, excuses) = Default::default();
+        App { stage, rng: Rng::new(seed), served: 0, port, wires, routes, last_error, excuses }
     }
 
     /// Whether it uses the forwarding port.
@@ -92,6 +94,15 @@ impl<'s> App<'s> {
         self.route(site, key, &[command])
     }
 
+    /// Runs a command without keys on a random node of the home site. An error with one of the `excuses` counts as a refusal.
+    pub fn run_anywhere(&mut self, command: &str, excuses: &[&'static str]) -> Outcome {
+        self.routes.remove(&(HOME, Slot::of_key(b"").get()));
+        self.excuses = excuses.to_vec();
+        let outcome = self.route(HOME, "", &[command]);
+        self.excuses.clear();
+        outcome
+    }
+
     /// Runs a transaction on the owner of `key`.
     pub fn transact(&mut self, site: usize, key: &str, commands: &[String]) -> Outcome {
         let commands = ["MULTI"].into_iter().chain(commands.iter().map(String::as_str));
@@ -136,6 +147,9 @@ impl<'s> App<'s> {
                 ("MOVED" | "ASK", Some(target)) if self.port == Port::Usual && !is_inner => {
                     node = target;
                     asking = if code == "ASK" { &["ASKING"] } else { &[] };
+                }
+                _ if self.excuses.iter().any(|excuse| error.contains(excuse)) => {
+                    return Outcome::Refused;
                 }
                 _ if !is_inner && is_refusal(&error) => {
                     self.served += u64::from(error.contains("OOM"));

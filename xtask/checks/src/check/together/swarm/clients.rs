@@ -6,6 +6,7 @@ mod expiring;
 pub mod memcached;
 mod probes;
 mod queues;
+mod search;
 mod values;
 
 use anyhow::Result;
@@ -63,6 +64,7 @@ pub const CLIENTS: &[ClientRow] = &[
     client("leaderboard", one::<counters::Leaderboard>),
     client("keys-with-ttls", one::<expiring::Sessions>),
     client("leases", one::<expiring::Leases>),
+    client("searches", one::<search::Searches>),
     client("stops-reading", || {
         vec![Box::<careless::Deaf>::default(), Box::<careless::SlowScripts>::default()]
     }),

@@ -26,6 +26,8 @@ pub struct Promise {
     pub is_no_loss: bool,
     /// Any key may have been evicted.
     pub evicts: bool,
+    /// A local key that was not evicted has its last acknowledged value.
+    pub is_current: bool,
 }
 
 /// How a request ended for its client.

@@ -108,7 +108,8 @@ fn stage(plan: &Plan, recipe: &Recipe, patience: Duration) -> Result<Stage> {
         tls = Some(config.map_err(|error| anyhow!(error))?);
     }
     let state = Mutex::new(State { app_password: "app-secret".to_owned(), ..State::default() });
-    Ok(Stage { tls, has_users: plan.features.has(USERS), patience, state })
+    let steps_clock = plan.events.iter().any(|event| event.steps_clock);
+    Ok(Stage { tls, has_users: plan.features.has(USERS), steps_clock, patience, state })
 }
 
 impl Round {
@@ -223,9 +224,10 @@ fn promise(world: &World) -> Promise {
         false => local,
     };
     let evicts = features.has(ALLKEYS_LRU);
+    let is_current = local == Keeps::Acknowledged;
     let [local, shared] = [local, shared].map(|keeps| if evicts { Keeps::Nothing } else { keeps });
     let is_no_loss = is_no_loss && damage.home == Keeps::Acknowledged;
-    Promise { local, shared, is_no_loss, evicts }
+    Promise { local, shared, is_no_loss, evicts, is_current }
 }
 
 /// How far one client has come in a phase.

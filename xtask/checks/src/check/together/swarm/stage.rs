@@ -86,6 +86,8 @@ pub struct State {
 pub struct Stage {
     pub tls: Option<TlsConfig>,
     pub has_users: bool,
+    /// An event of the round sets a clock, so keys may outlive their TTLs.
+    pub steps_clock: bool,
     /// The deadline for anything that must happen.
     pub patience: Duration,
     pub state: Mutex<State>,

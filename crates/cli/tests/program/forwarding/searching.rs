@@ -1,0 +1,173 @@
+//! Search in a cluster, on both ports. These clusters are made with CLUSTER MEET, so they have no secret.
+
+use larder_testing::Peer;
+
+use super::{Cluster, Folder, PROGRAM, Plain, SLOT_OF_A, Server, ask, until};
+use crate::harness::nodes::node;
+
+const CREATE: &str = "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC kind TAG";
+const COUNT: &str = "FT.SEARCH i * LIMIT 0 0";
+const LAST: &str = "FT.SEARCH i * NOCONTENT SORTBY n DESC LIMIT 1 3";
+const GROUPS: &str =
+    "FT.AGGREGATE i * GROUPBY 1 @kind REDUCE COUNT 0 AS c REDUCE AVG 1 @n AS a SORTBY 2 @kind ASC";
+
+/// Twenty keys in different slots, and four in the slot of `a`.
+fn fill(client: &mut Plain) {
+    for n in 0..24 {
+        let tag = if n < 20 { "" } else { "{a}" };
+        client.expect(&format!("HSET k:{tag}{n} n {n} kind {}", n % 2), "2");
+    }
+}
+
+#[track_caller]
+fn expect_all(client: &mut Plain) {
+    client.expect(LAST, "[24 k:{a}22 k:{a}21 k:{a}20]");
+    client.expect(GROUPS, "[2 [kind 0 c 12 a 11] [kind 1 c 12 a 12]]");
+}
+
+impl Cluster {
+    /// A client of each port of each of these nodes.
+    fn clients(&self, nodes: std::ops::Range<u16>) -> Vec<Plain> {
+        nodes.flat_map(|at| [Plain::to(self.first + at), self.connect(at)]).collect()
+    }
+}
+
+#[test]
+fn every_node_answers_for_all_shards_on_both_ports() {
+    let cluster = Cluster::of_two("search-all", 1, &[]);
+    let mut writer = cluster.connect(2);
+    fill(&mut writer);
+    writer.expect(CREATE, "OK");
+    for client in &mut cluster.clients(0..3) {
+        client.expect("FT._LIST", "[i]");
+        expect_all(client);
+        client.expect_in_last("FT.INFO i", "num_docs 24 ");
+        client.expect(&format!("PING; {COUNT}; PING"), "PONG; [24]; PONG");
+        client.expect("FT.SEARCH other *", "other: no such index");
+        client.expect_in_last(&format!("MULTI; {COUNT}; EXEC"), "FT.SEARCH");
+        client.expect_in_last("EVAL \"return redis.call('FT.SEARCH', 'i', '*')\" 0", "FT.SEARCH");
+        client.expect_in_last(&format!("HELLO 3; {COUNT}"), "total_results 24");
+    }
+    writer.expect(&format!("HSET k:new n 1; {COUNT}; DEL k:new; {COUNT}"), "1; [25]; 1; [24]");
+    assert_eq!(cluster.ask(0, CREATE), "Index already exists");
+    assert!(cluster.ask(0, "FT.CREATE t TEMPORARY 9 SCHEMA n TAG").contains("TEMPORARY"));
+    Plain::to(cluster.first).expect_in_last("MULTI; FT.DROPINDEX i; EXEC", "FT.DROPINDEX");
+    assert_eq!(
+        [cluster.ask(0, "FT.ALIASADD j i"), cluster.ask(1, "FT.ALTER i SCHEMA ADD t TEXT")],
+        ["OK", "OK"]
+    );
+    writer.expect("HSET k:0 t word; FT.SEARCH j word NOCONTENT", "1; [1 k:0]");
+
+    // The user needs no right to the internal commands.
+    for at in 0..3 {
+        assert_eq!(cluster.ask(at, "ACL SETUSER app on >pw ~k:* +ft.search"), "OK");
+        assert_eq!(cluster.ask(at, "ACL SETUSER other on >pw ~x:* +@all"), "OK");
+    }
+    for client in &mut cluster.clients(2..3) {
+        client.expect(&format!("AUTH app pw; {COUNT}"), "OK; [24]");
+        client.expect_in_last(GROUPS, "NOPERM");
+        let reply = client.ask(&format!("AUTH other pw; {COUNT}"));
+        assert!(reply == "OK; [0]" || reply.contains("NOPERM"), "{reply}");
+        client.expect_in_last("FT.DROPINDEX i DD", "NOPERM");
+    }
+    writer.expect("SET other 1; FT.DROPINDEX i DD; DBSIZE; FT._LIST", "OK; OK; 1; []");
+}
+
+#[test]
+fn no_key_is_missed_or_doubled_while_slots_move_and_shards_fail() {
+    let mut cluster = Cluster::of_two("search-moves", 1, &[]);
+    assert_eq!(cluster.ask(0, CREATE), "OK");
+    fill(&mut cluster.connect(0));
+    let mut clients = cluster.clients(0..3);
+    let migrate = |key: &str| format!("MIGRATE 127.0.0.1 {} k:{{a}}{key} 0 60000", cluster.first);
+    let set_slot = |how: &str, at| format!("CLUSTER SETSLOT {SLOT_OF_A} {how} {}", cluster.id(at));
+    let mut steps = vec![(0, set_slot("IMPORTING", 1)), (1, set_slot("MIGRATING", 0))];
+    steps.extend(["20", "21", "22", "23"].map(|key| (1, migrate(key))));
+    steps.extend([(0, set_slot("NODE", 0)), (1, set_slot("NODE", 0))]);
+    for (at, line) in steps {
+        assert_eq!(cluster.ask(at, &line), "OK", "{line}");
+        clients.iter_mut().for_each(expect_all);
+    }
+    std::thread::scope(|scope| {
+        let changes = scope.spawn(|| {
+            cluster.move_slot(SLOT_OF_A, 0, 1);
+            until("the replica takes over", || {
+                cluster.ask(2, "CLUSTER FAILOVER");
+                cluster.ask(2, "ROLE").starts_with("master")
+            });
+        });
+        while !changes.is_finished() {
+            // A node closes the clients that have written when it becomes a replica. These have not.
+            clients.iter_mut().for_each(expect_all);
+        }
+    });
+    expect_all(&mut clients[0]);
+    cluster.nodes.truncate(1);
+    clients[0].expect_in_last(&format!("{COUNT} TIMEOUT 100"), "CLUSTERDOWN");
+}
+
+#[test]
+fn nodes_that_join_or_were_down_get_the_indexes() {
+    let mut cluster = Cluster::of_two("search-joins", 1, &[]);
+    assert_eq!(cluster.ask(0, "FT.CREATE old SCHEMA n TAG"), "OK");
+    cluster.nodes[2].kill().unwrap();
+    assert_eq!([cluster.ask(0, "FT.DROPINDEX old"), cluster.ask(1, CREATE)], ["OK", "OK"]);
+    fill(&mut cluster.connect(0));
+    cluster.nodes[2].start_again().unwrap();
+    let folder = Folder::new("search-joiner");
+    let joiner = node(&folder, larder_testing::free_port());
+    assert_eq!(joiner.ask(&format!("CLUSTER MEET 127.0.0.1 {}", cluster.first)), ["OK"]);
+    for port in [cluster.first + 2, joiner.port] {
+        until("it has the index", || ask(port, "FT._LIST") == "i" && ask(port, COUNT) == "24");
+    }
+    // The index outlives the keys.
+    cluster.connect(0).expect(&format!("FLUSHALL; {COUNT}"), "OK; [0]");
+    assert_eq!(joiner.ask("CLUSTER RESET"), ["OK"]);
+    until("it has left the index behind", || ask(joiner.port, "FT._LIST").is_empty());
+
+    let Some(redis) = Peer::Redis74.program() else { return };
+    let port = larder_testing::free_port();
+    let line = format!("--port {port} --cluster-enabled yes --dir {}", folder.path("").display());
+    let member = Server::start(&redis, &line.split(' ').collect::<Vec<_>>(), port, None);
+    assert_eq!(cluster.ask(0, &format!("CLUSTER MEET 127.0.0.1 {port}")), "OK");
+    let id = member.ask("CLUSTER MYID").remove(0);
+    until("the member is named", || {
+        cluster.ask(0, CREATE).starts_with(&format!("MIXED The node {id}"))
+    });
+}
+
+#[test]
+fn backups_and_imports_carry_indexes_into_another_shape() {
+    let cluster = Cluster::of_two("search-copies", 0, &["--repl-diskless-sync-delay", "0"]);
+    let folder = Folder::new("search-copies-lone");
+    let lone = Server::in_folder(&folder, &["--repl-diskless-sync-delay", "0"]);
+    let tool = |line: &str| {
+        let line = line.replace("CLUSTER", &format!("127.0.0.1:{}", cluster.first));
+        let line = line.replace("LONE", &format!("127.0.0.1:{}", lone.port));
+        let line = line.replace("FOLDER", &folder.path("backup").display().to_string());
+        let mut command = std::process::Command::new(PROGRAM);
+        command.args(line.split(' ')).arg("--yes").env("XDG_STATE_HOME", folder.path("state"));
+        let output = command.output().unwrap();
+        (
+            output.status.success(),
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+        )
+    };
+    let succeeds = |line: &str| {
+        let (has_succeeded, text) = tool(line);
+        assert!(has_succeeded, "{line}: {text}");
+    };
+    let (mut sharded, mut alone) = (cluster.connect(0), Plain::to(lone.port));
+    sharded.expect(&format!("{CREATE}; FT.ALIASADD j i"), "OK; OK");
+    fill(&mut sharded);
+    succeeds("cluster backup CLUSTER FOLDER");
+    alone.expect("FT.CREATE i SCHEMA other TAG", "OK");
+    assert!(tool("cluster restore LONE FOLDER").1.contains("its search index i differs"));
+    succeeds("cluster restore LONE FOLDER --replace");
+    expect_all(&mut alone);
+
+    sharded.expect("FT.DROPINDEX i DD; FT.CREATE stray SCHEMA other TAG", "OK; OK");
+    succeeds("import LONE CLUSTER --replace");
+    expect_all(&mut sharded);
+    sharded.expect("FT._LIST; FT.SEARCH j * LIMIT 0 0", "[i]; [24]");
+}

@@ -1,0 +1,116 @@
+//! Reads the search indexes of a side, and keeps those of the target equal to them. It must never write to the source.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use larder_admin::indexes::{Definition, Indexes};
+use larder_admin::operation::Failure;
+
+use crate::selection::Selection;
+use crate::side::{self, Shape, Side};
+use crate::stop::{Result, Stop};
+use crate::writer::Traffic;
+
+/// The indexes of a side; `None` if it has no search.
+pub fn of(side: &mut Side, shape: &Shape) -> Result<Option<Indexes>> {
+    let Some(shard) = shape.shards.first() else {
+        return Err(Stop::Gap("A side has no primary".to_owned()));
+    };
+    if side::is_memcached(&shard.info) {
+        return Ok(None);
+    }
+    Ok(Indexes::read(side.connection(shard)?)?)
+}
+
+/// The indexes of both sides when an import is planned.
+pub struct Outlook {
+    /// Those that the import copies.
+    pub wanted: Vec<Definition>,
+    pub held: Indexes,
+}
+
+impl Outlook {
+    /// `None` if the import leaves indexes alone. `warnings` gets the reason, if the source has any.
+    pub fn of(
+        source: (&mut Side, &Shape),
+        target: (&mut Side, &Shape),
+        selection: &Selection,
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<Outlook>> {
+        let found = match of(source.0, source.1) {
+            Err(Stop::Failed(failure)) => {
+                warnings.push(format!("No search index is copied. {}", failure.problem));
+                None
+            }
+            found => found?,
+        };
+        let Some(Indexes { definitions: wanted, left_out, are_foreign }) = found else {
+            return Ok(None);
+        };
+        warnings.extend(left_out);
+        let held = match of(target.0, target.1) {
+            Err(Stop::Failed(_)) if wanted.is_empty() => None,
+            held => held?,
+        };
+        let obstacle = match held {
+            // An index covers database 0 only.
+            Some(held) if selection.has_db(0) && selection.target_db(0) == 0 => {
+                warnings.extend((are_foreign && !wanted.is_empty()).then(|| {
+                    "The source does not show the aliases of its search indexes, nor TEMPORARY and in some versions LANGUAGE and \
+                     EF_RUNTIME. If you use them, set them on the target."
+                        .to_owned()
+                }));
+                return Ok(Some(Outlook { wanted, held }));
+            }
+            Some(_) => "database 0 is not copied to database 0",
+            None => "the target cannot search",
+        };
+        warnings.extend(
+            (!wanted.is_empty()).then(|| format!("No search index is copied, because {obstacle}.")),
+        );
+        Ok(None)
+    }
+}
+
+/// Keeps the target's indexes in step.
+pub struct Indexer {
+    /// The indexes that may be dropped on the target once the source lacks them.
+    pub owned: BTreeSet<Vec<u8>>,
+}
+
+impl Indexer {
+    pub fn copy(
+        &mut self,
+        wanted: &[Definition],
+        target: &mut Side,
+        shape: &Shape,
+        traffic: &Traffic,
+    ) -> Result<()> {
+        self.owned.extend(wanted.iter().map(|definition| definition.name.clone()));
+        let Some(shard) = shape.shards.first().filter(|_| !self.owned.is_empty()) else {
+            return Ok(());
+        };
+        let held = of(target, shape)?.unwrap_or_default();
+        for words in held.changes(wanted, |name| self.owned.contains(name)) {
+            traffic.sent.fetch_add(1, Ordering::SeqCst);
+            let reply = target.connection(shard)?.call(&words);
+            traffic.answered.fetch_add(1, Ordering::SeqCst);
+            match reply {
+                Err(error) if ["NOQUORUM", "UNCERTAIN"].iter().any(|it| error.has_code(it)) => {
+                    return Err(Stop::Gap(
+                        "The target cannot store a search index at present".to_owned(),
+                    ));
+                }
+                reply => drop(reply.map_err(|error| explained(error.into(), &words))?),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn explained(stop: Stop, words: &[Vec<u8>]) -> Stop {
+    let Stop::Failed(failure) = stop else { return stop };
+    let name = words.get(1).map(|name| name.escape_ascii().to_string()).unwrap_or_default();
+    let problem = format!("The search index or alias {name} cannot be copied. {}", failure.problem);
+    Failure { problem, ..failure }.into()
+}

@@ -1,0 +1,82 @@
+//! Decides for which of the slots in a part of a search this node can answer. `larder_forward::gather` has the protocol.
+
+use std::sync::atomic::Ordering;
+
+use larder_base::Slot;
+use larder_base::time::Millis;
+use larder_cluster::routing::{ClusterState, Role};
+use larder_cluster::{NodeId, SlotSet};
+use larder_forward::gather::Step;
+
+use super::Cluster;
+use super::judge::{DOWN, TRY_AGAIN, UNSERVED};
+use crate::client::rejection::Rejection;
+
+/// What this node can say about some slots.
+pub enum Coverage {
+    /// It answers for these slots.
+    Slots(SlotSet),
+    /// These slots are migrating to that node, and this many of their keys have been sent.
+    Migrating(SlotSet, NodeId, u64),
+    /// This many keys of the slots have been sent.
+    Stamp(u64),
+    /// The question no longer fits the migration.
+    Outdated,
+}
+
+impl Cluster {
+    /// Judges a part that asks for these slots.
+    ///
+    /// # Errors
+    /// The entry node is to ask again, here or elsewhere.
+    pub fn cover(&self, step: Step, asked: SlotSet, now: Millis) -> Result<Coverage, Rejection> {
+        let first = asked.iter().next().ok_or(UNSERVED)?;
+        let table = self.table_for(first);
+        if table.state != ClusterState::Ok || !self.is_before_deadline(now) {
+            return Err(DOWN);
+        }
+        let owns = |slot: Slot| table.is_own(slot) && !table.frozen.contains(slot);
+        let target = |slot: Slot| table.migrating_to(slot).filter(|_| owns(slot)).map(|to| to.id);
+        match step {
+            Step::Stamp => {
+                Ok(self.in_flight.stamp(&asked).map_or(Coverage::Outdated, Coverage::Stamp))
+            }
+            Step::Share => {
+                let holds = |slot| owns(slot) || table.importing_from(slot).is_some();
+                let has_share = table.role == Role::Primary && asked.iter().all(holds);
+                Ok(if has_share { Coverage::Slots(asked) } else { Coverage::Outdated })
+            }
+            Step::Owned => {
+                // The slots at rest come first. Waiting at a migrating one would follow a resharding from slot to slot.
+                let at_rest = asked.intersection(&self.open_slots());
+                if !at_rest.is_empty() {
+                    return Ok(Coverage::Slots(at_rest));
+                }
+                if let Some(to) = target(first) {
+                    let slots = asked.iter().filter(|slot| target(*slot) == Some(to)).collect();
+                    let stamp = self.in_flight.stamp(&slots).ok_or(TRY_AGAIN)?;
+                    return Ok(Coverage::Migrating(slots, to, stamp));
+                }
+                match table.owner(first) {
+                    // It has arrived, and is still marked as importing.
+                    Some(_) if owns(first) => Ok(Coverage::Slots([first].into_iter().collect())),
+                    Some(_) if table.is_own(first) => Err(TRY_AGAIN),
+                    Some(owner) => Err(Rejection::moved(first, owner)),
+                    None => Err(UNSERVED),
+                }
+            }
+        }
+    }
+
+    /// The slots whose requests are served without a closer look.
+    fn open_slots(&self) -> SlotSet {
+        let mut bitmap = [0; SlotSet::BYTES];
+        for (bytes, word) in bitmap.as_chunks_mut::<8>().0.iter_mut().zip(&self.open) {
+            *bytes = word.load(Ordering::Relaxed).to_le_bytes();
+        }
+        let Some(slots) = SlotSet::from_bitmap(&bitmap) else {
+            unreachable!("the bitmap has the right length")
+        };
+        slots
+    }
+}
