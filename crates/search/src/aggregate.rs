@@ -1,0 +1,228 @@
+//! The pipeline of FT.AGGREGATE.
+//!
+//! Each node runs the leading APPLY and FILTER steps on its own rows, and folds them into groups if GROUPBY comes next. The
+//! node that replies merges the parts, and runs the other steps.
+
+mod expression;
+mod groups;
+
+use self::expression::Expression;
+pub(crate) use self::groups::Groups;
+use self::groups::Grouping;
+use crate::error::{Error, shown};
+use crate::limits::{FIELDS_MAX, RESULT_BYTES_MAX, RESULTS_MAX, STEPS_MAX};
+use crate::partial::{Fields, get, size_of_fields, too_large};
+use crate::request::{Named, limit, named_fields, too_many_fields};
+use crate::words::{Words, bad};
+
+/// Rows that SORTBY keeps if neither MAX nor LIMIT says how many.
+const SORTED_BY_DEFAULT: usize = 10;
+
+/// The options of FT.AGGREGATE that FT.SEARCH lacks.
+#[derive(Debug, Default)]
+pub(crate) struct Pipeline {
+    pub loads: Vec<Named>,
+    pub loads_all: bool,
+    pub adds_scores: bool,
+    steps: Vec<Step>,
+}
+
+#[derive(Debug)]
+enum Step {
+    Apply(Expression, Vec<u8>),
+    Filter(Expression),
+    Group(Grouping),
+    Arrange(Arrangement),
+}
+
+/// SORTBY and LIMIT, which are one step between two groupings.
+#[derive(Debug, Default)]
+struct Arrangement {
+    /// Names, and whether they descend.
+    keys: Vec<(Vec<u8>, bool)>,
+    offset: usize,
+    count: Option<usize>,
+}
+
+pub(crate) fn unknown_property(name: &[u8]) -> Error {
+    Error::new(format!("Property `{}` not loaded nor in pipeline", shown(name)))
+}
+
+fn property(word: &[u8]) -> Vec<u8> {
+    word.strip_prefix(b"@").unwrap_or(word).to_vec()
+}
+
+impl Pipeline {
+    /// Reads one option. Returns false if it is none of a pipeline.
+    pub fn read(&mut self, option: &str, words: &mut Words<'_>) -> Result<bool, Error> {
+        match option {
+            "ADDSCORES" => self.adds_scores = true,
+            "LOAD" if self.steps.iter().any(|step| matches!(step, Step::Group(_))) => {
+                return Err(bad(option, "It must come before GROUPBY"));
+            }
+            "LOAD" if words.eat("*") => self.loads_all = true,
+            "LOAD" => self.loads.extend(named_fields(words.list(option)?)?),
+            "APPLY" => {
+                let text = words.value(option)?;
+                let name = if words.eat("AS") { words.value("AS")? } else { text };
+                self.steps.push(Step::Apply(Expression::parse(text)?, name.to_vec()));
+            }
+            "FILTER" => self.steps.push(Step::Filter(Expression::parse(words.value(option)?)?)),
+            "GROUPBY" => self.steps.push(Step::Group(Grouping::parse(words)?)),
+            "LIMIT" => {
+                let (offset, count) = limit(words)?;
+                let step = self.arrangement();
+                (step.offset, step.count) = (offset, Some(count));
+            }
+            "SORTBY" => self.read_sort(words)?,
+            _ => return Ok(false),
+        }
+        if self.steps.len() > STEPS_MAX {
+            return Err(Error::new(format!("ERR A pipeline is limited to {STEPS_MAX} steps")));
+        }
+        if self.loads.len() > FIELDS_MAX { Err(too_many_fields()) } else { Ok(true) }
+    }
+
+    fn read_sort(&mut self, words: &mut Words<'_>) -> Result<(), Error> {
+        let mut list = words.list("SORTBY")?;
+        let step = self.arrangement();
+        if !step.keys.is_empty() || list.0.len() > STEPS_MAX {
+            return Err(bad("SORTBY", "Name up to 32 properties in a single SORTBY"));
+        }
+        while let Some(name) = list.next() {
+            step.keys.push((property(name), !list.eat("ASC") && list.eat("DESC")));
+        }
+        if words.eat("MAX") {
+            let most = words.count("MAX")?.min(RESULTS_MAX);
+            step.count = Some(most).filter(|most| *most > 0).or(step.count);
+        }
+        Ok(())
+    }
+
+    fn arrangement(&mut self) -> &mut Arrangement {
+        let last = self.steps.iter().rposition(|it| matches!(it, Step::Group(_) | Step::Arrange(_)));
+        let at = last.filter(|at| matches!(self.steps.get(*at), Some(Step::Arrange(_))));
+        let at = at.unwrap_or_else(|| {
+            self.steps.push(Step::Arrange(Arrangement::default()));
+            self.steps.len() - 1
+        });
+        let Some(Step::Arrange(step)) = self.steps.get_mut(at) else { unreachable!("it is there") };
+        step
+    }
+
+    /// The properties that the steps need from the documents.
+    pub fn inputs(&self) -> Result<Vec<Vec<u8>>, Error> {
+        let mut inputs: Vec<&[u8]> = Vec::new();
+        let (mut known, mut is_grouped): (Vec<&[u8]>, _) = (Vec::new(), false);
+        for step in &self.steps {
+            let mut used = Vec::new();
+            match step {
+                Step::Apply(it, _) | Step::Filter(it) => it.properties(&mut used),
+                Step::Group(grouping) => used.extend(grouping.inputs()),
+                Step::Arrange(it) => used.extend(it.keys.iter().map(|(name, _)| &**name)),
+            }
+            for name in used.into_iter().filter(|name| !known.contains(name)) {
+                if is_grouped {
+                    return Err(unknown_property(name));
+                } else if inputs.len() == FIELDS_MAX {
+                    return Err(too_many_fields());
+                } else if !inputs.contains(&name) {
+                    inputs.push(name);
+                }
+            }
+            match step {
+                Step::Apply(_, name) => known.push(name),
+                Step::Group(grouping) => (known, is_grouped) = (grouping.outputs().collect(), true),
+                Step::Filter(_) | Step::Arrange(_) => {}
+            }
+        }
+        Ok(inputs.into_iter().map(<[u8]>::to_vec).collect())
+    }
+
+    /// The steps that each node runs on each of its rows, the grouping that it folds them into, and the other steps.
+    fn split(&self) -> (&[Step], Option<&Grouping>, &[Step]) {
+        let is_local = |step: &&Step| matches!(step, Step::Apply(..) | Step::Filter(_));
+        match self.steps.split_at(self.steps.iter().take_while(is_local).count()) {
+            (local, [Step::Group(grouping), rest @ ..]) => (local, Some(grouping), rest),
+            (local, rest) => (local, None, rest),
+        }
+    }
+
+    /// Runs a node's own steps. Returns the row unless it was filtered out or folded into `groups`.
+    pub fn begin(&self, mut row: Fields, groups: &mut Groups) -> Option<Fields> {
+        let (local, grouping, _) = self.split();
+        if !local.iter().all(|step| step.keeps(&mut row)) {
+            return None;
+        }
+        let Some(grouping) = grouping else { return Some(row) };
+        grouping.fold(&row, groups);
+        None
+    }
+
+    /// Runs the other steps on what [`Pipeline::begin`] left on all nodes. Also returns the number of rows before the last LIMIT.
+    pub fn finish(&self, mut rows: Vec<Fields>, parts: Vec<Groups>) -> Result<(usize, Vec<Fields>), Error> {
+        let (_, grouping, rest) = self.split();
+        if let Some(grouping) = grouping {
+            let mut groups = Groups::default();
+            parts.into_iter().try_for_each(|part| grouping.merge(&mut groups, part))?;
+            rows = grouping.rows(groups);
+        }
+        let mut total = rows.len();
+        for step in rest {
+            match step {
+                Step::Apply(..) | Step::Filter(_) => {
+                    let mut bytes = 0;
+                    rows.retain_mut(|row| {
+                        let is_kept = bytes <= RESULT_BYTES_MAX && step.keeps(row);
+                        bytes += if is_kept { size_of_fields(row) } else { 0 };
+                        is_kept
+                    });
+                    if bytes > RESULT_BYTES_MAX {
+                        return Err(too_large(RESULT_BYTES_MAX));
+                    }
+                    total = if let Step::Filter(_) = step { rows.len() } else { total };
+                }
+                Step::Group(grouping) => {
+                    let mut groups = Groups::default();
+                    rows.iter().for_each(|row| grouping.fold(row, &mut groups));
+                    rows = grouping.rows(groups);
+                    total = rows.len();
+                }
+                Step::Arrange(arrangement) => {
+                    total = rows.len();
+                    arrangement.run(&mut rows);
+                }
+            }
+        }
+        Ok((total, rows))
+    }
+}
+
+impl Step {
+    /// Runs an APPLY or a FILTER on one row.
+    fn keeps(&self, row: &mut Fields) -> bool {
+        match self {
+            Step::Filter(condition) => condition.holds(row),
+            Step::Apply(expression, name) => {
+                let value = expression.evaluate(row);
+                match row.iter_mut().find(|(it, _)| it == name) {
+                    Some((_, old)) => *old = value,
+                    None => row.push((name.clone(), value)),
+                }
+                true
+            }
+            Step::Group(_) | Step::Arrange(_) => unreachable!("these steps need all rows"),
+        }
+    }
+}
+
+impl Arrangement {
+    fn run(&self, rows: &mut Vec<Fields>) {
+        rows.sort_by(|a, b| {
+            let mut orders = self.keys.iter().map(|(it, descends)| get(a, it).sort_order(get(b, it), *descends));
+            orders.find(|order| order.is_ne()).unwrap_or(std::cmp::Ordering::Equal)
+        });
+        rows.truncate(self.offset + self.count.unwrap_or(SORTED_BY_DEFAULT));
+        rows.drain(..self.offset.min(rows.len()));
+    }
+}

@@ -1,0 +1,168 @@
+//! Merges the parts of an answer, and writes it in RESP2 or RESP3.
+
+use larder_protocol::Reply;
+
+use crate::aggregate::{Groups, Pipeline};
+use crate::error::Error;
+use crate::partial::{Fields, Partial, Row};
+use crate::request::{Output, Page, Request};
+use crate::value::Value;
+
+impl Request {
+    /// Writes the answer that these parts make. A lone server has one part.
+    ///
+    /// # Errors
+    /// A part belongs to another query, or the pipeline's rows grow too large. Nothing is written then.
+    pub fn reply(&self, parts: Vec<Partial>, reply: &mut Reply<'_>) -> Result<(), Error> {
+        let (mut total, mut rows, mut groups) = (0u64, Vec::new(), Vec::new());
+        let has_several = parts.len() > 1;
+        for part in parts {
+            total = total.saturating_add(part.total);
+            rows.extend(part.rows);
+            groups.push(part.groups);
+        }
+        if has_several {
+            // A key that is on its way to another shard can be in two parts.
+            let before = rows.len();
+            rows.sort_by(|a, b| a.key.cmp(&b.key));
+            rows.dedup_by(|a, b| a.key == b.key);
+            total = total.saturating_sub((before - rows.len()) as u64);
+        }
+        if let Some(knn) = &self.query.knn {
+            rows.sort_by(|a, b| a.distance.total_cmp(&b.distance).then_with(|| a.key.cmp(&b.key)));
+            rows.truncate(knn.count);
+            total = rows.len() as u64;
+        }
+        match &self.output {
+            Output::Page(page) => self.write_page(page, total, rows, reply),
+            Output::Pipeline(pipeline) => self.write_pipeline(pipeline, rows, groups, reply)?,
+        }
+        Ok(())
+    }
+
+    fn write_page(&self, page: &Page, total: u64, mut rows: Vec<Row>, reply: &mut Reply<'_>) {
+        match &page.sort {
+            Some(sort) => rows.sort_by(|a, b| {
+                a.sort.sort_order(&b.sort, sort.descends).then_with(|| a.key.cmp(&b.key))
+            }),
+            None if self.query.knn.is_some() => {}
+            None => rows.sort_by(|a, b| b.score.total_cmp(&a.score).then_with(|| a.key.cmp(&b.key))),
+        }
+        let rows = rows.get(page.offset..).unwrap_or_default();
+        let rows = rows.get(..page.count).unwrap_or(rows);
+        let extras = [page.has_scores, page.has_sort_keys, page.has_content];
+        let width = 1 + extras.into_iter().filter(|has| *has).count();
+        write_results(reply, total, rows.len(), width, &mut |reply| {
+            for row in rows {
+                begin_result(reply, width);
+                label(reply, "id");
+                reply.bulk(&row.key);
+                if page.has_scores {
+                    label(reply, "score");
+                    reply.double(row.score);
+                }
+                if page.has_sort_keys {
+                    label(reply, "sortkey");
+                    write_sort_key(&row.sort, reply);
+                }
+                if page.has_content {
+                    write_fields(&row.fields, reply);
+                }
+                end_result(reply);
+            }
+        });
+    }
+
+    fn write_pipeline(
+        &self,
+        pipeline: &Pipeline,
+        rows: Vec<Row>,
+        mut groups: Vec<Groups>,
+        reply: &mut Reply<'_>,
+    ) -> Result<(), Error> {
+        let rows = rows.into_iter().map(|row| row.fields);
+        let rows = if self.query.knn.is_some() {
+            // Only now is it known which rows are the nearest.
+            let mut folded = Groups::default();
+            let rows = rows.filter_map(|row| pipeline.begin(row, &mut folded)).collect();
+            groups = vec![folded];
+            rows
+        } else {
+            rows.collect()
+        };
+        let (total, rows) = pipeline.finish(rows, groups)?;
+        write_results(reply, total as u64, rows.len(), 1, &mut |reply| {
+            for row in &rows {
+                begin_result(reply, 1);
+                write_fields(row, reply);
+                end_result(reply);
+            }
+        });
+        Ok(())
+    }
+}
+
+/// The frame around `count` results of `width` elements each.
+fn write_results(
+    reply: &mut Reply<'_>,
+    total: u64,
+    count: usize,
+    width: usize,
+    write: &mut dyn FnMut(&mut Reply<'_>),
+) {
+    let total = i64::try_from(total).unwrap_or(i64::MAX);
+    if !reply.is_resp3() {
+        reply.array(1 + count * width);
+        reply.integer(total);
+        return write(reply);
+    }
+    reply.map(5);
+    reply.simple("attributes");
+    reply.array(0);
+    reply.simple("total_results");
+    reply.integer(total);
+    reply.simple("format");
+    reply.simple("STRING");
+    reply.simple("results");
+    reply.array(count);
+    write(reply);
+    reply.simple("warning");
+    reply.array(0);
+}
+
+fn begin_result(reply: &mut Reply<'_>, width: usize) {
+    if reply.is_resp3() {
+        reply.map(width + 1);
+    }
+}
+
+fn end_result(reply: &mut Reply<'_>) {
+    if reply.is_resp3() {
+        reply.simple("values");
+        reply.array(0);
+    }
+}
+
+/// RESP2 tells the elements of a result by their positions.
+fn label(reply: &mut Reply<'_>, name: &str) {
+    if reply.is_resp3() {
+        reply.simple(name);
+    }
+}
+
+fn write_fields(fields: &Fields, reply: &mut Reply<'_>) {
+    label(reply, "extra_attributes");
+    reply.map(fields.len());
+    for (name, value) in fields {
+        reply.bulk(name);
+        value.write(reply);
+    }
+}
+
+fn write_sort_key(value: &Value, reply: &mut Reply<'_>) {
+    let sign = if let Value::Number(_) = value { b"#" } else { b"$" };
+    match value.to_text() {
+        Some(text) => reply.bulk(&[sign, &*text].concat()),
+        None => reply.null(),
+    }
+}

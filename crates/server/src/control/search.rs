@@ -1,0 +1,162 @@
+//! The FT commands. `node::search` holds the indexes, and the crate `search` parses and answers.
+
+pub mod definitions;
+pub mod queries;
+
+use larder_commands::rules::{IndexChange, Replay, Rules};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
+use larder_search::{Kind, write_info, write_name};
+
+use self::definitions::{run, run_unless_done};
+use crate::dispatch::runner::{Call, ControlCommand};
+
+const SEARCH: Draft = Command { since: "0.2.0", ..Command::control(Group::Search) };
+const READ: Draft = Command { flags: Flags::READONLY, ..SEARCH };
+const CHANGE: Draft = Command { flags: Flags::WRITE, ..SEARCH };
+const ADDITION: Draft = Command { flags: Flags::WRITE.or(Flags::DENYOOM), ..SEARCH };
+
+const fn changes(kind: IndexChange) -> Rules {
+    Rules::PRIMARY.replay(Replay::Index(kind))
+}
+
+const QUERY_COST: &str = "O(N) where N is the number of keys that match. KNN in a graph takes about O(log N).";
+const SCAN_COST: &str = "O(1). The existing keys are indexed in the background.";
+const DROP_COST: &str = "O(1), or O(N) if the N keys of the index are deleted.";
+
+const CREATE: Command = Command {
+    name: "ft.create",
+    arity: -5,
+    complexity: SCAN_COST,
+    summary: "Creates a search index over hashes or JSON documents.",
+    usage: "index [ON <HASH | JSON>] [PREFIX count prefix [prefix ...]] [SCORE score] [TEMPORARY seconds] [STOPWORDS count [word [word ...]]] SCHEMA definition [definition ...]",
+    ..ADDITION.with(changes(IndexChange::Create))
+};
+const ALTER: Command = Command {
+    name: "ft.alter",
+    arity: -6,
+    complexity: SCAN_COST,
+    summary: "Adds fields to a search index.",
+    usage: "index SCHEMA ADD definition [definition ...]",
+    ..ADDITION.with(changes(IndexChange::Alter))
+};
+const DROP_INDEX: Command = Command {
+    name: "ft.dropindex",
+    arity: -2,
+    complexity: DROP_COST,
+    summary: "Removes a search index, and with DD also its keys.",
+    usage: "index [DD]",
+    ..CHANGE.with(changes(IndexChange::DropIndex))
+};
+const DROP: Command = Command {
+    name: "ft.drop",
+    arity: -2,
+    complexity: DROP_COST,
+    summary: "Removes a search index, and without KEEPDOCS also its keys.",
+    usage: "index [KEEPDOCS]",
+    ..CHANGE.with(changes(IndexChange::Drop))
+};
+const ADD_ALIAS: Command = Command {
+    name: "ft.aliasadd",
+    arity: 3,
+    summary: "Gives a search index another name.",
+    usage: "alias index",
+    ..ADDITION.with(changes(IndexChange::AddAlias))
+};
+const DELETE_ALIAS: Command = Command {
+    name: "ft.aliasdel",
+    arity: 2,
+    summary: "Removes an alias of a search index.",
+    usage: "alias",
+    ..CHANGE.with(changes(IndexChange::DeleteAlias))
+};
+
+/// The form of a command that a primary sends to its replicas.
+const fn unless_done(name: &'static str, row: Command) -> ControlCommand {
+    let summary = "Changes a search index for a replica, and succeeds if the change is already made.";
+    ControlCommand::exclusive(Command { name, summary, ..row }, run_unless_done)
+}
+
+/// The rows.
+pub const COMMANDS: &[ControlCommand] = &[
+    ControlCommand::new(
+        Command {
+            name: "ft.search",
+            arity: -3,
+            complexity: QUERY_COST,
+            summary: "Finds the keys that match a query.",
+            usage: "index query [NOCONTENT] [VERBATIM] [WITHSCORES] [WITHSORTKEYS] [RETURN count field [field ...]] [SORTBY field [ASC | DESC]] [LIMIT offset count] [TIMEOUT milliseconds] [PARAMS count name value [name value ...]] [DIALECT dialect]",
+            ..READ.with(Rules::PRIMARY)
+        },
+        |call, args| queries::answer(call, Kind::Search, args),
+    ),
+    ControlCommand::new(
+        Command {
+            name: "ft.aggregate",
+            arity: -3,
+            complexity: QUERY_COST,
+            summary: "Groups, filters and sorts the keys that match a query.",
+            usage: "index query [VERBATIM] [LOAD count field [field ...]] [step [step ...]] [TIMEOUT milliseconds] [PARAMS count name value [name value ...]] [DIALECT dialect]",
+            ..READ.with(Rules::PRIMARY)
+        },
+        |call, args| queries::answer(call, Kind::Aggregate, args),
+    ),
+    ControlCommand::new(
+        Command {
+            name: "ft.info",
+            arity: 2,
+            summary: "Describes a search index.",
+            usage: "index",
+            ..READ.with(Rules::PRIMARY)
+        },
+        info,
+    ),
+    ControlCommand::new(
+        Command {
+            name: "ft._list",
+            complexity: "O(N) where N is the number of indexes.",
+            summary: "Lists the search indexes.",
+            ..READ.with(Rules::PRIMARY)
+        },
+        list,
+    ),
+    ControlCommand::exclusive(CREATE, run),
+    ControlCommand::exclusive(ALTER, run),
+    ControlCommand::exclusive(DROP_INDEX, run),
+    ControlCommand::exclusive(DROP, run),
+    ControlCommand::exclusive(ADD_ALIAS, run),
+    ControlCommand::exclusive(DELETE_ALIAS, run),
+    ControlCommand::exclusive(
+        Command {
+            name: "ft.aliasupdate",
+            summary: "Gives a search index another name, which another index may have had.",
+            rules: changes(IndexChange::UpdateAlias),
+            ..ADD_ALIAS
+        },
+        run,
+    ),
+    unless_done("ft._createifnx", CREATE),
+    unless_done("ft._alterifnx", ALTER),
+    unless_done("ft._dropindexifx", DROP_INDEX),
+    unless_done("ft._dropifx", DROP),
+    unless_done("ft._aliasaddifnx", ADD_ALIAS),
+    unless_done("ft._aliasdelifx", DELETE_ALIAS),
+];
+
+fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    let index = server.search.find(args.at(1)).ok_or(CommandError::text("Unknown index name"))?;
+    let mut summary = index.summary();
+    let rights = queries::KeyRights::of(call, Kind::Search, args.at(1));
+    // The reason may quote a value.
+    summary.last_failure.take_if(|(key, _)| !rights.allow(key));
+    write_info(&index.name, &index.schema, &summary, &mut call.reply());
+    Ok(())
+}
+
+fn list(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+    let all = call.runner.server.search.all();
+    let mut reply = call.reply();
+    reply.set(all.len());
+    all.iter().for_each(|index| write_name(&index.name, &mut reply));
+    Ok(())
+}

@@ -1,0 +1,170 @@
+//! The commands that create, alter and drop indexes. They run in the exclusive section.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use larder_base::slot::Slot;
+use larder_commands::rules::Replay;
+use larder_commands::{Args, CommandError, Flags};
+use larder_engine::restrictions::Restriction;
+use larder_search::{Change, shown};
+
+use super::queries::TURN;
+use crate::control::transactions::{self, Part};
+use crate::dispatch::outcome::Retry;
+use crate::dispatch::rights;
+use crate::dispatch::runner::Call;
+use crate::durability::record::Transaction;
+use crate::node::search::{INDEXED, LiveIndex, Progress, stored};
+use crate::request::Request;
+use crate::server::Server;
+use crate::system::clock::now;
+use crate::system::log::notice;
+
+/// Keys that FT.DROPINDEX deletes between two looks at the clock.
+const DELETED_TOGETHER: usize = 64;
+
+/// The function of the commands that clients send.
+pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    change(call, &parse(call, args)?)
+}
+
+/// The function of the commands that a primary sends.
+pub(super) fn run_unless_done(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let wanted = parse(call, args)?;
+    if wanted.is_done(&call.runner.server.search.definitions()) {
+        call.reply().ok();
+        return Ok(());
+    }
+    change(call, &wanted)
+}
+
+fn parse(call: &Call<'_, '_, '_>, args: Args<'_>) -> Result<Change, CommandError> {
+    match call.runner.server.registry.find(args.at(0)).map(|entry| entry.command.rules.replay) {
+        Some(Replay::Index(kind)) => stored::parse(kind, args),
+        _ => unreachable!("the row says which change it is"),
+    }
+}
+
+/// Makes a client's change, and replies.
+fn change(call: &mut Call<'_, '_, '_>, change: &Change) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    if matches!(change, Change::Create(_)) && call.session.db != INDEXED {
+        return Err(CommandError::text("Cannot create index on db != 0"));
+    }
+    if server.settings.in_cluster {
+        return Err(CommandError::text("ERR Search indexes are not available in a cluster"));
+    }
+    if let Change::Drop { name, deletes_keys: true } = change
+        && let Some(index) = server.search.find(name)
+        && !delete_keys(call, &index)?
+    {
+        return Ok(());
+    }
+    if let Some(transaction) = &mut call.transaction {
+        transaction.make_way(Flags::WRITE, INDEXED, true);
+    }
+    stored::commit(server, change)?;
+    call.runner.stats.dirty += 1;
+    call.reply().ok();
+    Ok(())
+}
+
+/// How far the deletion of an index's keys has come.
+struct Deletion {
+    index: Arc<LiveIndex>,
+    /// The number of the next document.
+    next: u32,
+}
+
+/// Deletes this node's keys of an index, in the exclusive section. Outside transactions and scripts it returns false after a
+/// while, and the request is dispatched again.
+///
+/// # Errors
+/// The user may not delete all of them.
+pub fn delete_keys(call: &mut Call<'_, '_, '_>, index: &Arc<LiveIndex>) -> Result<bool, CommandError> {
+    let (server, begun) = (call.runner.server, Instant::now());
+    let earlier = call.session.running.take_unfinished::<Deletion>();
+    let mut next = earlier.filter(|it| Arc::ptr_eq(&it.index, index)).map(|it| it.next);
+    let may_pause = call.transaction.is_none();
+    while !may_pause || begun.elapsed() < TURN {
+        if index.catch_up(server, call.runner.now) != Progress::Complete {
+            continue;
+        }
+        let data = index.data.read();
+        if next.is_none() && call.session.login.is_limited {
+            data.keys_from(0).try_for_each(|(_, key)| with_unlink(call, key, check_rights))?;
+        }
+        let batch = data.keys_from(next.unwrap_or(0)).take(DELETED_TOGETHER);
+        let (numbers, keys): (Vec<u32>, Vec<Vec<u8>>) = batch.map(|(doc, key)| (doc, key.to_vec())).unzip();
+        drop(data);
+        let Some(last) = numbers.last() else { return Ok(true) };
+        next = Some(last + 1);
+        unlink(call, &keys)?;
+    }
+    if let Some(next) = next {
+        call.session.running.unfinished = Some(Box::new(Deletion { index: Arc::clone(index), next }));
+    }
+    call.retry = Some(Retry::Unfinished);
+    Ok(false)
+}
+
+fn unlink(call: &mut Call<'_, '_, '_>, keys: &[Vec<u8>]) -> Result<(), CommandError> {
+    let (server, start) = (call.runner.server, call.session.out.len());
+    let is_own = call.transaction.is_none();
+    call.transaction.get_or_insert_with(|| Transaction::of(server.effect_log()));
+    let selected = std::mem::replace(&mut call.session.db, INDEXED);
+    let mut visible = keys.iter().filter(|key| !server.keyspace.is_hidden(Slot::of_key(key).get()));
+    let result = visible.try_for_each(|key| {
+        with_unlink(call, key, |call, request| {
+            check_rights(call, request)?;
+            transactions::run_alone(call, request, Part::OfTransaction);
+            Ok(())
+        })
+    });
+    call.session.out.truncate(start);
+    call.session.db = selected;
+    if let Some(transaction) = call.transaction.take_if(|_| is_own) {
+        transaction.end();
+    }
+    result
+}
+
+fn with_unlink(
+    call: &mut Call<'_, '_, '_>,
+    key: &[u8],
+    act: fn(&mut Call<'_, '_, '_>, &Request<'_>) -> Result<(), CommandError>,
+) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    let Some(entry) = server.registry.find_recorded(b"unlink") else {
+        unreachable!("a recorded command cannot be renamed away")
+    };
+    act(call, &Request::resolve(&server.keyspace, entry, Args::new(&[b"UNLINK", key]), None))
+}
+
+fn check_rights(call: &mut Call<'_, '_, '_>, request: &Request<'_>) -> Result<(), CommandError> {
+    let Some(user) = &call.session.login.user else { return Ok(()) };
+    rights::judge(user, request, INDEXED).map_err(|refusal| refusal.fault(user))
+}
+
+/// Drops the TEMPORARY indexes that were not used for their time, and keeps their keys. A replica waits for its primary.
+pub fn drop_abandoned(server: &Server) {
+    let may_write = || {
+        !server.settings.in_cluster
+            && !server.keyspace.is_passive()
+            && !server.restrictions.has(Restriction::Loading)
+    };
+    if !may_write() {
+        return;
+    }
+    server.exclusively_unless(&server.stopping, |_| {
+        for index in server.search.all().iter().filter(|it| may_write() && it.is_abandoned(now())) {
+            let change = Change::Drop { name: index.name.clone(), deletes_keys: false };
+            if stored::commit(server, &change).is_ok() {
+                notice(&format!("Dropped the unused temporary search index '{}'", shown(&index.name)));
+            }
+        }
+    });
+    server.journal.wake();
+    server.wake_all();
+}

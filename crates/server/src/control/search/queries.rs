@@ -1,0 +1,236 @@
+//! Runs FT.SEARCH and FT.AGGREGATE on this node's keys.
+//!
+//! A query holds the index's lock only for one step, and one slot at a time. After a turn of a millisecond it leaves its state
+//! in the session, and its worker serves other clients before the request is dispatched again.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use larder_acl::{CommandId, Databases, KeyUse, User};
+use larder_base::limits::MIB;
+use larder_base::slot::Slot;
+use larder_base::time::Millis;
+use larder_cluster::slot_set::SlotSet;
+use larder_commands::{Args, CommandError};
+use larder_engine::request::{self, OwnedArgs};
+use larder_search::limits::RESULT_BYTES_MAX;
+use larder_search::{Job, Kind, Next, Partial, Request, Scope, shown};
+use larder_store::ExpiryMode;
+
+use crate::dispatch::outcome::Retry;
+use crate::dispatch::runner::Call;
+use crate::node::search::{INDEXED, LiveIndex, Progress, documents, fault};
+use crate::server::Server;
+
+/// How long a request works before other clients get their turn.
+pub(super) const TURN: Duration = Duration::from_millis(1);
+
+/// A query that has begun.
+struct Query {
+    index: Arc<LiveIndex>,
+    generation: u64,
+    request: Arc<Request>,
+    began: Instant,
+    /// The job and its moment, once the index has caught up.
+    job: Option<(Job, Millis)>,
+}
+
+/// A query between two turns, with what it was asked.
+struct Paused {
+    query: Query,
+    words: OwnedArgs,
+    slots: Option<SlotSet>,
+}
+
+/// Why a turn has ended.
+enum Stop {
+    Done(Partial),
+    Pause(Retry),
+}
+
+/// Answers a query from this node's keys alone.
+pub(super) fn answer(call: &mut Call<'_, '_, '_>, kind: Kind, args: Args<'_>) -> Result<(), CommandError> {
+    match run_local(call, kind, args.from(1), None)? {
+        Some((request, partial)) => request.reply(vec![partial], &mut call.reply()).map_err(fault),
+        None => Ok(()),
+    }
+}
+
+/// Runs a query on the keys of some slots, or of all. `words` are the index's name, the query and the options.
+///
+/// Returns `None` if the query has not finished. The request is then dispatched again, and must call this again.
+///
+/// # Errors
+/// The query is refused, has timed out, or has too large a result.
+pub fn run_local(
+    call: &mut Call<'_, '_, '_>,
+    kind: Kind,
+    words: &[&[u8]],
+    slots: Option<&SlotSet>,
+) -> Result<Option<(Arc<Request>, Partial)>, CommandError> {
+    let (server, words) = (call.runner.server, Args::new(words));
+    let paused = call.session.running.take_unfinished::<Paused>();
+    let paused = paused.filter(|it| it.words == words.all() && it.slots.as_ref() == slots);
+    let index = server.search.find(words.at(0));
+    let index = index.ok_or_else(|| CommandError::new(format!("{}: no such index", shown(words.at(0)))))?;
+    let (earlier, kept_words) = paused.map(|it| (it.query, it.words)).unzip();
+    let mut query = match earlier {
+        Some(query) if Arc::ptr_eq(&query.index, &index) => query,
+        earlier => {
+            let request = Request::parse(kind, &index.schema, words.from(1)).map_err(fault)?;
+            index.count_query(call.runner.now);
+            let began = earlier.map_or_else(Instant::now, |query| query.began);
+            Query { generation: index.generation(), index, request: Arc::new(request), began, job: None }
+        }
+    };
+    let rights = KeyRights::of(call, kind, words.at(0));
+    let allows = |slot: Slot, key: &[u8]| {
+        slots.is_none_or(|slots| slots.contains(slot))
+            && !server.keyspace.is_hidden(slot.get())
+            && rights.allow(key)
+    };
+    loop {
+        let retry = match query.turn(call, &allows)? {
+            Stop::Done(partial) => {
+                touch(call, &partial);
+                return Ok(Some((query.request, partial)));
+            }
+            Stop::Pause(retry) => retry,
+        };
+        query.check_timeout(server)?;
+        // A transaction or a script cannot be left.
+        if call.others.is_none() && !call.in_exec {
+            let words = kept_words.unwrap_or_else(|| request::owned(words));
+            let paused = Paused { query, words, slots: slots.cloned() };
+            call.session.running.unfinished = Some(Box::new(paused));
+            call.retry = Some(retry);
+            return Ok(None);
+        }
+    }
+}
+
+impl Query {
+    fn turn(
+        &mut self,
+        call: &mut Call<'_, '_, '_>,
+        allows: &dyn Fn(Slot, &[u8]) -> bool,
+    ) -> Result<Stop, CommandError> {
+        let (server, begun) = (call.runner.server, Instant::now());
+        // The data is only thrown away between two turns.
+        if std::mem::replace(&mut self.generation, self.index.generation()) != self.generation {
+            self.job = None;
+        }
+        while begun.elapsed() < TURN {
+            let Some((job, now)) = &mut self.job else {
+                match self.index.catch_up(server, call.runner.now) {
+                    Progress::Partial => {}
+                    Progress::Barred => return Ok(Stop::Pause(Retry::Barred)),
+                    Progress::Complete => {
+                        let job = Job::new(Arc::clone(&self.request), result_bytes_max(server));
+                        self.job = Some((job, call.runner.now));
+                    }
+                }
+                continue;
+            };
+            let scope = Scope { now: *now, allows };
+            let next = job.advance(&self.index.data.read(), &scope).map_err(fault)?;
+            match next {
+                Next::Step => {}
+                Next::Read(key) => {
+                    let Some(mut view) = call.lock([(INDEXED, server.keyspace.locate(&key))]) else {
+                        call.retry = None;
+                        return Ok(Stop::Pause(Retry::Barred));
+                    };
+                    view.select(INDEXED);
+                    // The job goes by the deadline in the index, and by its own moment.
+                    view.set_expiry_mode(ExpiryMode::Keep);
+                    let read = documents::with(&self.index.schema, view.record(&key), scope.now, |it| {
+                        job.read(&self.index.data.read(), &scope, it)
+                    });
+                    read.map_err(fault)?;
+                }
+                Next::Done => {
+                    let Some((job, _)) = self.job.take() else { unreachable!("it has just run") };
+                    return Ok(Stop::Done(job.finish()));
+                }
+            }
+        }
+        Ok(Stop::Pause(Retry::Unfinished))
+    }
+
+    fn check_timeout(&self, server: &Server) -> Result<(), CommandError> {
+        let limit = self.request.timeout_ms.unwrap_or_else(|| server.config().search_timeout);
+        if limit == 0 || self.began.elapsed() < Duration::from_millis(limit) {
+            return Ok(());
+        }
+        let cause = match self.job {
+            Some(_) => "Narrow the query".to_owned(),
+            None => {
+                let percent = 100.0 * self.index.summary().progress();
+                format!("The index has read {percent:.0} % of the existing keys. Try again later")
+            }
+        };
+        Err(CommandError::new(format!(
+            "Timeout limit was reached after {limit} ms. {cause}, or raise TIMEOUT or 'search-timeout'"
+        )))
+    }
+}
+
+/// A large result must not evict much of a cache.
+fn result_bytes_max(server: &Server) -> usize {
+    match server.maxmemory.load(Ordering::Relaxed) {
+        0 => RESULT_BYTES_MAX,
+        limit => (limit / 8).clamp(8 * MIB, RESULT_BYTES_MAX),
+    }
+}
+
+/// Counts the first keys of a result as read, so that eviction keeps the entries of a cache that are found.
+fn touch(call: &Call<'_, '_, '_>, partial: &Partial) {
+    const TOUCHED_MAX: usize = 100;
+    let server = call.runner.server;
+    for key in partial.keys().take(if call.session.modes.no_touch { 0 } else { TOUCHED_MAX }) {
+        let mut view = server.keyspace.view_none(&server.settings, INDEXED, call.runner.now);
+        view.set_expiry_mode(ExpiryMode::Hide);
+        if view.try_begin_again(key, server.keyspace.locate(key)) {
+            view.read_kind(key);
+        }
+    }
+}
+
+/// The keys that a client may read through a query.
+pub struct KeyRights<'a> {
+    /// The user and the command, unless the user may read all keys with it.
+    limited: Option<(Arc<User>, CommandId)>,
+    index: &'a [u8],
+}
+
+impl<'a> KeyRights<'a> {
+    /// The rights of the calling client for this kind of query on the index with this name.
+    pub fn of(call: &Call<'_, '_, '_>, kind: Kind, index: &'a [u8]) -> KeyRights<'a> {
+        let login = &call.session.login;
+        let limited = login.user.as_ref().filter(|_| login.is_limited).map(|user| {
+            let name: &[u8] = if kind == Kind::Search { b"ft.search" } else { b"ft.aggregate" };
+            let Some(entry) = call.runner.server.registry.find_recorded(name) else {
+                unreachable!("a recorded command cannot be renamed away")
+            };
+            (Arc::clone(user), CommandId(entry.number(Args::new(&[name]))))
+        });
+        let mut rights = KeyRights { limited, index };
+        rights.limited.take_if(|(user, command)| user.reads_all_keys(&acl_call(*command, index, &[])));
+        rights
+    }
+
+    /// Whether the client may read a key.
+    pub fn allow(&self, key: &[u8]) -> bool {
+        self.limited.as_ref().is_none_or(|(user, command)| {
+            let keys = [KeyUse { name: key, reads: true, writes: false }];
+            user.judge(&acl_call(*command, self.index, &keys)).is_ok()
+        })
+    }
+}
+
+fn acl_call<'a>(command: CommandId, index: &'a [u8], keys: &'a [KeyUse<'a>]) -> larder_acl::Call<'a> {
+    let databases = Databases::These(&[0]);
+    larder_acl::Call { command, is_free: false, argument: Some(index), keys, channels: &[], databases }
+}

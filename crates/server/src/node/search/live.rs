@@ -1,0 +1,198 @@
+//! One index of this node, with its lock, and the scan that reads the keys which existed before it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
+
+use larder_base::slot::Slot;
+use larder_base::time::Millis;
+use larder_cluster::slot_set::SlotSet;
+use larder_search::{Definition, Index, Prepared, Schema, Summary};
+use larder_store::{ExpiryMode, Keyspace, Readable, View};
+use parking_lot::{Mutex, RwLock};
+
+use super::{INDEXED, documents};
+use crate::node::{Node, slot_wait};
+use crate::system::clock::now;
+
+/// Records that one step of a scan looks at under the lock of a slot.
+const STEP_KEYS: usize = 8;
+
+/// An index that follows the keyspace.
+pub struct LiveIndex {
+    /// Its name.
+    pub name: Vec<u8>,
+    /// What it covers.
+    pub schema: Arc<Schema>,
+    /// Its data.
+    pub data: RwLock<Index>,
+    /// Counts how often the data was thrown away. A running query begins again then.
+    generation: AtomicU64,
+    scan: Mutex<Scan>,
+    /// Copies of the scan's counts, for threads that must not wait for it.
+    slots_left: AtomicUsize,
+    slots_to_scan: AtomicUsize,
+    uses: AtomicU64,
+    /// When it was last queried or written, in milliseconds.
+    used: AtomicI64,
+}
+
+struct Scan {
+    left: SlotSet,
+    /// The slot that is partly read, and the cursor in it.
+    position: Option<(Slot, u64)>,
+}
+
+/// What a step of catching up has achieved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The index has every key that clients can see.
+    Complete,
+    /// More steps are needed.
+    Partial,
+    /// Nothing, because another thread holds a slot or the scan.
+    Barred,
+}
+
+impl LiveIndex {
+    pub(super) fn new(definition: &Definition, keyspace: &Keyspace) -> LiveIndex {
+        let mut left = SlotSet::new();
+        for slot in keyspace.occupied_slots(INDEXED).into_iter().filter_map(Slot::new) {
+            left.insert(slot);
+        }
+        LiveIndex {
+            name: definition.name.clone(),
+            schema: Arc::clone(&definition.schema),
+            data: RwLock::new(Index::new(Arc::clone(&definition.schema), *keyspace.hasher())),
+            generation: AtomicU64::new(0),
+            slots_left: AtomicUsize::new(left.len()),
+            slots_to_scan: AtomicUsize::new(left.len()),
+            scan: Mutex::new(Scan { left, position: None }),
+            uses: AtomicU64::new(0),
+            used: AtomicI64::new(now().0),
+        }
+    }
+
+    /// Indexes what a key holds now. The caller holds the key's slot.
+    pub(super) fn update(&self, key: &[u8], record: Option<Readable<'_>>, now: Millis) {
+        let prepared = documents::with(&self.schema, record, now, |document| {
+            let deadline = record.and_then(documents::deadline);
+            document.map(|document| Prepared::new(&self.schema, document, deadline))
+        });
+        match prepared {
+            Some(prepared) => {
+                self.note_use(now);
+                self.data.write().put(key, prepared);
+            }
+            None => self.data.write().remove(key),
+        }
+    }
+
+    /// Empties the index, because its keys are gone or it is dropped. Returns the old data.
+    pub(super) fn clear(&self) -> Index {
+        self.reset(SlotSet::new())
+    }
+
+    /// Empties the index, and has all keys read again. Returns the old data.
+    pub(super) fn start_over(&self) -> Index {
+        self.reset(SlotSet::all())
+    }
+
+    fn reset(&self, left: SlotSet) -> Index {
+        let mut scan = self.scan.lock();
+        self.slots_left.store(left.len(), Release);
+        self.slots_to_scan.store(left.len(), Relaxed);
+        *scan = Scan { left, position: None };
+        self.generation.fetch_add(1, Release);
+        self.data.write().take()
+    }
+
+    /// Waits for the step that is running, so that no slot is hidden and shown again within one step.
+    pub(super) fn await_scan_step(&self) {
+        drop(self.scan.lock());
+    }
+
+    /// A number that changes whenever the data is thrown away.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Acquire)
+    }
+
+    /// Counts a query.
+    pub fn count_query(&self, now: Millis) {
+        self.uses.fetch_add(1, Relaxed);
+        self.note_use(now);
+    }
+
+    fn note_use(&self, now: Millis) {
+        if self.schema.temporary.is_some() {
+            self.used.store(now.0, Relaxed);
+        }
+    }
+
+    /// Whether it is TEMPORARY, and has not been used for that long.
+    pub fn is_abandoned(&self, now: Millis) -> bool {
+        let idle_seconds = now.since(Millis(self.used.load(Relaxed))).max(0).cast_unsigned() / 1000;
+        self.schema.temporary.is_some_and(|seconds| idle_seconds >= seconds)
+    }
+
+    /// The figures for FT.INFO and the metrics.
+    pub fn summary(&self) -> Summary {
+        Summary {
+            uses: self.uses.load(Relaxed),
+            slots_left: self.slots_left.load(Acquire) as u64,
+            slots_to_scan: self.slots_to_scan.load(Relaxed) as u64,
+            ..self.data.read().summary()
+        }
+    }
+
+    /// Does one step of what must precede a query at `now`: reading the existing keys, and hashes whose fields have expired.
+    pub fn catch_up(&self, node: &Node, now: Millis) -> Progress {
+        let scanned = self.scan_step(node, now);
+        if scanned != Progress::Complete {
+            return scanned;
+        }
+        let Some(key) = self.data.read().outdated_key(now).map(<[u8]>::to_vec) else {
+            return Progress::Complete;
+        };
+        let Some(mut view) = lock(node, Slot::of_key(&key), now) else { return Progress::Barred };
+        self.update(&key, view.record(&key), now);
+        Progress::Partial
+    }
+
+    /// Reads a few of the existing keys.
+    pub(super) fn scan_step(&self, node: &Node, now: Millis) -> Progress {
+        if self.slots_left.load(Acquire) == 0 {
+            return Progress::Complete;
+        }
+        let Some(mut scan) = self.scan.try_lock_for(slot_wait::PATIENCE) else {
+            return Progress::Barred;
+        };
+        // The keys of a hidden slot cannot be listed. It stays in the set until it is shown.
+        let is_visible = |slot: &Slot| !node.keyspace.is_hidden(slot.get());
+        let begun = scan.position.filter(|(slot, _)| is_visible(slot));
+        let first = || scan.left.iter().find(is_visible).map(|slot| (slot, u64::from(slot.get())));
+        let Some((slot, cursor)) = begun.or_else(first) else { return Progress::Complete };
+        let Some(mut view) = lock(node, slot, now) else { return Progress::Barred };
+        let mut keys = Vec::new();
+        let is_covered = |record: larder_store::RecordRef<'_>| self.schema.covers(record.key());
+        let next = view.scan_until(slot.get(), cursor, STEP_KEYS, is_covered, |key| keys.push(key.to_vec()));
+        for key in keys {
+            self.update(&key, view.record(&key), now);
+        }
+        scan.position = Some((slot, next)).filter(|_| next != 0);
+        if next == 0 && is_visible(&slot) {
+            scan.left.remove(slot);
+            self.slots_left.store(scan.left.len(), Release);
+        }
+        Progress::Partial
+    }
+}
+
+/// Locks a slot without waiting long. The view shows keys that are due: the index knows their deadlines, and deletes none.
+fn lock(node: &Node, slot: Slot, now: Millis) -> Option<View<'_>> {
+    let mut view = node.keyspace.view_none(&node.settings, INDEXED, now);
+    view.set_expiry_mode(ExpiryMode::Keep);
+    view.limit_wait(slot_wait::patience);
+    view.lock_slots(&[slot.get()]);
+    (!view.has_given_up()).then_some(view)
+}

@@ -1,0 +1,91 @@
+//! Definitions as a part of the data: in the journal, in snapshots and in the AOF. That holds outside a cluster only, because
+//! a cluster keeps them in its settings.
+
+use larder_commands::rules::IndexChange;
+use larder_commands::{Args, CommandError};
+use larder_engine::record;
+use larder_search::{Change, Definition, Verb, shown};
+
+use super::{INDEXED, documents, fault};
+use crate::node::Node;
+use crate::system::log::warning;
+
+/// The definitions that a snapshot holds.
+pub fn definitions(node: &Node) -> Vec<Definition> {
+    if node.settings.in_cluster { Vec::new() } else { node.search.definitions() }
+}
+
+/// Takes over the definitions of a snapshot, or none after a flush.
+pub fn load(node: &Node, definitions: &[Definition]) {
+    if !node.settings.in_cluster {
+        node.search.set_all(&node.keyspace, definitions.to_vec());
+    }
+}
+
+/// The keyspace has taken over another's records, which the indexes that outlived the flush must read.
+pub fn adopt(node: &Node) {
+    node.search.all().iter().for_each(|index| node.search.0.retire(index.start_over()));
+    node.search.0.wake();
+}
+
+/// Parses a command whose row says that it changes indexes.
+///
+/// # Errors
+/// It is malformed.
+pub fn parse(kind: IndexChange, args: Args<'_>) -> Result<Change, CommandError> {
+    let verb = match kind {
+        IndexChange::Create => Verb::Create,
+        IndexChange::Alter => Verb::Alter,
+        IndexChange::DropIndex => Verb::DropIndex,
+        IndexChange::Drop => Verb::Drop,
+        IndexChange::AddAlias => Verb::AddAlias,
+        IndexChange::UpdateAlias => Verb::UpdateAlias,
+        IndexChange::DeleteAlias => Verb::DeleteAlias,
+    };
+    Change::parse(verb, args.from(1)).map_err(fault)
+}
+
+/// The definitions as they would be after a change.
+///
+/// # Errors
+/// The change does not fit them.
+pub fn plan(node: &Node, change: &Change) -> Result<Vec<Definition>, CommandError> {
+    let mut all = node.search.definitions();
+    change.apply(&mut all).map_err(fault)?;
+    if let Change::Create(Definition { name, .. }) | Change::Alter { name, .. } = change {
+        let changed = all.iter().find(|definition| definition.is_called(name));
+        changed.map_or(Ok(()), |definition| documents::check(&definition.schema))?;
+    }
+    Ok(all)
+}
+
+/// Makes a change and journals it. Only in the exclusive section.
+///
+/// # Errors
+/// As [`plan`].
+pub fn commit(node: &Node, change: &Change) -> Result<(), CommandError> {
+    node.search.set_all(&node.keyspace, plan(node, change)?);
+    record::record_request(node.effect_log(), INDEXED, Args::new(&change.effect()));
+    Ok(())
+}
+
+/// Replays a change from the AOF or from a primary, in the exclusive section.
+///
+/// An index holds no data of its own, so one that Larder cannot build does not stop the stream. A Redis primary may have fields
+/// for places, for example. Deleted keys follow as commands of their own.
+pub fn replay(node: &Node, kind: IndexChange, args: Args<'_>) {
+    let replayed = parse(kind, args).and_then(|change| {
+        if node.settings.in_cluster {
+            return Err(CommandError::text("in a cluster, indexes are defined by the cluster's settings"));
+        }
+        if !change.is_done(&node.search.definitions()) {
+            node.search.set_all(&node.keyspace, plan(node, &change)?);
+        }
+        Ok(())
+    });
+    if let Err(error) = replayed {
+        let (command, name) = (shown(args.at(0)), shown(args.at(1)));
+        let reason = String::from_utf8_lossy(error.as_bytes());
+        warning(&format!("Skipped {command} for the search index '{name}': {reason}"));
+    }
+}

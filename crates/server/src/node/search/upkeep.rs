@@ -1,0 +1,90 @@
+//! The thread `search`: it reads the keys that existed before an index, links vectors into their graphs, and frees dropped
+//! indexes. It keeps its normal priority, because writers wait for the locks that it takes.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use larder_search::shown;
+use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
+
+use super::{LiveIndex, Progress};
+use crate::node::Node;
+use crate::node::chores::Owner;
+use crate::system::clock::now;
+use crate::system::log::notice;
+
+/// How long one index is worked on before the next gets its turn.
+const TURN: Duration = Duration::from_millis(10);
+/// The pause while there is nothing to do. Writers do not wake the thread, since they hold a slot.
+const IDLE: Duration = Duration::from_millis(20);
+/// The pause while there is no index.
+const UNUSED: Duration = Duration::from_secs(1);
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+
+/// Starts the thread, which ends with the server. It calls `drop_abandoned` while a TEMPORARY index is due.
+///
+/// # Errors
+/// If the system has no thread.
+pub fn start<S: Owner>(server: &Arc<S>, drop_abandoned: fn(&S)) -> io::Result<()> {
+    let weak = Arc::downgrade(server);
+    let work = move || {
+        let mut reported = Instant::now();
+        while let Some(server) = weak.upgrade().filter(|server| !server.is_stopping()) {
+            let retired = std::mem::take(&mut *server.search.0.retired.lock());
+            drop(retired);
+            let all = server.search.all();
+            let is_busy = all.iter().filter(|index| tend(&server, index)).count() > 0;
+            if all.iter().any(|index| index.is_abandoned(now())) {
+                drop_abandoned(&server);
+            }
+            if !is_busy || reported.elapsed() >= REPORT_EVERY {
+                all.iter().filter(|_| is_busy).for_each(|index| report(index));
+                reported = Instant::now();
+            }
+            let pause = if all.is_empty() { UNUSED } else { IDLE };
+            drop((server, all));
+            if !is_busy {
+                std::thread::park_timeout(pause);
+            }
+        }
+    };
+    let thread = std::thread::Builder::new().name("search".to_owned()).spawn(work)?;
+    server.search.0.thread.get_or_init(|| thread.thread().clone());
+    Ok(())
+}
+
+/// Works on an index for one turn. Returns whether there is more to do.
+fn tend(node: &Node, index: &LiveIndex) -> bool {
+    let begun = Instant::now();
+    while begun.elapsed() < TURN {
+        if index.scan_step(node, now()) != Progress::Partial && !link(index) {
+            return false;
+        }
+        // A worker that shares this core must not wait for the end of a time slice.
+        std::thread::yield_now();
+    }
+    true
+}
+
+/// Links one vector, if one waits.
+fn link(index: &LiveIndex) -> bool {
+    let data = index.data.read();
+    let (planned, generation) = (data.plan_link(), index.generation());
+    RwLockReadGuard::unlock_fair(data);
+    let Some(planned) = planned else { return false };
+    let mut data = index.data.write();
+    if generation == index.generation() {
+        data.link(planned);
+    }
+    RwLockWriteGuard::unlock_fair(data);
+    true
+}
+
+fn report(index: &LiveIndex) {
+    let summary = index.summary();
+    if summary.slots_left > 0 {
+        let (name, percent) = (shown(&index.name), 100.0 * summary.progress());
+        notice(&format!("The search index '{name}' has read {percent:.0} % of the existing keys"));
+    }
+}
