@@ -69,7 +69,7 @@ impl Indexes {
 
     /// A foreign server's account of an index is too incomplete to tell a difference.
     fn is_like(&self, held: &Definition, wanted: &Definition) -> bool {
-        self.are_foreign || held.schema == wanted.schema
+        self.are_foreign || held.schema.means_the_same(&wanted.schema)
     }
 
     /// The commands that give a server with these indexes the wanted ones. Other indexes are dropped if `is_unwanted` says so.

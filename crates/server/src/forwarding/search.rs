@@ -1,1 +1,106 @@
+//! Plans a command of search that needs other shards, and merges their results. `control::search::parts` answers the parts.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use larder_base::time::Millis;
+use larder_commands::rules::{Replay, SearchForm};
+use larder_commands::{Args, CommandError};
+use larder_forward::gather::{Combiner, Ending, Gather};
+use larder_forward::join::Plan;
+use larder_forward::plan::Planner;
+use larder_forward::request::Request;
+use larder_protocol::{Reply, Version};
+use larder_search::{Change, Error, Kind, Partial, Summary, write_info};
+
+use super::Turn;
+use crate::client::session::Session;
+use crate::control::search::parts::{PART, PURGE, Task, split_summary};
+use crate::control::search::{UNKNOWN_INDEX, queries};
+use crate::node::search::{LiveIndex, fault, stored};
+use crate::server::held_settings::indexes;
+
+/// The plan for a request. A query with a TIMEOUT brings its `deadline` forward.
+///
+/// # Errors
+/// The client's reply.
+pub fn plan(
+    turn: Turn<'_>,
+    planner: &Planner<'_>,
+    session: &mut Session,
+    form: SearchForm,
+    request: &Request<'_>,
+    deadline: &mut Millis,
+) -> Result<Plan, CommandError> {
+    // The request may have begun here, while this node had all slots.
+    session.running.unfinished = None;
+    let args = request.args;
+    let index = turn.server.search.find(args.at(1));
+    let mut query = |kind| {
+        let index = index.clone().ok_or_else(|| queries::no_such_index(args.at(1)))?;
+        let query = larder_search::Request::parse(kind, &index.schema, args.from(2)).map_err(fault)?;
+        if let Some(limit) = query.timeout_ms.filter(|limit| *limit > 0) {
+            let limit = i64::try_from(limit).unwrap_or(i64::MAX);
+            *deadline = turn.now.saturating_add(limit).min(*deadline);
+        }
+        Ok::<_, CommandError>((index, PART, Task::Query(kind), merge_results(query, planner.version)))
+    };
+    let (index, command, task, ending) = match form {
+        SearchForm::Search => query(Kind::Search)?,
+        SearchForm::Aggregate => query(Kind::Aggregate)?,
+        SearchForm::Info => {
+            let index = index.ok_or(UNKNOWN_INDEX)?;
+            (Arc::clone(&index), PART, Task::Summary, sum_figures(index, planner.version))
+        }
+        SearchForm::Drop => {
+            let Replay::Index(kind) = request.row.rules.replay else {
+                unreachable!("the row says which change it is")
+            };
+            let deletes = matches!(stored::parse(kind, args)?, Change::Drop { deletes_keys: true, .. });
+            let Some(index) = index.filter(|_| deletes) else { return planner.request(request) };
+            let words = [args.at(0), args.at(1), b"KEEPDOCS"];
+            let last = planner.request(&Request::new(request.row, Args::new(&words)))?;
+            (index, PURGE, Task::Purge, Ending::Then(Box::new(last)))
+        }
+    };
+    // The index is named here, so that all shards use the same one even if its alias moves meanwhile.
+    let version = indexes::version(turn.server, &index.name).to_string();
+    let head = [task.word(), &index.name, version.as_bytes()];
+    let words = head.iter().chain(args.from(1)).map(|word| word.to_vec()).collect();
+    Ok(Gather::begin(command, words, ending, planner.topology))
+}
+
+fn merge_results(query: larder_search::Request, version: Version) -> Ending {
+    ending(version, move |results, reply| {
+        let parts = results.into_iter().map(|result| Partial::decode(&result));
+        query.reply(parts.collect::<Result<_, _>>()?, reply)
+    })
+}
+
+fn sum_figures(index: Arc<LiveIndex>, version: Version) -> Ending {
+    ending(version, move |results, reply| {
+        // A node reports all its keys, however often it was asked for further slots.
+        let by_node: BTreeMap<_, _> = results.iter().map(|result| split_summary(result)).collect();
+        let mut sum = Summary::default();
+        for encoded in by_node.into_values() {
+            sum.add(&Summary::decode(encoded)?);
+        }
+        write_info(&index.name, &index.schema, &sum, reply);
+        Ok(())
+    })
+}
+
+fn ending(
+    version: Version,
+    write: impl FnOnce(Vec<Vec<u8>>, &mut Reply<'_>) -> Result<(), Error> + Send + Sync + 'static,
+) -> Ending {
+    let combiner: Combiner = Box::new(move |results| {
+        let mut out = Vec::new();
+        let mut reply = Reply::new(&mut out, version);
+        if let Err(error) = write(results, &mut reply) {
+            reply.error_bytes(error.as_bytes());
+        }
+        out
+    });
+    Ending::Reply(combiner)
+}

@@ -1,0 +1,144 @@
+//! Answers the parts of a search that another node of the cluster sends for its client.
+//!
+//! A part is `step slots task index version word...`. `larder_forward::gather` defines the step and the slots. The version is that of
+//! the index on the entry node, and the words are the client's arguments. `forwarding::search` sends the parts.
+
+use larder_cluster::SlotSet;
+use larder_commands::rules::{Rules, Special};
+use larder_commands::{Args, Command, CommandError, Flags};
+use larder_forward::gather::{Answer, Step};
+use larder_search::Kind;
+
+use super::definitions::delete_keys;
+use super::queries::{no_such_index, run_local};
+use super::{SEARCH, visible_summary};
+use crate::client::codec;
+use crate::client::session::Via;
+use crate::cluster::coverage::Coverage;
+use crate::cluster::judge::TRY_AGAIN;
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::server::held_settings::indexes;
+
+/// The command for a part that reads.
+pub const PART: &[u8] = b"FT._PART";
+/// The command for a part that deletes the keys of an index.
+pub const PURGE: &[u8] = b"FT._PURGE";
+
+/// The length of the run ID with which a node's summary begins.
+const RUN_ID_BYTES: usize = 40;
+
+const PART_ROW: Command = Command {
+    name: "ft._part",
+    arity: -7,
+    flags: Flags::READONLY.or(Flags::NOSCRIPT).or(Flags::NO_MULTI),
+    complexity: "That of the query.",
+    summary: "Internal: runs another node's query on some slots.",
+    usage: "step slots task index version word [word ...]",
+    ..SEARCH.with(Rules::LOCAL.and(Special::Auxiliary))
+};
+
+/// The row and the function of [`PART`].
+pub const READING: ControlCommand = ControlCommand::new(PART_ROW, answer);
+
+/// The row and the function of [`PURGE`].
+pub const PURGING: ControlCommand = ControlCommand::exclusive(
+    Command {
+        name: "ft._purge",
+        flags: Flags::WRITE.or(Flags::NOSCRIPT).or(Flags::NO_MULTI),
+        complexity: "O(N) where N is the number of keys in the index.",
+        summary: "Internal: deletes this node's keys of an index that another node drops.",
+        ..PART_ROW
+    },
+    answer,
+);
+
+/// What a part computes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Task {
+    /// The partial result of a query.
+    Query(Kind),
+    /// The figures for FT.INFO.
+    Summary,
+    /// Nothing: it deletes the keys.
+    Purge,
+}
+
+impl Task {
+    const ALL: [Task; 4] =
+        [Task::Query(Kind::Search), Task::Query(Kind::Aggregate), Task::Summary, Task::Purge];
+
+    /// Its argument in a part.
+    pub const fn word(self) -> &'static [u8] {
+        match self {
+            Task::Query(Kind::Search) => b"SEARCH",
+            Task::Query(Kind::Aggregate) => b"AGGREGATE",
+            Task::Summary => b"INFO",
+            Task::Purge => b"PURGE",
+        }
+    }
+}
+
+/// The node and the encoded figures in the result of [`Task::Summary`].
+pub fn split_summary(result: &[u8]) -> (&[u8], &[u8]) {
+    result.split_at(RUN_ID_BYTES.min(result.len()))
+}
+
+fn answer(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    if call.session.via != Via::Link {
+        return Err(CommandError::text("ERR Only the nodes of a cluster send each other this command"));
+    }
+    let is_exclusive = call.others.is_some();
+    let is_task = |task: &Task| task.word() == args.at(3) && (*task == Task::Purge) == is_exclusive;
+    let (Some(step), Some(asked), Some(task)) =
+        (Step::parse(args.at(1)), SlotSet::from_bitmap(args.at(2)), Task::ALL.into_iter().find(is_task))
+    else {
+        return Err(CommandError::SYNTAX);
+    };
+    // Work in several turns is judged before each, and starts over if its slots have changed.
+    let coverage = match indexes::version(server, args.at(4)) < args.i64(5)?.unsigned_abs() {
+        true => Err(TRY_AGAIN),
+        false => server.cluster.cover(step, asked, call.runner.now),
+    };
+    // The count means nothing on another node, or after a restart.
+    let stamp = |count: u64| format!("{}:{count}", server.run_id).into_bytes();
+    let result = match coverage {
+        Ok(Coverage::Slots(slots)) => compute(call, task, args, &slots).and_then(|result| {
+            result.map_or(Ok(()), |result| reply(call, &Answer::Covers(slots, &result)))
+        }),
+        Ok(Coverage::Migrating(slots, to, count)) => reply(call, &Answer::Migrating(slots, to, &stamp(count))),
+        Ok(Coverage::Stamp(count)) => reply(call, &Answer::Stamp(&stamp(count))),
+        Ok(Coverage::Outdated) => reply(call, &Answer::Outdated),
+        Err(rejection) => Err(codec::error_of(rejection, &call.session.remote)),
+    };
+    if call.retry.is_none() {
+        call.session.running.unfinished = None;
+    }
+    result
+}
+
+fn reply(call: &mut Call<'_, '_, '_>, answer: &Answer<'_>) -> Result<(), CommandError> {
+    answer.write(&mut call.reply());
+    Ok(())
+}
+
+/// `None` if the work has not finished, and the part is dispatched again.
+fn compute(
+    call: &mut Call<'_, '_, '_>,
+    task: Task,
+    args: Args<'_>,
+    slots: &SlotSet,
+) -> Result<Option<Vec<u8>>, CommandError> {
+    let (server, name, words) = (call.runner.server, args.at(4), args.from(6));
+    let index = || server.search.find(name).ok_or_else(|| no_such_index(args.at(6)));
+    Ok(match task {
+        Task::Query(kind) => {
+            run_local(call, kind, name, words, Some(slots))?.map(|(_, partial)| partial.encode())
+        }
+        Task::Summary => {
+            let summary = visible_summary(call, &*index()?, args.at(6));
+            Some([format!("{:RUN_ID_BYTES$.RUN_ID_BYTES$}", server.run_id).into_bytes(), summary.encode()].concat())
+        }
+        Task::Purge => delete_keys(call, &index()?)?.then(Vec::new),
+    })
+}
