@@ -32,4 +32,5 @@ fuzz_target!(|bytes: &[u8]| {
         assert_eq!(len, parsed);
     }
     let _ = larder_forward::scan::bounded(bytes, b"0", &|slot| slot.get() < 100);
+    let _ = larder_forward::gather::Answer::read(bytes);
 });
