@@ -368,12 +368,33 @@ pub enum Replay {
     Swap,
     /// Changes the function libraries. Only the subcommands that do so are journaled.
     Functions,
+    /// Changes the definitions of search indexes.
+    Index(IndexChange),
     /// Changes the cluster's slots.
     Cluster,
     /// Publishes a message.
     Publish,
     /// Publishes a message to a shard channel.
     PublishToShard,
+}
+
+/// How a command changes the definitions of search indexes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IndexChange {
+    /// It adds an index.
+    Create,
+    /// It adds fields.
+    Alter,
+    /// It removes an index, and keeps the keys by default.
+    DropIndex,
+    /// It removes an index, and deletes the keys by default.
+    Drop,
+    /// It adds an alias.
+    AddAlias,
+    /// It adds or moves an alias.
+    UpdateAlias,
+    /// It removes an alias.
+    DeleteAlias,
 }
 
 /// The arguments of a command that hold passwords.

@@ -44,6 +44,8 @@ pub enum Group {
     PubSub,
     /// scripting
     Scripting,
+    /// search
+    Search,
     /// server
     Server,
     /// set
@@ -72,6 +74,7 @@ impl Group {
             Group::List => "list",
             Group::PubSub => "pubsub",
             Group::Scripting => "scripting",
+            Group::Search => "search",
             Group::Server => "server",
             Group::Set => "set",
             Group::SortedSet => "sorted-set",
@@ -94,6 +97,7 @@ impl Group {
             Group::PubSub => "@pubsub",
             Group::Cluster | Group::Server => return None,
             Group::Scripting => "@scripting",
+            Group::Search => "@search",
             Group::Set => "@set",
             Group::SortedSet => "@sortedset",
             Group::Stream => "@stream",

@@ -15,6 +15,7 @@ pub mod listening;
 pub mod memcached;
 pub mod memory;
 pub mod script_flags;
+pub mod search;
 pub mod settings;
 pub mod slot_wait;
 pub mod slow_scripts;
@@ -46,6 +47,7 @@ use self::evictions::Evictions;
 use self::functions::FunctionRegistry;
 use self::handed_over::HandedOverList;
 use self::memory::MemoryProbe;
+use self::search::Indexes;
 use self::settings::settings_of;
 use self::slow_scripts::AllScripts;
 use self::worker_messages::{WorkerHandle, WorkerMessage};
@@ -79,6 +81,8 @@ pub struct Node {
     pub key_stats: KeyStats,
     /// Libraries of functions.
     pub functions: FunctionRegistry,
+    /// Search indexes.
+    pub search: Indexes,
     /// Scripts: those that it knows, and those that run for long.
     pub scripts: AllScripts,
     /// The bound on the memory that snapshots add.
@@ -155,6 +159,7 @@ impl Node {
             memcached: memcached::Memcached::default(),
             key_stats: KeyStats::default(),
             functions: FunctionRegistry::default(),
+            search: Indexes::default(),
             scripts: AllScripts::default(),
             budget: Budget::default(),
             revision: AtomicU64::new(0),

@@ -101,6 +101,8 @@ struct Barred {
     tokens: Vec<u64>,
     /// The request that was just tried is one of them.
     is_last: bool,
+    /// It has only paused its own work, and goes on in the next turn.
+    is_last_unfinished: bool,
     /// How long it took since to find out that they wait on.
     took: Duration,
     /// When they are tried again.

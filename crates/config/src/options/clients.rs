@@ -98,6 +98,12 @@ pub(super) static ROWS: &[Row] = &[
     )
     .alias("lua-time-limit"),
     Row::new(
+        "search-timeout",
+        Kind::Integer(0, i64::MAX),
+        "5000",
+        "Milliseconds after which FT.SEARCH or FT.AGGREGATE fails, unless it has the option TIMEOUT. 0 = no limit.",
+    ),
+    Row::new(
         "script-time-limit",
         Kind::Integer(0, i64::MAX),
         "60000",

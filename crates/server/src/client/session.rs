@@ -1,6 +1,7 @@
 //! What commands see and change of a client: its user, database, transaction, subscriptions and tracking, and the replies
 //! that they wrote. A session has no socket, so a test or another protocol can run commands with one.
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -220,6 +221,15 @@ pub struct Running {
     pub error_is_counted: AtomicBool,
     /// It has begun to run a script, which may have written and may answer any error.
     pub has_run_script: bool,
+    /// The state of a long command between two of its turns. Only that command knows the type.
+    pub unfinished: Option<Box<dyn Any + Send + Sync>>,
+}
+
+impl Running {
+    /// Takes the state that the request left in its last turn.
+    pub fn take_unfinished<T: Any>(&mut self) -> Option<T> {
+        self.unfinished.take()?.downcast().ok().map(|state| *state)
+    }
 }
 
 /// The stages of a session. It only moves forward.

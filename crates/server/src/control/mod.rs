@@ -24,6 +24,7 @@ pub mod pubsub;
 mod regions;
 pub mod replication;
 pub mod scripting;
+pub mod search;
 pub mod server;
 pub mod settings;
 pub mod table;

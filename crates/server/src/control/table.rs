@@ -10,7 +10,7 @@ use larder_engine::registry::Registry;
 
 use super::{
     acl, client, cluster, command, connection, debug, functions, key_stats, latency, memory,
-    migrate, modules, observe, persistence, pubsub, regions, replication, scripting, server,
+    migrate, modules, observe, persistence, pubsub, regions, replication, scripting, search, server,
     settings, transactions,
 };
 use crate::dispatch::runner::{ControlCommand, ControlTable};
@@ -38,6 +38,7 @@ pub fn commands() -> impl Iterator<Item = &'static ControlCommand> {
         regions::COMMANDS,
         replication::COMMANDS,
         scripting::COMMANDS,
+        search::COMMANDS,
         settings::COMMANDS,
         transactions::COMMANDS,
     ]

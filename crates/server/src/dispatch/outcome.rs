@@ -51,6 +51,8 @@ pub enum Retry {
     Reports,
     /// After other requests: another thread holds one of its slots for long, or has work to finish first.
     Barred,
+    /// In the worker's next turn. The command has done a part of its work, and left its state in the session.
+    Unfinished,
     /// When the pause is over.
     Paused,
     /// When its user's `max-rate` allows it.

@@ -90,6 +90,8 @@ impl CommandRunner<'_> {
     /// The outcome of a request that is not run.
     #[cold]
     fn turn_away(&mut self, session: &mut Session, args: Args<'_>, stop: Stop) -> Outcome {
+        // The next request must not go on where this one paused.
+        session.running.unfinished = None;
         match stop {
             Stop::Paused => Outcome::Retry(Retry::Paused),
             Stop::OverRate => Outcome::Retry(Retry::OverRate),

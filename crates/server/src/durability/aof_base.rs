@@ -11,6 +11,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_commands::with_item_restore;
 use larder_persist::rdb::{self, Version};
 use larder_protocol::encode::encode_command;
+use larder_search::Definition;
 use larder_store::snapshot::{Head, Item, Snapshot};
 use larder_store::value::Kind;
 use larder_store::{DbIndex, Payload, Readable, Text, ValueRef};
@@ -18,7 +19,7 @@ use larder_store::{DbIndex, Payload, Readable, Text, ValueRef};
 use super::pace::Pace;
 use super::save_state::SaveError;
 use super::staged::Staged;
-use crate::node::Node;
+use crate::node::{Node, search};
 
 /// Records or members shown in one go, under the lock of a slot.
 const STEP: usize = 128;
@@ -48,6 +49,11 @@ pub fn write(
         let mut command = Vec::new();
         let words: [&[u8]; 3] = [b"FUNCTION", b"LOAD", library.source()];
         encode_command(&mut command, &words);
+        sink.write_all(&command)?;
+    }
+    for words in search::stored::definitions(server).iter().flat_map(Definition::commands) {
+        let mut command = Vec::new();
+        encode_command(&mut command, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
         sink.write_all(&command)?;
     }
     loop {

@@ -24,6 +24,7 @@ use crate::durability::save;
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::client_slots::WorkerState;
 use crate::node::functions::FunctionRegistry;
+use crate::node::search;
 use crate::request::Request;
 use crate::system::clock::{Ticks, now};
 
@@ -464,6 +465,7 @@ impl<'s> Applier<'s> {
             Replay::FlushDatabase | Replay::FlushAll | Replay::Swap => Ok(()),
             Replay::Publish | Replay::PublishToShard => Ok(()),
             Replay::Functions if FunctionRegistry::is_change(args) => Ok(()),
+            Replay::Index(_) => Ok(()),
             Replay::Cluster if self.server.settings.in_cluster || self.rehearses => Ok(()),
             _ => Err(ApplyError::Misplaced(name)),
         }
@@ -501,6 +503,10 @@ impl<'s> Applier<'s> {
                     .functions
                     .repeat(args)
                     .map_err(|fault| ApplyError::of(name, &fault, false))?;
+                stats.dirty += 1;
+            }
+            Replay::Index(kind) => {
+                search::stored::replay(server, kind, args);
                 stats.dirty += 1;
             }
             Replay::Cluster if self.rehearses => {}

@@ -13,6 +13,7 @@ use larder_store::{DbIndex, Keyspace};
 
 use super::host::DurabilityHost;
 use super::region_state;
+use crate::node::search;
 
 /// Empties a database; what was in it is freed in the background, or `at_once`. Returns how many keys it had.
 pub fn flush(server: &dyn DurabilityHost, db: DbIndex, now: Millis, at_once: bool) -> u64 {
@@ -20,6 +21,10 @@ pub fn flush(server: &dyn DurabilityHost, db: DbIndex, now: Millis, at_once: boo
     server.note_flush();
     let bytes = share_of(server, db);
     let trash = server.keyspace.flush(db);
+    if db == search::INDEXED {
+        // As in Redis, the indexes go with the keys.
+        search::stored::load(server, &[]);
+    }
     let keys = trash.len() as u64;
     server.background.free_tables(trash, bytes, at_once);
     keys
@@ -52,6 +57,7 @@ pub fn flush_all(server: &dyn DurabilityHost, now: Millis, at_once: bool) -> u64
 pub fn replace(server: &dyn DurabilityHost, with: &Keyspace, now: Millis, at_once: bool) {
     flush_all(server, now, at_once);
     server.keyspace.adopt(with);
+    search::stored::adopt(server);
     for number in (0..server.keyspace.databases()).filter_map(|number| u8::try_from(number).ok()) {
         touch_watchers(server, DbIndex(number), DbIndex(number), now);
     }

@@ -17,6 +17,7 @@ use larder_persist::rdb::{self, Entry, Item, Options, Reader, WriteError, Writer
 use larder_protocol::encode::encode_command;
 use larder_regions::Settings;
 use larder_script::Functions;
+use larder_search::Definition;
 use larder_store::keyspace::Located;
 use larder_store::snapshot::{self, Snapshot};
 use larder_store::{DbIndex, ExpiryMode, Keyspace, Text, Value};
@@ -30,7 +31,7 @@ use super::region_state;
 use super::save_state::SaveError;
 use super::staged::{Held, Staged};
 use crate::node::compression::Arrivals;
-use crate::node::functions;
+use crate::node::{functions, search};
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
 
@@ -180,6 +181,10 @@ fn write_notes(
     for (name, text) in usual.iter().chain(notes) {
         writer.aux(name.as_bytes(), text.as_bytes())?;
     }
+    let indexes = search::stored::definitions(server);
+    if !indexes.is_empty() {
+        writer.aux(larder_search::RDB_FIELD.as_bytes(), &Definition::encode_all(&indexes))?;
+    }
     if only.is_none() {
         // They change rarely: whoever missed a change gets all data.
         let libraries = server.functions.read(|all| all.libraries().cloned().collect::<Vec<_>>());
@@ -260,6 +265,8 @@ pub struct Loaded {
     pub expired: usize,
     /// Notes (`AUX` fields) in the file's order.
     pub notes: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The definitions of search indexes.
+    pub indexes: Vec<Definition>,
     /// Bytes read.
     pub bytes: u64,
     /// First and last slots of imports that cannot go on. Another node has their keys, and Valkey deletes them here, too.
@@ -371,6 +378,7 @@ fn load_keys(
     arrivals.finish();
     if std::ptr::eq(keyspace, &server.keyspace) {
         region_state::load(server, loaded.region_notes())?;
+        search::stored::load(server, &loaded.indexes);
     }
     Ok(loaded)
 }
@@ -400,6 +408,16 @@ fn read(
         if let Item::Function(source) = &item {
             let library = functions::load(&mut libraries, source, false);
             library.map_err(|fault| String::from_utf8_lossy(fault.as_bytes()).into_owned())?;
+            continue;
+        }
+        if let Item::Aux(name, value) = &item
+            && name == larder_search::RDB_FIELD.as_bytes()
+        {
+            loaded.indexes = search::stored::decode(server, value)?;
+            // They precede the keys, which are then indexed as they arrive.
+            if std::ptr::eq(putting.keyspace, &server.keyspace) && loaded.keys == 0 {
+                search::stored::load(server, &loaded.indexes);
+            }
             continue;
         }
         let Some(entry) = entry_of(server, item, due, changes, putting, &mut loaded) else {
@@ -472,6 +490,7 @@ fn entry_of(
             loaded.lost_member_ttls += u64::from(name == b"keydb-subexpire-when");
             loaded.keep_note(name, value);
         }
+        Item::ModuleAux(module) => search::stored::note_skipped(&module),
         Item::Sizes { keys, .. } => putting.expect(keys),
         Item::SlotImport { ranges, .. } if due != Due::Keep => {
             warning("Valkey was importing slots when it saved this: their keys are passed over");

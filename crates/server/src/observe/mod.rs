@@ -21,6 +21,7 @@ pub mod persistence;
 pub mod regions;
 pub mod replication;
 pub mod replication_status;
+mod search;
 pub mod sections;
 mod settings;
 pub mod sizing;

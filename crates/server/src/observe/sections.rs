@@ -4,7 +4,7 @@ use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
     caching, definitions, forwarding, lists, memcached, memory, metrics, no_loss, persistence,
-    regions, replication, settings, sizing, turns, users,
+    regions, replication, search, settings, sizing, turns, users,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -68,6 +68,7 @@ pub const SECTIONS: &[Section] = &[
     section("Cluster", Shown::Usually, &[&metrics::CLUSTER, &no_loss::NO_LOSS]),
     section("Regions", Shown::Usually, &[&regions::REGION, &regions::PEERS]),
     section("Settings", Shown::Usually, &[&settings::SETTINGS]),
+    section("Search", Shown::Usually, &[&search::SEARCH]),
     section("Keyspace", Shown::Usually, &[&lists::DATABASES]),
     section("TLS", Shown::WithAll, &[&lists::CERTIFICATES]),
     section("Eviction", Shown::WithAll, &[&lists::EVICTIONS, &sizing::ESTIMATES]),

@@ -194,6 +194,7 @@ impl Worker {
         ran: bool,
     ) {
         let waits = held && std::mem::take(&mut self.queues.barred.is_last);
+        let is_unfinished = waits && std::mem::take(&mut self.queues.barred.is_last_unfinished);
         let hold = match (held, waits) {
             (false, _) => Hold::None,
             _ if std::mem::take(&mut self.queues.is_last_behind_replies) => Hold::Replies,
@@ -219,6 +220,9 @@ impl Worker {
         } else if hold == Hold::Replies {
             // The forwarder has it looked at again when replies have come.
             client.connection.pending = true;
+        } else if waits && is_unfinished {
+            client.connection.pending = true;
+            self.queues.again.push(token);
         } else if held {
             client.connection.pending = true;
             if waits && self.long_scripts.is_empty() {
@@ -324,7 +328,7 @@ impl Worker {
         begun: Ticks,
     ) -> Option<(Box<Client>, Ran)> {
         let may_be_busy = match retry {
-            Retry::Paused | Retry::OverRate | Retry::Reports | Retry::Forward => false,
+            Retry::Paused | Retry::OverRate | Retry::Reports | Retry::Forward | Retry::Unfinished => false,
             // At the first try any command of another worker may have had the slot.
             Retry::Barred => client.connection.is_barred(),
             Retry::Exclusive => true,
@@ -352,7 +356,13 @@ impl Worker {
                 client.connection.hold = Hold::OverRate;
                 Some((client, Ran::Held))
             }
+            Retry::Unfinished => {
+                (self.queues.barred.is_last, self.queues.barred.is_last_unfinished) = (true, true);
+                self.clock = Ticks::now();
+                Some((client, Ran::Held))
+            }
             Retry::Forward => {
+                client.session.running.unfinished = None;
                 let ran = self.forward(state, (&mut client, token), args);
                 Some((client, ran))
             }
@@ -421,7 +431,8 @@ impl Worker {
                 own.put_back(token, client);
             })
         });
-        if begun.is_none() || retry == Some(Retry::Barred) {
+        if begun.is_none() || matches!(retry, Some(Retry::Barred | Retry::Unfinished)) {
+            self.queues.barred.is_last_unfinished = retry == Some(Retry::Unfinished);
             self.queues.barred.is_last = true;
         }
         let mut client = state.take(token)?;

@@ -4,9 +4,11 @@
 //! A view collects the changes of keys where it makes them (`view::changes`), and delivers them before it unlocks their
 //! slots. The changes of one key therefore arrive in order, on whichever thread made them.
 
+use std::sync::Arc;
+
 use larder_base::slot::Slot;
 
-use super::{DbIndex, Keyspace};
+use super::{DbIndex, Interest, Keyspace};
 use crate::record::Readable;
 
 /// What happened to one key.
@@ -47,6 +49,13 @@ pub trait Subscriber: Send + Sync {
 }
 
 impl Keyspace {
+    /// Removes a subscriber. Without one, a write costs one branch again.
+    pub fn unsubscribe(&self, subscriber: &Arc<dyn Subscriber>) {
+        let mut all = self.subscribers.write();
+        all.retain(|it| !Arc::ptr_eq(it, subscriber));
+        self.set_interest(Interest::SUBSCRIBED, !all.is_empty());
+    }
+
     pub(crate) fn raise(&self, change: BulkChange<'_>) {
         self.subscribers.read().iter().for_each(|subscriber| subscriber.bulk_changed(change));
     }

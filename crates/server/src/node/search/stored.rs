@@ -15,6 +15,26 @@ pub fn definitions(node: &Node) -> Vec<Definition> {
     if node.settings.in_cluster { Vec::new() } else { node.search.definitions() }
 }
 
+/// Reads the definitions in a snapshot.
+///
+/// # Errors
+/// They are damaged.
+pub fn decode(node: &Node, bytes: &[u8]) -> Result<Vec<Definition>, String> {
+    let all = Definition::decode_all(bytes).map_err(|error| error.to_string())?;
+    for definition in all.iter().filter(|_| node.settings.in_cluster) {
+        let name = shown(&definition.name);
+        warning(&format!("Skipped the search index '{name}' of a lone server. Create it in the cluster with FT.CREATE"));
+    }
+    Ok(all)
+}
+
+/// Warns if the data that a module has saved in a snapshot are the definitions of Redis's or Valkey's indexes.
+pub fn note_skipped(module: &str) {
+    if ["ft_index0", "Vk-Search"].contains(&module) {
+        warning("Search indexes in a snapshot of Redis or Valkey are not loaded. If there are any, create them again with FT.CREATE");
+    }
+}
+
 /// Takes over the definitions of a snapshot, or none after a flush.
 pub fn load(node: &Node, definitions: &[Definition]) {
     if !node.settings.in_cluster {

@@ -282,6 +282,7 @@ impl<'s> Call<'s, '_> {
                     if let Some(beside) = beside {
                         server.replication().replicas.close_all();
                         databases::replace(server, beside, now(), at_once);
+                        crate::node::search::stored::load(server, &loaded.indexes);
                         region_state::load(server, loaded.region_notes()).map_err(End::Snapshot)?;
                     }
                     self.adopt(copying, loaded);
