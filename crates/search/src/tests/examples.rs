@@ -1,0 +1,107 @@
+//! Rules that a random comparison does not reach.
+
+use std::sync::Arc;
+
+use larder_base::time::Millis;
+
+use super::{Hash, NOW, Store, flat_reply, words};
+use crate::{Change, Definition, Kind, Prepared, Verb};
+
+fn answer(store: &mut Store, kind: Kind, query: &str, options: &str) -> String {
+    match store.parse(kind, query, options, &[f32::NAN, 0.0]) {
+        Ok(request) => flat_reply(&request, vec![store.run(&request)]),
+        Err(error) => error.to_string(),
+    }
+}
+
+#[test]
+fn rare_words_and_heavy_fields_score_higher() {
+    let mut store = Store::new("SCHEMA title TEXT WEIGHT 5 body TEXT");
+    store.set("a", &[("title", "other"), ("body", "common")]);
+    store.set("b", &[("title", "common"), ("body", "other")]);
+    store.set("c", &[("title", "other"), ("body", "rare")]);
+    store.set("d", &[("title", "other"), ("body", "common and many more words")]);
+    for scorer in ["BM25STD", "TFIDF"] {
+        let options = format!("NOCONTENT SCORER {scorer}");
+        assert_eq!(answer(&mut store, Kind::Search, "common", &options), "3 b a d");
+        assert_eq!(answer(&mut store, Kind::Search, "@body:(common|rare)", &options), "3 c a d");
+    }
+}
+
+#[test]
+fn a_key_that_is_due_or_has_a_bad_field_is_not_found() {
+    let mut store = Store::new("SCHEMA n NUMERIC");
+    ["good", "bad", "due"].into_iter().for_each(|key| store.set(key, &[("n", "1")]));
+    store.set("bad", &[("n", "one")]);
+    store.index.set_deadline(b"due", Some(NOW));
+    let later = Prepared::new(&store.index.schema, &Hash::default(), Some(Millis(NOW.0 + 1)));
+    store.index.put(b"later", later);
+    assert_eq!(answer(&mut store, Kind::Search, "*", "NOCONTENT"), "2 good later");
+    assert_eq!(store.index.summary().failures, 1);
+}
+
+#[test]
+fn a_pipeline_groups_filters_and_sorts() {
+    let mut store = Store::new("SCHEMA g TAG n NUMERIC");
+    for (key, (group, number)) in [("a", "1"), ("a", "3"), ("b", "10"), ("c", "4"), ("c", "8")].into_iter().enumerate() {
+        store.set(&key.to_string(), &[("g", group), ("n", number)]);
+    }
+    let options = "APPLY -@n*-2 AS twice GROUPBY 1 @g REDUCE AVG 1 twice AS mean REDUCE STDDEV 1 n AS s \
+                   FILTER (@g·==·'a'·&&·@mean<1e+1)||!(@g!=\"c\") SORTBY 2 @mean DESC MAX 5";
+    let expected = "2 g c mean 12 s 2.82842712475 g a mean 4 s 1.41421356237";
+    assert_eq!(answer(&mut store, Kind::Aggregate, "*", options), expected);
+}
+
+#[test]
+fn requests_beyond_a_limit_are_refused() {
+    let mut store = Store::new("SCHEMA t TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2");
+    for (query, options, expected) in [
+        ("(".repeat(100_000), "", "64 levels"),
+        ("-".repeat(100_000), "DIALECT 2", "64 levels"),
+        ("x y|".repeat(1000), "", "64 levels"),
+        ("word ".repeat(100_000), "", "16384 terms"),
+        ("*=>[KNN 10001 @v $v]".into(), "DIALECT 2", "The limit is 10000"),
+        ("*=>[KNN 1 @v $v]".into(), "DIALECT 2", "vector is invalid"),
+        ("*".into(), "LIMIT 999999 2", "LIMIT exceeds"),
+        ("%word%".into(), "", "fuzzy"),
+    ] {
+        let error = answer(&mut store, Kind::Search, &query, options);
+        assert!(error.contains(expected), "{error}");
+    }
+    let nested = format!("FILTER {}", "(".repeat(100_000));
+    assert!(answer(&mut store, Kind::Aggregate, "*", &nested).contains("64 levels"));
+    store.set("large", &[("other", &"x".repeat(2 << 20))]);
+    let request = store.parse(Kind::Search, "*", "", &[]).unwrap();
+    let error = store.run_with(&request, &|_, _| true, &mut |_, _| {}).unwrap_err();
+    assert!(error.to_string().contains("takes more than"));
+}
+
+#[test]
+fn the_effects_of_changes_repeat_them() {
+    let (mut all, mut copy) = (Vec::new(), Vec::new());
+    for (verb, line) in [
+        (Verb::Create, "b SCHEMA t TEXT"),
+        (Verb::Create, "a ON JSON SCHEMA $.n AS n NUMERIC"),
+        (Verb::AddAlias, "x a"),
+        (Verb::Alter, "x SCHEMA ADD $.g TAG"),
+        (Verb::UpdateAlias, "x b"),
+        (Verb::DeleteAlias, "x"),
+        (Verb::Drop, "b"),
+    ] {
+        let change = Change::parse(verb, &words(line)).unwrap();
+        assert!(!change.is_done(&all), "{line}");
+        change.apply(&mut all).unwrap();
+        assert!(change.is_done(&all), "{line}");
+        Change::parse(verb, &change.effect()[1..]).unwrap().apply(&mut copy).unwrap();
+        assert_eq!(Definition::decode_all(&Definition::encode_all(&copy)).unwrap(), all);
+    }
+    assert_eq!(all[0].schema.fields.len(), 2);
+}
+
+#[test]
+fn the_stored_form_of_release_0_2_is_read() {
+    let stored = b"\x01\x01\x16\x01\x01i\x01\x02al\x03\x06SCHEMA\x01t\x04TEXT";
+    let schema = Arc::clone(&Store::new("SCHEMA t TEXT").index.schema);
+    let expected = Definition { name: b"i".to_vec(), aliases: vec![b"al".to_vec()], schema };
+    assert_eq!(Definition::decode_all(stored).unwrap(), [expected]);
+}
