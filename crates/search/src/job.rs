@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use larder_base::slot::Slot;
 use larder_base::time::Millis;
-use larder_vector::Search;
 use roaring::RoaringBitmap;
 
+use self::selection::Neighbours;
 use crate::error::Error;
 use crate::index::Index;
 use crate::matching::{Candidates, Condition};
@@ -113,10 +113,10 @@ struct Plan {
 /// What the selection does next. The stages come in this order, and a query skips those that it does not need.
 enum Stage {
     /// Searches the next vector range.
-    Range(Search),
+    Range(Neighbours),
     /// Goes through the candidates, from this document on.
     Scan(u32),
-    Nearest(Search),
+    Nearest(Neighbours),
     Done,
 }
 

@@ -97,9 +97,9 @@ impl Job {
             plan.condition.matches(index, (doc, entry), &within).filter(|matches| *matches)?;
         }
         let mut distance = 0.0;
-        if let Stage::Nearest(search) = &mut round.stage {
+        if let Stage::Nearest(neighbours) = &mut round.stage {
             distance = (*distances.last()?)?;
-            search.accept(doc, distance);
+            neighbours.search.accept(doc, distance);
         }
         let sort = match self.sort().map(|sort| sort.by) {
             Some(SortBy::Field(at)) if Index::can_sort(&index.schema, at) => index.sort_value(entry, at),

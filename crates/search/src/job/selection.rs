@@ -1,13 +1,15 @@
 //! The part of a job that needs only the index: finding the candidates, and ranking them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use larder_vector::{Filter, Goal, Search, Step};
 use roaring::RoaringBitmap;
 
 use super::{BATCH, Job, Mode, Plan, Rank, Round, Scope, Stage};
 use crate::index::entry::Entry;
-use crate::index::{Column, Index};
+use crate::index::Index;
+use crate::query::Target;
 use crate::partial::Partial;
 use crate::request::{Output, Page, Sort, SortBy};
 use crate::value::Value;
@@ -31,16 +33,30 @@ impl Filter for Among<'_> {
     }
 }
 
-/// One step of a search among the candidates.
-fn step(search: &mut Search, column: &Column, candidates: &RoaringBitmap) -> Step {
-    let filter = Among(candidates);
-    let is_filtered = !column.present.is_subset(candidates);
-    search.step(column.vectors(), is_filtered.then_some(&filter as &dyn Filter))
+/// A search for vectors among the candidates.
+pub(super) struct Neighbours {
+    pub search: Search,
+    field: usize,
+    /// Some vectors were no candidates when it began.
+    is_filtered: bool,
+}
+
+impl Neighbours {
+    fn new(target: &Target, goal: Goal, index: &Index, round: &Round) -> Neighbours {
+        let is_filtered = !index.column(target.field).present.is_subset(&round.candidates.docs);
+        Neighbours { search: Search::new(target.vector.clone(), goal), field: target.field, is_filtered }
+    }
+
+    fn step(&mut self, index: &Index, candidates: &RoaringBitmap) -> Step {
+        let filter = Among(candidates);
+        let filter = self.is_filtered.then_some(&filter as &dyn Filter);
+        self.search.step(index.column(self.field).vectors(), filter)
+    }
 }
 
 impl Job {
     pub(super) fn begin(&mut self, index: &Index) -> Round {
-        assert!(std::sync::Arc::ptr_eq(&self.request.schema, &index.schema), "the request is for this index");
+        assert!(Arc::ptr_eq(&self.request.schema, &index.schema), "the request is for this index");
         let mut round = Round {
             began: index.clock,
             stage: Stage::Done,
@@ -62,43 +78,40 @@ impl Job {
         if let Some(range) = self.request.query.ranges.get(round.near.len()) {
             round.near.push(RoaringBitmap::new());
             let goal = Goal::Within { radius: range.radius, epsilon: range.epsilon };
-            return Stage::Range(Search::new(range.target.vector.clone(), goal));
+            return Stage::Range(Neighbours::new(&range.target, goal, index, round));
         }
         if !round.near.is_empty() {
             round.candidates = self.plan(index).condition.candidates(index, &round.near);
         }
         match self.mode {
-            Mode::Nearest if round.candidates.are_exact => self.after_scan(index),
+            Mode::Nearest if round.candidates.are_exact => self.after_scan(round, index),
             _ => Stage::Scan(0),
         }
     }
 
-    fn after_scan(&self, index: &Index) -> Stage {
+    fn after_scan(&self, round: &Round, index: &Index) -> Stage {
         let knn = self.request.query.knn.as_ref().filter(|knn| knn.count > 0);
         knn.map_or(Stage::Done, |knn| {
             let all = index.column(knn.target.field).vectors().len();
             let goal = Goal::Nearest { k: knn.count, ef: if knn.scans { all } else { knn.ef_runtime } };
-            Stage::Nearest(Search::new(knn.target.vector.clone(), goal))
+            Stage::Nearest(Neighbours::new(&knn.target, goal, index, round))
         })
     }
 
     /// Does one step of the round's stage.
     pub(super) fn select(&mut self, round: &mut Round, index: &Index, scope: &Scope<'_>) {
-        let query = &self.request.query;
-        match (&mut round.stage, &query.knn) {
-            (Stage::Range(search), _) => {
-                let Some((near, range)) = round.near.iter_mut().zip(&query.ranges).next_back() else {
-                    unreachable!("a range is being searched")
-                };
-                match step(search, index.column(range.target.field), &round.candidates.docs) {
+        match &mut round.stage {
+            Stage::Range(search) => {
+                let Some(near) = round.near.last_mut() else { unreachable!("each range has a set") };
+                match search.step(index, &round.candidates.docs) {
                     Step::Again => {}
                     // Their exact distances are computed when they are read.
                     Step::Check(docs) => near.extend(docs),
                     Step::Done => round.stage = self.next_range(round, index),
                 }
             }
-            (Stage::Nearest(search), Some(knn)) => {
-                match step(search, index.column(knn.target.field), &round.candidates.docs) {
+            Stage::Nearest(search) => {
+                match search.step(index, &round.candidates.docs) {
                     Step::Again => {}
                     Step::Check(docs) => {
                         let plan = self.plan(index);
@@ -110,11 +123,11 @@ impl Job {
                     Step::Done => round.stage = Stage::Done,
                 }
             }
-            (Stage::Scan(first), _) => {
+            Stage::Scan(first) => {
                 let first = *first;
                 round.stage = self.scan(round, first, index, scope);
             }
-            (Stage::Done | Stage::Nearest(_), _) => unreachable!("the stage has work"),
+            Stage::Done => unreachable!("the stage has work"),
         }
     }
 
@@ -145,7 +158,7 @@ impl Job {
         }
         docs -= RoaringBitmap::from_iter(rejected);
         round.candidates.docs = docs;
-        next.unwrap_or_else(|| self.after_scan(index))
+        next.unwrap_or_else(|| self.after_scan(round, index))
     }
 
     fn enqueue(&self, round: &mut Round, value: Value, key: &[u8]) {
