@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 /// The categories, in the order of ACL CAT.
-pub const CATEGORIES: [&str; 21] = [
+pub const CATEGORIES: [&str; 22] = [
     "keyspace",
     "read",
     "write",
@@ -26,6 +26,7 @@ pub const CATEGORIES: [&str; 21] = [
     "connection",
     "transaction",
     "scripting",
+    "json",
 ];
 
 /// The position of a category in [`CATEGORIES`], found in any case and without its `@`.

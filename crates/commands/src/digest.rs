@@ -54,6 +54,10 @@ impl Digest {
         match record.payload() {
             Payload::Text(text) => self.then(text),
             Payload::Int(value) => self.then_text(Text::Int(value)),
+            Payload::Json(text) => {
+                self.then(record.type_name().as_bytes());
+                self.then(text);
+            }
             Payload::Boxed(value) => self.then_contents(value, now),
         }
         if record.deadline().is_some() {

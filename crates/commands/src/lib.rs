@@ -22,6 +22,7 @@ pub mod geo;
 pub mod hash;
 pub mod hyperloglog;
 pub mod items;
+pub mod json;
 pub mod lcs;
 pub mod lease;
 pub mod list;
@@ -61,6 +62,7 @@ pub fn families() -> impl Iterator<Item = &'static Command> {
         geo::COMMANDS,
         hash::COMMANDS,
         hyperloglog::COMMANDS,
+        json::COMMANDS,
         lcs::COMMANDS,
         lease::COMMANDS,
         list::COMMANDS,

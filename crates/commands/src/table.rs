@@ -38,6 +38,8 @@ pub enum Group {
     Hash,
     /// hyperloglog
     HyperLogLog,
+    /// json
+    Json,
     /// list
     List,
     /// pubsub
@@ -69,6 +71,7 @@ impl Group {
             Group::Geo => "geo",
             Group::Hash => "hash",
             Group::HyperLogLog => "hyperloglog",
+            Group::Json => "json",
             Group::List => "list",
             Group::PubSub => "pubsub",
             Group::Scripting => "scripting",
@@ -90,6 +93,7 @@ impl Group {
             Group::Geo => "@geo",
             Group::Hash => "@hash",
             Group::HyperLogLog => "@hyperloglog",
+            Group::Json => "@json",
             Group::List => "@list",
             Group::PubSub => "@pubsub",
             Group::Cluster | Group::Server => return None,

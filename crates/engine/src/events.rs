@@ -19,7 +19,7 @@ const LETTERS: &[(char, u32, Option<EventClass>)] = &[
     ('x', 64, Some(EventClass::Expired)),
     ('e', 128, Some(EventClass::Evicted)),
     ('t', 256, Some(EventClass::Stream)),
-    ('d', 512, None),
+    ('d', 512, Some(EventClass::Module)),
     ('m', 1024, Some(EventClass::KeyMiss)),
     ('n', 2048, Some(EventClass::New)),
     ('K', 4096, None),

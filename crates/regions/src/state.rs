@@ -42,6 +42,8 @@ pub enum Kind {
     SortedSet,
     /// One unnamed cell without a value. Its shares are lists of registers.
     HyperLogLog,
+    /// One unnamed cell with the canonical text of a JSON document, and no shares.
+    Json,
 }
 
 impl Kind {

@@ -24,7 +24,7 @@ impl Compression {
     /// The record as it is to be stored. `old` is the one that it replaces: a hot key stays plain.
     pub(crate) fn on_write(self, record: Record, old: Option<RecordRef<'_>>) -> Record {
         let new = record.as_ref();
-        let Some(text) = new.unedited_text().filter(|text| text.len() >= self.min_bytes) else {
+        let Some(text) = new.compressible_text().filter(|text| text.len() >= self.min_bytes) else {
             return record;
         };
         let encoded = match old.and_then(RecordRef::encoded) {
@@ -141,14 +141,14 @@ impl Rules {
     /// The record that is to take this one's place. `heat` is what it had before this pass.
     fn judge(&mut self, record: RecordRef<'_>, heat: u8) -> Option<Record> {
         let (method, encoded) = (self.compression.method, record.encoded());
-        let len = encoded.map(|it| it.len).or(record.unedited_text().map(<[u8]>::len))?;
+        let len = encoded.map(|it| it.len).or(record.compressible_text().map(<[u8]>::len))?;
         if encoded.is_none() && len < self.compression.min_bytes {
             return None;
         }
         self.sample(record, len);
         let Some(encoded) = encoded else {
             self.outcome.worked_on += usize::from(self.plan.retries);
-            let text = record.unedited_text().filter(|_| self.plan.retries)?;
+            let text = record.compressible_text().filter(|_| self.plan.retries)?;
             return record.compressed(text, method, 0);
         };
         // Half the heat keeps a string plain, so that none at the border is compressed again and again.

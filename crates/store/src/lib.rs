@@ -20,6 +20,7 @@ pub mod value;
 pub mod view;
 
 pub use keyspace::{DbIndex, Interest, Keyspace};
+pub use larder_json as json;
 pub use note::Note;
 pub use record::{Payload, Readable, Record, RecordMut, RecordRef};
 pub use settings::Settings;

@@ -7,6 +7,7 @@
 
 pub(crate) mod encoded;
 mod head;
+mod json;
 mod readable;
 mod word;
 
@@ -31,6 +32,8 @@ pub enum Payload<'a> {
     Text(&'a [u8]),
     /// An integer in canonical decimal form, stored as 8 bytes.
     Int(i64),
+    /// The canonical text of a JSON document stored inline.
+    Json(&'a [u8]),
     /// A value with a life of its own (collection, big text).
     Boxed(ValueRef<'a>),
 }

@@ -11,6 +11,7 @@ mod edit;
 mod fast_get;
 mod hashes;
 mod items;
+mod json;
 mod locking;
 mod payload;
 mod sweep;

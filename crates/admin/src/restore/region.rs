@@ -7,7 +7,9 @@ use larder_cluster::layout::Node;
 use larder_persist::rdb::Entry;
 use larder_regions::{Mode, Settings};
 use larder_remote::{Connection, Error};
+use larder_store::Typed;
 use larder_store::ValueRef;
+use larder_store::value::module::json::Document;
 
 use super::source::Source;
 use super::{Existing, values};
@@ -97,6 +99,7 @@ fn count_shared(source: &Source, settings: &Settings) -> Result<u64, Failure> {
 /// Names a value that regions cannot share.
 fn obstacle(entry: &Entry) -> Option<&'static str> {
     let is_refused = match entry.value.as_ref() {
+        value if Document::of(value).is_some() => false,
         ValueRef::Module(_) => return Some("a value of a module type"),
         ValueRef::List(_) | ValueRef::Stream(_) => true,
         ValueRef::Hash(_) => values::has_field_ttl(&entry.value),

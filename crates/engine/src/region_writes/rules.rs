@@ -66,6 +66,7 @@ fn unmergeable_payload(payload: &[u8]) -> Option<&'static str> {
     match payload.first()? {
         1 | 10 | 14 | 15 | 18 | 19 | 21 | 26 | 27 => Some(LISTS_AND_STREAMS),
         22..=25 => Some(FIELD_TTLS),
+        7 if larder_commands::json::is_payload(payload) => None,
         7 => Some(MODULE_VALUES),
         _ => None,
     }

@@ -5,7 +5,7 @@ use larder_base::time::Millis;
 use larder_commands::hyperloglog;
 use larder_regions::{Cell, Kind, State};
 use larder_store::{
-    Deadline, EventClass, Hash, Note, Readable, RecordRef, Set, SortedSet, Text, View,
+    Deadline, EventClass, Hash, Note, Readable, RecordRef, Set, SortedSet, Text, View, json,
 };
 
 /// The type of a record's state; `None` if regions cannot merge it.
@@ -17,6 +17,7 @@ pub fn kind_of(record: Readable<'_>) -> Option<Kind> {
         larder_store::Kind::Hash => {
             record.get::<Hash>()?.earliest_expiry().is_none().then_some(Kind::Hash)
         }
+        larder_store::Kind::Module if record.is_json() => Some(Kind::Json),
         larder_store::Kind::List | larder_store::Kind::Stream | larder_store::Kind::Module => None,
     }
 }
@@ -27,7 +28,7 @@ pub fn obstacle(record: RecordRef<'_>) -> Option<&'static str> {
         return Some("a memcached item with flags, marks or a CAS value of its own");
     }
     if record.kind() == larder_store::Kind::Module {
-        return Some("a value of a module type");
+        return (!record.is_json()).then_some("a value of a module type");
     }
     // A string needs no closer look, which would decompress it.
     let is_mergeable =
@@ -48,6 +49,7 @@ pub(crate) fn of(record: Readable<'_>, kind: Kind, name: &[u8], now: Millis) -> 
         Kind::Hash => record.get::<Hash>()?.get(name, now).map(Text::to_vec),
         Kind::Set => record.get::<Set>()?.contains(name).then(Vec::new),
         Kind::SortedSet => record.get::<SortedSet>()?.score(name).map(|it| it.to_le_bytes().into()),
+        Kind::Json => record.json().map(|root| root.text().into_owned()),
         Kind::None | Kind::Invalidation | Kind::HyperLogLog => None,
     }
 }
@@ -55,10 +57,12 @@ pub(crate) fn of(record: Readable<'_>, kind: Kind, name: &[u8], now: Millis) -> 
 /// The names and the values of all cells of a record.
 pub(crate) fn all(record: Readable<'_>) -> impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)> {
     let text = record.text_value().map(|text| (Vec::new(), text.to_vec()));
+    let document = record.json().map(|root| (Vec::new(), root.text().into_owned()));
     let fields = record.get::<Hash>().into_iter().flat_map(Hash::entries);
     let members = record.get::<Set>().into_iter().flat_map(Set::iter);
     let scored = record.get::<SortedSet>().into_iter().flat_map(SortedSet::iter);
     (text.into_iter())
+        .chain(document)
         .chain(fields.map(|(field, value, _)| (field.to_vec(), value.to_vec())))
         .chain(members.map(|member| (member.to_vec(), Vec::new())))
         .chain(scored.map(|(member, score)| (member.to_vec(), score.to_le_bytes().into())))
@@ -105,6 +109,9 @@ pub(crate) fn show(keys: &mut View<'_>, key: &[u8], [before, after]: [&State; 2]
 }
 
 fn show_string(keys: &mut View<'_>, key: &[u8], kind: Kind, cell: &Cell, deadline: Deadline) {
+    if kind == Kind::Json {
+        return show_document(keys, key, cell, deadline);
+    }
     let event = if kind == Kind::HyperLogLog {
         let text = hyperloglog::with_registers(cell.registers(), keys.settings().hll_sparse_max);
         keys.set_text(key, &text, deadline, true);
@@ -114,6 +121,17 @@ fn show_string(keys: &mut View<'_>, key: &[u8], kind: Kind, cell: &Cell, deadlin
         if cell.increments().next().is_none() { "set" } else { "incrby" }
     };
     keys.signal(key, EventClass::String, event);
+}
+
+/// Only valid text may become a document. If a peer sends anything else, the older document is stale all the same, and goes.
+fn show_document(keys: &mut View<'_>, key: &[u8], cell: &Cell, deadline: Deadline) {
+    match cell.value.as_deref().map(json::parse_saved) {
+        Some(Ok(document)) => {
+            keys.set_json(key, &document.text, deadline);
+            keys.signal(key, EventClass::Module, "json.set");
+        }
+        Some(Err(_)) | None => _ = keys.delete(key),
+    }
 }
 
 fn show_members(keys: &mut View<'_>, key: &[u8], before: &State, after: &State) {

@@ -4,7 +4,7 @@
 use std::io::Write;
 
 use larder_base::{Millis, number};
-use larder_store::value::module::{Field, ModuleValue};
+use larder_store::value::module::{Field, ModuleId, ModuleValue, json};
 use larder_store::{Hash, Payload, Text, ValueRef};
 
 use super::module::{self, tag};
@@ -158,6 +158,7 @@ impl<W: Write> Output<W> {
         let value = match payload {
             Payload::Text(text) => return self.bytes(text),
             Payload::Int(value) => return self.integer(*value),
+            Payload::Json(text) => return self.json(text),
             Payload::Boxed(value) => value,
         };
         match value {
@@ -183,9 +184,19 @@ impl<W: Write> Output<W> {
         }
     }
 
+    fn module_id(&mut self, id: ModuleId) -> Result<(), WriteError> {
+        self.length(module::number_of(id).ok_or(WriteError::ModuleId(id.name))?)
+    }
+
+    /// An inline document is saved as a large one is.
+    fn json(&mut self, text: &[u8]) -> Result<(), WriteError> {
+        self.module_id(json::ID)?;
+        self.module_field(Field::String(text))?;
+        self.length(tag::END)
+    }
+
     fn module(&mut self, value: &dyn ModuleValue) -> Result<(), WriteError> {
-        let id = value.id();
-        self.length(module::number_of(id).ok_or(WriteError::ModuleId(id.name))?)?;
+        self.module_id(value.id())?;
         let mut written = Ok(());
         value.save(&mut |field| {
             if written.is_ok() {
@@ -282,6 +293,7 @@ impl FieldForm {
 pub(super) fn kind_of(payload: &Payload<'_>, version: Version) -> Result<u8, WriteError> {
     let value = match payload {
         Payload::Text(_) | Payload::Int(_) => return Ok(code::STRING),
+        Payload::Json(_) => return Ok(code::MODULE_2),
         Payload::Boxed(value) => value,
     };
     Ok(match value {

@@ -18,6 +18,7 @@ mod write;
 
 use std::io;
 
+pub use self::module::payload_module;
 pub use dump::{
     DumpError, dump, dump_functions, dump_string, dump_without_field_ttl, payload_version, restore,
     restore_functions, restore_noted, restore_unsummed, with_note,

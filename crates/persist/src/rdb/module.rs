@@ -51,6 +51,12 @@ fn version_in(number: u64) -> u16 {
     u16::from_le_bytes([low, high]) % (1 << VERSION_BITS)
 }
 
+/// The name of the module whose value a DUMP payload holds, if it holds one.
+pub fn payload_module(payload: &[u8]) -> Option<String> {
+    let mut input = Input::new(payload.strip_prefix(&[super::code::MODULE_2])?);
+    input.length().ok().map(name_in)
+}
+
 /// Reads a value of one of the store's module types.
 pub(super) fn value<R: BufRead>(input: &mut Input<R>) -> Result<Value, Error> {
     let offset = input.offset();

@@ -11,7 +11,7 @@ const VERSION: u8 = 0x10;
 /// The version of a head that ends with [`Head::carried`].
 const VERSION_CARRYING: u8 = 0x20;
 const HAS_DEADLINE: u8 = 0x08;
-const KINDS: [Kind; 7] = [
+const KINDS: [Kind; 8] = [
     Kind::None,
     Kind::Invalidation,
     Kind::String,
@@ -19,6 +19,7 @@ const KINDS: [Kind; 7] = [
     Kind::Set,
     Kind::SortedSet,
     Kind::HyperLogLog,
+    Kind::Json,
 ];
 
 // The flags in a cell's first byte.

@@ -50,7 +50,9 @@ impl Cell {
             }
             Kind::SortedSet => self.score().to_le_bytes().to_vec(),
             Kind::HyperLogLog => greatest_registers(amounts),
-            Kind::None | Kind::Invalidation | Kind::Set => return value.map(Cow::Borrowed),
+            Kind::None | Kind::Invalidation | Kind::Set | Kind::Json => {
+                return value.map(Cow::Borrowed);
+            }
         }))
     }
 
@@ -109,7 +111,7 @@ impl Cell {
             && match kind {
                 Kind::None => false,
                 Kind::Invalidation | Kind::HyperLogLog => value.is_none(),
-                Kind::String | Kind::Hash => true,
+                Kind::String | Kind::Hash | Kind::Json => true,
                 Kind::Set => value.is_none_or(<[u8]>::is_empty),
                 Kind::SortedSet => value.is_none_or(is_score),
             }

@@ -226,7 +226,7 @@ fn getkeys(
 }
 
 /// The ACL categories in the order in which Redis names them.
-const CATEGORIES: [&str; 21] = [
+const CATEGORIES: [&str; 22] = [
     "@keyspace",
     "@read",
     "@write",
@@ -248,6 +248,7 @@ const CATEGORIES: [&str; 21] = [
     "@connection",
     "@transaction",
     "@scripting",
+    "@json",
 ];
 
 /// The ten fields of COMMAND INFO.

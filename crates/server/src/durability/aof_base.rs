@@ -181,16 +181,15 @@ impl<'a> Base<'a> {
             expire(&mut self.out, key, record.deadline());
             return;
         }
-        let Payload::Boxed(value) = payload else { return };
-        self.open(key, value.kind(), record.deadline());
+        self.open(key, record.kind(), record.deadline());
+        let Payload::Boxed(value) = payload else {
+            self.restore(key, &payload);
+            return self.end();
+        };
         match value {
             ValueRef::Text(_) => {}
             ValueRef::Stream(stream) => streams::write(&mut self.out, key, stream),
-            // RESTORE recreates a value of any module type, so a type needs no commands for this.
-            ValueRef::Module(_) => match rdb::dump(&payload, Version::DEFAULT) {
-                Ok(dump) => command(&mut self.out, &[b"RESTORE", key, b"0", &dump, b"REPLACE"]),
-                Err(error) => self.failure = Some(error.into()),
-            },
+            ValueRef::Module(_) => self.restore(key, &payload),
             ValueRef::List(list) => list.iter().for_each(|element| self.member(&[element])),
             ValueRef::Set(set) => set.iter().for_each(|member| self.member(&[member])),
             ValueRef::Hash(hash) => {
@@ -201,6 +200,14 @@ impl<'a> Base<'a> {
             }
         }
         self.end();
+    }
+
+    /// RESTORE recreates a value of any module type, so a type needs no commands for this.
+    fn restore(&mut self, key: &[u8], payload: &Payload<'_>) {
+        match rdb::dump(payload, Version::DEFAULT) {
+            Ok(dump) => command(&mut self.out, &[b"RESTORE", key, b"0", &dump, b"REPLACE"]),
+            Err(error) => self.failure = Some(error.into()),
+        }
     }
 
     fn begin(&mut self, head: &Head<'_>) {

@@ -12,7 +12,7 @@ use larder_compression::{Code, Method};
 use super::head::{FORM_ENCODED, FORM_MASK, FORM_TEXT, HAS_NOTE, RAW};
 use super::{Record, RecordMut, RecordRef};
 
-const HEAD: usize = 4;
+pub(super) const HEAD: usize = 4;
 /// The code of a string that is not compressed, because it is read often.
 pub(crate) const PLAIN: Code = 0;
 
@@ -53,7 +53,12 @@ impl<'a> Encoded<'a> {
 impl<'a> RecordRef<'a> {
     #[inline]
     pub(crate) fn encoded(self) -> Option<Encoded<'a>> {
-        (self.raw.meta() & FORM_MASK == FORM_ENCODED).then(|| Encoded::of(self.raw.payload_bytes()))
+        if self.raw.meta() & FORM_MASK != FORM_ENCODED {
+            return None;
+        }
+        let encoded = Encoded::of(self.raw.payload_bytes());
+        let is_ordinary = self.is_inline_json() && encoded.code == PLAIN && encoded.len == 0;
+        (!is_ordinary).then_some(encoded)
     }
 
     /// Whether its value is compressed.
@@ -72,9 +77,11 @@ impl<'a> RecordRef<'a> {
     #[cold]
     pub(super) fn decompressed(self) -> Record {
         let encoded = Encoded::of(self.raw.payload_bytes());
-        let mut copy = self.like(FORM_TEXT, encoded.len);
-        let is_whole =
-            larder_compression::decompress(encoded.code, encoded.bytes, copy.zeroed_payload());
+        let (form, head) =
+            if self.is_inline_json() { (FORM_ENCODED, HEAD) } else { (FORM_TEXT, 0) };
+        let mut copy = self.like(form, head + encoded.len);
+        let (_, text) = copy.zeroed_payload().split_at_mut(head);
+        let is_whole = larder_compression::decompress(encoded.code, encoded.bytes, text);
         assert!(is_whole, "a compressed value is damaged in memory");
         copy
     }
@@ -94,6 +101,9 @@ impl<'a> RecordRef<'a> {
 
     /// The same as an ordinary record.
     pub(crate) fn ordinary(self, text: &[u8]) -> Record {
+        if self.is_inline_json() {
+            return self.encode(PLAIN, 0, 0, text);
+        }
         let copy = self.like(FORM_TEXT, text.len());
         copy.raw.write_payload(text);
         copy
@@ -110,7 +120,8 @@ impl<'a> RecordRef<'a> {
 
     /// A record with the same key, deadline, note and bits, whose payload is yet to be written.
     fn like(self, form: u32, payload_len: usize) -> Record {
-        let form = form | self.raw.meta() & HAS_NOTE;
+        let form =
+            form | self.raw.meta() & (HAS_NOTE | if self.is_inline_json() { RAW } else { 0 });
         let mut copy = Record::shell(form, self.key(), payload_len, self.deadline());
         if let Some(note) = self.note() {
             copy.as_mut().overwrite_note(note);

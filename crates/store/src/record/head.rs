@@ -17,7 +17,7 @@
 //! | 0, 1 | form: 0 text, 1 integer, 3 encoded | form: 2 |
 //! | 2 | has a deadline | has a deadline |
 //! | 3 | wide lengths | kind, bits 3 to 5: as in [`Kind`], or 6 for a string with a note |
-//! | 4 | raw: the string grew in place | |
+//! | 4 | raw: the string grew in place; if encoded, a JSON document (`super::json`) | |
 //! | 5 | has a note | |
 //! | 6, 7 | snapshot lanes | snapshot lanes |
 //! | 8 to 31 | eviction | eviction |

@@ -30,7 +30,7 @@ impl<'a> RecordRef<'a> {
         see(self.readable(&mut None))
     }
 
-    /// Makes the value readable for a caller that accepts no string. That needs no copy, because only strings are compressed.
+    /// Makes the value readable for a caller that accepts no string. That needs no copy, because only strings and inline documents are compressed.
     #[inline]
     pub(crate) fn readable_collection(self) -> Option<ValueRef<'a>> {
         self.value().filter(|value| !matches!(value, ValueRef::Text(_)))
@@ -48,6 +48,7 @@ impl<'a> Readable<'a> {
         match (self.0.raw.meta() & FORM_MASK, bytes.first_chunk()) {
             (FORM_TEXT, _) => Payload::Text(bytes),
             (FORM_INT, Some(number)) => Payload::Int(i64::from_ne_bytes(*number)),
+            _ if self.0.is_inline_json() => Payload::Json(Encoded::of(bytes).bytes),
             // An encoded string that is kept plain because it is read often.
             _ => Payload::Text(Encoded::of(bytes).bytes),
         }
@@ -72,7 +73,7 @@ impl<'a> Readable<'a> {
             Payload::Text(text) => Some(Text::Bytes(text)),
             Payload::Int(value) => Some(Text::Int(value)),
             Payload::Boxed(ValueRef::Text(text)) => Some(Text::Bytes(text)),
-            Payload::Boxed(_) => None,
+            Payload::Json(_) | Payload::Boxed(_) => None,
         }
     }
 
@@ -80,7 +81,7 @@ impl<'a> Readable<'a> {
     #[inline]
     pub fn inline_text(self) -> &'a [u8] {
         match self.payload() {
-            Payload::Text(text) => text,
+            Payload::Text(text) | Payload::Json(text) => text,
             Payload::Int(_) | Payload::Boxed(_) => b"",
         }
     }

@@ -4,6 +4,7 @@
 //! A type implements [`ModuleValue`] in a file of its own and has a row in [`TYPES`]. All other code sees only a [`Module`].
 //! This file knows the fields that a value is saved as, but not their bytes.
 
+pub mod json;
 #[cfg(any(test, debug_assertions))]
 pub mod test_type;
 
@@ -16,6 +17,7 @@ use super::{Kind, Typed, Value, ValueMut, ValueRef};
 
 /// All module types. A type that reads the values of several modules has a row for each name.
 pub const TYPES: &[ModuleType] = &[
+    ModuleType::of::<json::Document>(json::NAME, json::ID.version..=json::CBOR_VERSION),
     #[cfg(any(test, debug_assertions))]
     ModuleType::of::<test_type::Pages>(test_type::NAME, 1..=2),
 ];

@@ -57,6 +57,8 @@ pub enum EventClass {
     New,
     /// `t`
     Stream,
+    /// `d`: commands on module types.
+    Module,
 }
 
 /// Which readers learn of a write. The two in the middle exist because Redis treats some commands that way.

@@ -1,17 +1,20 @@
 //! What a record holds, in the words that clients know: type, encoding, size.
 
 use crate::record::{Payload, RecordRef};
+use crate::value::module::json;
 use crate::value::{Kind, Typed, ValueRef};
 
 impl RecordRef<'_> {
     /// The type that clients see.
     pub fn kind(self) -> Kind {
-        self.value().map_or(Kind::String, ValueRef::kind)
+        let inline = if self.is_inline_json() { Kind::Module } else { Kind::String };
+        self.value().map_or(inline, ValueRef::kind)
     }
 
     /// The name that TYPE answers and SCAN TYPE takes.
     pub fn type_name(self) -> &'static str {
-        self.value().map_or("string", ValueRef::type_name)
+        let inline = if self.is_inline_json() { json::NAME } else { "string" };
+        self.value().map_or(inline, ValueRef::type_name)
     }
 }
 
@@ -30,7 +33,7 @@ impl<'a> RecordRef<'a> {
         self.with_plain(|record| match record.payload() {
             Payload::Int(_) => "int",
             Payload::Text(text) if text.len() <= EMBSTR_MAX && !self.is_raw() => "embstr",
-            Payload::Text(_) => "raw",
+            Payload::Text(_) | Payload::Json(_) => "raw",
             Payload::Boxed(value) => value.encoding_name(),
         })
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use larder_base::number;
 use larder_base::time::Millis;
 
+use super::json::record_of;
 use super::{
     Deadline, Edit, EventClass, Gone, INLINE_TEXT_MAX, Impact, Spot, View, WrongType, locked, wake,
 };
@@ -215,14 +216,10 @@ impl View<'_> {
         match self.live(key) {
             Some(spot) => {
                 let when = self.resolve(spot, deadline);
-                self.replace(spot, Record::boxed(key, value, when), Impact::Changed);
+                self.replace(spot, record_of(key, value, when), Impact::Changed);
             }
             None => {
-                self.add(
-                    key,
-                    Record::boxed(key, value, deadline_of_new(deadline)),
-                    Impact::Changed,
-                );
+                self.add(key, record_of(key, value, deadline_of_new(deadline)), Impact::Changed);
             }
         }
     }
@@ -240,7 +237,7 @@ impl View<'_> {
             Value::Text(text) if text.len() <= INLINE_TEXT_MAX => {
                 Record::text(key, &text, when, false)
             }
-            other => Record::boxed(key, other, when),
+            other => record_of(key, other, when),
         };
         self.add(key, record, Impact::Changed);
         true
@@ -415,7 +412,7 @@ impl View<'_> {
     }
 
     #[inline]
-    fn resolve(&self, spot: Spot, deadline: Deadline) -> Option<Millis> {
+    pub(super) fn resolve(&self, spot: Spot, deadline: Deadline) -> Option<Millis> {
         match deadline {
             Deadline::None => None,
             Deadline::At(when) => Some(when),
@@ -449,7 +446,7 @@ impl View<'_> {
     }
 }
 
-fn deadline_of_new(deadline: Deadline) -> Option<Millis> {
+pub(super) fn deadline_of_new(deadline: Deadline) -> Option<Millis> {
     match deadline {
         Deadline::Keep | Deadline::None => None,
         Deadline::At(when) => Some(when),
