@@ -4,6 +4,7 @@ mod check;
 mod cluster;
 mod measure;
 mod process;
+mod reference;
 mod volume;
 
 use anyhow::{Result, bail, ensure};

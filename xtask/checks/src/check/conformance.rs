@@ -2,7 +2,8 @@
 //! RESP3, every reply compared, error texts included.
 //!
 //! A script is `tests/conformance/<family>.resp`. Those in the folder `cluster` are for a node of a cluster. Those in `redis-8`
-//! and `valkey` are for commands that Redis 7.4 lacks, and are compared with these servers.
+//! and `valkey` are for commands that Redis 7.4 lacks, and are compared with these servers. Those in `modules` are
+//! compared with a server that has the modules, or with its recorded replies.
 //!
 //! A line is a command in redis-cli's quoting. Lines beginning with `#` are comments; `@` begins a directive for what follows:
 //! `@conn NAME` the connection to use; `@wait COMMAND` sends one that waits, and goes on when both servers have met
@@ -12,6 +13,8 @@
 //! `@near COMMAND` is for replies in seconds: they may differ by as much time as the script has run;
 //! `@unordered COMMAND` compares a reply as a set; `@shape COMMAND` compares only its type;
 //! `@expect TEXT` the reply of the next command on Larder alone, for commands newer than the oracle.
+
+mod recorded;
 
 use std::collections::HashMap;
 use std::fs;
@@ -84,7 +87,7 @@ pub fn options(args: &[String]) -> Result<(String, Vec<String>)> {
     while let Some(word) = words.next() {
         if word == "--subject" {
             words.next();
-        } else {
+        } else if word != "--record" {
             families.push(word.clone());
         }
     }
@@ -120,6 +123,11 @@ fn scripts_in(folder: &str, families: &[String]) -> Result<Vec<(String, PathBuf)
 pub fn run(args: &[String]) -> Result<Tally> {
     let (subject, families) = options(args)?;
     let mut tally = Tally::default();
+    let of_modules = scripts_in(recorded::FOLDER, &families)?;
+    if args.iter().any(|word| word == "--record") {
+        return recorded::record(&of_modules).map(|()| tally);
+    }
+    recorded::compare(&subject, &of_modules, &mut tally)?;
     for (folder, oracle, options) in FOLDERS {
         play_all(&subject, oracle, &scripts_in(folder, &families)?, options, &mut tally)?;
     }
