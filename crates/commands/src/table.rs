@@ -38,12 +38,16 @@ pub enum Group {
     Hash,
     /// hyperloglog
     HyperLogLog,
+    /// json
+    Json,
     /// list
     List,
     /// pubsub
     PubSub,
     /// scripting
     Scripting,
+    /// search
+    Search,
     /// server
     Server,
     /// set
@@ -69,9 +73,11 @@ impl Group {
             Group::Geo => "geo",
             Group::Hash => "hash",
             Group::HyperLogLog => "hyperloglog",
+            Group::Json => "json",
             Group::List => "list",
             Group::PubSub => "pubsub",
             Group::Scripting => "scripting",
+            Group::Search => "search",
             Group::Server => "server",
             Group::Set => "set",
             Group::SortedSet => "sorted-set",
@@ -90,10 +96,12 @@ impl Group {
             Group::Geo => "@geo",
             Group::Hash => "@hash",
             Group::HyperLogLog => "@hyperloglog",
+            Group::Json => "@json",
             Group::List => "@list",
             Group::PubSub => "@pubsub",
             Group::Cluster | Group::Server => return None,
             Group::Scripting => "@scripting",
+            Group::Search => "@search",
             Group::Set => "@set",
             Group::SortedSet => "@sortedset",
             Group::Stream => "@stream",

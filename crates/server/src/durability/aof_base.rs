@@ -11,6 +11,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_commands::with_item_restore;
 use larder_persist::rdb::{self, Version};
 use larder_protocol::encode::encode_command;
+use larder_search::Definition;
 use larder_store::snapshot::{Head, Item, Snapshot};
 use larder_store::value::Kind;
 use larder_store::{DbIndex, Payload, Readable, Text, ValueRef};
@@ -18,7 +19,7 @@ use larder_store::{DbIndex, Payload, Readable, Text, ValueRef};
 use super::pace::Pace;
 use super::save_state::SaveError;
 use super::staged::Staged;
-use crate::node::Node;
+use crate::node::{Node, search};
 
 /// Records or members shown in one go, under the lock of a slot.
 const STEP: usize = 128;
@@ -48,6 +49,11 @@ pub fn write(
         let mut command = Vec::new();
         let words: [&[u8]; 3] = [b"FUNCTION", b"LOAD", library.source()];
         encode_command(&mut command, &words);
+        sink.write_all(&command)?;
+    }
+    for words in search::stored::definitions(server).iter().flat_map(Definition::commands) {
+        let mut command = Vec::new();
+        encode_command(&mut command, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
         sink.write_all(&command)?;
     }
     loop {
@@ -181,16 +187,15 @@ impl<'a> Base<'a> {
             expire(&mut self.out, key, record.deadline());
             return;
         }
-        let Payload::Boxed(value) = payload else { return };
-        self.open(key, value.kind(), record.deadline());
+        self.open(key, record.kind(), record.deadline());
+        let Payload::Boxed(value) = payload else {
+            self.restore(key, &payload);
+            return self.end();
+        };
         match value {
             ValueRef::Text(_) => {}
             ValueRef::Stream(stream) => streams::write(&mut self.out, key, stream),
-            // RESTORE recreates a value of any module type, so a type needs no commands for this.
-            ValueRef::Module(_) => match rdb::dump(&payload, Version::DEFAULT) {
-                Ok(dump) => command(&mut self.out, &[b"RESTORE", key, b"0", &dump, b"REPLACE"]),
-                Err(error) => self.failure = Some(error.into()),
-            },
+            ValueRef::Module(_) => self.restore(key, &payload),
             ValueRef::List(list) => list.iter().for_each(|element| self.member(&[element])),
             ValueRef::Set(set) => set.iter().for_each(|member| self.member(&[member])),
             ValueRef::Hash(hash) => {
@@ -201,6 +206,14 @@ impl<'a> Base<'a> {
             }
         }
         self.end();
+    }
+
+    /// RESTORE recreates a value of any module type, so a type needs no commands for this.
+    fn restore(&mut self, key: &[u8], payload: &Payload<'_>) {
+        match rdb::dump(payload, Version::DEFAULT) {
+            Ok(dump) => command(&mut self.out, &[b"RESTORE", key, b"0", &dump, b"REPLACE"]),
+            Err(error) => self.failure = Some(error.into()),
+        }
     }
 
     fn begin(&mut self, head: &Head<'_>) {
