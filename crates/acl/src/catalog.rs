@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 /// The categories, in the order of ACL CAT.
-pub const CATEGORIES: [&str; 22] = [
+pub const CATEGORIES: [&str; 23] = [
     "keyspace",
     "read",
     "write",
@@ -27,6 +27,7 @@ pub const CATEGORIES: [&str; 22] = [
     "transaction",
     "scripting",
     "json",
+    "search",
 ];
 
 /// The position of a category in [`CATEGORIES`], found in any case and without its `@`.

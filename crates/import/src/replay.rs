@@ -128,7 +128,7 @@ impl CommandTable {
             Replay::Begin | Replay::Commit | Replay::Heartbeat | Replay::Functions => {
                 Effect::Nothing
             }
-            Replay::Publish | Replay::PublishToShard => Effect::Nothing,
+            Replay::Publish | Replay::PublishToShard | Replay::Index(_) => Effect::Nothing,
             Replay::Select => words
                 .get(1)
                 .and_then(|db| number::parse_u64(db))

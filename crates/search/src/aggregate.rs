@@ -7,8 +7,8 @@ mod expression;
 mod groups;
 
 use self::expression::Expression;
-pub(crate) use self::groups::Groups;
 use self::groups::Grouping;
+pub(crate) use self::groups::Groups;
 use crate::error::{Error, shown};
 use crate::limits::{FIELDS_MAX, RESULT_BYTES_MAX, RESULTS_MAX, STEPS_MAX};
 use crate::partial::{Fields, get, size_of_fields, too_large};
@@ -100,7 +100,8 @@ impl Pipeline {
     }
 
     fn arrangement(&mut self) -> &mut Arrangement {
-        let last = self.steps.iter().rposition(|it| matches!(it, Step::Group(_) | Step::Arrange(_)));
+        let last =
+            self.steps.iter().rposition(|it| matches!(it, Step::Group(_) | Step::Arrange(_)));
         let at = last.filter(|at| matches!(self.steps.get(*at), Some(Step::Arrange(_))));
         let at = at.unwrap_or_else(|| {
             self.steps.push(Step::Arrange(Arrangement::default()));
@@ -160,7 +161,11 @@ impl Pipeline {
     }
 
     /// Runs the other steps on what [`Pipeline::begin`] left on all nodes. Also returns the number of rows before the last LIMIT.
-    pub fn finish(&self, mut rows: Vec<Fields>, parts: Vec<Groups>) -> Result<(usize, Vec<Fields>), Error> {
+    pub fn finish(
+        &self,
+        mut rows: Vec<Fields>,
+        parts: Vec<Groups>,
+    ) -> Result<(usize, Vec<Fields>), Error> {
         let (_, grouping, rest) = self.split();
         if let Some(grouping) = grouping {
             let mut groups = Groups::default();
@@ -219,7 +224,8 @@ impl Step {
 impl Arrangement {
     fn run(&self, rows: &mut Vec<Fields>) {
         rows.sort_by(|a, b| {
-            let mut orders = self.keys.iter().map(|(it, descends)| get(a, it).sort_order(get(b, it), *descends));
+            let mut orders =
+                self.keys.iter().map(|(it, descends)| get(a, it).sort_order(get(b, it), *descends));
             orders.find(|order| order.is_ne()).unwrap_or(std::cmp::Ordering::Equal)
         });
         rows.truncate(self.offset + self.count.unwrap_or(SORTED_BY_DEFAULT));

@@ -69,7 +69,8 @@ impl Definition {
     /// The commands that create the index and its aliases.
     pub fn commands(&self) -> Vec<Vec<Vec<u8>>> {
         let create = [&[b"FT.CREATE".to_vec(), self.name.clone()], self.schema.words()].concat();
-        let alias = |alias: &Vec<u8>| vec![b"FT.ALIASADD".to_vec(), alias.clone(), self.name.clone()];
+        let alias =
+            |alias: &Vec<u8>| vec![b"FT.ALIASADD".to_vec(), alias.clone(), self.name.clone()];
         std::iter::once(create).chain(self.aliases.iter().map(alias)).collect()
     }
 }
@@ -156,7 +157,9 @@ impl Change {
             Verb::Alter if words.eat("SCHEMA") && words.eat("ADD") && !words.0.is_empty() => {
                 return Ok(Change::Alter { name, fields: words.to_vec() });
             }
-            Verb::Alter => return Err(Error::new("ALTER must be followed by SCHEMA ADD and fields")),
+            Verb::Alter => {
+                return Err(Error::new("ALTER must be followed by SCHEMA ADD and fields"));
+            }
             Verb::DropIndex | Verb::Drop => {
                 let keeps = words.eat("_FORCEKEEPDOCS") || words.eat("KEEPDOCS");
                 let deletes_keys = !keeps && (verb == Verb::Drop || words.eat("DD"));
@@ -164,7 +167,9 @@ impl Change {
                 words.eat("");
                 Change::Drop { name, deletes_keys }
             }
-            Verb::AddAlias => Change::AddAlias { alias: name, name: words.value("ALIAS")?.to_vec() },
+            Verb::AddAlias => {
+                Change::AddAlias { alias: name, name: words.value("ALIAS")?.to_vec() }
+            }
             Verb::UpdateAlias => {
                 Change::UpdateAlias { alias: name, name: words.value("ALIAS")?.to_vec() }
             }
@@ -201,15 +206,18 @@ impl Change {
                 all.remove(at.ok_or_else(|| Error::new("Unknown Index name"))?);
             }
             Change::AddAlias { alias, name } | Change::UpdateAlias { alias, name } => {
-                let found = all.iter().find(|it| it.name == *name).ok_or_else(|| {
-                    Error::new("Unknown index name (or name is an alias itself)")
-                })?;
+                let found = all
+                    .iter()
+                    .find(|it| it.name == *name)
+                    .ok_or_else(|| Error::new("Unknown index name (or name is an alias itself)"))?;
                 let is_index = all.iter().any(|it| it.name == *alias);
                 if is_index || matches!(self, Change::AddAlias { .. }) && is_taken(all, alias) {
                     return Err(Error::new("Alias already exists"));
                 }
                 if found.aliases.len() >= ALIASES_MAX {
-                    return Err(Error::new(format!("ERR An index is limited to {ALIASES_MAX} aliases")));
+                    return Err(Error::new(format!(
+                        "ERR An index is limited to {ALIASES_MAX} aliases"
+                    )));
                 }
                 for definition in all {
                     definition.aliases.retain(|it| it != alias);

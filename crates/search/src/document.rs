@@ -20,6 +20,11 @@ pub trait Document {
     /// Visits the names and values of a hash. A JSON document is one field with the name `$`.
     fn visit_all(&self, visit: &mut dyn FnMut(&[u8], &[u8]));
 
+    /// The numbers of an array, if it is the only match of a path.
+    fn numbers(&self, _identifier: &[u8]) -> Option<Vec<f64>> {
+        None
+    }
+
     /// When a field of a hash expires.
     fn field_deadline(&self, identifier: &[u8]) -> Option<Millis>;
 }
@@ -34,6 +39,12 @@ pub(crate) enum Extracted {
 
 /// Reads a field. The error says why the document cannot be indexed.
 pub(crate) fn extract(document: &dyn Document, field: &Field) -> Result<Extracted, String> {
+    if let FieldKind::Vector(options) = &field.kind
+        && let Some(numbers) = document.numbers(&field.identifier)
+    {
+        let vector = Vector::from_numbers(options.space, numbers);
+        return vector.map(Extracted::Vector).map_err(|error| error.to_string());
+    }
     let mut found = Ok(Extracted::Missing);
     let is_json = document.key_type() == KeyType::Json;
     document.visit(&field.identifier, &mut |bytes| {
@@ -51,7 +62,9 @@ pub(crate) fn extract(document: &dyn Document, field: &Field) -> Result<Extracte
 
 fn of_hash(field: &Field, bytes: &[u8]) -> Result<Extracted, String> {
     match &field.kind {
-        FieldKind::Text { .. } | FieldKind::Tag { .. } => Ok(Extracted::Strings(vec![bytes.into()])),
+        FieldKind::Text { .. } | FieldKind::Tag { .. } => {
+            Ok(Extracted::Strings(vec![bytes.into()]))
+        }
         FieldKind::Numeric => match parse_f64(bytes).filter(|number| !number.is_nan()) {
             Some(number) => Ok(Extracted::Numbers(vec![number])),
             None => Err(format!("Invalid numeric value: '{}'", shown(bytes))),
@@ -66,14 +79,8 @@ fn add_json(so_far: &mut Extracted, field: &Field, text: &[u8]) -> Result<(), St
     if text == b"null" {
         return Ok(());
     }
-    if let FieldKind::Vector(options) = &field.kind {
-        if !matches!(so_far, Extracted::Missing) {
-            return Err("a VECTOR field holds one vector, but its path has several matches".into());
-        }
-        let numbers: Vec<f64> = serde_json::from_slice(text).map_err(|_| wrong())?;
-        let vector = Vector::from_numbers(options.space, numbers);
-        *so_far = Extracted::Vector(vector.map_err(|error| error.to_string())?);
-        return Ok(());
+    if let FieldKind::Vector(_) = field.kind {
+        return Err("the path of a VECTOR field must match one array of numbers".to_owned());
     }
     let items = match serde_json::from_slice(text).map_err(|_| wrong())? {
         Json::Array(items) => items,
@@ -89,7 +96,9 @@ fn add_json(so_far: &mut Extracted, field: &Field, text: &[u8]) -> Result<(), St
         match (item, &mut *so_far) {
             (Json::Null, _) => {}
             (Json::String(text), Extracted::Strings(all)) => all.push(text.into_bytes()),
-            (Json::Bool(it), Extracted::Strings(all)) if matches!(field.kind, FieldKind::Tag { .. }) => {
+            (Json::Bool(it), Extracted::Strings(all))
+                if matches!(field.kind, FieldKind::Tag { .. }) =>
+            {
                 all.push(it.to_string().into_bytes());
             }
             (Json::Number(number), Extracted::Numbers(all)) => all.extend(number.as_f64()),
@@ -103,7 +112,9 @@ fn add_json(so_far: &mut Extracted, field: &Field, text: &[u8]) -> Result<(), St
 pub(crate) fn vector_of_bytes(options: &VectorOptions, bytes: &[u8]) -> Result<Vector, String> {
     let (size, expected) = (bytes.len(), options.space.bytes());
     if size != expected {
-        return Err(format!("vector blob size ({size}) does not match index's expected size ({expected})"));
+        return Err(format!(
+            "vector blob size ({size}) does not match index's expected size ({expected})"
+        ));
     }
     Vector::from_bytes(options.space, bytes).map_err(|error| format!("vector is invalid: {error}"))
 }
@@ -122,7 +133,8 @@ pub(crate) fn load(document: &dyn Document, identifier: &[u8], as_array: bool) -
         (Value::Null, b"null") => {}
         (Value::Null, b"true" | b"false") => value = Value::Number(f64::from(bytes == b"true")),
         (Value::Null, [b'"', ..]) => {
-            value = serde_json::from_slice::<String>(bytes).map_or(Value::Null, |it| Value::Text(it.into()));
+            value = serde_json::from_slice::<String>(bytes)
+                .map_or(Value::Null, |it| Value::Text(it.into()));
         }
         (Value::Null, _) => value = Value::Text(bytes.to_vec()),
         _ => {}

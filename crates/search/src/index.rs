@@ -47,7 +47,8 @@ impl Prepared {
         let fields = schema.fields.iter().map(|field| {
             read(field).map_err(|reason| format!("{reason} (field '{}')", shown(&field.name)))
         });
-        let deadlines = schema.fields.iter().filter_map(|it| document.field_deadline(&it.identifier));
+        let deadlines =
+            schema.fields.iter().filter_map(|it| document.field_deadline(&it.identifier));
         Prepared {
             fields: fields.collect(),
             deadline: deadline.unwrap_or(Millis::MAX),
@@ -110,7 +111,8 @@ impl Index {
     /// Empties the index, and returns what it held, for the caller to drop without a lock.
     pub fn take(&mut self) -> Index {
         let clock = self.clock + 1;
-        let empty = Index { clock, removed: clock, ..Index::new(Arc::clone(&self.schema), self.hasher) };
+        let empty =
+            Index { clock, removed: clock, ..Index::new(Arc::clone(&self.schema), self.hasher) };
         std::mem::replace(self, empty)
     }
 
@@ -279,7 +281,9 @@ fn store<T>(items: &mut Vec<Option<T>>, free: &mut Vec<u32>, item: T) -> u32 {
         let number = u32::try_from(items.len() - 1).ok().filter(|number| *number != entry::GAP);
         number.unwrap_or_else(|| unreachable!("no machine holds four billion documents or terms"))
     });
-    let Some(place @ None) = items.get_mut(number as usize) else { unreachable!("the place is free") };
+    let Some(place @ None) = items.get_mut(number as usize) else {
+        unreachable!("the place is free")
+    };
     *place = Some(item);
     number
 }

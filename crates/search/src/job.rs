@@ -160,7 +160,17 @@ impl Job {
             }
         };
         let width = wanted.saturating_add(SPARE);
-        Job { request, mode, wanted, width, needs_records, bytes_max, rounds: 0, bound: None, round: None }
+        Job {
+            request,
+            mode,
+            wanted,
+            width,
+            needs_records,
+            bytes_max,
+            rounds: 0,
+            bound: None,
+            round: None,
+        }
     }
 
     /// Does a bounded amount of work.

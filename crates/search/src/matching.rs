@@ -46,7 +46,9 @@ impl Terms {
     pub fn has(&self, index: &Index, field: usize, term: u32) -> bool {
         match self {
             Terms::These(numbers) => numbers.binary_search(&term).is_ok(),
-            Terms::Like(pattern) => fits(pattern, &index.column(field).dictionary().term(term).text),
+            Terms::Like(pattern) => {
+                fits(pattern, &index.column(field).dictionary().term(term).text)
+            }
         }
     }
 
@@ -89,7 +91,9 @@ impl Binder<'_> {
             Node::Or(all) => Condition::Or(all.iter().map(|it| self.bind(it)).collect()),
             Node::Not(inner) => Condition::Not(Box::new(self.bind(inner))),
             Node::Optional(inner) => Condition::Optional(Box::new(self.bind(inner))),
-            Node::Weighted(weight, inner) => Condition::Weighted(*weight, Box::new(self.bind(inner))),
+            Node::Weighted(weight, inner) => {
+                Condition::Weighted(*weight, Box::new(self.bind(inner)))
+            }
             Node::Term { fields, pattern } => {
                 Condition::Term(fields.iter().map(|at| (*at, self.terms(*at, pattern))).collect())
             }
@@ -135,8 +139,12 @@ impl Condition {
     /// The number of its nodes, which is about the cost of checking one document.
     pub fn size(&self) -> usize {
         match self {
-            Condition::And(all) | Condition::Or(all) => 1 + all.iter().map(Condition::size).sum::<usize>(),
-            Condition::Not(inner) | Condition::Optional(inner) | Condition::Weighted(_, inner) => inner.size(),
+            Condition::And(all) | Condition::Or(all) => {
+                1 + all.iter().map(Condition::size).sum::<usize>()
+            }
+            Condition::Not(inner) | Condition::Optional(inner) | Condition::Weighted(_, inner) => {
+                inner.size()
+            }
             Condition::Term(fields) => fields.len(),
             _ => 1,
         }
@@ -186,7 +194,12 @@ impl Condition {
         self.candidates_within(index, near, &mut 0)
     }
 
-    fn candidates_within(&self, index: &Index, near: &[RoaringBitmap], visits: &mut u64) -> Candidates {
+    fn candidates_within(
+        &self,
+        index: &Index,
+        near: &[RoaringBitmap],
+        visits: &mut u64,
+    ) -> Candidates {
         let exact = |docs| Candidates { docs, are_exact: true };
         let at_most = |docs: &RoaringBitmap| Candidates { docs: docs.clone(), are_exact: false };
         // An operation on bitmaps handles a word of 64 documents at once.
@@ -280,6 +293,8 @@ fn between(
 
 /// How often the words follow each other in a field.
 pub(crate) fn phrase_count(entry: &Entry, field: usize, words: &[u32]) -> usize {
-    let is_it = |terms: &&[[u8; 4]]| terms.iter().map(|it| u32::from_le_bytes(*it)).eq(words.iter().copied());
+    let is_it = |terms: &&[[u8; 4]]| {
+        terms.iter().map(|it| u32::from_le_bytes(*it)).eq(words.iter().copied())
+    };
     entry.parts.raw_terms(field).windows(words.len()).filter(is_it).count()
 }

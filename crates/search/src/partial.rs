@@ -89,7 +89,11 @@ impl Partial {
             })
         };
         Reader::whole(bytes, "A shard's part of the result", |input| {
-            Some(Partial { total: input.number()?, rows: input.list(row)?, groups: Groups::decode(input)? })
+            Some(Partial {
+                total: input.number()?,
+                rows: input.list(row)?,
+                groups: Groups::decode(input)?,
+            })
         })
     }
 }

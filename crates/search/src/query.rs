@@ -32,11 +32,22 @@ pub(crate) enum Node {
     /// Multiplies the score of its child.
     Weighted(f64, Box<Node>),
     /// A word in any of some TEXT fields, or a tag.
-    Term { fields: Vec<usize>, pattern: Pattern },
+    Term {
+        fields: Vec<usize>,
+        pattern: Pattern,
+    },
     /// Words that follow each other in one of the fields.
-    Phrase { fields: Vec<usize>, words: Vec<Vec<u8>> },
-    Between { field: usize, range: (Bound<f64>, Bound<f64>) },
-    Missing { field: usize },
+    Phrase {
+        fields: Vec<usize>,
+        words: Vec<Vec<u8>>,
+    },
+    Between {
+        field: usize,
+        range: (Bound<f64>, Bound<f64>),
+    },
+    Missing {
+        field: usize,
+    },
     /// The vector range at this position of [`Query::ranges`].
     Within(usize),
 }
@@ -50,7 +61,10 @@ impl Node {
 pub(crate) enum Pattern {
     Exact(Vec<u8>),
     /// Every word with the same stem.
-    Stemmed { word: Vec<u8>, stem: Vec<u8> },
+    Stemmed {
+        word: Vec<u8>,
+        stem: Vec<u8>,
+    },
     Prefix(Vec<u8>),
     /// `*` stands for any bytes and `?` for one, unless a backslash precedes them.
     Wildcard(Vec<u8>),

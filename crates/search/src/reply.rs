@@ -46,7 +46,9 @@ impl Request {
                 a.sort.sort_order(&b.sort, sort.descends).then_with(|| a.key.cmp(&b.key))
             }),
             None if self.query.knn.is_some() => {}
-            None => rows.sort_by(|a, b| b.score.total_cmp(&a.score).then_with(|| a.key.cmp(&b.key))),
+            None => {
+                rows.sort_by(|a, b| b.score.total_cmp(&a.score).then_with(|| a.key.cmp(&b.key)))
+            }
         }
         let rows = rows.get(page.offset..).unwrap_or_default();
         let rows = rows.get(..page.count).unwrap_or(rows);

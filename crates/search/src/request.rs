@@ -77,7 +77,10 @@ pub(crate) struct Load {
 #[derive(Debug)]
 pub(crate) enum Source {
     /// A field of the hash or a JSON path. A pipeline computes with a NUMERIC field's value.
-    Document { identifier: Vec<u8>, is_number: bool },
+    Document {
+        identifier: Vec<u8>,
+        is_number: bool,
+    },
     /// A position in [`Query::targets`].
     Distance(usize),
     Key,
@@ -153,7 +156,8 @@ impl Request {
             let name = name.strip_prefix(b"@").unwrap_or(name);
             let by = self.distance(name).map(SortBy::Distance);
             let by = by.or_else(|| self.schema.field(name).map(|(at, _)| SortBy::Field(at)));
-            let unknown = || Error::new(format!("Property `{}` not loaded nor in schema", shown(name)));
+            let unknown =
+                || Error::new(format!("Property `{}` not loaded nor in schema", shown(name)));
             page.sort = Some(Sort { by: by.ok_or_else(unknown)?, descends });
         }
         match returns {
@@ -196,7 +200,8 @@ impl Request {
     }
 
     fn load_distances(&mut self) {
-        let names: Vec<_> = self.query.targets().filter_map(|it| it.distance_name.clone()).collect();
+        let names: Vec<_> =
+            self.query.targets().filter_map(|it| it.distance_name.clone()).collect();
         names.iter().for_each(|name| self.load(name, name, false));
     }
 
@@ -230,7 +235,9 @@ impl<'a> Options<'a> {
             }
             "DIALECT" => match words.count(option) {
                 Ok(dialect @ 1..=4) => self.dialect = Some(dialect),
-                _ => return Err(Error::new("DIALECT requires a non negative integer >=1 and <= 4")),
+                _ => {
+                    return Err(Error::new("DIALECT requires a non negative integer >=1 and <= 4"));
+                }
             },
             "TIMEOUT" => self.timeout_ms = Some(words.count(option)? as u64),
             "SCORER" => self.scorer = Some(Scorer::parse(words.value(option)?)?),
@@ -239,8 +246,9 @@ impl<'a> Options<'a> {
             "NOSTOPWORDS" => self.keeps_stop_words = true,
             // Totals are always counted, and always exact.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
-            "HIGHLIGHT" | "SUMMARIZE" | "GEOFILTER" | "SLOP" | "INORDER" | "EXPANDER" | "PAYLOAD"
-            | "WITHPAYLOADS" | "EXPLAINSCORE" | "WITHCURSOR" | "WITHSCHEMA" | "FORMAT" => {
+            "HIGHLIGHT" | "SUMMARIZE" | "GEOFILTER" | "SLOP" | "INORDER" | "EXPANDER"
+            | "PAYLOAD" | "WITHPAYLOADS" | "EXPLAINSCORE" | "WITHCURSOR" | "WITHSCHEMA"
+            | "FORMAT" => {
                 return Err(Error::unsupported(&format!("the option {option}")));
             }
             _ => return Ok(false),
@@ -260,7 +268,9 @@ impl<'a> Options<'a> {
             "WITHSORTKEYS" => self.page.has_sort_keys = true,
             "LIMIT" => (self.page.offset, self.page.count) = limit(words)?,
             "RETURN" => self.returns = Some(words.list(option)?),
-            "INFIELDS" => self.only_fields = Some(words.list(option)?).filter(|it| !it.0.is_empty()),
+            "INFIELDS" => {
+                self.only_fields = Some(words.list(option)?).filter(|it| !it.0.is_empty())
+            }
             "INKEYS" => self.only_keys = Some(words.list(option)?),
             "SORTBY" => {
                 let name = words.value(option)?;
@@ -271,9 +281,13 @@ impl<'a> Options<'a> {
             }
             "FILTER" => {
                 let name = words.value(option)?;
-                let range = (query::bound(words.value(option)?)?, query::bound(words.value(option)?)?);
-                let field = schema.field(name).filter(|(_, it)| it.kind == FieldKind::Numeric && it.is_indexed);
-                let (field, _) = field.ok_or_else(|| words::bad(option, "Expected a NUMERIC field"))?;
+                let range =
+                    (query::bound(words.value(option)?)?, query::bound(words.value(option)?)?);
+                let field = schema
+                    .field(name)
+                    .filter(|(_, it)| it.kind == FieldKind::Numeric && it.is_indexed);
+                let (field, _) =
+                    field.ok_or_else(|| words::bad(option, "Expected a NUMERIC field"))?;
                 self.filters.push(Node::Between { field, range });
             }
             _ => return Ok(false),

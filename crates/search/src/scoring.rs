@@ -89,7 +89,8 @@ impl Scoring<'_> {
                 let of_field = |(field, words): &(usize, Vec<u32>)| {
                     let count = phrase_count(entry, *field, words) as f64;
                     let frequency = count * weight(index, *field).unwrap_or(0.0);
-                    let of_word = |term: &u32| self.formula(frequency, self.documents(*field, *term));
+                    let of_word =
+                        |term: &u32| self.formula(frequency, self.documents(*field, *term));
                     words.iter().map(of_word).sum::<f64>()
                 };
                 fields.iter().map(of_field).sum()

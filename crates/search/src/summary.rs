@@ -92,7 +92,8 @@ impl Summary {
             let mut summary = Summary::default();
             let counters = input.list(Reader::number)?;
             summary.counters().into_iter().zip(counters).for_each(|(place, it)| *place = it);
-            let failure = |it: &mut Reader<'_>| Some((it.bytes()?, String::from_utf8(it.bytes()?).ok()?));
+            let failure =
+                |it: &mut Reader<'_>| Some((it.bytes()?, String::from_utf8(it.bytes()?).ok()?));
             summary.last_failure = input.list(failure)?.pop();
             Some(summary)
         })
@@ -175,7 +176,9 @@ fn write_field(field: &Field, reply: &mut Reply<'_>) {
         pairs += 1;
         reply.simple(label);
     };
-    for (name, text) in [("identifier", &*field.identifier), ("attribute", &field.name), ("type", kind)] {
+    for (name, text) in
+        [("identifier", &*field.identifier), ("attribute", &field.name), ("type", kind)]
+    {
         label(reply, name);
         write_name(text, reply);
     }

@@ -12,7 +12,9 @@ use larder_base::slot::Slot;
 use larder_base::time::Millis;
 use larder_protocol::{Reply, Version};
 
-use crate::{Document, Error, Index, Job, KeyType, Kind, Next, Partial, Prepared, Request, Schema, Scope};
+use crate::{
+    Document, Error, Index, Job, KeyType, Kind, Next, Partial, Prepared, Request, Schema, Scope,
+};
 
 const NOW: Millis = Millis(1000);
 
@@ -25,7 +27,10 @@ impl Document for Hash {
     }
 
     fn visit(&self, identifier: &[u8], visit: &mut dyn FnMut(&[u8])) {
-        self.0.iter().filter(|(name, _)| name.as_bytes() == identifier).for_each(|(_, it)| visit(it));
+        self.0
+            .iter()
+            .filter(|(name, _)| name.as_bytes() == identifier)
+            .for_each(|(_, it)| visit(it));
     }
 
     fn visit_all(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
@@ -63,7 +68,10 @@ impl Store {
     }
 
     fn set(&mut self, key: &str, fields: &[(&'static str, &str)]) {
-        self.put(key, Hash(fields.iter().map(|(name, it)| (*name, it.as_bytes().to_vec())).collect()));
+        self.put(
+            key,
+            Hash(fields.iter().map(|(name, it)| (*name, it.as_bytes().to_vec())).collect()),
+        );
     }
 
     fn remove(&mut self, key: &str) {
@@ -71,9 +79,16 @@ impl Store {
         self.records.remove(key);
     }
 
-    fn parse(&self, kind: Kind, query: &str, options: &str, vector: &[f32]) -> Result<Arc<Request>, Error> {
+    fn parse(
+        &self,
+        kind: Kind,
+        query: &str,
+        options: &str,
+        vector: &[f32],
+    ) -> Result<Arc<Request>, Error> {
         let vector = blob(vector);
-        let options = options.split_whitespace().map(|word| word.replace('·', " ")).collect::<Vec<_>>();
+        let options =
+            options.split_whitespace().map(|word| word.replace('·', " ")).collect::<Vec<_>>();
         let mut args = vec![query.as_bytes(), b"PARAMS", b"2", b"v", &vector];
         args.extend(options.iter().map(String::as_bytes));
         Request::parse(kind, &self.index.schema, &args).map(Arc::new)

@@ -216,7 +216,10 @@ fn without_tls(reason: &str) -> String {
 fn start_chores(server: &Arc<Server>) -> std::io::Result<()> {
     crate::node::defragmentation::start(server)?;
     crate::node::compression::start(server)?;
-    crate::node::search::upkeep::start(server, crate::control::search::definitions::drop_abandoned)?;
+    crate::node::search::upkeep::start(
+        server,
+        crate::control::search::definitions::drop_abandoned,
+    )?;
     crate::observe::sizing::start(server)
 }
 

@@ -64,6 +64,7 @@ mod request_paths;
 mod restarts;
 mod script_memory;
 mod scripts;
+mod search;
 mod shared_settings;
 mod slot_failures;
 mod snapshot_memory;

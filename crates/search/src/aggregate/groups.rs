@@ -62,7 +62,10 @@ impl Grouping {
             reducers.push(Reducer::parse(words)?);
         }
         if keys.len().max(reducers.len()) > STEPS_MAX {
-            return Err(bad("GROUPBY", &format!("The limit is {STEPS_MAX} properties and reducers")));
+            return Err(bad(
+                "GROUPBY",
+                &format!("The limit is {STEPS_MAX} properties and reducers"),
+            ));
         }
         Ok(Grouping { keys, reducers })
     }
@@ -100,7 +103,8 @@ impl Grouping {
             if key.len() != self.keys.len() || states.len() != self.reducers.len() {
                 return Err(Error::new("ERR A shard has answered another query"));
             }
-            let sums = sum.states.entry(key).or_insert_with(|| vec![State::default(); states.len()]);
+            let sums =
+                sum.states.entry(key).or_insert_with(|| vec![State::default(); states.len()]);
             for ((sum, state), reducer) in sums.iter_mut().zip(states).zip(&self.reducers) {
                 sum.add(state, reducer.function);
             }
@@ -110,7 +114,8 @@ impl Grouping {
 
     pub fn rows(&self, groups: Groups) -> Vec<Fields> {
         let row = |(key, states): (Vec<Value>, Vec<State>)| {
-            let results = states.into_iter().zip(&self.reducers).map(|(state, it)| state.result(it.function));
+            let results =
+                states.into_iter().zip(&self.reducers).map(|(state, it)| state.result(it.function));
             self.outputs().map(<[u8]>::to_vec).zip(key.into_iter().chain(results)).collect()
         };
         groups.states.into_iter().map(row).collect()
@@ -151,7 +156,8 @@ impl State {
         self.distinct.append(&mut other.distinct);
         if self.count == 0 || other.count == 0 {
             if self.count == 0 {
-                (self.count, self.number, self.squares) = (other.count, other.number, other.squares);
+                (self.count, self.number, self.squares) =
+                    (other.count, other.number, other.squares);
             }
             return;
         }

@@ -41,7 +41,10 @@ impl Column {
             FieldKind::Text { stems, .. } => Values::Terms(Dictionary::new(*stems)),
             FieldKind::Tag { .. } => Values::Terms(Dictionary::new(false)),
             FieldKind::Numeric => Values::Numbers(BTreeSet::new()),
-            FieldKind::Vector(options) => Values::Vectors(Box::new(larder_vector::Index::new(options.space, options.algorithm))),
+            FieldKind::Vector(options) => Values::Vectors(Box::new(larder_vector::Index::new(
+                options.space,
+                options.algorithm,
+            ))),
         };
         Column { present: RoaringBitmap::new(), values }
     }
@@ -97,12 +100,16 @@ impl Column {
     }
 
     pub fn dictionary(&self) -> &Dictionary {
-        let Values::Terms(dictionary) = &self.values else { unreachable!("the parser checks types") };
+        let Values::Terms(dictionary) = &self.values else {
+            unreachable!("the parser checks types")
+        };
         dictionary
     }
 
     pub fn vectors(&self) -> &larder_vector::Index {
-        let Values::Vectors(vectors) = &self.values else { unreachable!("the parser checks types") };
+        let Values::Vectors(vectors) = &self.values else {
+            unreachable!("the parser checks types")
+        };
         vectors
     }
 

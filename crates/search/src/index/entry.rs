@@ -43,7 +43,9 @@ impl Parts {
     pub fn new(parts: &[(u16, Vec<u8>)]) -> Parts {
         let mut bytes = Vec::with_capacity(parts.iter().map(|(_, part)| 6 + part.len()).sum());
         for (label, part) in parts {
-            let Ok(len) = u32::try_from(part.len()) else { unreachable!("a field's size is checked") };
+            let Ok(len) = u32::try_from(part.len()) else {
+                unreachable!("a field's size is checked")
+            };
             bytes.extend(label.to_le_bytes());
             bytes.extend(len.to_le_bytes());
             bytes.extend_from_slice(part);

@@ -92,7 +92,8 @@ impl Dictionary {
         let mut numbers = Vec::from_iter(self.find(word));
         if let Some(stems) = &self.stems {
             numbers.extend(self.find(stem));
-            numbers.extend(stems.range((stem.to_vec(), 0)..=(stem.to_vec(), u32::MAX)).map(|it| it.1));
+            numbers
+                .extend(stems.range((stem.to_vec(), 0)..=(stem.to_vec(), u32::MAX)).map(|it| it.1));
             numbers.sort_unstable();
             numbers.dedup();
         }

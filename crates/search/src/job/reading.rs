@@ -84,10 +84,11 @@ impl Job {
         let entry = index.entry(doc).filter(|entry| self.may_see(entry, scope))?;
         let plan = self.plan(index);
         let query = &self.request.query;
-        let distance = |target: &Target| match extract(document?, index.schema.fields.get(target.field)?) {
-            Ok(Extracted::Vector(vector)) => Some(target.vector.distance(&vector)),
-            _ => None,
-        };
+        let distance =
+            |target: &Target| match extract(document?, index.schema.fields.get(target.field)?) {
+                Ok(Extracted::Vector(vector)) => Some(target.vector.distance(&vector)),
+                _ => None,
+            };
         let mut distances: Vec<Option<f64>> = query.targets().map(distance).collect();
         for (distance, range) in distances.iter_mut().zip(&query.ranges) {
             distance.take_if(|distance| *distance > range.radius);
@@ -102,7 +103,9 @@ impl Job {
             neighbours.search.accept(doc, distance);
         }
         let sort = match self.sort().map(|sort| sort.by) {
-            Some(SortBy::Field(at)) if Index::can_sort(&index.schema, at) => index.sort_value(entry, at),
+            Some(SortBy::Field(at)) if Index::can_sort(&index.schema, at) => {
+                index.sort_value(entry, at)
+            }
             Some(SortBy::Field(at)) => {
                 let field = index.schema.fields.get(at).zip(document);
                 field.map_or(Value::Null, |(field, it)| load(it, &field.identifier, false))
@@ -149,7 +152,11 @@ impl Job {
             document.visit_all(&mut |name, value| {
                 bytes += name.len() + value.len();
                 if bytes <= bytes_max && !row.fields.iter().take(loaded).any(|(it, _)| it == name) {
-                    let value = if request.loads_arrays { [b"[", value, b"]"].concat() } else { value.to_vec() };
+                    let value = if request.loads_arrays {
+                        [b"[", value, b"]"].concat()
+                    } else {
+                        value.to_vec()
+                    };
                     row.fields.push((name.to_vec(), Value::Text(value)));
                 }
             });

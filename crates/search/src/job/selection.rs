@@ -7,10 +7,10 @@ use larder_vector::{Filter, Goal, Search, Step};
 use roaring::RoaringBitmap;
 
 use super::{BATCH, Job, Mode, Plan, Rank, Round, Scope, Stage};
-use crate::index::entry::Entry;
 use crate::index::Index;
-use crate::query::Target;
+use crate::index::entry::Entry;
 use crate::partial::Partial;
+use crate::query::Target;
 use crate::request::{Output, Page, Sort, SortBy};
 use crate::value::Value;
 
@@ -44,7 +44,11 @@ pub(super) struct Neighbours {
 impl Neighbours {
     fn new(target: &Target, goal: Goal, index: &Index, round: &Round) -> Neighbours {
         let is_filtered = !index.column(target.field).present.is_subset(&round.candidates.docs);
-        Neighbours { search: Search::new(target.vector.clone(), goal), field: target.field, is_filtered }
+        Neighbours {
+            search: Search::new(target.vector.clone(), goal),
+            field: target.field,
+            is_filtered,
+        }
     }
 
     fn step(&mut self, index: &Index, candidates: &RoaringBitmap) -> Step {
@@ -93,7 +97,8 @@ impl Job {
         let knn = self.request.query.knn.as_ref().filter(|knn| knn.count > 0);
         knn.map_or(Stage::Done, |knn| {
             let all = index.column(knn.target.field).vectors().len();
-            let goal = Goal::Nearest { k: knn.count, ef: if knn.scans { all } else { knn.ef_runtime } };
+            let goal =
+                Goal::Nearest { k: knn.count, ef: if knn.scans { all } else { knn.ef_runtime } };
             Stage::Nearest(Neighbours::new(&knn.target, goal, index, round))
         })
     }
@@ -102,7 +107,9 @@ impl Job {
     pub(super) fn select(&mut self, round: &mut Round, index: &Index, scope: &Scope<'_>) {
         match &mut round.stage {
             Stage::Range(search) => {
-                let Some(near) = round.near.last_mut() else { unreachable!("each range has a set") };
+                let Some(near) = round.near.last_mut() else {
+                    unreachable!("each range has a set")
+                };
                 match search.step(index, &round.candidates.docs) {
                     Step::Again => {}
                     // Their exact distances are computed when they are read.
@@ -110,19 +117,19 @@ impl Job {
                     Step::Done => round.stage = self.next_range(round, index),
                 }
             }
-            Stage::Nearest(search) => {
-                match search.step(index, &round.candidates.docs) {
-                    Step::Again => {}
-                    Step::Check(docs) => {
-                        let plan = self.plan(index);
-                        for (doc, place) in docs.into_iter().zip(0u32..) {
-                            let Some(entry) = self.admit(round, &plan, index, scope, doc) else { continue };
-                            self.enqueue(round, Value::Number(place.into()), &entry.key);
-                        }
+            Stage::Nearest(search) => match search.step(index, &round.candidates.docs) {
+                Step::Again => {}
+                Step::Check(docs) => {
+                    let plan = self.plan(index);
+                    for (doc, place) in docs.into_iter().zip(0u32..) {
+                        let Some(entry) = self.admit(round, &plan, index, scope, doc) else {
+                            continue;
+                        };
+                        self.enqueue(round, Value::Number(place.into()), &entry.key);
                     }
-                    Step::Done => round.stage = Stage::Done,
                 }
-            }
+                Step::Done => round.stage = Stage::Done,
+            },
             Stage::Scan(first) => {
                 let first = *first;
                 round.stage = self.scan(round, first, index, scope);
@@ -151,7 +158,11 @@ impl Job {
                 (Some(entry), Mode::Ranked) => {
                     round.result.total += 1;
                     if self.wanted > 0 {
-                        self.enqueue(round, self.ranking_value(&plan, index, doc, entry), &entry.key);
+                        self.enqueue(
+                            round,
+                            self.ranking_value(&plan, index, doc, entry),
+                            &entry.key,
+                        );
                     }
                 }
             }
@@ -182,7 +193,8 @@ impl Job {
         doc: u32,
     ) -> Option<&'i Entry> {
         // A later key with this number was absent at some moment of the query, and may have been seen under its old number.
-        let entry = index.entry(doc).filter(|it| it.born <= round.began && self.may_see(it, scope))?;
+        let entry =
+            index.entry(doc).filter(|it| it.born <= round.began && self.may_see(it, scope))?;
         if round.candidates.are_exact && entry.changed <= round.began {
             return Some(entry);
         }
@@ -191,7 +203,8 @@ impl Job {
     }
 
     pub(super) fn may_see(&self, entry: &Entry, scope: &Scope<'_>) -> bool {
-        let is_named = |keys: &Vec<Vec<u8>>| keys.binary_search_by(|it| it.as_slice().cmp(&entry.key)).is_ok();
+        let is_named =
+            |keys: &Vec<Vec<u8>>| keys.binary_search_by(|it| it.as_slice().cmp(&entry.key)).is_ok();
         entry.deadline > scope.now
             && (scope.allows)(entry.slot, &entry.key)
             && self.request.only_keys.as_ref().is_none_or(is_named)

@@ -264,7 +264,8 @@ impl<'a> Parser<'a> {
     }
 
     fn check_empty(&self, fields: &[usize]) -> Result<(), Error> {
-        let allows = |at: &usize| self.context.schema.fields.get(*at).is_some_and(|it| it.indexes_empty);
+        let allows =
+            |at: &usize| self.context.schema.fields.get(*at).is_some_and(|it| it.indexes_empty);
         match fields.is_empty() || fields.iter().any(allows) {
             true => Ok(()),
             false => Err(Error::new(
@@ -302,7 +303,8 @@ impl<'a> Parser<'a> {
             if pattern == Some(Pattern::Exact(Vec::new())) {
                 self.check_empty(fields)?;
             }
-            alternatives.extend(pattern.map(|pattern| Node::Term { fields: fields.to_vec(), pattern }));
+            alternatives
+                .extend(pattern.map(|pattern| Node::Term { fields: fields.to_vec(), pattern }));
             if !self.input.eat("|") {
                 self.input.expect("}")?;
                 return Ok(join(alternatives, Node::Or).or(Some(Node::NOTHING)));

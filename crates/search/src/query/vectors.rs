@@ -41,7 +41,9 @@ impl<'a> Parser<'a> {
             return Err(bad("VECTOR_RANGE", "The radius must not be negative"));
         }
         if self.ranges.len() == RANGES_MAX {
-            return Err(Error::new(format!("ERR A query is limited to {RANGES_MAX} vector ranges")));
+            return Err(Error::new(format!(
+                "ERR A query is limited to {RANGES_MAX} vector ranges"
+            )));
         }
         let (target, options) = self.target(field)?;
         self.input.expect("]")?;
@@ -61,7 +63,9 @@ impl<'a> Parser<'a> {
                 ("YIELD_DISTANCE_AS", Some(range)) => {
                     range.target.distance_name = Some(value.to_vec());
                 }
-                ("EPSILON", Some(range)) => range.epsilon = Words(&[value]).number("EPSILON")?.max(0.0),
+                ("EPSILON", Some(range)) => {
+                    range.epsilon = Words(&[value]).number("EPSILON")?.max(0.0)
+                }
                 ("WEIGHT", _) => weight = Some(Words(&[value]).number("WEIGHT")?.max(0.0)),
                 _ => return Err(Error::unsupported(&format!("the attribute ${option} here"))),
             }

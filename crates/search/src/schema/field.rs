@@ -165,8 +165,12 @@ impl VectorOptions {
             let unknown = || bad(&what, "Unknown argument");
             match option.as_str() {
                 "DIM" => dimensions = Some(list.count(&what)?),
-                "TYPE" => element = Some(Element::from_name(list.value(&what)?).ok_or_else(unknown)?),
-                "DISTANCE_METRIC" => metric = Some(Metric::from_name(list.value(&what)?).ok_or_else(unknown)?),
+                "TYPE" => {
+                    element = Some(Element::from_name(list.value(&what)?).ok_or_else(unknown)?)
+                }
+                "DISTANCE_METRIC" => {
+                    metric = Some(Metric::from_name(list.value(&what)?).ok_or_else(unknown)?)
+                }
                 "M" if is_graph => m = list.count(&what)?,
                 "EF_CONSTRUCTION" if is_graph => ef_construction = list.count(&what)?,
                 "EF_RUNTIME" if is_graph => ef_runtime = list.count(&what)?.min(NEIGHBOURS_MAX),

@@ -10,7 +10,8 @@ const SCHEMA: &str = "SCHEMA t TEXT SORTABLE INDEXEMPTY g TAG INDEXMISSING n NUM
 
 fn mix(rng: &mut Rng, pieces: &str, most: u64, glue: &str) -> String {
     let pieces: Vec<&str> = pieces.split(' ').collect();
-    let picked: Vec<_> = (0..rng.below(most)).map(|_| pieces[rng.below_usize(pieces.len())]).collect();
+    let picked: Vec<_> =
+        (0..rng.below(most)).map(|_| pieces[rng.below_usize(pieces.len())]).collect();
     picked.join(glue)
 }
 
@@ -39,13 +40,23 @@ fn any_query_is_answered_or_refused() {
 
 #[test]
 fn any_definition_is_stored_or_refused() {
-    const WORDS: &str = "a b AS TEXT TEXT TAG NUMERIC SORTABLE UNF WEIGHT SEPARATOR 1 0 NOINDEX VECTOR GEO";
+    const WORDS: &str =
+        "a b AS TEXT TEXT TAG NUMERIC SORTABLE UNF WEIGHT SEPARATOR 1 0 NOINDEX VECTOR GEO";
     let (mut rng, mut accepted) = (Rng::new(4), 0);
     for _ in 0..10_000 {
-        let line = format!("i {} SCHEMA {}", mix(&mut rng, "ON JSON PREFIX STOPWORDS 0 1", 3, " "), mix(&mut rng, WORDS, 6, " "));
+        let line = format!(
+            "i {} SCHEMA {}",
+            mix(&mut rng, "ON JSON PREFIX STOPWORDS 0 1", 3, " "),
+            mix(&mut rng, WORDS, 6, " ")
+        );
         if let Ok(Change::Create(definition)) = Change::parse(Verb::Create, &words(&line)) {
             assert_eq!(Definition::decode(&definition.encode()).as_ref(), Ok(&definition));
-            write_info(b"i", &definition.schema, &Summary::default(), &mut Reply::new(&mut Vec::new(), Version::Resp3));
+            write_info(
+                b"i",
+                &definition.schema,
+                &Summary::default(),
+                &mut Reply::new(&mut Vec::new(), Version::Resp3),
+            );
             accepted += 1;
         }
     }
@@ -57,11 +68,13 @@ fn damaged_encodings_are_read_or_refused() {
     let (mut store, mut rng) = (Store::new(SCHEMA), Rng::new(5));
     store.set("a", &[("t", "run"), ("g", "a"), ("n", "1")]);
     store.set("b", &[("n", "none")]);
-    let requests = [(Kind::Search, "SORTBY n"), (Kind::Aggregate, "GROUPBY 1 @g REDUCE TOLIST 1 n")];
+    let requests =
+        [(Kind::Search, "SORTBY n"), (Kind::Aggregate, "GROUPBY 1 @g REDUCE TOLIST 1 n")];
     let requests = requests.map(|(kind, options)| store.parse(kind, "*", options, &[]).unwrap());
     let summary = store.index.summary();
     assert_eq!(Summary::decode(&summary.encode()).as_ref(), Ok(&summary));
-    let definition = Definition { name: b"i".to_vec(), aliases: Vec::new(), schema: store.index.schema.clone() };
+    let definition =
+        Definition { name: b"i".to_vec(), aliases: Vec::new(), schema: store.index.schema.clone() };
     let mut sound = vec![summary.encode(), Definition::encode_all(&[definition])];
     sound.extend(requests.iter().map(|request| store.run(request).encode()));
     for bytes in sound.iter().cycle().take(8000) {

@@ -43,7 +43,9 @@ fn a_key_that_is_due_or_has_a_bad_field_is_not_found() {
 #[test]
 fn a_pipeline_groups_filters_and_sorts() {
     let mut store = Store::new("SCHEMA g TAG n NUMERIC");
-    for (key, (group, number)) in [("a", "1"), ("a", "3"), ("b", "10"), ("c", "4"), ("c", "8")].into_iter().enumerate() {
+    for (key, (group, number)) in
+        [("a", "1"), ("a", "3"), ("b", "10"), ("c", "4"), ("c", "8")].into_iter().enumerate()
+    {
         store.set(&key.to_string(), &[("g", group), ("n", number)]);
     }
     let options = "APPLY -@n*-2 AS twice GROUPBY 1 @g REDUCE AVG 1 twice AS mean REDUCE STDDEV 1 n AS s \
@@ -54,7 +56,8 @@ fn a_pipeline_groups_filters_and_sorts() {
 
 #[test]
 fn requests_beyond_a_limit_are_refused() {
-    let mut store = Store::new("SCHEMA t TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2");
+    let mut store =
+        Store::new("SCHEMA t TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2");
     for (query, options, expected) in [
         ("(".repeat(100_000), "", "64 levels"),
         ("-".repeat(100_000), "DIALECT 2", "64 levels"),

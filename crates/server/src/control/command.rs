@@ -226,7 +226,7 @@ fn getkeys(
 }
 
 /// The ACL categories in the order in which Redis names them.
-const CATEGORIES: [&str; 22] = [
+const CATEGORIES: [&str; 23] = [
     "@keyspace",
     "@read",
     "@write",
@@ -249,6 +249,7 @@ const CATEGORIES: [&str; 22] = [
     "@transaction",
     "@scripting",
     "@json",
+    "@search",
 ];
 
 /// The ten fields of COMMAND INFO.

@@ -11,15 +11,16 @@ use self::definitions::{run, run_unless_done};
 use crate::dispatch::runner::{Call, ControlCommand};
 
 const SEARCH: Draft = Command { since: "0.2.0", ..Command::control(Group::Search) };
-const READ: Draft = Command { flags: Flags::READONLY, ..SEARCH };
-const CHANGE: Draft = Command { flags: Flags::WRITE, ..SEARCH };
-const ADDITION: Draft = Command { flags: Flags::WRITE.or(Flags::DENYOOM), ..SEARCH };
+const READ: Draft = Command { flags: Flags::READONLY.or(Flags::MODULE), ..SEARCH };
+const CHANGE: Draft = Command { flags: Flags::WRITE.or(Flags::MODULE), ..SEARCH };
+const ADDITION: Draft = Command { flags: CHANGE.flags.or(Flags::DENYOOM), ..SEARCH };
 
 const fn changes(kind: IndexChange) -> Rules {
     Rules::PRIMARY.replay(Replay::Index(kind))
 }
 
-const QUERY_COST: &str = "O(N) where N is the number of keys that match. KNN in a graph takes about O(log N).";
+const QUERY_COST: &str =
+    "O(N) where N is the number of keys that match. KNN in a graph takes about O(log N).";
 const SCAN_COST: &str = "O(1). The existing keys are indexed in the background.";
 const DROP_COST: &str = "O(1), or O(N) if the N keys of the index are deleted.";
 
@@ -72,7 +73,8 @@ const DELETE_ALIAS: Command = Command {
 
 /// The form of a command that a primary sends to its replicas.
 const fn unless_done(name: &'static str, row: Command) -> ControlCommand {
-    let summary = "Changes a search index for a replica, and succeeds if the change is already made.";
+    let summary =
+        "Changes a search index for a replica, and succeeds if the change is already made.";
     ControlCommand::exclusive(Command { name, summary, ..row }, run_unless_done)
 }
 

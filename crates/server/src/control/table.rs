@@ -10,8 +10,8 @@ use larder_engine::registry::Registry;
 
 use super::{
     acl, client, cluster, command, connection, debug, functions, key_stats, latency, memory,
-    migrate, modules, observe, persistence, pubsub, regions, replication, scripting, search, server,
-    settings, transactions,
+    migrate, modules, observe, persistence, pubsub, regions, replication, scripting, search,
+    server, settings, transactions,
 };
 use crate::dispatch::runner::{ControlCommand, ControlTable};
 use crate::server::CommandSet;

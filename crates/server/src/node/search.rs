@@ -70,7 +70,8 @@ impl Indexes {
         let mut old = std::mem::take(&mut *all);
         let had_any = !old.is_empty();
         for definition in definitions {
-            let is_same = |it: &Definition| it.name == definition.name && it.schema == definition.schema;
+            let is_same =
+                |it: &Definition| it.name == definition.name && it.schema == definition.schema;
             let index = match old.iter().position(|(it, _)| is_same(it)) {
                 Some(at) => old.swap_remove(at).1,
                 None => Arc::new(LiveIndex::new(&definition, keyspace)),

@@ -10,9 +10,12 @@ use crate::observe::snapshot::Snapshot;
 /// The rows.
 pub const SEARCH: &[Metric] = &[
     Metric::gauge("search_number_of_indexes", Number, "Search indexes.", |s| sum(s, |_| 1)),
-    Metric::gauge("search_documents", Number, "Keys in search indexes, once for each index.", |s| {
-        sum(s, |it| it.documents)
-    }),
+    Metric::gauge(
+        "search_documents",
+        Number,
+        "Keys in search indexes, once for each index.",
+        |s| sum(s, |it| it.documents),
+    ),
     Metric::gauge(
         "search_used_memory_indexes",
         Bytes,

@@ -328,7 +328,11 @@ impl Worker {
         begun: Ticks,
     ) -> Option<(Box<Client>, Ran)> {
         let may_be_busy = match retry {
-            Retry::Paused | Retry::OverRate | Retry::Reports | Retry::Forward | Retry::Unfinished => false,
+            Retry::Paused
+            | Retry::OverRate
+            | Retry::Reports
+            | Retry::Forward
+            | Retry::Unfinished => false,
             // At the first try any command of another worker may have had the slot.
             Retry::Barred => client.connection.is_barred(),
             Retry::Exclusive => true,

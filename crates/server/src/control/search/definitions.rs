@@ -30,7 +30,10 @@ pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
 }
 
 /// The function of the commands that a primary sends.
-pub(super) fn run_unless_done(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+pub(super) fn run_unless_done(
+    call: &mut Call<'_, '_, '_>,
+    args: Args<'_>,
+) -> Result<(), CommandError> {
     let wanted = parse(call, args)?;
     if wanted.is_done(&call.runner.server.search.definitions()) {
         call.reply().ok();
@@ -82,7 +85,10 @@ struct Deletion {
 ///
 /// # Errors
 /// The user may not delete all of them.
-pub fn delete_keys(call: &mut Call<'_, '_, '_>, index: &Arc<LiveIndex>) -> Result<bool, CommandError> {
+pub fn delete_keys(
+    call: &mut Call<'_, '_, '_>,
+    index: &Arc<LiveIndex>,
+) -> Result<bool, CommandError> {
     let (server, begun) = (call.runner.server, Instant::now());
     let earlier = call.session.running.take_unfinished::<Deletion>();
     let mut next = earlier.filter(|it| Arc::ptr_eq(&it.index, index)).map(|it| it.next);
@@ -96,14 +102,16 @@ pub fn delete_keys(call: &mut Call<'_, '_, '_>, index: &Arc<LiveIndex>) -> Resul
             data.keys_from(0).try_for_each(|(_, key)| with_unlink(call, key, check_rights))?;
         }
         let batch = data.keys_from(next.unwrap_or(0)).take(DELETED_TOGETHER);
-        let (numbers, keys): (Vec<u32>, Vec<Vec<u8>>) = batch.map(|(doc, key)| (doc, key.to_vec())).unzip();
+        let (numbers, keys): (Vec<u32>, Vec<Vec<u8>>) =
+            batch.map(|(doc, key)| (doc, key.to_vec())).unzip();
         drop(data);
         let Some(last) = numbers.last() else { return Ok(true) };
         next = Some(last + 1);
         unlink(call, &keys)?;
     }
     if let Some(next) = next {
-        call.session.running.unfinished = Some(Box::new(Deletion { index: Arc::clone(index), next }));
+        call.session.running.unfinished =
+            Some(Box::new(Deletion { index: Arc::clone(index), next }));
     }
     call.retry = Some(Retry::Unfinished);
     Ok(false)
@@ -161,7 +169,10 @@ pub fn drop_abandoned(server: &Server) {
         for index in server.search.all().iter().filter(|it| may_write() && it.is_abandoned(now())) {
             let change = Change::Drop { name: index.name.clone(), deletes_keys: false };
             if stored::commit(server, &change).is_ok() {
-                notice(&format!("Dropped the unused temporary search index '{}'", shown(&index.name)));
+                notice(&format!(
+                    "Dropped the unused temporary search index '{}'",
+                    shown(&index.name)
+                ));
             }
         }
     });

@@ -50,7 +50,11 @@ enum Stop {
 }
 
 /// Answers a query from this node's keys alone.
-pub(super) fn answer(call: &mut Call<'_, '_, '_>, kind: Kind, args: Args<'_>) -> Result<(), CommandError> {
+pub(super) fn answer(
+    call: &mut Call<'_, '_, '_>,
+    kind: Kind,
+    args: Args<'_>,
+) -> Result<(), CommandError> {
     match run_local(call, kind, args.from(1), None)? {
         Some((request, partial)) => request.reply(vec![partial], &mut call.reply()).map_err(fault),
         None => Ok(()),
@@ -73,7 +77,8 @@ pub fn run_local(
     let paused = call.session.running.take_unfinished::<Paused>();
     let paused = paused.filter(|it| it.words == words.all() && it.slots.as_ref() == slots);
     let index = server.search.find(words.at(0));
-    let index = index.ok_or_else(|| CommandError::new(format!("{}: no such index", shown(words.at(0)))))?;
+    let index =
+        index.ok_or_else(|| CommandError::new(format!("{}: no such index", shown(words.at(0)))))?;
     let (earlier, kept_words) = paused.map(|it| (it.query, it.words)).unzip();
     let mut query = match earlier {
         Some(query) if Arc::ptr_eq(&query.index, &index) => query,
@@ -81,7 +86,13 @@ pub fn run_local(
             let request = Request::parse(kind, &index.schema, words.from(1)).map_err(fault)?;
             index.count_query(call.runner.now);
             let began = earlier.map_or_else(Instant::now, |query| query.began);
-            Query { generation: index.generation(), index, request: Arc::new(request), began, job: None }
+            Query {
+                generation: index.generation(),
+                index,
+                request: Arc::new(request),
+                began,
+                job: None,
+            }
         }
     };
     let rights = KeyRights::of(call, kind, words.at(0));
@@ -138,16 +149,18 @@ impl Query {
             match next {
                 Next::Step => {}
                 Next::Read(key) => {
-                    let Some(mut view) = call.lock([(INDEXED, server.keyspace.locate(&key))]) else {
+                    let Some(mut view) = call.lock([(INDEXED, server.keyspace.locate(&key))])
+                    else {
                         call.retry = None;
                         return Ok(Stop::Pause(Retry::Barred));
                     };
                     view.select(INDEXED);
                     // The job goes by the deadline in the index, and by its own moment.
                     view.set_expiry_mode(ExpiryMode::Keep);
-                    let read = documents::with(&self.index.schema, view.record(&key), scope.now, |it| {
-                        job.read(&self.index.data.read(), &scope, it)
-                    });
+                    let read =
+                        documents::with(&self.index.schema, view.record(&key), scope.now, |it| {
+                            job.read(&self.index.data.read(), &scope, it)
+                        });
                     read.map_err(fault)?;
                 }
                 Next::Done => {
@@ -217,7 +230,9 @@ impl<'a> KeyRights<'a> {
             (Arc::clone(user), CommandId(entry.number(Args::new(&[name]))))
         });
         let mut rights = KeyRights { limited, index };
-        rights.limited.take_if(|(user, command)| user.reads_all_keys(&acl_call(*command, index, &[])));
+        rights
+            .limited
+            .take_if(|(user, command)| user.reads_all_keys(&acl_call(*command, index, &[])));
         rights
     }
 
@@ -230,7 +245,18 @@ impl<'a> KeyRights<'a> {
     }
 }
 
-fn acl_call<'a>(command: CommandId, index: &'a [u8], keys: &'a [KeyUse<'a>]) -> larder_acl::Call<'a> {
+fn acl_call<'a>(
+    command: CommandId,
+    index: &'a [u8],
+    keys: &'a [KeyUse<'a>],
+) -> larder_acl::Call<'a> {
     let databases = Databases::These(&[0]);
-    larder_acl::Call { command, is_free: false, argument: Some(index), keys, channels: &[], databases }
+    larder_acl::Call {
+        command,
+        is_free: false,
+        argument: Some(index),
+        keys,
+        channels: &[],
+        databases,
+    }
 }

@@ -2,7 +2,8 @@
 
 use larder_base::time::Millis;
 use larder_commands::CommandError;
-use larder_search::{Document, KeyType, Schema};
+use larder_search::{Document, KeyType, Schema, shown};
+use larder_store::json::{Node, Path};
 use larder_store::{Hash, Readable};
 
 /// Lends the document that a record is for a schema. There is none if the key is absent or of another type.
@@ -17,13 +18,17 @@ pub fn with<R>(
             Some(hash) => read(Some(&HashDocument { hash, now })),
             None => read(None),
         },
-        KeyType::Json => read(None),
+        KeyType::Json => match record.and_then(Readable::json) {
+            Some(root) => read(Some(&JsonDocument { root, schema })),
+            None => read(None),
+        },
     }
 }
 
 /// When a key ends: at its own deadline, or with the last of its fields.
 pub(super) fn deadline(record: Readable<'_>) -> Option<Millis> {
-    let expires_whole = |hash: &&Hash| hash.earliest_expiry().is_some() && hash.volatile_len() == hash.len();
+    let expires_whole =
+        |hash: &&Hash| hash.earliest_expiry().is_some() && hash.volatile_len() == hash.len();
     let hash = record.get::<Hash>().filter(expires_whole);
     let last_field = hash.and_then(|hash| hash.entries().filter_map(|(.., when)| when).max());
     record.deadline().into_iter().chain(last_field).min()
@@ -34,9 +39,52 @@ pub(super) fn deadline(record: Readable<'_>) -> Option<Millis> {
 /// # Errors
 /// A path is malformed.
 pub fn check(schema: &Schema) -> Result<(), CommandError> {
-    match schema.key_type {
-        KeyType::Hash => Ok(()),
-        KeyType::Json => Err(CommandError::text("ERR This server has no JSON documents")),
+    for field in schema.fields.iter().filter(|_| schema.key_type == KeyType::Json) {
+        Path::parse(&field.identifier).map_err(|error| {
+            let (path, name) = (shown(&field.identifier), shown(&field.name));
+            CommandError::new(format!("Invalid JSONPath '{path}' in attribute '{name}': {error}"))
+        })?;
+    }
+    Ok(())
+}
+
+struct JsonDocument<'a> {
+    root: Node<'a>,
+    schema: &'a Schema,
+}
+
+impl<'a> JsonDocument<'a> {
+    /// A name in RETURN or LOAD that is neither a path nor a field matches nothing, and neither does a malformed path.
+    fn matches(&self, identifier: &[u8]) -> Vec<Node<'a>> {
+        let is_path = identifier.starts_with(b"$")
+            || self.schema.fields.iter().any(|field| field.identifier == identifier);
+        let path = Path::parse(identifier).ok().filter(|_| is_path);
+        path.and_then(|path| path.values(self.root).ok()).unwrap_or_default()
+    }
+}
+
+impl Document for JsonDocument<'_> {
+    fn key_type(&self) -> KeyType {
+        KeyType::Json
+    }
+
+    fn visit(&self, identifier: &[u8], visit: &mut dyn FnMut(&[u8])) {
+        self.matches(identifier).into_iter().for_each(|node| visit(&node.text()));
+    }
+
+    fn visit_all(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        visit(b"$", &self.root.text());
+    }
+
+    fn numbers(&self, identifier: &[u8]) -> Option<Vec<f64>> {
+        match self.matches(identifier).as_slice() {
+            [only] => only.floats(),
+            _ => None,
+        }
+    }
+
+    fn field_deadline(&self, _: &[u8]) -> Option<Millis> {
+        None
     }
 }
 

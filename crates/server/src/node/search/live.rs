@@ -175,7 +175,8 @@ impl LiveIndex {
         let Some(mut view) = lock(node, slot, now) else { return Progress::Barred };
         let mut keys = Vec::new();
         let is_covered = |record: larder_store::RecordRef<'_>| self.schema.covers(record.key());
-        let next = view.scan_until(slot.get(), cursor, STEP_KEYS, is_covered, |key| keys.push(key.to_vec()));
+        let next = view
+            .scan_until(slot.get(), cursor, STEP_KEYS, is_covered, |key| keys.push(key.to_vec()));
         for key in keys {
             self.update(&key, view.record(&key), now);
         }

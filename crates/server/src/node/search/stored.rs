@@ -23,7 +23,9 @@ pub fn decode(node: &Node, bytes: &[u8]) -> Result<Vec<Definition>, String> {
     let all = Definition::decode_all(bytes).map_err(|error| error.to_string())?;
     for definition in all.iter().filter(|_| node.settings.in_cluster) {
         let name = shown(&definition.name);
-        warning(&format!("Skipped the search index '{name}' of a lone server. Create it in the cluster with FT.CREATE"));
+        warning(&format!(
+            "Skipped the search index '{name}' of a lone server. Create it in the cluster with FT.CREATE"
+        ));
     }
     Ok(all)
 }
@@ -31,7 +33,9 @@ pub fn decode(node: &Node, bytes: &[u8]) -> Result<Vec<Definition>, String> {
 /// Warns if the data that a module has saved in a snapshot are the definitions of Redis's or Valkey's indexes.
 pub fn note_skipped(module: &str) {
     if ["ft_index0", "Vk-Search"].contains(&module) {
-        warning("Search indexes in a snapshot of Redis or Valkey are not loaded. If there are any, create them again with FT.CREATE");
+        warning(
+            "Search indexes in a snapshot of Redis or Valkey are not loaded. If there are any, create them again with FT.CREATE",
+        );
     }
 }
 
@@ -96,7 +100,9 @@ pub fn commit(node: &Node, change: &Change) -> Result<(), CommandError> {
 pub fn replay(node: &Node, kind: IndexChange, args: Args<'_>) {
     let replayed = parse(kind, args).and_then(|change| {
         if node.settings.in_cluster {
-            return Err(CommandError::text("in a cluster, indexes are defined by the cluster's settings"));
+            return Err(CommandError::text(
+                "in a cluster, indexes are defined by the cluster's settings",
+            ));
         }
         if !change.is_done(&node.search.definitions()) {
             node.search.set_all(&node.keyspace, plan(node, &change)?);

@@ -1,0 +1,94 @@
+//! Definitions reach snapshots, the AOF and replicas, which then answer like their primary.
+
+use super::{CREATE, DEBUG, fill, info, nearest, ok, total};
+use crate::harness::{Client, Folder, Server, until};
+
+/// The names of the indexes, and what they answer by their names and aliases.
+fn answers(client: &mut Client) -> Vec<Vec<String>> {
+    let questions = [
+        "FT._LIST",
+        "FT.SEARCH alias @other:{x} SORTBY n DESC",
+        "FT.SEARCH j '@a:[2 2]'",
+        "DBSIZE",
+    ];
+    questions.map(|line| client.ask(line)).to_vec()
+}
+
+fn define(client: &mut Client) {
+    ok(client, "FT.CREATE gone PREFIX 1 gone: SCHEMA g TAG");
+    client.ask("HSET gone:1 g a");
+    ok(client, "FT.ALIASADD alias gone");
+    ok(client, "FT.ALIASUPDATE alias i");
+    ok(client, "FT.ALTER alias SCHEMA ADD other TAG");
+    ok(client, "FT.DROPINDEX gone DD");
+    for line in
+        ["MULTI", "JSON.SET j:1 $ '{\"a\":[1,2]}'", "FT.CREATE j ON JSON SCHEMA $.a AS a NUMERIC"]
+    {
+        client.ask(line);
+    }
+    assert_eq!(client.ask("EXEC"), ["OK", "OK"]);
+    let all = answers(client);
+    assert_eq!((all[0].join(" "), &*all[1][0], &*all[2][0]), ("i j".to_owned(), "200", "1"));
+}
+
+#[test]
+fn definitions_survive_a_restart() {
+    for (options, save) in [
+        ("--appendonly no", "SAVE"),
+        ("--appendonly yes --appendfsync always", "PING"),
+        ("--appendonly yes", "BGREWRITEAOF"),
+        ("--appendonly yes --aof-use-rdb-preamble no", "BGREWRITEAOF"),
+    ] {
+        let folder = Folder::new("search-restart");
+        let options: Vec<&str> = options.split(' ').collect();
+        let mut server = Server::in_folder(&folder, &options);
+        let client = &mut server.connect();
+        fill(client, 0..200, 0);
+        ok(client, CREATE);
+        define(client);
+        let before = answers(client);
+        client.ask(save);
+        until("the rewrite ends", || {
+            info(client, "aof_rewrite_in_progress") + info(client, "aof_rewrite_scheduled") == 0
+        });
+        server.kill().unwrap();
+        let server = Server::in_folder(&folder, &options);
+        assert_eq!(answers(&mut server.connect()), before, "{options:?}");
+    }
+}
+
+#[test]
+fn replicas_answer_like_their_primary() {
+    let folders = ["search-primary", "search-replica", "search-swapping"].map(Folder::new);
+    let primary = Server::in_folder(
+        &folders[0],
+        &[&DEBUG[..], &["--repl-diskless-sync-delay", "0"]].concat(),
+    );
+    let client = &mut primary.connect();
+    ok(client, "DEBUG SET-ACTIVE-EXPIRE 0");
+    fill(client, 0..200, 0);
+    ok(client, CREATE);
+    let replicas = [(1, "disabled"), (2, "swapdb")]
+        .map(|(at, load)| Server::in_folder(&folders[at], &["--repl-diskless-load", load]));
+    let mut readers = replicas.each_ref().map(Server::connect);
+    for reader in &mut readers {
+        ok(reader, "FT.CREATE i SCHEMA own TEXT");
+        ok(reader, &format!("REPLICAOF 127.0.0.1 {}", primary.port));
+    }
+    for reader in &mut readers {
+        until("the replica has the keys", || total(reader) == "200");
+    }
+    define(client);
+    assert_eq!(client.ask("PEXPIRE d:0 1"), ["1"]);
+    until("the key is due", || total(client) == "199");
+    assert_eq!(client.ask("WAIT 2 0"), ["2"]);
+    for reader in &mut readers {
+        assert_eq!(answers(reader), answers(client));
+        assert!(!nearest(reader, 3).contains(&"d:0".to_owned()));
+        assert!(reader.ask("FT.DROPINDEX i")[0].starts_with("READONLY"));
+    }
+    ok(client, "FLUSHALL");
+    for reader in &mut readers {
+        until("the indexes are gone", || reader.ask("FT._LIST").is_empty());
+    }
+}
