@@ -9,6 +9,8 @@ use libfuzzer_sys::fuzz_target;
 
 /// The id of the module type that builds with debug assertions contain, without its encoding version.
 const TEST_TYPE: u64 = 0xb5eb_2dfa_dca9_7800;
+/// The ids of the Bloom filters of Redis and of Valkey.
+const FILTERS: [u64; 2] = [0x3016_e5a2_89be_f804, 0x6e5a_2899_f96d_ac01];
 
 fuzz_target!(|bytes: &[u8]| {
     // The producers of a stream are read from behind its value, and from the journal.
@@ -26,6 +28,9 @@ fuzz_target!(|bytes: &[u8]| {
     let value = match value {
         [7, version @ 0..=3, fields @ ..] => {
             [&[7, 0x81], &(TEST_TYPE | u64::from(*version)).to_be_bytes()[..], fields].concat()
+        }
+        [7, which @ 16..=17, fields @ ..] => {
+            [&[7, 0x81], &FILTERS[usize::from(which - 16)].to_be_bytes()[..], fields].concat()
         }
         other => other.to_vec(),
     };

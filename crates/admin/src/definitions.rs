@@ -193,6 +193,7 @@ impl Pool {
             }
         }
         found.extend(without_settings(survey));
+        found.extend(crate::module_types::unreadable(survey));
         if may_run(&["SETTINGS", "CONFLICTS"]) {
             found.extend(self.conflicts(survey));
         }

@@ -35,15 +35,27 @@ pub(crate) enum SettingsState {
     Ignored,
 }
 
+/// How the line of a module begins.
+const MODULE: &str = "module:name=";
+
 /// The fields of INFO, by name.
 #[derive(Debug, Default, Clone)]
 pub struct Info(HashMap<String, String>);
 
 impl Info {
+    /// Whether the node announces a module.
+    pub(crate) fn has_module(&self, name: &str) -> bool {
+        self.0.contains_key(&format!("{MODULE}{name}"))
+    }
+
     /// Reads a reply. Lines that are not fields are skipped.
     #[must_use]
     pub fn parse(text: &str) -> Info {
-        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        // All modules' lines have the same name, so the module's own name is made part of it.
+        let fields = text.lines().filter_map(|line| match line.starts_with(MODULE) {
+            true => line.split_once(','),
+            false => line.split_once(':'),
+        });
         Info(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 

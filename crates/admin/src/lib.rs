@@ -14,6 +14,7 @@ mod discovery;
 mod info;
 pub mod keys;
 mod memory;
+mod module_types;
 pub mod operation;
 pub mod plan;
 mod pool;

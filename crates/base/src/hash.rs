@@ -108,6 +108,28 @@ impl State {
     }
 }
 
+/// MurmurHash64A, whose results every existing HyperLogLog and Bloom filter depends on.
+#[inline]
+pub fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
+    const M: u64 = 0xc6a4_a793_5bd1_e995;
+    let mix = |word: u64| {
+        let word = word.wrapping_mul(M);
+        (word ^ (word >> 47)).wrapping_mul(M)
+    };
+    let len = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+    let mut hash = seed ^ len.wrapping_mul(M);
+    let (words, rest) = bytes.as_chunks::<8>();
+    for word in words {
+        hash = (hash ^ mix(u64::from_le_bytes(*word))).wrapping_mul(M);
+    }
+    if !rest.is_empty() {
+        let tail = rest.iter().rev().fold(0u64, |tail, byte| tail << 8 | u64::from(*byte));
+        hash = (hash ^ tail).wrapping_mul(M);
+    }
+    hash = (hash ^ (hash >> 47)).wrapping_mul(M);
+    hash ^ (hash >> 47)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,6 +7,7 @@
 pub mod glob;
 pub mod hash;
 pub mod limits;
+pub mod modules;
 pub mod number;
 pub mod rng;
 pub mod slot;

@@ -90,30 +90,9 @@ pub const COMMANDS: &[Command] = &[
 
 // ---- hashing ----
 
-/// MurmurHash64A, whose results the registers of every existing HyperLogLog depend on.
-fn murmur(bytes: &[u8]) -> u64 {
-    const M: u64 = 0xc6a4_a793_5bd1_e995;
-    let mix = |word: u64| {
-        let word = word.wrapping_mul(M);
-        (word ^ (word >> 47)).wrapping_mul(M)
-    };
-    let len = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-    let mut hash = SEED ^ len.wrapping_mul(M);
-    let (words, rest) = bytes.as_chunks::<8>();
-    for word in words {
-        hash = (hash ^ mix(u64::from_le_bytes(*word))).wrapping_mul(M);
-    }
-    if !rest.is_empty() {
-        let tail = rest.iter().rev().fold(0u64, |tail, byte| tail << 8 | u64::from(*byte));
-        hash = (hash ^ tail).wrapping_mul(M);
-    }
-    hash = (hash ^ (hash >> 47)).wrapping_mul(M);
-    hash ^ (hash >> 47)
-}
-
 /// The register of an element, and the value that it would raise the register to.
 fn place(element: &[u8]) -> (usize, u8) {
-    let hash = murmur(element);
+    let hash = larder_base::hash::murmur64a(element, SEED);
     let index = usize::try_from(hash & ((1 << INDEX_BITS) - 1)).unwrap_or(0);
     // The bit set above the counted ones bounds the run of zeros.
     let rest = hash >> INDEX_BITS | 1 << COUNTED_BITS;

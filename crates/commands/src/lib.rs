@@ -7,6 +7,7 @@ pub mod algebra;
 pub mod args;
 pub mod bitfield;
 pub mod bitmap;
+pub mod bloom;
 pub mod cache;
 mod cache_entry;
 pub mod context;
@@ -54,6 +55,7 @@ pub fn families() -> impl Iterator<Item = &'static Command> {
     let families: &[&'static [Command]] = &[
         bitfield::COMMANDS,
         bitmap::COMMANDS,
+        bloom::COMMANDS,
         cache::COMMANDS,
         dump::COMMANDS,
         expire::COMMANDS,

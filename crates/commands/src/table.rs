@@ -26,6 +26,8 @@ pub enum Run {
 pub enum Group {
     /// bitmap
     Bitmap,
+    /// bf
+    Bloom,
     /// cluster
     Cluster,
     /// connection
@@ -63,6 +65,7 @@ impl Group {
     pub fn name(self) -> &'static str {
         match self {
             Group::Bitmap => "bitmap",
+            Group::Bloom => "bf",
             Group::Cluster => "cluster",
             Group::Connection => "connection",
             Group::Generic => "generic",
@@ -85,6 +88,7 @@ impl Group {
     pub fn category(self) -> Option<&'static str> {
         Some(match self {
             Group::Bitmap => "@bitmap",
+            Group::Bloom => "@bloom",
             Group::Connection => "@connection",
             Group::Generic => "@keyspace",
             Group::Geo => "@geo",

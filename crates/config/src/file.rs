@@ -353,6 +353,7 @@ impl RawConfig {
             }
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             let taken = match name.to_ascii_lowercase().as_str() {
+                "loadmodule" => lacking::module(&words).map(drop),
                 "rename-command" => take_rename(&mut config, &words),
                 // What it says is for whoever knows the commands: see `each_user`.
                 "user" if !words.is_empty() => Ok(()),
@@ -422,7 +423,12 @@ impl RawConfig {
         let retired =
             retired.map(|name| format!("The option '{name}' has no effect: Redis gave it up"));
         let unmatched = self.unmatched.iter();
+        let modules = self.lines.iter().filter_map(|line| match line.words.split_first()? {
+            (name, rest) if name.eq_ignore_ascii_case("loadmodule") => lacking::module(rest).ok(),
+            _ => None,
+        });
         retired
+            .chain(modules)
             .chain(unmatched.map(|pattern| format!("'include {pattern}' matches no file")))
             .collect()
     }

@@ -3,7 +3,6 @@
 
 /// Directives that are always refused.
 const DIRECTIVES: &[(&str, &str)] = &[
-    ("loadmodule", "Larder has no modules"),
     ("sentinel", "sentinel is not part of this version"),
     ("storage-provider", "all data is kept in memory: there is no flash storage"),
     ("scratch-file-path", "all data is kept in memory: there is no scratch file"),
@@ -22,10 +21,30 @@ const MODULE_PREFIXES: &[&str] = &["search-", "search.", "ts-", "bf-", "bf.", "c
 /// Why a line with this first word is refused, whatever follows.
 pub(crate) fn directive(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
-    if MODULE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
-        return Some("this is an option of a module, and Larder has no modules");
+    if MODULE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        && crate::options::find(&name).is_none()
+    {
+        return Some("this is an option of a module that Larder does not have");
     }
     DIRECTIVES.iter().find(|(known, _)| *known == name).map(|(_, reason)| *reason)
+}
+
+/// What the log says about a `loadmodule` line with these arguments, or why the line is refused.
+pub(crate) fn module(arguments: &[impl AsRef<str>]) -> Result<String, String> {
+    let [path, rest @ ..] = arguments else { return Err("wrong number of arguments".to_owned()) };
+    let path = path.as_ref();
+    match larder_base::modules::of_library(path) {
+        Ok(module) => Ok(format!(
+            "'loadmodule {path}' loads nothing: the {}* commands are built in{}",
+            module.prefix.to_ascii_uppercase(),
+            if rest.is_empty() { "" } else { ". The arguments of this line have no effect" }
+        )),
+        Err(Some(missing)) => Err(format!(
+            "Larder does not support {}. Remove this line if you do not use them",
+            missing.feature
+        )),
+        Err(None) => Err("Larder cannot load modules, and this one is not built in".to_owned()),
+    }
 }
 
 /// Why a value that another server knows was refused for the option of this name.

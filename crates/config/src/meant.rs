@@ -27,7 +27,7 @@ pub fn option(typed: &str) -> Option<&'static str> {
 /// Whether a line of a configuration may begin with this word.
 pub fn is_directive(word: &str) -> bool {
     /// Lines that are no options.
-    const OTHERS: [&str; 3] = ["include", "rename-command", "user"];
+    const OTHERS: [&str; 4] = ["include", "loadmodule", "rename-command", "user"];
     options::find(word).is_some()
         || lacking::directive(word).is_some()
         || OTHERS.iter().any(|known| known.eq_ignore_ascii_case(word))

@@ -44,7 +44,7 @@ pub fn page() -> String {
          256.\n\n\
          Lines that are no options: `include` (nested 16 deep; the path may hold patterns), \
          `rename-command NAME NEW` (an empty name takes the command away), \
-         `user NAME RULES` ([users](security.md)); `loadmodule`, the options of modules, `sentinel`, and KeyDB's `storage-provider`, `scratch-file-path`, `tls-allowlist`, \
+         `user NAME RULES` ([users](security.md)), and `loadmodule` for a [built-in module](compatibility.md#modules). Other modules, their options, `sentinel`, and KeyDB's `storage-provider`, `scratch-file-path`, `tls-allowlist`, \
          `tls-auditlog-blocklist` and `version-override` are refused. Values with control characters are refused, passwords apart. CONFIG SET cannot change options marked *at start*, \
          and those marked *protected* only if `enable-protected-configs` allows it.\n",
     );
@@ -90,6 +90,7 @@ pub fn takes(kind: Kind) -> String {
         Kind::Memory(low, high) => format!("memory, {low} to {high}"),
         Kind::MemoryOrPercent => "memory, or 0% to 100%".to_owned(),
         Kind::MemoryOrShare => "memory, or 1% to 100%".to_owned(),
+        Kind::Rate => "between 0 and 1".to_owned(),
         Kind::Text | Kind::Title => "text".to_owned(),
         Kind::Name(_) | Kind::Announced(Announced::Name) => "name".to_owned(),
         Kind::Announced(Announced::Address) => "address".to_owned(),

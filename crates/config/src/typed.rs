@@ -194,6 +194,14 @@ config! {
     zset_max_listpack_value: usize = "zset-max-listpack-value",
     /// Bytes.
     hll_sparse_max_bytes: usize = "hll-sparse-max-bytes",
+    /// The default error rate of Bloom filters.
+    bf_error_rate: f64 = "bf-error-rate",
+    /// Their default capacity.
+    bf_initial_size: u64 = "bf-initial-size",
+    /// Their default expansion.
+    bf_expansion_factor: u32 = "bf-expansion-factor",
+    /// Bytes of one filter.
+    bf_memory_limit: u64 = "bf.bloom-memory-usage-limit",
     /// Bytes of unread input of a client.
     client_query_buffer_limit: usize = "client-query-buffer-limit",
     /// Bytes of an argument and of a string.

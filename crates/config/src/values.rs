@@ -374,6 +374,7 @@ from_value! {
     LimitsByUser: Value::UserLimits(limits) => Some(limits.clone());
     KeyspaceEvents: Value::Events(events) => Some(*events);
     Vec<(u64, u64)>: Value::Save(points) => Some(points.clone());
+    f64: Value::Text(number) => number.parse().ok();
     Vec<f64>: Value::Percentiles(list) => Some(list.clone());
     [i64; 3]: Value::Oom(scores) => Some(*scores);
     Option<(String, u16)>: Value::ReplicaOf(primary) => Some(primary.clone());
@@ -414,6 +415,7 @@ pub(super) fn parse(kind: Kind, base: &Value, words: &[&str]) -> Result<Value, R
         | Kind::Memory(..)
         | Kind::MemoryOrPercent
         | Kind::MemoryOrShare
+        | Kind::Rate
         | Kind::Text
         | Kind::Name(_)
         | Kind::Announced(_)
@@ -449,6 +451,9 @@ fn parse_word(kind: Kind, word: &str) -> Result<Value, Reason> {
         Kind::KeyspaceEvents => KeyspaceEvents::parse(word)
             .map(Value::Events)
             .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into()),
+        Kind::Rate if !word.parse().is_ok_and(|rate: f64| rate > 0.0 && rate < 1.0) => {
+            Err("argument must be a number between 0 and 1, both excluded".into())
+        }
         Kind::Title if !title_is_valid(word) => {
             Err("template format is invalid or contains unknown variables".into())
         }

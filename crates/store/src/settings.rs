@@ -5,6 +5,7 @@ use larder_compression::Method;
 
 use crate::eviction::Eviction;
 use crate::value::Thresholds;
+use crate::value::module::bloom;
 
 /// How the 24 eviction bits of a record are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -56,6 +57,8 @@ pub struct Settings {
     pub text_max: usize,
     /// Bytes above which a sparse HyperLogLog becomes dense (`hll-sparse-max-bytes`).
     pub hll_sparse_max: usize,
+    /// The defaults and limits of Bloom filters.
+    pub bloom: bloom::Options,
     /// How strings are compressed; `None` = not at all.
     pub compression: Option<Compression>,
     /// How copies free what goes.
@@ -78,6 +81,7 @@ impl Default for Settings {
             lfu_decay_minutes: 1,
             text_max: 512 << 20,
             hll_sparse_max: 3000,
+            bloom: bloom::Options::default(),
             compression: None,
             lazily: Lazily { expired: true, evicted: true, aside: true },
             field_ttl_as_valkey: false,

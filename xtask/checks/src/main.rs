@@ -45,6 +45,8 @@ fn main() -> Result<()> {
         "key-prefixes" => check::key_prefixes::run(args),
         "import" => check::import::run(args),
         "manifests" => check::manifests::run(args),
+        "modules" => check::modules::run(args),
+        "bloom-cost" => measure::bloom::run(args),
         "monitoring" => check::monitoring::run(args),
         "object-store" => check::object_store::run(args),
         "operate" => check::operate::run(args),

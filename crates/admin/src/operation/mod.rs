@@ -13,6 +13,7 @@ mod lock;
 mod measure;
 mod membership;
 mod node_login;
+mod readers;
 mod repair;
 mod restart;
 mod restart_risks;

@@ -132,6 +132,14 @@ pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<Vec<String>,
             *all = all.union(slots);
         } else if let Step::Replicate { node, primary } = step {
             check_replication_login(session, *node, *primary)?;
+            let slots = draft.layout.node(*primary).map(|it| it.slots.clone());
+            super::readers::check(session, *node, &slots.unwrap_or_default())?;
+        }
+    }
+    for (to, slots) in &incoming {
+        let replicas = draft.layout.replicas_of(*to).map(|replica| replica.id);
+        for reader in replicas.chain([*to]) {
+            super::readers::check(session, reader, slots)?;
         }
     }
     let missing_right = super::node_login::check_moves(session, &incoming)?;

@@ -13,6 +13,7 @@ mod addresses;
 mod backup;
 mod backup_series;
 mod beside;
+mod bloom;
 mod cache_races;
 mod cache_waits;
 mod cli;

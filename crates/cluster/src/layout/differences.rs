@@ -30,6 +30,8 @@ pub enum Topic {
     Ignored,
     /// A node lacks the secret with which it would get the cluster's settings.
     NoSecret,
+    /// A node cannot read a value type that another node uses.
+    Unreadable,
 }
 
 /// Nodes that differ from the others in the same users, options or libraries.
@@ -55,6 +57,7 @@ impl Topic {
             Topic::Refused => "settings_refused",
             Topic::Ignored => "settings_ignored",
             Topic::NoSecret => "no_secret",
+            Topic::Unreadable => "types_unreadable",
         }
     }
 }
@@ -86,6 +89,9 @@ impl Difference {
             ),
             Topic::Ignored => format!(
                 "The cluster's settings are ignored on {nodes}. Restart without `stored-settings ignore`."
+            ),
+            Topic::Unreadable => format!(
+                "Other nodes use values that {nodes} cannot read{names}. Replication and slot moves to there fail. Upgrade Larder there, or load the module."
             ),
             Topic::NoSecret => format!(
                 "The cluster's secret is missing on {nodes}, so its settings are too. `larder cluster add` hands the secret over."

@@ -461,7 +461,8 @@ impl Link {
         if let Some((credentials, _)) = self.config.member.clone() {
             self.ask(Asked::Option, &["REPLCONF", "larder-member", &credentials]);
         }
-        self.ask(Asked::OwnKind, &["REPLCONF", "larder", "1", "capa", "region-rules-2"]);
+        let own = ["REPLCONF", "larder", "1", "capa", "region-rules-2", "capa", "module-types"];
+        self.ask(Asked::OwnKind, &own);
     }
 
     fn identified(&mut self, source: Source) {

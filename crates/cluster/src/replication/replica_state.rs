@@ -15,6 +15,8 @@ pub struct Capabilities {
     pub psync2: bool,
     /// It knows the second merge rules of regions.
     pub second_region_rules: bool,
+    /// It is a Larder that reads JSON documents and Bloom filters.
+    pub module_types: bool,
 }
 
 /// How far the link is.
@@ -195,6 +197,7 @@ impl ReplicaState {
             b"capa" if value.eq_ignore_ascii_case(b"eof") => self.capabilities.eof = true,
             b"capa" if value.eq_ignore_ascii_case(b"psync2") => self.capabilities.psync2 = true,
             b"capa" if value == b"region-rules-2" => self.capabilities.second_region_rules = true,
+            b"capa" if value == b"module-types" => self.capabilities.module_types = true,
             b"capa" => {}
             b"version" => {
                 self.version = version_number(value)
@@ -308,7 +311,7 @@ mod tests {
         assert_eq!(answer, Ok(Answer::Ok));
         assert_eq!(
             replica_state.capabilities,
-            Capabilities { eof: true, psync2: true, second_region_rules: false }
+            Capabilities { eof: true, psync2: true, ..Capabilities::default() }
         );
         assert_eq!(replica_state.port, 7000);
         assert_eq!(told(&["version", "8.1.240"]).0.version, 0x0008_01f0);

@@ -2,6 +2,7 @@
 //! CONFIG GET, SET, REWRITE, the loader and the reference page need. It must never know a running server.
 
 mod advanced;
+mod bloom;
 mod clients;
 mod cluster;
 mod forwarding;
@@ -37,6 +38,8 @@ pub enum Kind {
     MemoryOrPercent,
     /// Bytes, or a share in percent of what the machine or the control group has; 0 = no limit.
     MemoryOrShare,
+    /// A number between 0 and 1, both excluded.
+    Rate,
     /// Any text without control characters.
     Text,
     /// The name of a file or folder; what is said of a path.
@@ -205,6 +208,7 @@ impl Row {
             | Kind::Memory(..)
             | Kind::MemoryOrPercent
             | Kind::MemoryOrShare
+            | Kind::Rate
             | Kind::Text
             | Kind::Name(_)
             | Kind::Announced(_)
@@ -229,6 +233,7 @@ pub static THEMES: &[(&str, &[Row])] = &[
     ("Forwarding", forwarding::ROWS),
     ("memcached", memcached::ROWS),
     ("Regions", regions::ROWS),
+    ("Bloom filters", bloom::ROWS),
     ("Options of Redis 8", redis8::ROWS),
     ("Options of KeyDB", keydb::ROWS),
 ];
@@ -258,4 +263,4 @@ const INT: i64 = i32::MAX as i64;
 const LONG: u64 = i64::MAX as u64;
 const MEBI: u64 = 1 << 20;
 const NO_SCRIPTS: &str = "print, getfenv and setfenv are never there";
-const NO_MODULES: &str = "Larder has no modules";
+const NO_MODULES: &str = "Larder loads no modules";

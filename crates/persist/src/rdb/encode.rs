@@ -203,7 +203,14 @@ impl<W: Write> Output<W> {
             Field::Double(number) => {
                 self.length(tag::DOUBLE).and_then(|()| self.put(&number.to_le_bytes()))
             }
-            Field::String(bytes) => self.length(tag::STRING).and_then(|()| self.bytes(bytes)),
+            Field::String(bytes) | Field::Pieces(&[bytes]) => {
+                self.length(tag::STRING).and_then(|()| self.bytes(bytes))
+            }
+            Field::Pieces(pieces) => {
+                self.length(tag::STRING)?;
+                self.length(pieces.iter().map(|piece| piece.len() as u64).sum())?;
+                pieces.iter().try_for_each(|piece| self.put(piece))
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 
 use std::io::BufRead;
 
+use larder_base::modules;
 use larder_store::Value;
 use larder_store::value::module::{Fields, Invalid, ModuleId, TYPES};
 
@@ -59,7 +60,12 @@ pub(super) fn value<R: BufRead>(input: &mut Input<R>) -> Result<Value, Error> {
     let Some(row) = TYPES.iter().find(|row| row.name == name && row.versions.contains(&version))
     else {
         let is_known = TYPES.iter().any(|row| row.name == name);
-        let what = if is_known { "this encoding version of a module's value" } else { UNKNOWN };
+        let mut missing = modules::MISSING.iter().filter_map(|missing| missing.value);
+        let what = match missing.find(|(known, _)| *known == name) {
+            Some((_, what)) => what,
+            None if is_known => "this encoding version of a module's value",
+            None => UNKNOWN,
+        };
         return Err(Error { offset, reason: Reason::Unsupported(what) });
     };
     let mut fields = FieldReader { input, failure: None };
@@ -68,7 +74,10 @@ pub(super) fn value<R: BufRead>(input: &mut Input<R>) -> Result<Value, Error> {
     match (fields.failure, loaded) {
         (Some(error), _) => Err(error),
         (None, Err(Invalid(wrong))) => Err(Error { offset, reason: Reason::Invalid(wrong) }),
-        (None, Ok(module)) => Ok(Value::Module(module)),
+        (None, Ok(module)) => {
+            modules::note_use(row.name);
+            Ok(Value::Module(module))
+        }
     }
 }
 

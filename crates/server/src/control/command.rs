@@ -147,8 +147,11 @@ fn filtered(all: Vec<&'static Command>, args: Args<'_>) -> Result<Vec<String>, C
             return Err(CommandError::SYNTAX);
         }
         if args.is(3, "MODULE") {
-            // There are no modules.
-            return Ok(Vec::new());
+            let mut modules = larder_base::modules::PROVIDED.iter();
+            let module = modules.find(|module| args.is(4, module.name));
+            let names = all.iter().map(|command| command.name);
+            let own = names.filter(|name| module.is_some_and(|it| name.starts_with(it.prefix)));
+            return Ok(own.map(str::to_owned).collect());
         }
     }
     let wanted = args.at(4);

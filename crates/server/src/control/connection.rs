@@ -271,7 +271,7 @@ fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     text(&mut reply, "mode", mode);
     text(&mut reply, "role", if follows { "replica" } else { "master" });
     reply.bulk(b"modules");
-    reply.array(0);
+    super::modules::list(&mut reply);
     if !zone.is_empty() {
         text(&mut reply, "availability_zone", zone);
     }

@@ -1,7 +1,9 @@
-//! MODULE: what a server says of modules that has none. `redis-cli` and other tools ask.
+//! MODULE: the modules whose commands are built in. Clients look for them before they use JSON or Bloom filters.
 
+use larder_base::modules::PROVIDED;
 use larder_commands::rules::Rules;
 use larder_commands::{Command, Draft, Flags, Group};
+use larder_protocol::reply::Reply;
 
 use crate::dispatch::runner::ControlCommand;
 
@@ -13,12 +15,12 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         name: "module",
         arity: -2,
         complexity: "Depends on subcommand.",
-        summary: "Modules: there are none.",
+        summary: "The built-in modules.",
         subcommands: MODULE,
         ..MODULES.with(Rules::LOCAL)
     },
     |session, _| {
-        session.reply().array(0);
+        list(&mut session.reply());
         Ok(())
     },
 )];
@@ -35,3 +37,19 @@ const MODULE: &[Command] = &[
         ..MODULES.with(Rules::LOCAL)
     },
 ];
+
+/// Writes the list that MODULE LIST and HELLO share.
+pub(super) fn list(reply: &mut Reply<'_>) {
+    reply.array(PROVIDED.len());
+    for module in PROVIDED {
+        reply.map(4);
+        reply.bulk(b"name");
+        reply.bulk(module.name.as_bytes());
+        reply.bulk(b"ver");
+        reply.integer(module.version);
+        reply.bulk(b"path");
+        reply.bulk(b"");
+        reply.bulk(b"args");
+        reply.array(0);
+    }
+}

@@ -306,6 +306,12 @@ pub(super) fn is_web_request(args: Args<'_>) -> bool {
 }
 
 fn unknown_command(args: Args<'_>) -> CommandError {
+    let name = cut(args.at(0), limits::ERROR_ECHO_BYTES_MAX);
+    // Clients that probe for a module look for the words "unknown command".
+    if let Some(missing) = larder_base::modules::missing_command(name) {
+        let reason = format!("': Larder does not support {}", missing.feature);
+        return CommandError::quoting([b"ERR unknown command '", name, reason.as_bytes()].concat());
+    }
     let mut echoed = Vec::new();
     for arg in args.from(1) {
         if echoed.len() >= limits::ERROR_ECHO_BYTES_MAX {
@@ -314,7 +320,6 @@ fn unknown_command(args: Args<'_>) -> CommandError {
         let room = limits::ERROR_ECHO_BYTES_MAX - echoed.len();
         echoed.extend_from_slice(&[b"'", cut(arg, room), b"' "].concat());
     }
-    let name = cut(args.at(0), limits::ERROR_ECHO_BYTES_MAX);
     let parts = [b"ERR unknown command '", name, b"', with args beginning with: ", &echoed];
     CommandError::quoting(parts.concat())
 }

@@ -472,6 +472,10 @@ fn entry_of(
             loaded.lost_member_ttls += u64::from(name == b"keydb-subexpire-when");
             loaded.keep_note(name, value);
         }
+        // Redis and Valkey write these even if they have no index.
+        Item::ModuleAux(name) if matches!(name.as_str(), "ft_index0" | "Vk-Search") => warning(
+            "The definitions of search indexes in this file are skipped. If there were any, create them again with FT.CREATE",
+        ),
         Item::Sizes { keys, .. } => putting.expect(keys),
         Item::SlotImport { ranges, .. } if due != Due::Keep => {
             warning("Valkey was importing slots when it saved this: their keys are passed over");

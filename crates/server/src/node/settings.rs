@@ -42,6 +42,13 @@ pub(crate) fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
         lfu_decay_minutes: config.lfu_decay_time,
         text_max: config.proto_max_bulk_len.min(longest),
         hll_sparse_max: config.hll_sparse_max_bytes,
+        bloom: larder_store::value::module::bloom::Options {
+            error: config.bf_error_rate,
+            capacity: config.bf_initial_size,
+            expansion: config.bf_expansion_factor,
+            bytes_max: config.bf_memory_limit,
+            memory_max: config.maxmemory,
+        },
         compression: match config.value_compression {
             ValueCompression::No => None,
             ValueCompression::Zstd => Some(Method::Zstd),

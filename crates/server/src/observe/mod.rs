@@ -15,6 +15,7 @@ pub mod memcached;
 pub mod memory;
 pub mod metric;
 pub mod metrics;
+mod modules;
 mod no_loss;
 mod paused;
 pub mod persistence;

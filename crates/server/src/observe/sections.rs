@@ -3,8 +3,8 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    caching, definitions, forwarding, lists, memcached, memory, metrics, no_loss, persistence,
-    regions, replication, settings, sizing, turns, users,
+    caching, definitions, forwarding, lists, memcached, memory, metrics, modules, no_loss,
+    persistence, regions, replication, settings, sizing, turns, users,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -60,7 +60,7 @@ pub const SECTIONS: &[Section] = &[
         &[&replication::ROLE, &replication::REPLICAS, &replication::HISTORY],
     ),
     section("CPU", Shown::Usually, &[&metrics::CPU]),
-    section("Modules", Shown::Usually, &[]),
+    section("Modules", Shown::Usually, &[&modules::MODULES, &modules::USE]),
     section("Commandstats", Shown::WithAll, &[&lists::COMMANDS]),
     section("Errorstats", Shown::Usually, &[&lists::ERRORS]),
     section("Latencystats", Shown::WithAll, &[&lists::LATENCIES]),

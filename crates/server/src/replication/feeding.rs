@@ -23,7 +23,7 @@ use larder_protocol::request::{RequestLimits, RequestParser, Step};
 use super::gathering::{Piece, Recipe, Ticket};
 use super::host::ReplicationHost;
 use super::lag::Lag;
-use super::outlet::{FieldTtlWarning, Pushed};
+use super::outlet::{FieldTtlWarning, ModuleTypeWarning, Pushed};
 use super::primary::LinkState;
 use super::replicas::Replica;
 use crate::client::connection::Client;
@@ -136,6 +136,7 @@ struct ReplicaSender<'s> {
     /// When something could be sent last.
     moved: Instant,
     field_ttls: FieldTtlWarning,
+    module_types: ModuleTypeWarning,
     /// Set from the cut of a snapshot until the replica has loaded it.
     transfer: Option<Arc<Transfer>>,
 }
@@ -146,12 +147,14 @@ impl<'s> ReplicaSender<'s> {
             true => FieldTtlWarning::pending(),
             false => FieldTtlWarning::default(),
         };
+        let module_types = ModuleTypeWarning::of(&replica.replica_state.lock());
         ReplicaSender {
             server,
             replica,
             lag: Lag::default(),
             moved: Instant::now(),
             field_ttls,
+            module_types,
             transfer: None,
         }
     }
@@ -208,7 +211,11 @@ impl<'s> ReplicaSender<'s> {
         self.replica.note_heard(now());
         self.server.replication().refresh(&self.server.config());
         let reader = Arc::new(reader);
-        self.replica.outlet.open(Arc::clone(&reader), std::mem::take(&mut self.field_ttls));
+        self.replica.outlet.open(
+            Arc::clone(&reader),
+            std::mem::take(&mut self.field_ttls),
+            self.module_types,
+        );
         let ended = self.stream(&reader);
         self.replica.outlet.close();
         ended
@@ -263,6 +270,7 @@ impl<'s> ReplicaSender<'s> {
         }
         let waiting = sharing::wait(&**server, recipe, replica_state.is_larder);
         let Ticket { position, reader, pieces, transfer } = self.wait_for_copy(&waiting)?;
+        self.module_types.log_if_due(&self.replica.client.connection.stream);
         self.transfer = Some(transfer);
         reader.set_budgeted(true);
         if replica_state.snapshot_only {

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use larder_cluster::replication::Offset;
+use larder_base::modules;
+use larder_cluster::replication::{Offset, ReplicaState};
 use larder_net::{Stream, WriteOutcome};
 use memchr::memmem;
 use parking_lot::Mutex;
@@ -48,12 +49,18 @@ pub struct Outlet {
 struct Flow {
     reader: Arc<Reader>,
     field_ttls: FieldTtlWarning,
+    module_types: ModuleTypeWarning,
 }
 
 impl Outlet {
     /// Begins the stream at the reader's position.
-    pub fn open(&self, reader: Arc<Reader>, field_ttls: FieldTtlWarning) {
-        *self.flow.lock() = Some(Flow { reader, field_ttls });
+    pub fn open(
+        &self,
+        reader: Arc<Reader>,
+        field_ttls: FieldTtlWarning,
+        module_types: ModuleTypeWarning,
+    ) {
+        *self.flow.lock() = Some(Flow { reader, field_ttls, module_types });
     }
 
     /// Ends the stream, so that the journal keeps nothing for it.
@@ -101,6 +108,7 @@ impl Flow {
             let Ok(parts) = self.reader.read(journal, PORTION_BYTES) else {
                 return Pushed::OutOfReach;
             };
+            self.module_types.log_if_due(stream);
             for part in &parts {
                 let bytes = part.bytes().get(..PORTION_BYTES).unwrap_or(part.bytes());
                 let WriteOutcome::Bytes(count) = stream.write(bytes) else { return Pushed::Broken };
@@ -119,6 +127,33 @@ impl Flow {
             if self.reader.position() >= goal {
                 return Pushed::All;
             }
+        }
+    }
+}
+
+/// Warns once before JSON documents or Bloom filters go to a replica that may be unable to read them.
+#[derive(Clone, Copy, Default)]
+pub struct ModuleTypeWarning {
+    /// What is known about the replica. `None` if the warning is not needed, or has been logged.
+    doubt: Option<&'static str>,
+}
+
+impl ModuleTypeWarning {
+    /// The warning for this replica. Redis and Valkey do not tell their primary which modules they have.
+    pub fn of(replica: &ReplicaState) -> ModuleTypeWarning {
+        let doubt = match replica.is_larder {
+            _ if replica.capabilities.module_types || replica.snapshot_only => None,
+            true => Some("It runs Larder 0.1, which cannot read them: upgrade it"),
+            false => Some("Unless it has a module that reads them, it cannot stay in sync"),
+        };
+        ModuleTypeWarning { doubt }
+    }
+
+    /// Logs the warning if it is pending and this node has had such a value.
+    pub fn log_if_due(&mut self, stream: &Stream) {
+        if let Some(doubt) = self.doubt.take_if(|_| modules::used().next().is_some()) {
+            let types = modules::used().map(|it| it.plural).collect::<Vec<_>>().join(" and ");
+            warning(&format!("Replica {} may be sent {types}. {doubt}", stream.peer()));
         }
     }
 }

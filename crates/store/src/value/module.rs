@@ -4,6 +4,7 @@
 //! A type implements [`ModuleValue`] in a file of its own and has a row in [`TYPES`]. All other code sees only a [`Module`].
 //! This file knows the fields that a value is saved as, but not their bytes.
 
+pub mod bloom;
 #[cfg(any(test, debug_assertions))]
 pub mod test_type;
 
@@ -16,6 +17,8 @@ use super::{Kind, Typed, Value, ValueMut, ValueRef};
 
 /// All module types. A type that reads the values of several modules has a row for each name.
 pub const TYPES: &[ModuleType] = &[
+    ModuleType::of::<larder_bloom::Filter>(bloom::REDIS.name, 4..=4),
+    ModuleType::of::<larder_bloom::Filter>(bloom::VALKEY.name, 1..=1),
     #[cfg(any(test, debug_assertions))]
     ModuleType::of::<test_type::Pages>(test_type::NAME, 1..=2),
 ];
@@ -83,6 +86,8 @@ pub enum Field<'a> {
     Double(f64),
     /// Any bytes.
     String(&'a [u8]),
+    /// A [`Field::String`] that is too large to be joined in memory.
+    Pieces(&'a [&'a [u8]]),
 }
 
 /// The fields of a saved value, in their order. Each method fails if the next field is missing or of another kind.

@@ -20,6 +20,7 @@ pub mod installed;
 pub mod key_prefixes;
 pub mod manifests;
 pub mod memcached;
+pub mod modules;
 pub mod monitoring;
 pub mod object_store;
 pub mod operate;

@@ -1,5 +1,6 @@
 //! Measurements: speed, memory, pauses and hit ratios, beside other servers in the same run.
 
+pub mod bloom;
 pub mod compare;
 pub mod failover;
 pub mod forward_cost;

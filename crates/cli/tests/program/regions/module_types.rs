@@ -25,6 +25,7 @@ fn a_module_value_is_refused_on_a_shared_prefix() {
     let refusal = "values of module types cannot be merged between regions";
     for key in ["s:kept", "s:new"] {
         assert!(store(&mut client, key, 3).contains(refusal));
+        assert!(a.ask(&format!("BF.ADD {key} x")).contains("Bloom filters cannot be merged"));
         for line in [
             format!("RENAME local {key}"),
             format!("RENAMENX local {key}"),

@@ -4,6 +4,7 @@ mod careless;
 mod counters;
 mod expiring;
 pub mod memcached;
+mod module_types;
 mod probes;
 mod queues;
 mod values;
@@ -55,6 +56,8 @@ pub const CLIENTS: &[ClientRow] = &[
     client("memcached-port", one::<memcached::Items>),
     client("transactions", one::<values::Transactions>),
     client("documents", one::<values::Documents>),
+    client("json", one::<module_types::Json>),
+    client("bloom-filters", one::<module_types::Filter>),
     client("blocking-reads", || {
         let [producer, worker] = queues::pair();
         vec![Box::<values::Producer>::default(), Box::new(values::Consumer), producer, worker]

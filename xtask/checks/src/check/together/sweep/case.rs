@@ -66,6 +66,7 @@ pub const MISSING: Fixture = &[];
 /// The fixtures, each with the group of COMMAND DOCS that tries it first.
 pub const FIXTURES: &[(&str, Fixture)] = &[
     ("string", STRING),
+    ("bf", &["BF.ADD $K0 2"]),
     ("hash", &["HSET $K0 1 1 2 2"]),
     ("list", &["RPUSH $K0 1 2 3"]),
     ("set", &["SADD $K0 1 2"]),

@@ -186,6 +186,8 @@ fn value_of(name: &str, token: Option<&str>) -> Word {
         ("username", _) => "limited",
         ("password", _) => "$PASSWORD",
         ("pattern", _) => "*",
+        ("error_rate" | "error" | "ratio", _) => "0.01",
+        ("seed", _) => "0123456789abcdef0123456789abcdef",
         ("encoding", _) => "u8",
         ("type", _) => "string",
         ("token" | "fresh-until", _) => "12345678",

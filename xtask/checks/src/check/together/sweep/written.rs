@@ -30,6 +30,7 @@ const LINES: &[(&str, Check, &str)] = &[
     ("acl|setuser", Success, "ACL SETUSER other on ~other:* +get"),
     ("auth", Success, "AUTH default $PASSWORD"),
     ("backup.record", Success, "BACKUP.RECORD 0"),
+    ("bf.load", Answered, "BF.LOAD $K0 damaged"),
     ("bgrewriteaof", Answered, "BGREWRITEAOF"),
     ("bgsave", Answered, "BGSAVE ; BGSAVE SCHEDULE ; BGSAVE CANCEL"),
     ("client|caching", Exact, "CLIENT TRACKING ON OPTIN ; CLIENT CACHING YES ; GET $K0"),

@@ -1,0 +1,33 @@
+//! Refuses a plan that would send JSON documents or Bloom filters to a node that cannot read them. It must never change a node.
+
+use larder_base::modules::VALUE_TYPES;
+use larder_cluster::{NodeId, SlotSet};
+
+use super::failure::Failure;
+use super::session::Session;
+use crate::module_types::{find_key, may_hold, reads};
+use crate::restore::values::shown;
+
+/// Checks that `reader` can read all values in these slots. Their owners are scanned only for the types that it lacks.
+pub(super) fn check(session: &mut Session, reader: NodeId, slots: &SlotSet) -> Result<(), Failure> {
+    let survey = session.survey().clone();
+    let Some(abilities) = survey.info(reader) else { return Ok(()) };
+    for kind in VALUE_TYPES.iter().filter(|kind| !reads(abilities, kind)) {
+        for owner in survey.layout.owners().filter(|owner| owner.slots.intersects(slots)) {
+            let Some(info) = survey.info(owner.id).filter(|it| may_hold(it, kind)) else {
+                continue;
+            };
+            if let Some(key) =
+                find_key(session.pool.connection(&owner.address)?, info, kind, slots)?
+            {
+                let (name, values, key) = (survey.layout.name(reader), kind.plural, shown(&key));
+                let problem =
+                    format!("Node {name} cannot read {values}, and would get the key '{key}'.");
+                return Err(
+                    Failure::new(problem).advise("Upgrade Larder there, or load the module.")
+                );
+            }
+        }
+    }
+    Ok(())
+}
