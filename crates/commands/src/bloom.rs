@@ -8,7 +8,10 @@ mod creation;
 mod reports;
 mod rows;
 
+use larder_base::modules;
 use larder_bloom::{Filter, Refusal};
+use larder_protocol::reply::Reply;
+use larder_store::value::module::ModuleValue;
 use larder_store::{Deadline, EventClass, Typed};
 
 use crate::args::Args;
@@ -34,7 +37,7 @@ fn reserve(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
 
 /// Stores a filter under a key that is absent.
 fn store(ctx: &mut Context<'_>, key: &[u8], filter: Filter, event: &'static str) {
-    larder_base::modules::note_use(larder_store::value::module::ModuleValue::id(&filter).name);
+    modules::note_use(filter.id().name);
     ctx.keys.put(key, filter.wrap(), Deadline::None);
     ctx.keys.signal(key, EventClass::Generic, event);
 }
@@ -124,7 +127,7 @@ fn fill<'i>(
     filter: &mut Filter,
     items: &'i [&'i [u8]],
     limits: Limits,
-    reply: &mut larder_protocol::reply::Reply<'_>,
+    reply: &mut Reply<'_>,
 ) -> &'i [&'i [u8]] {
     let (mark, mut answered, mut refused) = (reply.defer(), 0, None);
     for item in items {

@@ -40,6 +40,8 @@ pub enum Group {
     Hash,
     /// hyperloglog
     HyperLogLog,
+    /// json
+    Json,
     /// list
     List,
     /// pubsub
@@ -72,6 +74,7 @@ impl Group {
             Group::Geo => "geo",
             Group::Hash => "hash",
             Group::HyperLogLog => "hyperloglog",
+            Group::Json => "json",
             Group::List => "list",
             Group::PubSub => "pubsub",
             Group::Scripting => "scripting",
@@ -94,6 +97,7 @@ impl Group {
             Group::Geo => "@geo",
             Group::Hash => "@hash",
             Group::HyperLogLog => "@hyperloglog",
+            Group::Json => "@json",
             Group::List => "@list",
             Group::PubSub => "@pubsub",
             Group::Cluster | Group::Server => return None,

@@ -229,7 +229,7 @@ fn getkeys(
 }
 
 /// The ACL categories in the order in which Redis names them.
-const CATEGORIES: [&str; 21] = [
+const CATEGORIES: [&str; 23] = [
     "@keyspace",
     "@read",
     "@write",
@@ -251,6 +251,8 @@ const CATEGORIES: [&str; 21] = [
     "@connection",
     "@transaction",
     "@scripting",
+    "@json",
+    "@bloom",
 ];
 
 /// The ten fields of COMMAND INFO.

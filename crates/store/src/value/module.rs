@@ -5,6 +5,7 @@
 //! This file knows the fields that a value is saved as, but not their bytes.
 
 pub mod bloom;
+pub mod json;
 #[cfg(any(test, debug_assertions))]
 pub mod test_type;
 
@@ -19,6 +20,7 @@ use super::{Kind, Typed, Value, ValueMut, ValueRef};
 pub const TYPES: &[ModuleType] = &[
     ModuleType::of::<larder_bloom::Filter>(bloom::REDIS.name, 4..=4),
     ModuleType::of::<larder_bloom::Filter>(bloom::VALKEY.name, 1..=1),
+    ModuleType::of::<json::Document>(json::NAME, json::ID.version..=json::CBOR_VERSION),
     #[cfg(any(test, debug_assertions))]
     ModuleType::of::<test_type::Pages>(test_type::NAME, 1..=2),
 ];
