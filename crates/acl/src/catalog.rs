@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 /// The categories, in the order of ACL CAT.
-pub const CATEGORIES: [&str; 23] = [
+pub const CATEGORIES: [&str; 24] = [
     "keyspace",
     "read",
     "write",
@@ -27,6 +27,7 @@ pub const CATEGORIES: [&str; 23] = [
     "transaction",
     "scripting",
     "json",
+    "bloom",
     "search",
 ];
 

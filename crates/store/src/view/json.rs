@@ -6,7 +6,7 @@ use larder_json::{Edits, Node};
 use super::writing::deadline_of_new;
 use super::{Deadline, INLINE_TEXT_MAX, Impact, Spot, View, WrongType};
 use crate::record::{Readable, Record};
-use crate::value::module::json::Document;
+use crate::value::module::json::{Document, NAME};
 use crate::value::{Typed, Value};
 
 impl View<'_> {
@@ -73,6 +73,7 @@ impl View<'_> {
 }
 
 fn json_record(key: &[u8], text: &[u8], when: Option<Millis>) -> Record {
+    larder_base::modules::note_use(NAME);
     if text.len() <= INLINE_TEXT_MAX {
         Record::json(key, text, when)
     } else {

@@ -30,15 +30,6 @@ pub fn decode(node: &Node, bytes: &[u8]) -> Result<Vec<Definition>, String> {
     Ok(all)
 }
 
-/// Warns if the data that a module has saved in a snapshot are the definitions of Redis's or Valkey's indexes.
-pub fn note_skipped(module: &str) {
-    if ["ft_index0", "Vk-Search"].contains(&module) {
-        warning(
-            "Search indexes in a snapshot of Redis or Valkey are not loaded. If there are any, create them again with FT.CREATE",
-        );
-    }
-}
-
 /// Takes over the definitions of a snapshot, or none after a flush.
 pub fn load(node: &Node, definitions: &[Definition]) {
     if !node.settings.in_cluster {
