@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 /// The categories, in the order of ACL CAT.
-pub const CATEGORIES: [&str; 22] = [
+pub const CATEGORIES: [&str; 24] = [
     "keyspace",
     "read",
     "write",
@@ -27,6 +27,8 @@ pub const CATEGORIES: [&str; 22] = [
     "transaction",
     "scripting",
     "json",
+    "bloom",
+    "search",
 ];
 
 /// The position of a category in [`CATEGORIES`], found in any case and without its `@`.

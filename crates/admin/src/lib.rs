@@ -16,6 +16,7 @@ pub mod indexes;
 mod info;
 pub mod keys;
 mod memory;
+mod module_types;
 pub mod operation;
 pub mod plan;
 mod pool;

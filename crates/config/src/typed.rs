@@ -194,6 +194,14 @@ config! {
     zset_max_listpack_value: usize = "zset-max-listpack-value",
     /// Bytes.
     hll_sparse_max_bytes: usize = "hll-sparse-max-bytes",
+    /// The default error rate of Bloom filters.
+    bf_error_rate: f64 = "bf-error-rate",
+    /// Their default capacity.
+    bf_initial_size: u64 = "bf-initial-size",
+    /// Their default expansion.
+    bf_expansion_factor: u32 = "bf-expansion-factor",
+    /// Bytes of one filter.
+    bf_memory_limit: u64 = "bf.bloom-memory-usage-limit",
     /// Bytes of unread input of a client.
     client_query_buffer_limit: usize = "client-query-buffer-limit",
     /// Bytes of an argument and of a string.
@@ -240,6 +248,7 @@ config! {
     busy_reply_threshold: i64 = "busy-reply-threshold",
     /// Milliseconds that it may run at all.
     script_time_limit: u64 = "script-time-limit",
+    /// Milliseconds that a search may take by default; 0 = no limit.
     search_timeout: u64 = "search-timeout",
     /// Bytes that it may take beyond what its data needs; 0 = no limit of its own.
     script_memory_limit: usize = "script-memory-limit",

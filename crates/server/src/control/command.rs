@@ -147,8 +147,11 @@ fn filtered(all: Vec<&'static Command>, args: Args<'_>) -> Result<Vec<String>, C
             return Err(CommandError::SYNTAX);
         }
         if args.is(3, "MODULE") {
-            // There are no modules.
-            return Ok(Vec::new());
+            let mut modules = larder_base::modules::PROVIDED.iter();
+            let module = modules.find(|module| args.is(4, module.name));
+            let names = all.iter().map(|command| command.name);
+            let own = names.filter(|name| module.is_some_and(|it| name.starts_with(it.prefix)));
+            return Ok(own.map(str::to_owned).collect());
         }
     }
     let wanted = args.at(4);
@@ -226,7 +229,7 @@ fn getkeys(
 }
 
 /// The ACL categories in the order in which Redis names them.
-const CATEGORIES: [&str; 22] = [
+const CATEGORIES: [&str; 24] = [
     "@keyspace",
     "@read",
     "@write",
@@ -249,6 +252,8 @@ const CATEGORIES: [&str; 22] = [
     "@transaction",
     "@scripting",
     "@json",
+    "@bloom",
+    "@search",
 ];
 
 /// The ten fields of COMMAND INFO.
