@@ -132,6 +132,11 @@ impl Schema {
         }
     }
 
+    /// Whether another schema differs at most in its wording, such as the order of options.
+    pub fn means_the_same(&self, other: &Schema) -> bool {
+        *self == Schema { words: self.words.clone(), ..other.clone() }
+    }
+
     /// The field that queries call by this name, and its position.
     pub fn field(&self, name: &[u8]) -> Option<(usize, &Field)> {
         self.fields.iter().enumerate().find(|(_, field)| field.name == name)

@@ -1,14 +1,17 @@
 //! The FT commands. `node::search` holds the indexes, and the crate `search` parses and answers.
 
+mod cluster;
 pub mod definitions;
+pub mod parts;
 pub mod queries;
 
-use larder_commands::rules::{IndexChange, Replay, Rules};
+use larder_commands::rules::{Forwarding, IndexChange, Replay, Route, Rules, SearchForm};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
-use larder_search::{Kind, write_info, write_name};
+use larder_search::{Definition, Kind, Summary, write_info, write_name};
 
 use self::definitions::{run, run_unless_done};
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::node::search::LiveIndex;
 
 const SEARCH: Draft = Command { since: "0.2.0", ..Command::control(Group::Search) };
 const READ: Draft = Command { flags: Flags::READONLY.or(Flags::MODULE), ..SEARCH };
@@ -18,6 +21,17 @@ const ADDITION: Draft = Command { flags: CHANGE.flags.or(Flags::DENYOOM), ..SEAR
 const fn changes(kind: IndexChange) -> Rules {
     Rules::PRIMARY.replay(Replay::Index(kind))
 }
+
+const fn drops(kind: IndexChange) -> Rules {
+    changes(kind).forwarding(Forwarding::Search(SearchForm::Drop))
+}
+
+const fn on_all_slots(form: SearchForm) -> Rules {
+    Rules::at(Route::EverySlot).forwarding(Forwarding::Search(form))
+}
+
+/// The reply of FT.INFO for a missing index. Clients match this text.
+pub const UNKNOWN_INDEX: CommandError = CommandError::text("Unknown index name");
 
 const QUERY_COST: &str =
     "O(N) where N is the number of keys that match. KNN in a graph takes about O(log N).";
@@ -46,7 +60,7 @@ const DROP_INDEX: Command = Command {
     complexity: DROP_COST,
     summary: "Removes a search index, and with DD also its keys.",
     usage: "index [DD]",
-    ..CHANGE.with(changes(IndexChange::DropIndex))
+    ..CHANGE.with(drops(IndexChange::DropIndex))
 };
 const DROP: Command = Command {
     name: "ft.drop",
@@ -54,7 +68,7 @@ const DROP: Command = Command {
     complexity: DROP_COST,
     summary: "Removes a search index, and without KEEPDOCS also its keys.",
     usage: "index [KEEPDOCS]",
-    ..CHANGE.with(changes(IndexChange::Drop))
+    ..CHANGE.with(drops(IndexChange::Drop))
 };
 const ADD_ALIAS: Command = Command {
     name: "ft.aliasadd",
@@ -87,7 +101,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: QUERY_COST,
             summary: "Finds the keys that match a query.",
             usage: "index query [NOCONTENT] [VERBATIM] [WITHSCORES] [WITHSORTKEYS] [RETURN count field [field ...]] [SORTBY field [ASC | DESC]] [LIMIT offset count] [TIMEOUT milliseconds] [PARAMS count name value [name value ...]] [DIALECT dialect]",
-            ..READ.with(Rules::PRIMARY)
+            ..READ.with(on_all_slots(SearchForm::Search))
         },
         |call, args| queries::answer(call, Kind::Search, args),
     ),
@@ -98,7 +112,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: QUERY_COST,
             summary: "Groups, filters and sorts the keys that match a query.",
             usage: "index query [VERBATIM] [LOAD count field [field ...]] [step [step ...]] [TIMEOUT milliseconds] [PARAMS count name value [name value ...]] [DIALECT dialect]",
-            ..READ.with(Rules::PRIMARY)
+            ..READ.with(on_all_slots(SearchForm::Aggregate))
         },
         |call, args| queries::answer(call, Kind::Aggregate, args),
     ),
@@ -108,7 +122,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             arity: 2,
             summary: "Describes a search index.",
             usage: "index",
-            ..READ.with(Rules::PRIMARY)
+            ..READ.with(on_all_slots(SearchForm::Info))
         },
         info,
     ),
@@ -121,6 +135,21 @@ pub const COMMANDS: &[ControlCommand] = &[
         },
         list,
     ),
+    ControlCommand::new(
+        Command {
+            name: "ft._definitions",
+            complexity: "O(N) where N is the size of all definitions.",
+            summary: "Returns the stored form of all search indexes, for backups and imports.",
+            ..READ.with(Rules::PRIMARY)
+        },
+        |call, _| {
+            let encoded = Definition::encode_all(&call.runner.server.search.definitions());
+            call.reply().bulk(&encoded);
+            Ok(())
+        },
+    ),
+    parts::READING,
+    parts::PURGING,
     ControlCommand::exclusive(CREATE, run),
     ControlCommand::exclusive(ALTER, run),
     ControlCommand::exclusive(DROP_INDEX, run),
@@ -145,14 +174,22 @@ pub const COMMANDS: &[ControlCommand] = &[
 ];
 
 fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let server = call.runner.server;
-    let index = server.search.find(args.at(1)).ok_or(CommandError::text("Unknown index name"))?;
-    let mut summary = index.summary();
-    let rights = queries::KeyRights::of(call, Kind::Search, args.at(1));
-    // The reason may quote a value.
-    summary.last_failure.take_if(|(key, _)| !rights.allow(key));
+    if !cluster::has_all_keys(call, args)? {
+        return Ok(());
+    }
+    let index = call.runner.server.search.find(args.at(1)).ok_or(UNKNOWN_INDEX)?;
+    let summary = visible_summary(call, &index, args.at(1));
     write_info(&index.name, &index.schema, &summary, &mut call.reply());
     Ok(())
+}
+
+/// The figures of an index that the client has called `name`.
+fn visible_summary(call: &Call<'_, '_, '_>, index: &LiveIndex, name: &[u8]) -> Summary {
+    let mut summary = index.summary();
+    let rights = queries::KeyRights::of(call, Kind::Search, name);
+    // The reason may quote a value.
+    summary.last_failure.take_if(|(key, _)| !rights.allow(key));
+    summary
 }
 
 fn list(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {

@@ -38,12 +38,18 @@ pub fn plan(
     let index = turn.server.search.find(args.at(1));
     let mut query = |kind| {
         let index = index.clone().ok_or_else(|| queries::no_such_index(args.at(1)))?;
-        let query = larder_search::Request::parse(kind, &index.schema, args.from(2)).map_err(fault)?;
+        let query =
+            larder_search::Request::parse(kind, &index.schema, args.from(2)).map_err(fault)?;
         if let Some(limit) = query.timeout_ms.filter(|limit| *limit > 0) {
             let limit = i64::try_from(limit).unwrap_or(i64::MAX);
             *deadline = turn.now.saturating_add(limit).min(*deadline);
         }
-        Ok::<_, CommandError>((index, PART, Task::Query(kind), merge_results(query, planner.version)))
+        Ok::<_, CommandError>((
+            index,
+            PART,
+            Task::Query(kind),
+            merge_results(query, planner.version),
+        ))
     };
     let (index, command, task, ending) = match form {
         SearchForm::Search => query(Kind::Search)?,
@@ -56,7 +62,8 @@ pub fn plan(
             let Replay::Index(kind) = request.row.rules.replay else {
                 unreachable!("the row says which change it is")
             };
-            let deletes = matches!(stored::parse(kind, args)?, Change::Drop { deletes_keys: true, .. });
+            let deletes =
+                matches!(stored::parse(kind, args)?, Change::Drop { deletes_keys: true, .. });
             let Some(index) = index.filter(|_| deletes) else { return planner.request(request) };
             let words = [args.at(0), args.at(1), b"KEEPDOCS"];
             let last = planner.request(&Request::new(request.row, Args::new(&words)))?;

@@ -13,7 +13,10 @@ use crate::server::held_settings::Request;
 ///
 /// # Errors
 /// The request cannot wait for other nodes.
-pub(super) fn has_all_keys(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<bool, CommandError> {
+pub(super) fn has_all_keys(
+    call: &mut Call<'_, '_, '_>,
+    args: Args<'_>,
+) -> Result<bool, CommandError> {
     let cluster = &call.runner.server.cluster;
     if !cluster.is_on() || cluster.are_all_open() && cluster.is_before_deadline(call.runner.now) {
         return Ok(true);
@@ -26,7 +29,11 @@ pub(super) fn has_all_keys(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Resul
 }
 
 /// Refuses a change that a cluster cannot make.
-pub(super) fn check(call: &Call<'_, '_, '_>, args: Args<'_>, change: &Change) -> Result<(), CommandError> {
+pub(super) fn check(
+    call: &Call<'_, '_, '_>,
+    args: Args<'_>,
+    change: &Change,
+) -> Result<(), CommandError> {
     if call.in_exec {
         return Err(not_nested(args, "changes all nodes of the cluster"));
     }
@@ -39,7 +46,11 @@ pub(super) fn check(call: &Call<'_, '_, '_>, args: Args<'_>, change: &Change) ->
 }
 
 /// Hands a change to the settings, whose thread replies.
-pub(super) fn commit(call: &mut Call<'_, '_, '_>, args: Args<'_>, change: &Change) -> Result<(), CommandError> {
+pub(super) fn commit(
+    call: &mut Call<'_, '_, '_>,
+    args: Args<'_>,
+    change: &Change,
+) -> Result<(), CommandError> {
     settings::hand_over(call, args, Request::Index(Box::new(change.clone())))
 }
 

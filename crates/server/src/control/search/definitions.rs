@@ -9,6 +9,7 @@ use larder_commands::{Args, CommandError, Flags};
 use larder_engine::restrictions::Restriction;
 use larder_search::{Change, shown};
 
+use super::cluster;
 use super::queries::TURN;
 use crate::control::transactions::{self, Part};
 use crate::dispatch::outcome::Retry;
@@ -26,7 +27,7 @@ const DELETED_TOGETHER: usize = 64;
 
 /// The function of the commands that clients send.
 pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    change(call, &parse(call, args)?)
+    change(call, args, &parse(call, args)?)
 }
 
 /// The function of the commands that a primary sends.
@@ -39,7 +40,7 @@ pub(super) fn run_unless_done(
         call.reply().ok();
         return Ok(());
     }
-    change(call, &wanted)
+    change(call, args, &wanted)
 }
 
 fn parse(call: &Call<'_, '_, '_>, args: Args<'_>) -> Result<Change, CommandError> {
@@ -50,19 +51,26 @@ fn parse(call: &Call<'_, '_, '_>, args: Args<'_>) -> Result<Change, CommandError
 }
 
 /// Makes a client's change, and replies.
-fn change(call: &mut Call<'_, '_, '_>, change: &Change) -> Result<(), CommandError> {
+fn change(
+    call: &mut Call<'_, '_, '_>,
+    args: Args<'_>,
+    change: &Change,
+) -> Result<(), CommandError> {
     let server = call.runner.server;
     if matches!(change, Change::Create(_)) && call.session.db != INDEXED {
         return Err(CommandError::text("Cannot create index on db != 0"));
     }
     if server.settings.in_cluster {
-        return Err(CommandError::text("ERR Search indexes are not available in a cluster"));
+        cluster::check(call, args, change)?;
     }
     if let Change::Drop { name, deletes_keys: true } = change
         && let Some(index) = server.search.find(name)
-        && !delete_keys(call, &index)?
+        && !(cluster::has_all_keys(call, args)? && delete_keys(call, &index)?)
     {
         return Ok(());
+    }
+    if server.settings.in_cluster {
+        return cluster::commit(call, args, change);
     }
     if let Some(transaction) = &mut call.transaction {
         transaction.make_way(Flags::WRITE, INDEXED, true);

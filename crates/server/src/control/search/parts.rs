@@ -86,13 +86,17 @@ pub fn split_summary(result: &[u8]) -> (&[u8], &[u8]) {
 fn answer(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     if call.session.via != Via::Link {
-        return Err(CommandError::text("ERR Only the nodes of a cluster send each other this command"));
+        return Err(CommandError::text(
+            "ERR Only the nodes of a cluster send each other this command",
+        ));
     }
     let is_exclusive = call.others.is_some();
     let is_task = |task: &Task| task.word() == args.at(3) && (*task == Task::Purge) == is_exclusive;
-    let (Some(step), Some(asked), Some(task)) =
-        (Step::parse(args.at(1)), SlotSet::from_bitmap(args.at(2)), Task::ALL.into_iter().find(is_task))
-    else {
+    let (Some(step), Some(asked), Some(task)) = (
+        Step::parse(args.at(1)),
+        SlotSet::from_bitmap(args.at(2)),
+        Task::ALL.into_iter().find(is_task),
+    ) else {
         return Err(CommandError::SYNTAX);
     };
     // Work in several turns is judged before each, and starts over if its slots have changed.
@@ -106,7 +110,9 @@ fn answer(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
         Ok(Coverage::Slots(slots)) => compute(call, task, args, &slots).and_then(|result| {
             result.map_or(Ok(()), |result| reply(call, &Answer::Covers(slots, &result)))
         }),
-        Ok(Coverage::Migrating(slots, to, count)) => reply(call, &Answer::Migrating(slots, to, &stamp(count))),
+        Ok(Coverage::Migrating(slots, to, count)) => {
+            reply(call, &Answer::Migrating(slots, to, &stamp(count)))
+        }
         Ok(Coverage::Stamp(count)) => reply(call, &Answer::Stamp(&stamp(count))),
         Ok(Coverage::Outdated) => reply(call, &Answer::Outdated),
         Err(rejection) => Err(codec::error_of(rejection, &call.session.remote)),
@@ -137,7 +143,13 @@ fn compute(
         }
         Task::Summary => {
             let summary = visible_summary(call, &*index()?, args.at(6));
-            Some([format!("{:RUN_ID_BYTES$.RUN_ID_BYTES$}", server.run_id).into_bytes(), summary.encode()].concat())
+            Some(
+                [
+                    format!("{:RUN_ID_BYTES$.RUN_ID_BYTES$}", server.run_id).into_bytes(),
+                    summary.encode(),
+                ]
+                .concat(),
+            )
         }
         Task::Purge => delete_keys(call, &index()?)?.then(Vec::new),
     })

@@ -55,13 +55,17 @@ pub(super) fn answer(
     kind: Kind,
     args: Args<'_>,
 ) -> Result<(), CommandError> {
-    match run_local(call, kind, args.from(1), None)? {
+    if !super::cluster::has_all_keys(call, args)? {
+        return Ok(());
+    }
+    match run_local(call, kind, args.at(1), args.from(1), None)? {
         Some((request, partial)) => request.reply(vec![partial], &mut call.reply()).map_err(fault),
         None => Ok(()),
     }
 }
 
-/// Runs a query on the keys of some slots, or of all. `words` are the index's name, the query and the options.
+/// Runs a query on the keys of some slots, or of all. `words` are the client's name for the index, which may be an
+/// alias of `name`, the query and the options.
 ///
 /// Returns `None` if the query has not finished. The request is then dispatched again, and must call this again.
 ///
@@ -70,15 +74,14 @@ pub(super) fn answer(
 pub fn run_local(
     call: &mut Call<'_, '_, '_>,
     kind: Kind,
+    name: &[u8],
     words: &[&[u8]],
     slots: Option<&SlotSet>,
 ) -> Result<Option<(Arc<Request>, Partial)>, CommandError> {
     let (server, words) = (call.runner.server, Args::new(words));
     let paused = call.session.running.take_unfinished::<Paused>();
     let paused = paused.filter(|it| it.words == words.all() && it.slots.as_ref() == slots);
-    let index = server.search.find(words.at(0));
-    let index =
-        index.ok_or_else(|| CommandError::new(format!("{}: no such index", shown(words.at(0)))))?;
+    let index = server.search.find(name).ok_or_else(|| no_such_index(words.at(0)))?;
     let (earlier, kept_words) = paused.map(|it| (it.query, it.words)).unzip();
     let mut query = match earlier {
         Some(query) if Arc::ptr_eq(&query.index, &index) => query,
@@ -119,6 +122,11 @@ pub fn run_local(
             return Ok(None);
         }
     }
+}
+
+/// The reply of a query for a missing index. Clients match this text.
+pub fn no_such_index(name: &[u8]) -> CommandError {
+    CommandError::new(format!("{}: no such index", shown(name)))
 }
 
 impl Query {
