@@ -271,7 +271,7 @@ impl Data {
                 keys += 1;
                 volatile += usize::from(record.deadline().is_some());
                 assert!(record.memory_usage() >= key.len());
-                record.with_plain(check_collection);
+                record.with_plain(check_collection).unwrap();
             });
             drop(view);
             assert_eq!(keys, self.keyspace.len(db), "keys of {db:?}");
@@ -283,7 +283,7 @@ impl Data {
         let databases = (0..DATABASES).map(|db| {
             let mut digest = Digest::default();
             let mut view = self.keyspace.view_all(&self.settings, DbIndex(db), self.now);
-            view.for_each_key(|_, record| record.with_plain(|it| digest.add_record(it, self.now)));
+            view.for_each_key(|_, record| record.with_plain(|it| digest.add_record(it, self.now)).unwrap());
             digest.to_hex()
         });
         databases.collect()

@@ -114,6 +114,12 @@ impl CommandError {
     }
 }
 
+impl From<larder_store::Unreadable> for CommandError {
+    fn from(reason: larder_store::Unreadable) -> CommandError {
+        CommandError::new(format!("IOERR {reason}"))
+    }
+}
+
 impl From<WrongType> for CommandError {
     fn from(_: WrongType) -> CommandError {
         CommandError::WRONG_TYPE

@@ -25,7 +25,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         summary: "Lets a key expire after some seconds.",
         usage: "key seconds [NX | XX | GT | LT]",
-        ..Command::data(Group::Generic, expire, Rules::DATE)
+        ..Command::data(Group::Generic, expire, Rules::DATE.without_values())
     },
     Command {
         name: "expireat",
@@ -35,7 +35,7 @@ pub const COMMANDS: &[Command] = &[
         since: "1.2.0",
         summary: "Lets a key expire at a moment given in Unix seconds.",
         usage: "key unix-time-seconds [NX | XX | GT | LT]",
-        ..Command::data(Group::Generic, expireat, Rules::DATE)
+        ..Command::data(Group::Generic, expireat, Rules::DATE.without_values())
     },
     Command {
         name: "expiretime",
@@ -45,7 +45,7 @@ pub const COMMANDS: &[Command] = &[
         since: "7.0.0",
         summary: "Answers when a key expires, in Unix seconds.",
         usage: "key",
-        ..Command::data(Group::Generic, expiretime, Rules::READ)
+        ..Command::data(Group::Generic, expiretime, Rules::READ.without_values())
     },
     Command {
         name: "persist",
@@ -55,7 +55,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.2.0",
         summary: "Takes a key's time to expire away.",
         usage: "key",
-        ..Command::data(Group::Generic, persist, Rules::DATE)
+        ..Command::data(Group::Generic, persist, Rules::DATE.without_values())
     },
     Command {
         name: "pexpire",
@@ -65,7 +65,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Lets a key expire after some milliseconds.",
         usage: "key milliseconds [NX | XX | GT | LT]",
-        ..Command::data(Group::Generic, pexpire, Rules::DATE)
+        ..Command::data(Group::Generic, pexpire, Rules::DATE.without_values())
     },
     Command {
         name: "pexpireat",
@@ -75,7 +75,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Lets a key expire at a moment given in Unix milliseconds.",
         usage: "key unix-time-milliseconds [NX | XX | GT | LT]",
-        ..Command::data(Group::Generic, pexpireat, Rules::DATE)
+        ..Command::data(Group::Generic, pexpireat, Rules::DATE.without_values())
     },
     Command {
         name: "pexpiretime",
@@ -85,7 +85,7 @@ pub const COMMANDS: &[Command] = &[
         since: "7.0.0",
         summary: "Answers when a key expires, in Unix milliseconds.",
         usage: "key",
-        ..Command::data(Group::Generic, pexpiretime, Rules::READ)
+        ..Command::data(Group::Generic, pexpiretime, Rules::READ.without_values())
     },
     Command {
         name: "pttl",
@@ -96,7 +96,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Answers how many milliseconds a key has to live.",
         usage: "key",
         tips: &["nondeterministic_output"],
-        ..Command::data(Group::Generic, pttl, Rules::READ)
+        ..Command::data(Group::Generic, pttl, Rules::READ.without_values())
     },
     Command {
         name: "ttl",
@@ -106,7 +106,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Answers how many seconds a key has to live.",
         usage: "key",
         tips: &["nondeterministic_output"],
-        ..Command::data(Group::Generic, ttl, Rules::READ)
+        ..Command::data(Group::Generic, ttl, Rules::READ.without_values())
     },
 ];
 

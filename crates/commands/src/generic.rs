@@ -50,7 +50,11 @@ pub const COMMANDS: &[Command] = &[
         summary: "Deletes keys and answers how many there were.",
         usage: "key [key ...]",
         tips: SUM,
-        ..Command::data(Group::Generic, del, Rules::DELETE.route(Route::Split(Merge::Sum)))
+        ..Command::data(
+            Group::Generic,
+            del,
+            Rules::DELETE.route(Route::Split(Merge::Sum)).without_values(),
+        )
     },
     Command {
         name: "exists",
@@ -61,7 +65,11 @@ pub const COMMANDS: &[Command] = &[
         summary: "Counts which of the named keys exist, repeated names repeatedly.",
         usage: "key [key ...]",
         tips: SUM,
-        ..Command::data(Group::Generic, exists, Rules::READ.route(Route::Split(Merge::Sum)))
+        ..Command::data(
+            Group::Generic,
+            exists,
+            Rules::READ.route(Route::Split(Merge::Sum)).without_values(),
+        )
     },
     Command {
         name: "keys",
@@ -148,7 +156,11 @@ pub const COMMANDS: &[Command] = &[
         summary: "Marks keys as used just now and answers how many of them exist.",
         usage: "key [key ...]",
         tips: SUM,
-        ..Command::data(Group::Generic, touch, Rules::READ.route(Route::Split(Merge::Sum)))
+        ..Command::data(
+            Group::Generic,
+            touch,
+            Rules::READ.route(Route::Split(Merge::Sum)).without_values(),
+        )
     },
     Command {
         name: "type",
@@ -157,7 +169,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RO")],
         summary: "Answers the type of the value at a key.",
         usage: "key",
-        ..Command::data(Group::Generic, kind, Rules::READ)
+        ..Command::data(Group::Generic, kind, Rules::READ.without_values())
     },
     Command {
         name: "unlink",
@@ -169,7 +181,11 @@ pub const COMMANDS: &[Command] = &[
         summary: "Deletes keys without waiting until their memory is free.",
         usage: "key [key ...]",
         tips: SUM,
-        ..Command::data(Group::Generic, del, Rules::DELETE.route(Route::Split(Merge::Sum)))
+        ..Command::data(
+            Group::Generic,
+            del,
+            Rules::DELETE.route(Route::Split(Merge::Sum)).without_values(),
+        )
     },
 ];
 
@@ -194,7 +210,7 @@ const OBJECT: &[Command] = &[
         summary: "Answers the logarithmic counter of a key's uses.",
         usage: "key",
         tips: UNSTEADY,
-        ..Command::data(Group::Generic, object_freq, Rules::READ)
+        ..Command::data(Group::Generic, object_freq, Rules::READ.without_values())
     },
     Command {
         name: "help",
@@ -213,7 +229,7 @@ const OBJECT: &[Command] = &[
         summary: "Answers the seconds since a key was used last.",
         usage: "key",
         tips: UNSTEADY,
-        ..Command::data(Group::Generic, object_idletime, Rules::READ)
+        ..Command::data(Group::Generic, object_idletime, Rules::READ.without_values())
     },
     Command {
         name: "refcount",

@@ -338,7 +338,7 @@ proptest! {
                 let mut found = 0;
                 let mut view = harness.keyspace.view_all(&harness.settings, db, Millis(i64::MIN));
                 view.for_each_key(|_, record| {
-                    let expiring = record.with_plain(|it| it.get::<Hash>().map(Hash::volatile_len));
+                    let expiring = record.with_plain(|it| it.get::<Hash>().map(Hash::volatile_len)).unwrap();
                     found += usize::from(expiring.is_some_and(|fields| fields > 0));
                 });
                 prop_assert_eq!(harness.keyspace.expiring_hashes(db), found);

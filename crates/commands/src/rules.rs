@@ -20,6 +20,8 @@ pub struct Rules {
     pub invalidates: Invalidates,
     /// Whether a request does nothing to a key that is absent, and leaves no tombstone for the other regions either.
     pub ignores_absent: fn(Args<'_>) -> bool,
+    /// Whether a request may look at the values of its keys. The storage tier fetches cold ones first.
+    pub uses_values: fn(Args<'_>) -> bool,
     /// What a request uses besides its keys. Rights are checked for it, and the cluster routes by it.
     pub touches: Touches,
     /// What the reply waits for at the commit gate.
@@ -64,6 +66,7 @@ impl Rules {
             shared: Shared::NoWrite,
             invalidates: Invalidates::IfRemoved,
             ignores_absent: |_| false,
+            uses_values: |_| true,
             touches: Touches::Keys,
             commit: Commit::ByFlags,
             replay: Replay::Handler,
@@ -91,6 +94,13 @@ impl Rules {
 
     setters!(route: Route, forwarding: Forwarding, invalidates: Invalidates, ignores_absent: fn(Args<'_>) -> bool);
     setters!(touches: Touches, commit: Commit, replay: Replay, secrets: Secrets, undo: Undo);
+    setters!(uses_values: fn(Args<'_>) -> bool);
+
+    /// The same rules for a command that needs no more of its keys than their types and expiry times.
+    #[must_use]
+    pub const fn without_values(self) -> Rules {
+        self.uses_values(|_| false)
+    }
 
     /// The same rules for a command that never acts on an absent key.
     #[must_use]

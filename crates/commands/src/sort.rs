@@ -306,6 +306,8 @@ fn sort_by(
             rows.push(look_up(ctx, pattern, element));
         }
     }
+    // The keys of patterns are not declared, so their values were not fetched before.
+    ctx.keys.take_unreadable().map_or(Ok(()), Err)?;
     match options.store {
         Some(target) => {
             store(ctx, target, &rows);

@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 use crate::codec::Codec;
 use crate::{CLASSES, Method, class_of};
 
-/// Names the codec of a compressed value. It is never 0, which callers may use for values that are not compressed.
+/// Names the codec of a compressed value. It is never 0 or 255, which callers may use for their own purposes.
 pub type Code = u8;
 
 /// The codecs without a dictionary have the codes before this one.
@@ -122,7 +122,7 @@ pub(crate) fn with_current<R>(
 
 /// Values of a class get this codec from now on. False if all codes are taken.
 pub(crate) fn install(class: usize, codec: Codec) -> bool {
-    for code in FIRST_TRAINED..=Code::MAX {
+    for code in FIRST_TRAINED..Code::MAX {
         if let Some(mut place) = entry_of(code).codec.try_write().filter(|place| place.is_none()) {
             CURRENT[codec.method() as usize][class].store(code, Release);
             *place = Some(codec);

@@ -5,7 +5,6 @@
 const DIRECTIVES: &[(&str, &str)] = &[
     ("loadmodule", "Larder has no modules"),
     ("sentinel", "sentinel is not part of this version"),
-    ("storage-provider", "all data is kept in memory: there is no flash storage"),
     ("scratch-file-path", "all data is kept in memory: there is no scratch file"),
     (
         "tls-allowlist",

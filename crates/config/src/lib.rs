@@ -11,6 +11,7 @@ pub mod reference;
 pub mod rewrite;
 pub mod seeds;
 pub mod split;
+pub mod storage;
 pub mod text;
 mod typed;
 pub mod user_limits;

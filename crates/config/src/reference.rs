@@ -44,7 +44,7 @@ pub fn page() -> String {
          256.\n\n\
          Lines that are no options: `include` (nested 16 deep; the path may hold patterns), \
          `rename-command NAME NEW` (an empty name takes the command away), \
-         `user NAME RULES` ([users](security.md)); `loadmodule`, the options of modules, `sentinel`, and KeyDB's `storage-provider`, `scratch-file-path`, `tls-allowlist`, \
+         `user NAME RULES` ([users](security.md)); `loadmodule`, the options of modules, `sentinel`, and KeyDB's `scratch-file-path`, `tls-allowlist`, \
          `tls-auditlog-blocklist` and `version-override` are refused. Values with control characters are refused, passwords apart. CONFIG SET cannot change options marked *at start*, \
          and those marked *protected* only if `enable-protected-configs` allows it.\n",
     );
@@ -108,5 +108,6 @@ pub fn takes(kind: Kind) -> String {
         Kind::KeyspaceEvents => "letters of `Ag$lshzxeKEtmdn`".to_owned(),
         Kind::Percentiles => "numbers, 0 to 100".to_owned(),
         Kind::ReplicaOf => "host and port, or `no one`".to_owned(),
+        Kind::StorageProvider => "`flash PATH`, or `none`".to_owned(),
     }
 }

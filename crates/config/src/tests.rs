@@ -100,7 +100,7 @@ fn options_of_other_servers_load_or_say_what_is_missing() {
     for (line, reason) in [
         ("active-replica yes", "larder geo create"),
         ("multi-master yes", "larder geo create"),
-        ("storage-provider flash /data", "no flash storage"),
+        ("storage-provider test /data", "flash PATH"),
         ("tls-allowlist a.example b.example", "tls-auth-clients-user"),
         ("aof-load-corrupt-tail-max-size 4096", "never dropped"),
         ("slowlog-entry-max-argc 64", "32 arguments"),

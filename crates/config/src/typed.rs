@@ -140,6 +140,12 @@ config! {
     value_compression: ValueCompression = "value-compression",
     /// Shorter ones are not.
     value_compression_min_size: usize = "value-compression-min-size",
+    /// Where cold values are kept.
+    storage_provider: crate::storage::StorageProvider = "storage-provider",
+    /// The most that their files may take; 0 = what the file system has.
+    maxstorage: u64 = "maxstorage",
+    /// Every value goes to disk at once, for tests.
+    storage_spill_all: bool = "storage-spill-all",
     /// Whether data is moved to give memory back.
     activedefrag: bool = "activedefrag",
     /// Waste below which nothing is moved.

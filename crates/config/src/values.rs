@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::options::{Announced, Kind};
+use crate::storage::StorageProvider;
 use crate::user_limits::LimitsByUser;
 use crate::{machine, seeds};
 
@@ -341,6 +342,7 @@ pub(super) enum Value {
     Events(KeyspaceEvents),
     Percentiles(Vec<f64>),
     ReplicaOf(Option<(String, u16)>),
+    Storage(StorageProvider),
 }
 
 /// From a value to the type of a field.
@@ -377,6 +379,7 @@ from_value! {
     Vec<f64>: Value::Percentiles(list) => Some(list.clone());
     [i64; 3]: Value::Oom(scores) => Some(*scores);
     Option<(String, u16)>: Value::ReplicaOf(primary) => Some(primary.clone());
+    StorageProvider: Value::Storage(provider) => Some(provider.clone());
 }
 impl FromValue for u64 {
     fn from_value(value: &Value) -> Option<u64> {
@@ -408,6 +411,7 @@ pub(super) fn parse(kind: Kind, base: &Value, words: &[&str]) -> Result<Value, R
         Kind::OomScores => parse_oom_scores(words),
         Kind::Percentiles => parse_percentiles(words),
         Kind::ReplicaOf => parse_replica_of(words),
+        Kind::StorageProvider => StorageProvider::parse(words).map(Value::Storage),
         Kind::Bool
         | Kind::Integer(..)
         | Kind::Octal(..)
@@ -737,6 +741,7 @@ impl Value {
             Value::Oom(scores) => join(scores.iter().map(i64::to_string)),
             Value::Events(events) => events.render(),
             Value::Percentiles(list) => join(list.iter().map(f64::to_string)),
+            Value::Storage(provider) => provider.render(str::to_owned),
             Value::ReplicaOf(None) => String::new(),
             Value::ReplicaOf(Some((host, port))) => format!("{host} {port}"),
         }
@@ -764,6 +769,7 @@ impl Value {
             }
             Value::UserLimits(limits) => limits.lines(),
             Value::Events(events) => vec![super::split::quote(&events.render())],
+            Value::Storage(provider) => vec![provider.render(super::split::quote)],
             Value::ReplicaOf(None) => vec!["no one".to_owned()],
             other => {
                 let text = other.show();

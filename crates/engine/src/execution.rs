@@ -163,7 +163,10 @@ impl<'e, 'a> Execution<'e, 'a> {
         ready: &mut Vec<Ready>,
     ) -> Result<Outcome, CommandError> {
         let start = self.context.reply.len();
-        let outcome = self.run_handler(request);
+        let outcome = match self.engine.restrictions.has(Restriction::Tiered) {
+            true => self.run_with_values(request),
+            false => self.run_handler(request),
+        };
         let Context { keys, reply, may_block, .. } = &mut self.context;
         match &outcome {
             Err(fault) => {
@@ -183,7 +186,20 @@ impl<'e, 'a> Execution<'e, 'a> {
         outcome
     }
 
-    #[inline]
+    /// Brings the cold values of the request's keys into memory first, so that a handler never begins without them.
+    #[inline(never)]
+    fn run_with_values(&mut self, request: &Request<'_>) -> Result<Outcome, CommandError> {
+        let engine = self.engine;
+        let lent = self.context.keys.lend(request.keys_with_values(engine).map(|key| key.name))?;
+        let outcome = self.run_handler(request);
+        // A merge may change values outside the handler.
+        if !request.is_merged(engine) {
+            self.context.keys.give_back(lent);
+        }
+        outcome
+    }
+
+    #[inline(always)]
     fn run_handler(&mut self, request: &Request<'_>) -> Result<Outcome, CommandError> {
         let Execution { engine, context, origin, unit, .. } = self;
         let command = request.entry.command;
@@ -222,7 +238,7 @@ impl<'e, 'a> Execution<'e, 'a> {
             engine.own_deadlines.note(&mut context.keys, request);
         }
         if context.keys.take_strayed() {
-            return Err(strayed(engine, request));
+            return Err(strayed(engine, request, &mut context.keys));
         }
         outcome
     }
@@ -283,7 +299,10 @@ fn misplaced(request: &Request<'_>) -> CommandError {
 }
 
 #[cold]
-fn strayed(engine: &Engine, request: &Request<'_>) -> CommandError {
+fn strayed(engine: &Engine, request: &Request<'_>, keys: &mut View<'_>) -> CommandError {
+    if let Some(reason) = keys.take_unreadable() {
+        return reason.into();
+    }
     let name = request.entry.command.name;
     engine.host.warn(&format!(
         "The command '{name}' touched a key that it does not declare; it was refused. This is a fault of Larder."

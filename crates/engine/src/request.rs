@@ -6,7 +6,9 @@ use larder_store::Keyspace;
 use larder_store::keyspace::Located;
 use smallvec::SmallVec;
 
+use crate::Engine;
 use crate::registry::Entry;
+use crate::restrictions::Restriction;
 
 /// A key of a request.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +48,26 @@ impl<'b> Request<'b> {
             return Request { entry, args, keys };
         }
         Request { entry, args, keys: find_keys(keyspace, entry, args) }
+    }
+
+    /// Whether the command may look at the values of its keys.
+    #[inline]
+    pub fn uses_values(&self) -> bool {
+        (self.entry.command.row(self.args).rules.uses_values)(self.args)
+    }
+
+    /// The keys whose values must be in memory while it runs.
+    #[inline]
+    pub fn keys_with_values(&self, engine: &Engine) -> impl Iterator<Item = &Key<'b>> {
+        let (is_used, is_merged) = (self.uses_values(), self.is_merged(engine));
+        let travels = move |key: &Key<'_>| engine.regions.settings.mode_of(key.name).is_some();
+        self.keys.iter().filter(move |key| is_used || (is_merged && travels(key)))
+    }
+
+    /// Whether it is a write in a region, which looks at the values of the keys that travel, whatever the command does.
+    #[inline]
+    pub fn is_merged(&self, engine: &Engine) -> bool {
+        engine.restrictions.has(Restriction::Region) && self.entry.command.flags.has(Flags::WRITE)
     }
 }
 

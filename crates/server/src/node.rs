@@ -19,6 +19,7 @@ pub mod settings;
 pub mod slot_wait;
 pub mod slow_scripts;
 pub mod spread;
+pub mod tier;
 pub mod worker_messages;
 
 use std::ops::Deref;
@@ -108,8 +109,8 @@ pub struct Node {
     pub maxmemory: AtomicUsize,
     /// How many are connected.
     pub connected: ConnectionCounts,
-    /// The next client's number.
-    pub next_client: AtomicU64,
+    /// The storage tier for cold values.
+    pub tier: tier::Tier,
     /// What DEBUG turns off for tests.
     pub switches: Switches,
     /// The server is to end.
@@ -169,7 +170,7 @@ impl Node {
             memory,
             maxmemory: AtomicUsize::new(0),
             connected: ConnectionCounts::default(),
-            next_client: AtomicU64::new(1),
+            tier: tier::Tier::default(),
             switches: Switches::default(),
             stopping: AtomicBool::new(false),
         }
@@ -215,6 +216,8 @@ impl Node {
         stats: &mut Stats,
         rng: &mut Rng,
     ) {
+        // A waiter holds the values of its keys, but SWAPDB may have brought others.
+        let _excused = tier::allow_waiting();
         self.engine.serve_ready(ready, now().max(since), stats, rng);
     }
 
@@ -385,6 +388,15 @@ pub struct ConnectionCounts {
     pub handed_over: HandedOverList,
     /// The open ones beyond `maxclients`.
     pub reserve: Arc<Reserve>,
+    /// The number of the last client.
+    last_id: AtomicU64,
+}
+
+impl ConnectionCounts {
+    /// The number of a new client.
+    pub fn next_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
 }
 
 /// What the engine reaches of the server.

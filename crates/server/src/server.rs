@@ -4,6 +4,7 @@
 pub mod acl_file;
 pub mod admission;
 pub mod client_limits;
+pub mod damaged_values;
 pub mod delayed_flush;
 pub mod eviction;
 pub mod held_settings;
@@ -242,6 +243,7 @@ impl Server {
             self.spread.set(self.workers.len());
         }
         self.set_config(config);
+        self.configure_tier(&self.config());
         self.configure_budget(&self.config());
         let differs = self.replication.state().differs;
         self.cluster.configure(&self.config(), differs);

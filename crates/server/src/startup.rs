@@ -108,6 +108,7 @@ fn run(
     }
     save::start(&(Arc::clone(&server) as _))
         .map_err(|error| format!("No thread to save: {error}"))?;
+    crate::node::tier::start(&server)?;
     // The first figure is `used_memory_startup`, which must not include data.
     server.note_memory();
     start_chores(&server).map_err(|error| format!("No thread to tend the memory: {error}"))?;
@@ -152,6 +153,9 @@ fn run(
         return Err("The cluster bus panicked".to_owned());
     }
     cluster::no_loss::note_orderly_end(&*server);
+    if let Some(Err(error)) = server.tier.get().map(|tier| tier.folder.clear()) {
+        warning(&format!("The files of the storage tier were not deleted: {error}"));
+    }
     drop(pid_file);
     notice("Larder is now ready to exit, bye bye...");
     server.listeners.close();
@@ -308,6 +312,7 @@ fn keep_running(
         }
         lifecycle::tick(&**server);
         crate::server::delayed_flush::tick(server);
+        crate::server::damaged_values::tick(server);
         if let Some(memcached) = &mut memcached {
             memcached.tick(server);
         }

@@ -13,6 +13,7 @@ mod gating;
 pub mod limits;
 mod memcached;
 mod over_rate;
+mod parking;
 pub mod placement;
 mod reading;
 mod reporting;
@@ -236,6 +237,7 @@ impl Worker {
         let server = Arc::clone(&self.server);
         let Some(handle) = server.workers.get(self.number) else { return Ok(()) };
         let mut events = Vec::new();
+        let _worker = crate::node::tier::forbid_waiting();
         let mut next_tick = Instant::now() + self.period();
         while !server.is_stopping() {
             let wake = self.sweeper.again.map_or(next_tick, |again| again.min(next_tick));
@@ -498,6 +500,7 @@ impl Worker {
             }
             WorkerMessage::Rerouted(token) => self.reroute(state, token),
             WorkerMessage::Interrupted(token) => self.forwarder.touch(token),
+            WorkerMessage::Fetched(token) => self.on_fetched(state, token),
             WorkerMessage::Trunk(client) => self.adopt_trunk(state, client),
             WorkerMessage::Moved(token) => self.take_over(state, token),
             WorkerMessage::Attended(client) => {

@@ -163,7 +163,7 @@ impl Rules {
             return None;
         }
         self.outcome.worked_on += 1;
-        record.with_plain(|plain| {
+        record.with_resident(|plain| {
             let text = plain.inline_text();
             let compressed = || record.compressed(text, method, encoded.heat);
             // What does not shrink any more becomes an ordinary record, and frees its old dictionary.
@@ -179,7 +179,7 @@ impl Rules {
     fn sample(&mut self, record: RecordRef<'_>, len: usize) {
         let Some(one_in) = self.plan.samples_one_in else { return };
         if self.outcome.samples.wants(len) && self.rng.below(one_in) == 0 {
-            record.with_plain(|plain| self.outcome.samples.add(plain.inline_text()));
+            record.with_resident(|plain| self.outcome.samples.add(plain.inline_text()));
         }
     }
 }

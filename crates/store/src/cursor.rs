@@ -48,6 +48,11 @@ impl Cursor {
         true
     }
 
+    /// The physical database of the next step.
+    pub fn database(&self) -> usize {
+        self.db
+    }
+
     fn go_to(&mut self, slot: usize) {
         match u16::try_from(slot).ok().filter(|_| slot < Slot::COUNT) {
             Some(slot) => self.slot = slot,

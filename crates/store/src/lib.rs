@@ -2,6 +2,7 @@
 //! protocol, no file and no clock; time and randomness come in as arguments.
 
 mod adoption;
+pub mod cold;
 pub mod compression;
 mod cursor;
 pub mod defragment;
@@ -19,6 +20,7 @@ pub mod trash;
 pub mod value;
 pub mod view;
 
+pub use cold::Unreadable;
 pub use keyspace::{DbIndex, Interest, Keyspace};
 pub use note::Note;
 pub use record::{Payload, Readable, Record, RecordMut, RecordRef};

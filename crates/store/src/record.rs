@@ -8,6 +8,7 @@
 pub(crate) mod encoded;
 mod head;
 mod readable;
+pub(crate) mod stub;
 mod word;
 
 use std::marker::PhantomData;
@@ -17,7 +18,6 @@ use larder_base::time::Millis;
 
 use crate::note::Note;
 use crate::value::{Kind, Text, Value, ValueMut, ValueRef};
-use encoded::Encoded;
 use head::{
     EVICTION_SHIFT, FORM_BOXED, FORM_ENCODED, FORM_INT, FORM_MASK, FORM_TEXT, HAS_DEADLINE,
     HAS_NOTE, LANES, LANES_SHIFT, LENGTHS_OFFSET, Parts, RAW, VALUE_OFFSET, WIDE, kind,
@@ -322,6 +322,7 @@ impl<'a> RecordRef<'a> {
         if let Some(encoded) = self.encoded() {
             encoded.retain();
         }
+        copy.as_ref().retain_stub();
         copy
     }
 }
@@ -626,7 +627,10 @@ impl Drop for Record {
             if meta & FORM_MASK == FORM_BOXED {
                 drop(word::read(self.raw.word(), kind(meta)));
             } else if meta & FORM_MASK == FORM_ENCODED {
-                Encoded::of(self.raw.payload_bytes()).release();
+                match self.as_ref().encoded() {
+                    Some(encoded) => encoded.release(),
+                    None => self.as_ref().release_stub(),
+                }
             }
             self.raw.free();
         }

@@ -12,6 +12,7 @@
 //! Two snapshots may run at a time, each in a *lane* with a bit of its own in every record.
 //! It knows no file and no format: the caller writes down what [`Snapshot::step`] shows.
 
+mod cold;
 mod weight;
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -22,8 +23,10 @@ use larder_base::slot::Slot;
 use larder_base::time::Millis;
 use parking_lot::Mutex;
 
+use self::cold::{ColdValues, Wants};
 use self::weight::{Total, bytes_at_once, is_long, shared_content};
 pub(crate) use self::weight::{Weight, cost_of};
+use crate::cold::Unreadable;
 use crate::flushed::Flushed;
 use crate::keyspace::{DbIndex, Keyspace, Located, SlotData};
 use crate::lock::{BriefGuard, mark_as_step};
@@ -330,6 +333,8 @@ pub enum Item<'a> {
     Member(Readable<'a>, Option<f64>),
     /// The collection is complete.
     End,
+    /// A cold value is not available, so the snapshot is incomplete.
+    Unreadable(Unreadable),
 }
 
 /// What is known of a big collection before its members.
@@ -371,6 +376,7 @@ pub struct Snapshot {
     seen: usize,
     /// Taken out of a slot, to be shown before all else.
     showing: Option<Showing>,
+    cold: ColdValues,
     /// Where the walk is in what was flushed first: table, bucket.
     in_flushed: (usize, usize),
     done: bool,
@@ -411,6 +417,7 @@ impl Keyspace {
             keys_at_cut,
             seen: 0,
             showing: None,
+            cold: ColdValues::default(),
             in_flushed: (0, 0),
             done: false,
             disturbs: false,
@@ -441,12 +448,12 @@ impl Snapshot {
         self.disturbs
     }
 
-    /// Shows about `budget` records or members, fewer if they are long, each as it was at the cut, some under the lock of a
-    /// slot: be quick. Returns false when all were shown; the lane is free then.
-    pub fn step(
+    /// As [`Snapshot::step`], but leaves out the cold values that are not wanted, and so spares their reads.
+    pub fn step_where(
         &mut self,
         keyspace: &Keyspace,
         budget: usize,
+        wants: Wants<'_>,
         visit: &mut dyn FnMut(Item<'_>),
     ) -> bool {
         if self.done {
@@ -455,8 +462,11 @@ impl Snapshot {
         self.disturbs = false;
         if self.current.is_none() {
             // What was put aside goes first, so that it never gathers.
-            if self.show_aside(keyspace, visit) {
+            if !self.cold.is_full() && self.show_aside(keyspace, visit) {
                 return true;
+            }
+            if self.cold.is_full() || self.cold.is_showing() {
+                return self.show_cold(budget, wants, visit);
             }
             self.current = self.waiting.pop();
             if let Some(big) = &self.current {
@@ -475,6 +485,9 @@ impl Snapshot {
         // What was flushed goes before the rest, since its memory is to be free again.
         if self.walk_flushed(keyspace, budget, visit) || self.walk(keyspace, budget, visit) {
             return true;
+        }
+        if !self.cold.is_empty() {
+            return self.show_cold(budget, wants, visit);
         }
         // Writers may have been busy to the last moment: only an end that finds nothing is the end.
         let snapshots = keyspace.snapshots();
@@ -496,7 +509,7 @@ impl Snapshot {
         self.in_flushed = (0, 0);
         let flushed = keyspace.snapshots().flushed.lock().get_mut(self.lane).map(std::mem::take);
         drop(flushed);
-        self.step(keyspace, 4096, &mut |_| {})
+        self.step_where(keyspace, 4096, &|_, _| false, &mut |_| {})
     }
 
     fn busy_slot(&self, keyspace: &Keyspace) -> Option<(DbIndex, u16)> {
@@ -580,13 +593,17 @@ impl Snapshot {
         let logical = self.logical(physical);
         let (lane, snapshots) = (self.lane, keyspace.snapshots());
         let bit = 1u8 << lane;
-        let (seen, begun) = (&mut self.seen, &mut self.waiting);
+        let (seen, begun, cold) = (&mut self.seen, &mut self.waiting, &mut self.cold.gathered);
         table.walk(bucket, budget, |mut record| {
             if (record.as_ref().lanes() ^ saved) & bit == 0 {
                 return 1;
             }
             let at = |record: &RecordMut<'_>| keyspace.locate(record.as_ref().key());
             let cost = match (bytes_at_once(&mut record), aside.as_deref_mut()) {
+                _ if record.as_ref().is_cold() => {
+                    cold.push((logical, copy_of(record.as_ref())));
+                    1
+                }
                 (None, _) => {
                     let at = at(&record);
                     begun.extend(snapshots.begin_big(lane, physical, at, &mut record));
@@ -599,7 +616,7 @@ impl Snapshot {
                 }
                 (Some(bytes), _) => {
                     *seen += 1;
-                    record.as_ref().with_plain(|plain| visit(Item::Record(logical, plain)));
+                    record.as_ref().with_resident(|plain| visit(Item::Record(logical, plain)));
                     cost_of(bytes)
                 }
             };
@@ -645,8 +662,12 @@ impl Snapshot {
         let mut bytes = 0;
         for record in showing.records.iter().skip(showing.shown) {
             showing.shown += 1;
+            if record.as_ref().is_cold() {
+                self.cold.gathered.push((logical, copy_of(record.as_ref())));
+                continue;
+            }
             self.seen += 1;
-            record.as_ref().with_plain(|plain| visit(Item::Record(logical, plain)));
+            record.as_ref().with_resident(|plain| visit(Item::Record(logical, plain)));
             let record = record.as_ref();
             bytes += record.memory_usage() + record.encoded().map_or(0, |encoded| encoded.len);
             if bytes >= PART_BYTES {
@@ -698,7 +719,7 @@ impl Snapshot {
         let scored = big.kind == Kind::SortedSet;
         let mut show = |record: RecordRef<'_>| {
             let score = scored.then(|| score_of(record));
-            record.with_plain(|member| visit(Item::Member(member, score)));
+            record.with_resident(|member| visit(Item::Member(member, score)));
         };
         let name = (lane, big.id);
         let mut place = Arc::new((big.db, big.at, big.key.clone()));

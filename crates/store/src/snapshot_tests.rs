@@ -86,7 +86,7 @@ fn picture(keyspace: &Keyspace, settings: &Settings) -> Picture {
         // A moment before every deadline: what has expired and was not looked at is still there.
         let mut view = keyspace.view_all(settings, DbIndex(db), Millis(0));
         view.for_each_key(|key, record| {
-            all.insert((db, key.to_vec()), record.with_plain(describe));
+            all.insert((db, key.to_vec()), record.with_resident(describe));
         });
     }
     all
@@ -118,6 +118,7 @@ impl Taken {
                 }
                 (None, _) => format!("{:?}", record.key()),
             }),
+            Item::Unreadable(reason) => panic!("{reason}"),
             Item::End => {
                 let (db, key, kind, deadline, len) = self.open.take().expect("begun");
                 assert_eq!(self.members.len(), len, "as many members as were announced");

@@ -7,6 +7,7 @@
 //! what it reports, `edit` for collections that are changed in place.
 
 mod changes;
+mod cold;
 mod edit;
 mod fast_get;
 mod hashes;
@@ -27,6 +28,7 @@ use smallvec::SmallVec;
 pub use self::changes::{
     Change, Deadline, EventClass, Events, Gone, GoneMembers, Impact, Report, Tally, What, WrongType,
 };
+pub use self::cold::Lent;
 pub use self::edit::Edit;
 pub use self::fast_get::FastReads;
 pub use self::hashes::HashMut;
@@ -34,6 +36,7 @@ pub use self::items::FastRead;
 use self::locking::locked;
 pub use self::sweep::{SWEPT_TOGETHER, Stop};
 pub use self::walk::SLOT_BITS;
+use crate::cold::Unreadable;
 use crate::eviction::sampling::Access;
 use crate::expiry;
 use crate::keyspace::subscribers::KeyChange;
@@ -109,6 +112,8 @@ pub struct View<'k> {
     strayed: bool,
     /// A record was not stored for that reason, and no caller has turned that into an error yet.
     has_refused_write: bool,
+    /// See [`View::take_unreadable`].
+    unreadable: Option<Unreadable>,
     /// The greatest impact of the command's writes.
     impact: Impact,
     /// How long it waits for a slot; `None` = for as long as it takes.
@@ -209,6 +214,7 @@ impl<'k> View<'k> {
             has_waited: false,
             strayed: false,
             has_refused_write: false,
+            unreadable: None,
             impact: Impact::Unchanged,
             patience: None,
             gave_up: false,
@@ -400,7 +406,9 @@ impl<'k> View<'k> {
             self.lock_keys(&places);
         }
         for key in keys {
-            self.live_read(key);
+            if let Some(spot) = self.live_read(key) {
+                self.warm(spot)?;
+            }
         }
         // All slots are held: the second look changes nothing, but must hide what the first did not delete.
         let gone_by = self.gone_by();
@@ -513,13 +521,17 @@ impl<'k> View<'k> {
     }
 
     #[inline]
-    fn typed<T: Typed>(&self, spot: Spot) -> Result<Option<&T>, WrongType> {
+    fn typed<T: Typed>(&mut self, spot: Spot) -> Result<Option<&T>, WrongType> {
+        self.warm(spot)?;
         let collection = self.at(spot).and_then(RecordRef::readable_collection);
         collection.and_then(T::of).map(Some).ok_or(WrongType)
     }
 
     #[inline]
     fn plain_at(&mut self, spot: Spot) -> Option<Readable<'_>> {
+        if self.at(spot)?.is_cold() {
+            return self.plain_copy(spot);
+        }
         let record = self.guards.get(spot.guard)?.2.table.at(spot.place);
         Some(record.readable(&mut self.decompressed))
     }

@@ -22,6 +22,7 @@ const SET: Rules = Rules::write(Shared::ByOptions(|args| {
     Ok(if has_set_option(args, "NX") { Rule::Create } else { Rule::Replace })
 }))
 .ignores_absent(|args| has_set_option(args, "XX") || has_set_option(args, "IFEQ"))
+.uses_values(|args| args.len() > 3 && (args.has(3, "GET") || compares(args, 3)))
 .touches(Touches::KeysByOptions {
     access: |args| if args.has(3, "GET") { Access::READ.or(Access::WRITE) } else { Access::WRITE },
     flags: |args| match () {
@@ -230,7 +231,7 @@ pub const COMMANDS: &[Command] = &[
         ..Command::data(
             Group::String,
             super::mset,
-            Rules::REPLACE.route(Route::Split(Merge::AllSucceeded)),
+            Rules::REPLACE.route(Route::Split(Merge::AllSucceeded)).without_values(),
         )
     },
     Command {
@@ -247,7 +248,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Sets several keys at once, on a condition and with one time to expire.",
         usage: "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
                 EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
-        ..Command::data(Group::String, super::msetex, Rules::REPLACE)
+        ..Command::data(Group::String, super::msetex, Rules::REPLACE.without_values())
     },
     Command {
         name: "msetnx",
@@ -258,7 +259,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of keys",
         summary: "Sets several keys to strings if none of them exists.",
         usage: "key value [key value ...]",
-        ..Command::data(Group::String, super::msetnx, Rules::REPLACE)
+        ..Command::data(Group::String, super::msetnx, Rules::REPLACE.without_values())
     },
     Command {
         name: "psetex",
@@ -268,7 +269,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Sets a key to a string that expires after some milliseconds.",
         usage: "key milliseconds value",
-        ..Command::data(Group::String, super::psetex, Rules::REPLACE)
+        ..Command::data(Group::String, super::psetex, Rules::REPLACE.without_values())
     },
     Command {
         name: "set",
@@ -289,7 +290,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Sets a key to a string that expires after some seconds.",
         usage: "key seconds value",
-        ..Command::data(Group::String, super::setex, Rules::REPLACE)
+        ..Command::data(Group::String, super::setex, Rules::REPLACE.without_values())
     },
     Command {
         name: "setnx",
@@ -298,7 +299,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "OW insert")],
         summary: "Sets a key to a string if the key does not exist.",
         usage: "key value",
-        ..Command::data(Group::String, super::setnx, Rules::merge(Rule::Create))
+        ..Command::data(Group::String, super::setnx, Rules::merge(Rule::Create).without_values())
     },
     Command {
         name: "setrange",

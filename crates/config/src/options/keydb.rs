@@ -4,7 +4,7 @@ use super::{INT, Kind, LONG, Row};
 
 const ONE_PRIMARY: &str =
     "for writes in several places, join the servers with `larder geo create`; see docs/regions.md";
-const IN_MEMORY: &str = "data and backlog are kept in memory only";
+const IN_MEMORY: &str = "the backlog is kept in memory only";
 const PLACEMENT: &str = "'spread-connections' says how connections are dealt out to the workers";
 const INTERNALS: &str = "it tunes a mechanism that only KeyDB has";
 
@@ -53,12 +53,9 @@ pub(super) static ROWS: &[Row] = &[
     Row::new("force-backlog-disk-reserve", Kind::Bool, "no", "Always keeps the backlog on disk.")
         .hidden()
         .later(IN_MEMORY),
-    Row::new("maxstorage", Kind::Memory(0, LONG), "0", "Bytes of flash storage.")
-        .hidden()
-        .later(IN_MEMORY),
     Row::new("storage-provider-options", Kind::Text, "", "Options of the flash storage.")
         .hidden()
-        .harmless(IN_MEMORY),
+        .harmless("the storage tier is not RocksDB, and needs no tuning"),
     Row::new(
         "storage-cache-mode",
         Kind::Choice(&["writethrough", "writeback"]),
@@ -66,7 +63,7 @@ pub(super) static ROWS: &[Row] = &[
         "When changes reach the flash storage.",
     )
     .hidden()
-    .harmless(IN_MEMORY),
+    .harmless("a value is written to the storage tier only when it becomes cold"),
     Row::new(
         "storage-flush-period",
         Kind::Integer(1, 10000),
@@ -74,13 +71,13 @@ pub(super) static ROWS: &[Row] = &[
         "Milliseconds between two writes to it.",
     )
     .hidden()
-    .harmless(IN_MEMORY),
+    .harmless("a value is written to the storage tier only when it becomes cold"),
     Row::new("flash-disable-key-cache", Kind::Bool, "no", "Keeps no list of its keys in memory.")
         .hidden()
-        .harmless(IN_MEMORY),
+        .harmless("all keys stay in memory"),
     Row::new("delete-on-evict", Kind::Bool, "no", "Eviction removes a key from it, too.")
         .hidden()
-        .harmless(IN_MEMORY),
+        .harmless("eviction always removes a key from both tiers"),
     Row::new("db-s3-object", Kind::Text, "", "S3 object that receives the snapshot.")
         .hidden()
         .later("snapshots are written to local files only"),

@@ -173,7 +173,10 @@ pub(super) static ROWS: &[Row] = &[
         "128",
         "Shorter strings are not compressed.",
     ),
-    Row::new(
+    Row::new("storage-provider", Kind::StorageProvider, "none", "Moves cold values to files in this folder when memory is nearly full. The files do not outlive a restart.").immutable(),
+Row::new("maxstorage", Kind::Memory(0, i64::MAX.unsigned_abs()), "0", "The most that those files may take. 0 allows 95 % of the room in their file system."),
+Row::new("storage-spill-all", Kind::Bool, "no", "Moves every value to those files at once, for tests.").hidden(),
+Row::new(
         "activedefrag",
         Kind::Bool,
         "yes",

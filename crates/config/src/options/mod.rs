@@ -69,6 +69,8 @@ pub enum Kind {
     Percentiles,
     /// A host and a port, or `no one`.
     ReplicaOf,
+    /// `flash` and a folder, or `none`.
+    StorageProvider,
 }
 
 /// What a node says of itself. All nodes write it down in a file where some characters have a meaning, so a value with those
@@ -198,6 +200,7 @@ impl Row {
             | Kind::OutputLimits
             | Kind::OomScores
             | Kind::Percentiles
+            | Kind::StorageProvider
             | Kind::ReplicaOf => true,
             Kind::Bool
             | Kind::Integer(..)

@@ -33,6 +33,7 @@ const OF_MACHINE: &[&str] = &[
     "shutdown-on-sigint",
     "shutdown-on-sigterm",
     "spread-connections",
+    "storage-provider",
     "stored-settings",
     "supervised",
     "tls-ca-cert-dir",

@@ -29,9 +29,12 @@ pub fn obstacle(record: RecordRef<'_>) -> Option<&'static str> {
     if record.kind() == larder_store::Kind::Module {
         return Some("a value of a module type");
     }
-    // A string needs no closer look, which would decompress it.
-    let is_mergeable =
-        record.kind() == larder_store::Kind::String || record.with_plain(kind_of).is_some();
+    // A string needs no closer look, which would decompress it. A hash with field TTLs is never cold.
+    let is_mergeable = match record.kind() {
+        larder_store::Kind::String => true,
+        kind if record.is_cold() => kind != larder_store::Kind::List,
+        _ => record.with_plain(kind_of).is_ok_and(|kind| kind.is_some()),
+    };
     (!is_mergeable).then_some("a list, a stream or a hash with field TTLs")
 }
 

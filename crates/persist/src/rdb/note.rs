@@ -84,8 +84,8 @@ mod tests {
             prop_assert_eq!(again, rdb::dump(&Payload::Text(&value), Version::DEFAULT).unwrap());
 
             let mut writer = Writer::new(Vec::new(), Options::default()).unwrap();
-            Record::noted_text(b"a", Text::Bytes(&value), None, note).as_ref().with_plain(|it| writer.record(it, None)).unwrap();
-            Record::text(b"b", &value, None, false).as_ref().with_plain(|it| writer.record(it, None)).unwrap();
+            Record::noted_text(b"a", Text::Bytes(&value), None, note).as_ref().with_plain(|it| writer.record(it, None)).unwrap().unwrap();
+            Record::text(b"b", &value, None, false).as_ref().with_plain(|it| writer.record(it, None)).unwrap().unwrap();
             let file = writer.finish().unwrap();
             let mut reader = Reader::new(&file[..], &limits).unwrap();
             for wanted in [Some(note), None] {

@@ -417,9 +417,9 @@ fn members_that_were_not_announced_are_refused() {
     let mut writer = Writer::new(Vec::new(), Options::default()).unwrap();
     writer.begin(&head, None).unwrap();
     let member = larder_store::Record::text(b"m", b"", None, false);
-    member.as_ref().with_plain(|it| writer.member(it, None)).unwrap();
+    member.as_ref().with_plain(|it| writer.member(it, None)).unwrap().unwrap();
     assert!(matches!(
-        member.as_ref().with_plain(|it| writer.member(it, None)),
+        member.as_ref().with_plain(|it| writer.member(it, None)).unwrap(),
         Err(WriteError::Members)
     ));
 }

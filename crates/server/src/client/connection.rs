@@ -93,6 +93,8 @@ pub enum Hold {
     Replies,
     /// Its user's `max-rate` does. The request runs although the client has closed its side, unless its replies cannot be sent.
     OverRate,
+    /// A read from the storage tier does. The request runs even if the client leaves meanwhile.
+    Storage,
 }
 
 /// Why a connection leaves its worker.

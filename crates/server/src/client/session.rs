@@ -220,6 +220,8 @@ pub struct Running {
     pub error_is_counted: AtomicBool,
     /// It has begun to run a script, which may have written and may answer any error.
     pub has_run_script: bool,
+    /// Its pinned keys and fetched values, once the session has used the storage tier.
+    pub claim: Option<Box<larder_tier::Claim>>,
 }
 
 /// The stages of a session. It only moves forward.
@@ -329,6 +331,12 @@ impl Session {
     /// Runs nothing more, and ends once the replies are sent.
     pub fn close(&mut self) {
         self.life = self.life.max(Life::Closing);
+    }
+
+    /// Whether its request has just found that it must wait for the storage tier.
+    #[inline]
+    pub fn must_park(&self) -> bool {
+        self.running.claim.as_ref().is_some_and(|claim| claim.waiter.is_some())
     }
 
     /// Whether the session runs no more requests.

@@ -93,6 +93,9 @@ pub enum MigrateError {
     /// A transaction cannot wait for another MIGRATE.
     #[error("TRYAGAIN Another MIGRATE is moving one of the keys")]
     Claimed,
+    /// A cold value is not available.
+    #[error("IOERR {0}")]
+    Unreadable(#[from] larder_store::Unreadable),
     /// A failover or REPLICAOF came in between.
     #[error(
         "ERR This server became a replica while keys were being moved. They may be on both servers: send MIGRATE with REPLACE to the primary"
@@ -177,7 +180,7 @@ impl<'m> Migration<'m> {
         finish: impl FnOnce(&mut Peer, &[&Moving<'_>]) -> Result<(), MigrateError>,
     ) -> Result<bool, MigrateError> {
         let Migration { server, wanted, .. } = *self;
-        let first = self.requests(moving);
+        let first = self.requests(moving)?;
         if first.iter().all(Option::is_none) {
             return Ok(false);
         }
@@ -204,7 +207,7 @@ impl<'m> Migration<'m> {
     }
 
     /// What creates the keys there; `None` for one that is not here.
-    fn requests(&self, moving: &[Moving<'_>]) -> Vec<Option<Vec<u8>>> {
+    fn requests(&self, moving: &[Moving<'_>]) -> Result<Vec<Option<Vec<u8>>>, MigrateError> {
         let mut view = self.view_of(moving.iter());
         view.set_expiry_mode(ExpiryMode::Hide);
         let request_of = |one: &Moving<'_>| {
@@ -212,7 +215,8 @@ impl<'m> Migration<'m> {
             self.claim.hold(one.key);
             Some(request)
         };
-        moving.iter().map(request_of).collect()
+        let requests = moving.iter().map(request_of).collect();
+        view.take_unreadable().map_or(Ok(requests), |reason| Err(reason.into()))
     }
 
     /// Deletes keys that have not changed since they were sent; returns the others.
@@ -238,7 +242,9 @@ impl<'m> Migration<'m> {
                 let request = request(server, execution.keys(), one.key, &again);
                 request.or_else(|| Some(deletion(server, one.key)))
             });
-            let (sent, refusal) = peer.restore(&again.db.to_string(), requests.collect())?;
+            let requests = requests.collect();
+            execution.keys().take_unreadable().map_or(Ok(()), Err)?;
+            let (sent, refusal) = peer.restore(&again.db.to_string(), requests)?;
             let arrived = arrived(moving.iter().copied(), &sent);
             self.await_replicas(peer, &arrived)?;
             for one in arrived {

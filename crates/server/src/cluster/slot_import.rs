@@ -303,6 +303,11 @@ impl<'s> Import<'s> {
         if entry.command.flags.has(Flags::DENYOOM) {
             self.check_room(args.from(0).iter().map(|arg| arg.len()).sum())?;
         }
+        let keys = request.keys_with_values(server).map(|key| (self.db, key.name));
+        let _fetched = server
+            .tier
+            .fetch_and_wait(&server.keyspace, keys)
+            .map_err(|reason| End(reason.to_string()))?;
         let begun = Ticks::now();
         let (mut ready, mut out) = (Vec::new(), Vec::new());
         let mut applier_state = server.applier_state.lock();
@@ -356,7 +361,7 @@ impl<'s> Import<'s> {
 
     /// Makes sure that a command of so many bytes may be applied.
     fn check_room(&mut self, bytes: usize) -> Result<(), End> {
-        if self.server.settings.eviction.is_some() {
+        if self.server.settings.eviction.is_some() || self.server.tier_makes_room() {
             return self.make_room();
         }
         let server = self.server;

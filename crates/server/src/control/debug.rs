@@ -1,5 +1,7 @@
 //! DEBUG: probes and switches that test suites need. Nothing here is for applications.
 
+mod storage;
+
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -172,6 +174,14 @@ const PROBES: &[Row] = &[
     ),
     ("sleep", "seconds", "Holds the whole server up.", 1, 1, sleep),
     (
+        "storage",
+        "<SPILL | COMPACT | WHERE key | FAULT name>",
+        "Drives the storage tier, or imitates a fault of its disk.",
+        1,
+        2,
+        storage::storage,
+    ),
+    (
         "stringmatch-len",
         "length pattern",
         "Fits a pattern on a text of so many letters a.",
@@ -224,17 +234,21 @@ fn view<'s>(call: &Call<'s, '_, '_>) -> View<'s> {
 
 fn digest(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     let keyspace = &call.runner.server.keyspace;
-    let mut digest = Digest::default();
+    let (mut digest, mut result) = (Digest::default(), Ok(()));
     let now = call.runner.now;
     let mut view = view(call);
     for db in (0..keyspace.databases()).filter_map(|db| u8::try_from(db).ok()) {
         if keyspace.len(DbIndex(db)) > 0 {
             digest.then(&u32::from(db).to_be_bytes());
             view.select(DbIndex(db));
-            view.for_each_key(|_, record| record.with_plain(|plain| digest.add_record(plain, now)));
+            view.for_each_key(|_, record| {
+                result =
+                    result.and_then(|()| record.with_plain(|plain| digest.add_record(plain, now)));
+            });
         }
     }
     drop(view);
+    result?;
     call.reply().simple(&digest.to_hex());
     Ok(())
 }
@@ -253,6 +267,7 @@ fn digest_values(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
             digest
         })
         .collect();
+    view.take_unreadable().map_or(Ok(()), Err)?;
     drop(view);
     let mut reply = call.reply();
     reply.array(digests.len());
@@ -285,6 +300,7 @@ fn object(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
         )
     };
     let text = view.record(args.at(2)).map(describe);
+    view.take_unreadable().map_or(Ok(()), Err)?;
     drop(view);
     call.reply().simple(&text.ok_or(CommandError::NO_SUCH_KEY)?);
     Ok(())
@@ -292,6 +308,7 @@ fn object(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
 
 fn listpack(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let mut view = view(call);
+    let _lent = view.lend([args.at(2)].into_iter())?;
     let record = view.record(args.at(2)).ok_or(CommandError::NO_SUCH_KEY)?;
     if record.encoding_name() != "listpack" {
         return Err(CommandError::text("ERR Not a listpack encoded object."));
@@ -398,6 +415,7 @@ fn populate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
     // A part at a time: what a view has to report is bounded. As in Redis, no copy of the data hears of it.
     const PART: i64 = 10_000;
     let mut from = 0;
+    let mut loading = crate::node::tier::Loading::new(server, &server.keyspace);
     while from < count {
         let mut view = view(call);
         for number in from..count.min(from.saturating_add(PART)) {
@@ -413,6 +431,8 @@ fn populate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         }
         reporting::publish_changes(server, &mut view, call.session.id, call.runner.ready);
         from = from.saturating_add(PART);
+        drop(view);
+        loading.keep_pace();
     }
     call.reply().ok();
     Ok(())

@@ -68,7 +68,7 @@ const MEMORY: &[Command] = &[
         complexity: "O(N) where N is the number of samples.",
         summary: "Bytes that a key and its value hold.",
         usage: "key [SAMPLES count]",
-        ..BASE.with(Rules::READ)
+        ..BASE.with(Rules::READ.without_values())
     },
 ];
 
@@ -255,7 +255,7 @@ fn usage(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     let db = call.session.db;
     let at = server.keyspace.locate(args.at(2));
     let Some(mut view) = call.lock([(db, at)]) else { return Ok(()) };
-    let usage = view.stored_record(args.at(2)).map(|record| record.memory_usage());
+    let usage = view.stored_record(args.at(2)).map(|record| record.total_usage());
     larder_engine::reporting::publish_changes(
         server,
         &mut view,

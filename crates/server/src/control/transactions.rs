@@ -88,8 +88,12 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: "O(1) for every key.",
             summary: "Lets the next EXEC fail if one of these keys changes before.",
             usage: "key [key ...]",
-            ..BASE
-                .with(Rules::at(Route::Owner).forwarding(Forwarding::Watch).and(Special::NotQueued))
+            ..BASE.with(
+                Rules::at(Route::Owner)
+                    .forwarding(Forwarding::Watch)
+                    .and(Special::NotQueued)
+                    .without_values(),
+            )
         },
         watch,
     ),

@@ -57,6 +57,9 @@ impl CommandRunner<'_> {
                 session.running.lacks_memory =
                     self.server.is_out_of_memory() && !self.make_room(session, token);
             }
+            if gate == Gate::Storage && self.server.restrictions.has(Restriction::Tiered) {
+                self.fetch_values(session, token, request)?;
+            }
             let client = self.view(session);
             if let Some(place) = gate.check(self.server, client, request, self.now, attempt)? {
                 verdict = place;
@@ -95,6 +98,8 @@ pub(super) enum Gate {
     Monitor,
     /// Some commands may not be queued.
     Transaction,
+    /// A value is in the storage tier. It comes last, so that a refused request reads nothing.
+    Storage,
 }
 
 /// Which requests on one key pass without a closer look. Each includes those before it.
@@ -114,7 +119,7 @@ impl Opening {
 
 impl Gate {
     /// The order decides which error a request gets if several gates are closed.
-    pub(super) const ALL: [Gate; 10] = [
+    pub(super) const ALL: [Gate; 11] = [
         Gate::Limits,
         Gate::Login,
         Gate::Pause,
@@ -125,6 +130,7 @@ impl Gate {
         Gate::State,
         Gate::Monitor,
         Gate::Transaction,
+        Gate::Storage,
     ];
 
     /// Checks one request. A gate that decides where the request runs returns that.
@@ -163,6 +169,8 @@ impl Gate {
             }
             Gate::Monitor => gates::check_monitor(session, entry, args)?,
             Gate::Transaction => gates::check_transaction(session, entry)?,
+            // Passing it pins the keys, which `admit` has done.
+            Gate::Storage => {}
         }
         Ok(None)
     }
@@ -193,6 +201,8 @@ impl Gate {
             }
             Gate::Monitor => Opening::unless(session.modes.monitor),
             Gate::Transaction => Opening::unless(session.multi.is_some()),
+            // A short path declines a cold key when it has locked its slot.
+            Gate::Storage => Opening::ReadsAndWrites,
         }
     }
 
@@ -205,7 +215,8 @@ impl Gate {
             | Gate::Subscription
             | Gate::Memory
             | Gate::Monitor
-            | Gate::Transaction => false,
+            | Gate::Transaction
+            | Gate::Storage => false,
         }
     }
 }
@@ -248,6 +259,7 @@ impl Pass {
             state,
             monitor,
             transaction,
+            storage,
         ] = Gate::ALL;
         let opening = Opening::unless(needs_usual_path(server, session, restrictions))
             .min(limits.opening(server, session, restrictions))
@@ -259,8 +271,15 @@ impl Pass {
             .min(memory.opening(server, session, restrictions))
             .min(state.opening(server, session, restrictions))
             .min(monitor.opening(server, session, restrictions))
-            .min(transaction.opening(server, session, restrictions));
+            .min(transaction.opening(server, session, restrictions))
+            .min(storage.opening(server, session, restrictions));
         Pass { opening, restrictions }
+    }
+
+    /// Whether a key may be cold.
+    #[inline]
+    pub fn is_tiered(self) -> bool {
+        self.restrictions.has_any([Restriction::Tiered])
     }
 
     /// Whether it admits any request.

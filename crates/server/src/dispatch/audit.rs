@@ -93,7 +93,7 @@ impl Audit<'_> {
         let reply = Reply::new(&mut out, session.version);
         let view = || server.keyspace.view_none(&server.settings, session.db, now);
         let mut execution = Execution::begin(server, Origin::Client, caller, reply, &mut rng, view);
-        if !execution.try_begin_again(args.at(1), at) {
+        if !execution.try_begin_again(args.at(1), at) || execution.keys().is_cold(args.at(1)) {
             return None;
         }
         execution.keys().serve(true, None);

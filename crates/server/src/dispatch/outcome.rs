@@ -26,6 +26,10 @@ pub(super) enum Stop {
     Paused,
     /// It waits until its user's `max-rate` allows it.
     OverRate,
+    /// It waits for values from the storage tier.
+    Fetch,
+    /// It lets other requests go first.
+    Barred,
     /// It is refused or redirected.
     Rejected(Rejection),
 }
@@ -55,6 +59,8 @@ pub enum Retry {
     Paused,
     /// When its user's `max-rate` allows it.
     OverRate,
+    /// When the storage tier has read its values.
+    Fetch,
     /// On another node: the session forwards, and this node does not serve the request.
     Forward,
 }

@@ -27,14 +27,18 @@ pub fn queue(server: &Server, session: &mut Session, entry: Entry, args: Args<'_
     multi.needs_fresh |= !flags.has(Flags::STALE);
     multi.asks_all_nodes |= matches!(entry.command.row(args).rules.route, Route::Nodes(_));
     if let Touches::NextDatabase = entry.command.rules.touches {
-        let number = args.i64(1).ok().and_then(|number| u8::try_from(number).ok());
         // One that fails leaves the database as it is.
-        let number = number.filter(|number| usize::from(*number) < server.keyspace.databases());
-        multi.selected = number.map(DbIndex).or(multi.selected);
+        multi.selected = database_of(server, args).or(multi.selected);
     }
     multi.bytes += request::memory_of(args.all());
     multi.queue.push(request::owned(args));
     Reply::new(&mut session.out, session.version).simple("QUEUED");
+}
+
+/// The database that a SELECT chooses, unless it fails.
+pub fn database_of(server: &Server, args: Args<'_>) -> Option<DbIndex> {
+    let number = u8::try_from(args.i64(1).ok()?).ok()?;
+    (usize::from(number) < server.keyspace.databases()).then_some(DbIndex(number))
 }
 
 /// Ends a transaction whose EXEC was refused.

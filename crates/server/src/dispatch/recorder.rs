@@ -167,6 +167,7 @@ impl CommandRecorder<'_> {
     /// nobody wants it. A wait is no delay that somebody would have to look into: idle workers of a queue would
     /// fill the log of slow commands.
     pub fn end_wait(&mut self, session: &mut Session, waiter: &Waiter, start: usize) {
+        session.running.claim = None;
         let slices: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
         debug_assert!(start <= session.out.len(), "the reply was appended at `start`");
         let reply = session.out.get(start..).unwrap_or(&[]);

@@ -17,7 +17,7 @@ use super::admission::Attempt;
 use super::outcome::{Outcome, Retry, Stop};
 use super::recorder::CompletedCommand;
 use super::runner::{Call, CommandRunner, ControlTable};
-use super::{gates, limits, queue, routing, subcommands};
+use super::{fetching, gates, limits, queue, routing, subcommands};
 use crate::blocking::Waiter;
 use crate::client::session::{ReplyMode, Session};
 use crate::execution::{Caller, Execution, Origin};
@@ -33,6 +33,20 @@ use crate::telemetry::monitor::is_shown;
 impl CommandRunner<'_> {
     /// Runs one request of a client; `entry` is what its name says.
     pub fn run(
+        &mut self,
+        session: &mut Session,
+        token: u64,
+        entry: Option<Entry>,
+        args: Args<'_>,
+        at: Option<Located>,
+    ) -> Outcome {
+        let outcome = self.admit_and_run(session, token, entry, args, at);
+        fetching::settle(session, &outcome);
+        outcome
+    }
+
+    #[inline(always)]
+    fn admit_and_run(
         &mut self,
         session: &mut Session,
         token: u64,
@@ -93,6 +107,8 @@ impl CommandRunner<'_> {
         match stop {
             Stop::Paused => Outcome::Retry(Retry::Paused),
             Stop::OverRate => Outcome::Retry(Retry::OverRate),
+            Stop::Fetch => Outcome::Retry(Retry::Fetch),
+            Stop::Barred => Outcome::Retry(Retry::Barred),
             Stop::Rejected(_) if gates::is_web_request(args) => {
                 self.dismiss_web_page(session);
                 Outcome::Done
@@ -121,6 +137,8 @@ impl CommandRunner<'_> {
         args: Args<'_>,
         others: &mut Others<'_>,
     ) -> Outcome {
+        // Commands on the whole keyspace use keys that they do not declare.
+        let _excused = crate::node::tier::allow_waiting();
         self.resume(session, token, args, Some(others))
     }
 
@@ -136,10 +154,12 @@ impl CommandRunner<'_> {
             unreachable!("only an admitted request is resumed");
         };
         let request = Request::resolve(&self.server.keyspace, entry, args, None);
-        match self.admit(session, token, &request, Attempt::Resumed) {
+        let outcome = match self.admit(session, token, &request, Attempt::Resumed) {
             Ok(_) => self.execute(session, token, &request, others),
             Err(stop) => self.turn_away(session, args, stop),
-        }
+        };
+        fetching::settle(session, &outcome);
+        outcome
     }
 
     /// Runs an admitted command, whatever its kind, and keeps the statistics.

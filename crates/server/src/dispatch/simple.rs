@@ -5,6 +5,7 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_commands::{Flags, Outcome};
 use larder_engine::reporting::Ready;
+use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 
 use super::admission::{OneKey, Pass};
@@ -69,6 +70,9 @@ impl<'r> SimpleRun<'r> {
         if !self.execution.try_begin_again(args.at(1), at) {
             return None;
         }
+        if self.pass.is_tiered() && self.declines_cold(request) {
+            return None;
+        }
         let writes = entry.command.flags.has(Flags::WRITE);
         session.delivery.wrote |= writes && server.cluster.is_on();
         let request = Request::resolve(&server.keyspace, entry, args, Some(at));
@@ -79,6 +83,20 @@ impl<'r> SimpleRun<'r> {
             session.replication.last_write_end = server.journal.end();
         }
         Some(outcome.is_err())
+    }
+
+    /// Unlocks the slot if the request may have to wait for the storage tier, for its own value or behind other requests.
+    #[inline(never)]
+    fn declines_cold(&mut self, OneKey { entry, args, .. }: OneKey<'_>) -> bool {
+        let may_wait = (entry.command.rules.uses_values)(args)
+            || self.server.restrictions.has(Restriction::Region)
+            || self.server.tier.get().is_some_and(|tier| tier.reads.held_bytes() > 0);
+        let keys = self.execution.keys();
+        let declines = may_wait && keys.is_cold(args.at(1));
+        if declines {
+            keys.release();
+        }
+        declines
     }
 }
 

@@ -81,11 +81,12 @@ pub fn write_slots(
     let mut wanted = false;
     let has = |key: &[u8]| slots.contains(Slot::of_key(key));
     loop {
-        let more = snapshot.step(&server.keyspace, step, &mut |item| {
+        let more = snapshot.step_where(&server.keyspace, step, &|_, key| has(key), &mut |item| {
             match &item {
                 Item::Record(_, record) => wanted = has(record.key()),
                 Item::Begin(head) => wanted = has(head.key),
                 Item::Member(..) | Item::End => {}
+                Item::Unreadable(_) => wanted = true,
             }
             if wanted {
                 base.put(&item);
@@ -139,6 +140,7 @@ impl<'a> Base<'a> {
         match item {
             Item::Record(db, record) => self.record(*db, *record),
             Item::Begin(head) => self.begin(head),
+            Item::Unreadable(reason) => self.failure = Some(io::Error::other(*reason).into()),
             Item::Member(member, score) => {
                 self.left = self.left.saturating_sub(1);
                 let key = Text::Bytes(member.key());

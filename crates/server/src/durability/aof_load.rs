@@ -310,6 +310,7 @@ impl Repeat for Repeater<'_, '_, '_> {
             }
         }
         self.arrivals.note(args.iter().map(Vec::len).sum());
+        crate::node::tier::Loading::new(self.server, &self.server.keyspace).keep_pace();
         let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         match self.applier.apply(self.applier_state, Args::new(&words), &[]) {
             Ok(_) => Ok(()),

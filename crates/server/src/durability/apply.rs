@@ -15,6 +15,7 @@ use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::reply::{Reply, Version};
 use larder_store::keyspace::Located;
 use larder_store::{DbIndex, Settings};
+use larder_tier::Claim;
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
@@ -24,6 +25,7 @@ use crate::durability::save;
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::client_slots::WorkerState;
 use crate::node::functions::FunctionRegistry;
+use crate::node::tier;
 use crate::request::Request;
 use crate::system::clock::{Ticks, now};
 
@@ -313,15 +315,15 @@ impl<'s> Applier<'s> {
             self.serve(applier_state);
             return result;
         }
+        let request = [(db, Request::resolve(&server.keyspace, entry, args, None))];
+        let _fetched = self.fetch(applier_state, &request)?;
         if entry.command.flags.has(Flags::WHOLE_KEYSPACE) {
-            let request = [(db, Request::resolve(&server.keyspace, entry, args, None))];
             let result = self.exclusively(applier_state, |this, state| {
                 this.repeat(state, Slots::All, &request, Some(raw))
             });
             self.serve(applier_state);
             return result;
         }
-        let request = [(db, Request::resolve(&server.keyspace, entry, args, None))];
         let result = self.repeat(applier_state, Slots::Declared, &request, Some(raw));
         self.serve(applier_state);
         result
@@ -359,6 +361,8 @@ impl<'s> Applier<'s> {
             needs_all |= entry.command.flags.has(Flags::WHOLE_KEYSPACE);
             requests.push((*db, Request::resolve(&server.keyspace, entry, args, None)));
         }
+        let _fetched =
+            self.fetch(applier_state, &requests).inspect_err(|_| self.db = queue.begun)?;
         let result = if needs_all {
             self.exclusively(applier_state, |this, state| {
                 let mut result = Ok(());
@@ -388,6 +392,37 @@ impl<'s> Applier<'s> {
         }
         self.serve(applier_state);
         result
+    }
+
+    /// Reads the cold values of some requests. Its state is free meanwhile, so that a slow disk holds up no client.
+    #[inline]
+    fn fetch(
+        &self,
+        applier_state: &mut ApplierGuard<'_>,
+        requests: &[(DbIndex, Request<'_>)],
+    ) -> Result<Option<Claim>, ApplyError> {
+        let server = self.server;
+        let (Some(tier), Some((_, first))) = (server.tier.get(), requests.first()) else {
+            return Ok(None);
+        };
+        let keys = requests
+            .iter()
+            .flat_map(|(db, request)| request.keys_with_values(server).map(|key| (*db, key.name)));
+        let mut claim = Claim::new(&tier.reads);
+        let reads = tier.claim_all(&mut claim, &server.keyspace, keys);
+        match self.generation.filter(|_| !reads.is_empty()) {
+            Some(generation) => {
+                MutexGuard::unlocked(applier_state, || tier.wait_for(&reads));
+                if generation != server.primary_generation() {
+                    return Err(ApplyError::Outdated);
+                }
+            }
+            None => tier.wait_for(&reads),
+        }
+        match claim.failure().map(tier::unreadable) {
+            Some(reason) => Err(ApplyError::of(first.entry.command.name, &reason.into(), false)),
+            None => Ok(Some(claim)),
+        }
     }
 
     /// Data commands, with all their slots locked. They run up to the first error that is not passed over.

@@ -31,6 +31,7 @@ use super::save_state::SaveError;
 use super::staged::{Held, Staged};
 use crate::node::compression::Arrivals;
 use crate::node::functions;
+use crate::node::tier::Loading;
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
 
@@ -126,11 +127,12 @@ fn write_keys(
     let mut pace = Pace::of(server.config().rdb_key_save_delay);
     let (step, staged) = if pace.is_slow() { (1, 0) } else { (STEP, STAGED) };
     loop {
-        let more = snapshot.step(&server.keyspace, step, &mut |item| {
+        let more = snapshot.step_where(&server.keyspace, step, &is_wanted, &mut |item| {
             match &item {
                 snapshot::Item::Record(db, record) => wanted = is_wanted(*db, record.key()),
                 snapshot::Item::Begin(head) => wanted = is_wanted(head.db, head.key),
                 snapshot::Item::Member(..) | snapshot::Item::End => {}
+                snapshot::Item::Unreadable(_) => wanted = true,
             }
             if wanted
                 && failed.is_none()
@@ -232,6 +234,7 @@ fn put(
             writer.member(member, score)
         }
         snapshot::Item::End => writer.end(),
+        snapshot::Item::Unreadable(reason) => Err(io::Error::other(reason).into()),
     }
 }
 
@@ -332,11 +335,13 @@ fn load_keys(
     let putting =
         Putting { server, keyspace, failed: Mutex::default(), expected: AtomicUsize::new(0) };
     let mut arrivals = Arrivals::new(server, keyspace);
+    let mut loading = Loading::new(server, keyspace);
     let result = if helpers == 0 {
         read(server, source, due, changes, &putting, &mut |batch| {
             let bytes = string_bytes(batch);
             putting.put_all(batch);
             arrivals.note(bytes);
+            loading.keep_pace();
         })
     } else {
         let (queue, batches) = sync_channel::<Vec<Entry>>(2 * helpers);
@@ -361,6 +366,7 @@ fn load_keys(
                     putting.put_all(&mut mine);
                 }
                 arrivals.note(bytes);
+                loading.keep_pace();
             });
             // They end when the queue does.
             drop(queue);
@@ -394,6 +400,7 @@ fn read(
     let mut reader = Reader::new(source, &server.settings.thresholds).map_err(refuse)?;
     let (moment, mut loaded, mut told) = (now(), Loaded::default(), Instant::now());
     let mut batch: Vec<Entry> = Vec::with_capacity(BATCH);
+    let mut batch_bytes = 0;
     let mut libraries = Functions::new();
     let mut pace = Pace::of(server.config().key_load_delay);
     while let Some(item) = reader.next_item().map_err(refuse)? {
@@ -421,13 +428,15 @@ fn read(
         if entry.db >= server.keyspace.databases() as u64 && !is_shadow {
             return Err(format!("database {} at byte {}: too many", entry.db, entry.offset));
         }
+        batch_bytes += entry.value.as_ref().memory_owned(1);
         batch.push(entry);
         loaded.keys += 1;
         pace.wait(&server.stopping, || match server.stopping.load(Ordering::Relaxed) {
             true => Err("the server ends".to_owned()),
             false => Ok(()),
         })?;
-        if batch.len() == BATCH {
+        if batch.len() == BATCH || batch_bytes >= STAGED {
+            batch_bytes = 0;
             hand_on(&mut batch);
             batch.clear();
             server.durability().load_progress.reach(reader.offset());

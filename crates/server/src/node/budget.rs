@@ -5,7 +5,8 @@
 //! writes wait until some of that is gone. Reads go on. A disk is always waited for. A transfer to another server is dropped
 //! instead if it keeps writes waiting for long, because that server can try again.
 //!
-//! Writes also wait while a cache fills faster than its first compression dictionary is trained (`node::compression`).
+//! Writes also wait while a cache fills faster than its first compression dictionary is trained (`node::compression`), or
+//! than the storage tier can write (`node::tier`).
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -151,6 +152,7 @@ impl Node {
             || self.keyspace.has_snapshot()
             || self.restrictions.has(Restriction::Throttled)
             || self.budget.first_training.is_on()
+            || self.tier_holds_writes()
         {
             self.review_budget();
         }
@@ -199,7 +201,10 @@ impl Node {
             self.journal.trim();
         }
         let is_near_bound = self.is_near_bound(if was_throttled { RESUME_BYTES } else { 0 });
-        if is_near_bound || self.budget.first_training.holds_writes(self) {
+        if is_near_bound
+            || self.budget.first_training.holds_writes(self)
+            || self.tier_holds_writes()
+        {
             self.restrictions.set(Restriction::Throttled, true);
         } else if was_throttled {
             let mut waits = self.budget.waits.lock();

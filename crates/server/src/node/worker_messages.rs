@@ -31,6 +31,8 @@ pub enum WorkerMessage {
     Rerouted(u64),
     /// CLIENT UNBLOCK has named this connection, which is blocked on another node.
     Interrupted(u64),
+    /// The reads from the storage tier that this connection waits for have ended.
+    Fetched(u64),
     /// A connection that becomes a trunk on this worker.
     Trunk(Box<Client>),
     /// This connection came from another worker, or back from a long script.
@@ -53,6 +55,7 @@ impl WorkerMessage {
             | Self::Served(token, ..)
             | Self::Rerouted(token)
             | Self::Interrupted(token)
+            | Self::Fetched(token)
             | Self::Moved(token)
             | Self::Close(token)
             | Self::Overrun(token) => Some(*token),

@@ -73,7 +73,7 @@ fn first_keys(server: &Server, db: DbIndex, slot: u16, count: usize) -> Vec<Samp
                 keys.borrow_mut().push(SampledKey {
                     db,
                     name: shortened_argument(record.key()),
-                    bytes: record.memory_usage() + TABLE_BYTES_PER_KEY,
+                    bytes: record.total_usage() + TABLE_BYTES_PER_KEY,
                     has_ttl: record.deadline().is_some(),
                     idle_seconds: (bits != EvictionBits::Frequency).then(|| idle_ms() / 1000),
                 });

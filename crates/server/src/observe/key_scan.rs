@@ -129,7 +129,7 @@ fn step(
     // No record is "wanted", because the scan would delete the expired ones among those.
     let measure = |record: RecordRef<'_>| {
         if record.deadline().is_none_or(|deadline| deadline > now) {
-            let bytes = record.memory_usage() + TABLE_BYTES_PER_KEY;
+            let bytes = record.total_usage() + TABLE_BYTES_PER_KEY;
             sizes.borrow_mut().add(place, record.key(), record.type_name(), bytes);
         }
         false

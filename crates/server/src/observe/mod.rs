@@ -25,6 +25,7 @@ pub mod sections;
 mod settings;
 pub mod sizing;
 pub mod snapshot;
+mod storage;
 #[cfg(test)]
 mod tests;
 pub mod turns;
@@ -102,6 +103,7 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
     server.cluster.tell(larder_cluster::membership::Event::ResetStats);
     server.evictions.reset();
     server.budget.reset();
+    server.tier.get().into_iter().for_each(|tier| tier.counts.reset());
     server.background.reset();
     server.defragmentation.reset();
     server.users.log.reset_counts();

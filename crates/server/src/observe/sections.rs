@@ -4,7 +4,7 @@ use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
     caching, definitions, forwarding, lists, memcached, memory, metrics, no_loss, persistence,
-    regions, replication, settings, sizing, turns, users,
+    regions, replication, settings, sizing, storage, turns, users,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -48,6 +48,7 @@ pub const SECTIONS: &[Section] = &[
     section("Server", Shown::Usually, &[&metrics::SERVER, &lists::LISTENERS]),
     section("Clients", Shown::Usually, &[&metrics::CLIENTS]),
     section("Memory", Shown::Usually, &[&memory::MEMORY, &sizing::COMPRESSION]),
+    section("Storage", Shown::Usually, &[&storage::STORAGE]),
     section("Persistence", Shown::Usually, &[&persistence::PERSISTENCE]),
     section(
         "Stats",

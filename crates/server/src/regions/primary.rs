@@ -151,14 +151,17 @@ impl<'s> Primary<'s> {
         work: impl FnOnce(&mut View<'_>, &mut dyn FnMut(Effect<'_>)) -> Result<R, Malformed>,
     ) -> Result<R, LinkError> {
         let (server, at) = (self.server, self.server.keyspace.locate(key));
+        let fetched = self.fetch(key)?;
         let mut state = self.enter(at.slot)?;
         let (moment, mut ready) = (now(), Vec::new());
         let mut keys = server.keyspace.view_none(&server.settings, DB, moment);
         keys.lock_key(key, at);
+        let lent = keys.lend(fetched.iter().map(|_| key)).map_err(unreadable)?;
         let effects = &mut self.effects;
         let result = work(&mut keys, &mut |effect| {
             effect.requests(key, |words| encode_command(effects, words));
         });
+        keys.give_back(lent);
         if !effects.is_empty() {
             server.cluster().note_write();
             server.effect_log().append_for_key(DB, key, effects);
@@ -172,6 +175,11 @@ impl<'s> Primary<'s> {
             server.serve_ready(&mut ready, moment, &mut state.stats, &mut self.rng);
         }
         result.map_err(|_| damaged(key))
+    }
+
+    /// Reads the value of a key from the storage tier, before any lock is taken.
+    fn fetch(&self, key: &[u8]) -> Result<Option<larder_tier::Claim>, LinkError> {
+        self.server.tier.fetch_and_wait(&self.server.keyspace, [(DB, key)]).map_err(unreadable)
     }
 
     /// Deletes the `invalidate` keys of a slot here only.
@@ -190,6 +198,10 @@ impl<'s> Primary<'s> {
         }
         Ok(())
     }
+}
+
+fn unreadable(reason: larder_store::Unreadable) -> LinkError {
+    LinkError(reason.to_string())
 }
 
 /// The error is logged and sent to the other region, so it names the slot and not the key.
@@ -233,10 +245,20 @@ impl Node for Primary<'_> {
 
     fn state(&mut self, key: &[u8]) -> State {
         let (server, at) = (self.server, self.server.keyspace.locate(key));
+        let _fetched = match self.fetch(key) {
+            Ok(fetched) => fetched,
+            Err(error) => {
+                self.damaged = Some(error);
+                return State::default();
+            }
+        };
         let mut keys = server.keyspace.view_none(&server.settings, DB, Millis(0));
         keys.lock_key(key, at);
         let mode = server.regions.settings.mode_of(key).unwrap_or(Mode::Invalidate);
         let state = KeyState::lock(&mut keys, key, mode).read();
+        if let Some(reason) = keys.take_unreadable() {
+            self.damaged = Some(unreadable(reason));
+        }
         state.unwrap_or_else(|_| {
             self.damaged = Some(damaged(key));
             State::default()

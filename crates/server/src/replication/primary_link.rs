@@ -382,7 +382,7 @@ impl<'s, 'a> Call<'s, 'a> {
         }
         stream.set_keepalive(config.tcp_keepalive);
         let credentials = server.begin_link().map_err(End::Cluster)?;
-        let id = server.next_client.fetch_add(1, Ordering::Relaxed);
+        let id = server.connected.next_id();
         let mut client = Client::new(stream, id, true, now());
         client.session.replication.role = Role::Primary;
         let peer = Arc::new(client);
@@ -629,13 +629,17 @@ impl<'s, 'a> Call<'s, 'a> {
         let limits =
             RequestLimits { max_bulk, max_args: usize::MAX >> 2, ..RequestLimits::default() };
         let (mut ranges, mut used, mut fetched) = (Vec::new(), 0, 0);
+        let mut _values;
         let mut applier_state = server.applier_state.lock();
         let mut result = Ok(());
         self.held_back = false;
         loop {
             let text = self.input.get(used..).unwrap_or(&[]);
             if used >= fetched {
-                fetched = used + prefetch::fetch(&server.keyspace, self.applier.database(), text);
+                let db = self.applier.database();
+                let group = prefetch::fetch(&server.keyspace, db, text);
+                _values = prefetch::read_ahead(server, db, text.get(..group).unwrap_or_default());
+                fetched = used + group;
             }
             let step = self.parser.next(text, &limits, &mut ranges);
             let (consumed, source) = match step {

@@ -97,7 +97,7 @@ impl Server {
         self.reports.note_admitted();
         // Counted here, not where it is given a slot: a burst is admitted before the first of it has a client slot.
         self.connected.unauthenticated.fetch_add(usize::from(unauthenticated), Ordering::Relaxed);
-        let id = self.next_client.fetch_add(1, Ordering::Relaxed);
+        let id = self.connected.next_id();
         Some(Admitted { id, unauthenticated, service, refusal })
     }
 
@@ -140,7 +140,7 @@ impl Server {
         now: Millis,
     ) -> Option<Client> {
         let parent = Some(&trunk.session).filter(|session| !session.is_closing())?;
-        let id = self.next_client.fetch_add(1, Ordering::Relaxed);
+        let id = self.connected.next_id();
         let mut session = Session::new(id, parent.remote.clone(), true, now);
         session.log_in(parent.login.user.clone()?);
         (session.via, session.version) = (Via::Link, parent.version);

@@ -52,6 +52,11 @@ impl Server {
         {
             return true;
         }
+        if self.tier_makes_room() {
+            // The next writes wait for it.
+            self.watch_budget();
+            return true;
+        }
         let Some(eviction) = self.settings.eviction else { return false };
         let begun = Instant::now();
         let patience = patience(self.config().maxmemory_eviction_tenacity);
@@ -70,7 +75,7 @@ impl Server {
         };
         let (mut gone, mut usual_bytes) =
             (0usize, self.evictions.usual_bytes.load(Ordering::Relaxed));
-        while gone < wanted && self.memory_above(goal) > 0 {
+        while gone < wanted && self.memory_above(goal) > 0 && !self.tier_makes_room() {
             let expected = (wanted - gone).div_ceil(usual_bytes.max(1));
             let Some(victim) = pool.victim(&choice, expected, rng) else {
                 found = false;

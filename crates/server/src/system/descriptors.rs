@@ -8,8 +8,9 @@ pub fn clients_possible(wanted: u32, workers: usize) -> u32 {
     const SHARED: u64 = 32;
     /// An event loop, its waker, and the spare one.
     const EACH: u64 = 3;
-    /// Asked for, but not required: with these, a probe on the HTTP port is answered although `maxclients` is reached.
-    const SPARE: u64 = 256;
+    /// Asked for, but not required: with these, a probe on the HTTP port is answered although `maxclients` is reached,
+    /// and a large storage tier has its segments open.
+    const SPARE: u64 = 256 + 1200;
     let own = SHARED + EACH * workers as u64 + RESERVED_CONNECTIONS as u64;
     let granted =
         larder_net::raise_descriptor_limit(u64::from(wanted) + own + SPARE).unwrap_or(1024);

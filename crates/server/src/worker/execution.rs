@@ -91,6 +91,9 @@ impl Worker {
                 .error_bytes(&error.reply_text());
             client.session.close();
         }
+        if held && client.session.must_park() {
+            self.read_ahead(&mut client.session, batch, number, done + 1..requests.end);
+        }
         batch.give_back(number, &mut client, used);
         if held && client.connection.hold == Hold::OverRate {
             self.await_turn(&mut client, token, requests.end - done);
@@ -196,6 +199,7 @@ impl Worker {
         let waits = held && std::mem::take(&mut self.queues.barred.is_last);
         let hold = match (held, waits) {
             (false, _) => Hold::None,
+            _ if client.session.must_park() => Hold::Storage,
             _ if std::mem::take(&mut self.queues.is_last_behind_replies) => Hold::Replies,
             (true, false) => Hold::Paused,
             (true, true) => Hold::Barred,
@@ -208,16 +212,18 @@ impl Worker {
             // What has arrived meanwhile was left in its socket.
             self.queues.unfinished.push((token, true));
         }
-        if before == Hold::Replies && hold != Hold::Replies {
+        if matches!(before, Hold::Replies | Hold::Storage) && hold != before {
             let forwarding = &mut client.connection.forwarding;
             if std::mem::take(&mut forwarding.is_unread) {
-                self.queues.unfinished.push((token, forwarding.peer_has_ended));
+                self.queues
+                    .unfinished
+                    .push((token, forwarding.peer_has_ended || before == Hold::Storage));
             }
         }
         if let Some(waiter) = &client.session.waiting {
             self.timers.start(waiter, token);
-        } else if hold == Hold::Replies {
-            // The forwarder has it looked at again when replies have come.
+        } else if matches!(hold, Hold::Replies | Hold::Storage) {
+            // The forwarder has it looked at again when replies have come, and the storage tier when values have.
             client.connection.pending = true;
         } else if held {
             client.connection.pending = true;
@@ -236,6 +242,13 @@ impl Worker {
                 client.connection.pending = true;
                 let queue = if ran { &mut self.queues.again } else { &mut self.queues.first };
                 queue.push(token);
+            }
+        }
+        if let Some(claim) = &mut client.session.running.claim {
+            // From now on only its reads put the wake-up off.
+            claim.waiter = None;
+            if !client.connection.pending || hold == Hold::Paused {
+                claim.forget_ahead();
             }
         }
     }
@@ -324,7 +337,9 @@ impl Worker {
         begun: Ticks,
     ) -> Option<(Box<Client>, Ran)> {
         let may_be_busy = match retry {
-            Retry::Paused | Retry::OverRate | Retry::Reports | Retry::Forward => false,
+            Retry::Paused | Retry::OverRate | Retry::Reports | Retry::Forward | Retry::Fetch => {
+                false
+            }
             // At the first try any command of another worker may have had the slot.
             Retry::Barred => client.connection.is_barred(),
             Retry::Exclusive => true,
@@ -339,6 +354,7 @@ impl Worker {
                 args,
             )
         {
+            client.session.running.claim = None;
             return Some((client, Ran::Here));
         }
         match retry {
@@ -347,7 +363,7 @@ impl Worker {
                 let (client, ran) = self.run_with_reports(state, client, token, args)?;
                 Some((client, if ran { Ran::Here } else { Ran::Held }))
             }
-            Retry::Paused => Some((client, Ran::Held)),
+            Retry::Paused | Retry::Fetch => Some((client, Ran::Held)),
             Retry::OverRate => {
                 client.connection.hold = Hold::OverRate;
                 Some((client, Ran::Held))

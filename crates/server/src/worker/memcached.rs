@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 use super::batch::{Batch, REQUESTS_MAX};
 use super::{HEAVY_MAX, Worker};
 use crate::client::connection::{Client, Hold};
+use crate::dispatch::fetching::read_ahead;
 use crate::node::client_slots::WorkerState;
 use crate::server::Server;
 use commands::{Lent, Progress};
@@ -99,7 +100,7 @@ impl Worker {
                 first_at.take(),
                 &mut window,
             );
-            for Decoded { request, at, end } in &window {
+            for (number, Decoded { request, at, end }) in window.iter().enumerate() {
                 if client.session.is_closing() || self.heavy >= HEAVY_MAX {
                     break 'windows;
                 }
@@ -115,6 +116,7 @@ impl Worker {
                 };
                 if matches!(progress, Progress::Held | Progress::Unfinished) {
                     (run.is_held, run.decoded) = (progress == Progress::Held, window.len());
+                    read_window_ahead(&self.server, &mut client, window.iter().skip(number + 1));
                     break 'windows;
                 }
                 let codec = client.connection.codec.memcached();
@@ -142,6 +144,22 @@ impl Worker {
             }
         }
         Some(client)
+    }
+}
+
+/// Starts the reads from the storage tier for the requests that follow a parked one.
+#[cold]
+fn read_window_ahead<'w>(
+    server: &Server,
+    client: &mut Client,
+    rest: impl Iterator<Item = &'w Decoded<'w>>,
+) {
+    for decoded in rest {
+        if let (Action::Item { key, .. }, Some(at)) = (&decoded.request.action, decoded.at)
+            && !(client.session.must_park() && read_ahead(server, &mut client.session, key, at))
+        {
+            return;
+        }
     }
 }
 

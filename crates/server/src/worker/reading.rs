@@ -162,7 +162,7 @@ impl Worker {
         if matches!(client.connection.hold, Hold::Barred | Hold::OverRate) {
             return;
         }
-        if client.connection.hold == Hold::Replies {
+        if matches!(client.connection.hold, Hold::Replies | Hold::Storage) {
             client.connection.forwarding.is_unread = true;
             return;
         }

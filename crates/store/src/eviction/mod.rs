@@ -216,7 +216,7 @@ impl Choice<'_> {
 
 /// The higher, the sooner a record with these eviction bits and this deadline goes.
 #[inline]
-fn score(
+pub(crate) fn score(
     policy: Policy,
     bits: u32,
     deadline: Option<Millis>,

@@ -7,7 +7,7 @@
 use larder_base::slot::Slot;
 
 use super::{DbIndex, Keyspace};
-use crate::record::Readable;
+use crate::record::{Readable, RecordRef};
 
 /// What happened to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +41,9 @@ pub trait Subscriber: Send + Sync {
     /// A key changed, and its slot is still locked. `record` is what the key holds after all changes that are delivered
     /// together, even if it is due.
     fn key_changed(&self, db: DbIndex, key: &[u8], change: KeyChange, record: Option<Readable<'_>>);
+
+    /// Takes the place of `key_changed` for a key whose value is on disk. Only its expiry time has changed.
+    fn cold_key_changed(&self, _db: DbIndex, _record: RecordRef<'_>) {}
 
     /// Whole databases or slots changed. The caller is in the exclusive section and holds no slot.
     fn bulk_changed(&self, change: BulkChange<'_>);

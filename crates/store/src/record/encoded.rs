@@ -1,7 +1,7 @@
 //! Strings in the encoded form, which are under the care of `crate::compression`. The payload is:
 //!
 //! ```text
-//! 0  code: 0 if the string follows as it is, else that of `larder_compression`
+//! 0  code: 0 if the string follows as it is, else that of `larder_compression`; 255 marks a stub (`super::stub`)
 //! 1  heat: a count of recent reads
 //! 2  the string's length, u16
 //! 4  the string, or its compressed bytes
@@ -10,6 +10,7 @@
 use larder_compression::{Code, Method};
 
 use super::head::{FORM_ENCODED, FORM_MASK, FORM_TEXT, HAS_NOTE, RAW};
+use super::stub::COLD;
 use super::{Record, RecordMut, RecordRef};
 
 const HEAD: usize = 4;
@@ -53,7 +54,8 @@ impl<'a> Encoded<'a> {
 impl<'a> RecordRef<'a> {
     #[inline]
     pub(crate) fn encoded(self) -> Option<Encoded<'a>> {
-        (self.raw.meta() & FORM_MASK == FORM_ENCODED).then(|| Encoded::of(self.raw.payload_bytes()))
+        let is_encoded = self.raw.meta() & FORM_MASK == FORM_ENCODED;
+        is_encoded.then(|| Encoded::of(self.raw.payload_bytes())).filter(|it| it.code != COLD)
     }
 
     /// Whether its value is compressed.

@@ -1,13 +1,14 @@
 //! The step from a stored record to its value.
 //!
 //! Tables and walks lend a [`RecordRef`], which shows the record's head: key, type, deadline, note and size. Its value may be
-//! compressed, so only a [`Readable`] shows the value, and only this file creates one.
+//! compressed or on disk, so only a [`Readable`] shows the value, and only this file creates one.
 
 use std::ops::Deref;
 
 use super::encoded::Encoded;
-use super::head::{FORM_INT, FORM_MASK, FORM_TEXT};
+use super::head::{FORM_ENCODED, FORM_INT, FORM_MASK, FORM_TEXT};
 use super::{Payload, Record, RecordRef};
+use crate::cold::Unreadable;
 use crate::value::{Text, Typed, ValueRef};
 
 /// A record whose value can be read. It dereferences to the record's head.
@@ -15,18 +16,30 @@ use crate::value::{Text, Typed, ValueRef};
 pub struct Readable<'a>(RecordRef<'a>);
 
 impl<'a> RecordRef<'a> {
-    /// Makes the value readable. A compressed value is decompressed into `copy`.
+    /// Makes a value that is in memory readable. A compressed value is decompressed into `copy`.
     #[inline]
     pub(crate) fn readable(self, copy: &'a mut Option<Record>) -> Readable<'a> {
-        if self.is_compressed() {
-            return Readable(copy.insert(self.decompressed()).as_ref());
+        if self.raw.meta() & FORM_MASK == FORM_ENCODED {
+            assert!(!self.is_cold(), "a stub is taken for a value");
+            if self.is_compressed() {
+                return Readable(copy.insert(self.decompressed()).as_ref());
+            }
         }
         Readable(self)
     }
 
-    /// Makes the value readable for the duration of `see`.
+    /// Makes the value readable for the duration of `see`. It waits for the disk if the value is cold.
+    ///
+    /// # Errors
+    /// If a cold value is not available.
+    pub fn with_plain<R>(self, see: impl FnOnce(Readable<'_>) -> R) -> Result<R, Unreadable> {
+        let loaded = self.is_cold().then(|| self.loaded()).transpose()?;
+        Ok(loaded.as_ref().map_or(self, Record::as_ref).with_resident(see))
+    }
+
+    /// The same for a value that is known to be in memory.
     #[inline]
-    pub fn with_plain<R>(self, see: impl FnOnce(Readable<'_>) -> R) -> R {
+    pub(crate) fn with_resident<R>(self, see: impl FnOnce(Readable<'_>) -> R) -> R {
         see(self.readable(&mut None))
     }
 
@@ -34,6 +47,14 @@ impl<'a> RecordRef<'a> {
     #[inline]
     pub(crate) fn readable_collection(self) -> Option<ValueRef<'a>> {
         self.value().filter(|value| !matches!(value, ValueRef::Text(_)))
+    }
+}
+
+impl Record {
+    /// Makes a record readable that was loaded from disk, and keeps it in `copy`.
+    pub(crate) fn into_readable(self, copy: &mut Option<Record>) -> Readable<'_> {
+        let plain = if self.as_ref().is_compressed() { self.as_ref().decompressed() } else { self };
+        Readable(copy.insert(plain).as_ref())
     }
 }
 

@@ -34,6 +34,14 @@ impl Hash {
         self.word.address()
     }
 
+    pub(super) fn blob(&self) -> Option<&super::packed::Blob> {
+        self.word.blob()
+    }
+
+    pub(super) fn from_blob(blob: super::packed::Blob) -> Hash {
+        Hash { word: OneWord::from_blob(blob) }
+    }
+
     /// An empty hash; allocates nothing.
     pub fn new() -> Hash {
         Hash { word: OneWord::small(Plain::new()) }

@@ -265,6 +265,14 @@ impl List {
         self.word.address()
     }
 
+    pub(super) fn blob(&self) -> Option<&super::packed::Blob> {
+        self.word.blob()
+    }
+
+    pub(super) fn from_blob(blob: super::packed::Blob) -> List {
+        List { word: OneWord::from_blob(blob) }
+    }
+
     /// An empty list; allocates nothing.
     pub fn new() -> List {
         List { word: OneWord::small(Linked::new()) }

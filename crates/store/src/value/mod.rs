@@ -1,6 +1,7 @@
 //! The value of a key: one enum over the data types, and what each type must offer to the keyspace.
 //! A further type needs no variant here: it implements the trait in `module`.
 
+pub(crate) mod flat;
 mod hash;
 mod ints;
 mod list;

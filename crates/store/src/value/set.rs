@@ -28,6 +28,14 @@ impl Set {
         self.word.address()
     }
 
+    pub(super) fn blob(&self) -> Option<&Blob> {
+        self.word.blob()
+    }
+
+    pub(super) fn from_blob(blob: Blob) -> Set {
+        Set { word: OneWord::from_blob(blob) }
+    }
+
     /// An empty set; allocates nothing.
     pub fn new() -> Set {
         Set { word: OneWord::small(Blob::new()) }

@@ -125,6 +125,14 @@ impl SortedSet {
         self.word.address()
     }
 
+    pub(super) fn blob(&self) -> Option<&super::packed::Blob> {
+        self.word.blob()
+    }
+
+    pub(super) fn from_blob(blob: super::packed::Blob) -> SortedSet {
+        SortedSet { word: OneWord::from_blob(blob) }
+    }
+
     /// An empty sorted set; allocates nothing.
     pub fn new() -> SortedSet {
         SortedSet { word: OneWord::small(Plain::new()) }

@@ -272,6 +272,8 @@ impl Keyspace {
                 for key in keys {
                     view.record(&key).into_iter().for_each(|record| visit(db, record));
                 }
+                // The tier has reported it, and there is no value to show.
+                view.take_unreadable();
             }
         }
     }
@@ -307,6 +309,10 @@ impl View<'_> {
         let subscribers = self.keyspace.subscribers.read();
         for (db, key, change) in std::mem::take(&mut self.events.undelivered) {
             self.select(db);
+            if let Some(stub) = self.stored_record(&key).filter(|record| record.is_cold()) {
+                subscribers.iter().for_each(|it| it.cold_key_changed(db, stub));
+                continue;
+            }
             let record = self.record(&key);
             subscribers.iter().for_each(|it| it.key_changed(db, &key, change, record));
         }

@@ -63,6 +63,7 @@ impl FastReads<'_> {
         let mut decompressed;
         let (text, shared) = match record.unedited_text() {
             Some(bytes) => (Text::Bytes(bytes), None),
+            None if record.is_cold() => return None,
             None => {
                 decompressed = None;
                 let readable = record.readable(&mut decompressed);

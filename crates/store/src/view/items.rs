@@ -47,7 +47,7 @@ impl Keyspace {
         let record = data.table.at(place);
         let note = record.note().unwrap_or_default();
         let show = |plain: Readable<'_>| plain.text_value().map(|text| see(text, note));
-        if is_due(record, now) || record.with_plain(show).is_none() {
+        if is_due(record, now) || record.is_cold() || record.with_resident(show).is_none() {
             return FastRead::Declined;
         }
         if self.sampler().has(at.hash) {

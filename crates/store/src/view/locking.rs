@@ -288,6 +288,10 @@ impl Drop for View<'_> {
     #[inline]
     fn drop(&mut self) {
         self.deliver();
+        debug_assert!(
+            self.unreadable.is_none() || std::thread::panicking(),
+            "a value that could not be read was taken for absent"
+        );
         assert!(
             !self.has_refused_write || std::thread::panicking(),
             "a write was lost: its slot was not locked"

@@ -1,17 +1,24 @@
 //! What a record holds, in the words that clients know: type, encoding, size.
 
+use crate::record::stub::Stub;
 use crate::record::{Payload, RecordRef};
-use crate::value::{Kind, Typed, ValueRef};
+use crate::value::{self, Kind, Typed};
 
 impl RecordRef<'_> {
     /// The type that clients see.
     pub fn kind(self) -> Kind {
-        self.value().map_or(Kind::String, ValueRef::kind)
+        match self.value() {
+            Some(value) => value.kind(),
+            None => self.stub().map_or(Kind::String, Stub::kind),
+        }
     }
 
     /// The name that TYPE answers and SCAN TYPE takes.
     pub fn type_name(self) -> &'static str {
-        self.value().map_or("string", ValueRef::type_name)
+        match self.value() {
+            Some(value) => value.type_name(),
+            None => value::type_names().nth(self.kind() as usize).unwrap_or("string"),
+        }
     }
 }
 
@@ -27,12 +34,13 @@ impl<'a> RecordRef<'a> {
         if self.is_compressed() {
             return "raw";
         }
-        self.with_plain(|record| match record.payload() {
+        let name = self.with_plain(|record| match record.payload() {
             Payload::Int(_) => "int",
-            Payload::Text(text) if text.len() <= EMBSTR_MAX && !self.is_raw() => "embstr",
+            Payload::Text(text) if text.len() <= EMBSTR_MAX && !record.is_raw() => "embstr",
             Payload::Text(_) => "raw",
             Payload::Boxed(value) => value.encoding_name(),
-        })
+        });
+        name.unwrap_or("unknown")
     }
 
     /// Bytes that the key and its value hold, without the table's share.
@@ -40,7 +48,12 @@ impl<'a> RecordRef<'a> {
         self.memory_owned(usize::MAX)
     }
 
-    /// The same, without those texts and chunks of lists that more than so many owners share.
+    /// The same in both tiers, as if the value were in memory.
+    pub fn total_usage(self) -> usize {
+        self.memory_usage() + self.cold_bytes()
+    }
+
+    /// The bytes in memory, without those texts and chunks of lists that more than so many owners share.
     pub fn memory_owned(self, owners: usize) -> usize {
         self.shallow_size() + self.value().map_or(0, |value| value.memory_owned(owners))
     }

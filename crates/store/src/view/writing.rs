@@ -28,6 +28,7 @@ impl View<'_> {
         key: &'v [u8],
     ) -> Result<Option<Edit<'v, T>>, WrongType> {
         let Some(spot) = self.live(key) else { return Ok(None) };
+        self.warm(spot)?;
         self.touch(spot);
         self.preserve_changed(spot);
         self.edit(spot, key, false).map(Some)
@@ -57,6 +58,7 @@ impl View<'_> {
         let found = self.live(key);
         let spot = match found {
             Some(spot) => {
+                self.warm(spot)?;
                 self.touch(spot);
                 self.preserve_changed(spot);
                 spot
@@ -182,6 +184,7 @@ impl View<'_> {
         if self.at(spot).is_some_and(|record| record.kind() != Kind::String) {
             return Err(WrongType);
         }
+        self.warm(spot)?;
         self.preserve(spot);
         let note = self.at(spot).and_then(RecordRef::note).map(Note::edited);
         if let Some(note) = note {
@@ -272,6 +275,8 @@ impl View<'_> {
     /// Takes a live key's record out, to live on elsewhere.
     pub fn take_record(&mut self, key: &[u8]) -> Option<Record> {
         let spot = self.live(key)?;
+        // An entry on disk is found by its key, so a stub cannot take another one.
+        self.warm(spot).ok()?;
         self.preserve_shared(spot);
         Some(self.take_preserved(spot))
     }

@@ -426,7 +426,7 @@ fn write_pieces(writer: &mut Writer<File>, entry: &Entry) -> Result<bool> {
     };
     writer.begin(&head, entry.eviction)?;
     for (member, score) in &members {
-        member.as_ref().with_plain(|member| writer.member(member, *score))?;
+        member.as_ref().with_plain(|member| writer.member(member, *score))??;
     }
     writer.end()?;
     Ok(true)

@@ -113,6 +113,8 @@ impl<'c> Locked<'c> {
     fn run(&mut self, call: &mut Call<'_, '_, '_>, request: &Request<'_>) -> bool {
         self.execution.reply().truncate(0);
         self.execution.keys().begin_command(request.keys.iter().map(|key| (key.name, key.at)));
+        // A script cannot begin again, so it waits for the cold value of a key that it has not declared.
+        let _excused = crate::node::tier::allow_waiting();
         self.execution.call(request, call.runner.ready).is_err()
     }
 

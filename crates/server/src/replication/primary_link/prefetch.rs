@@ -1,10 +1,15 @@
 //! Fetches the memory that the next commands of a primary's stream will touch. One by one, their cache misses would take
 //! two fifths of a replica's time, and in no-loss mode every write waits for that.
 
+use larder_commands::Args;
 use larder_protocol::request::{RequestLimits, RequestParser, Step};
 use larder_store::keyspace::Located;
 use larder_store::{DbIndex, Keyspace};
+use larder_tier::Claim;
 use smallvec::SmallVec;
+
+use crate::node::Node;
+use crate::request::Request;
 
 /// Commands whose misses overlap.
 const GROUP: usize = 16;
@@ -34,4 +39,24 @@ pub(super) fn fetch(keyspace: &Keyspace, db: DbIndex, stream: &[u8]) -> usize {
         places.iter().for_each(|at| slots.record(*at));
     }
     used
+}
+
+/// Starts the reads from the storage tier that the first commands of `stream` will wait for, so that they overlap. The result
+/// holds the values.
+pub(super) fn read_ahead(node: &Node, db: DbIndex, mut stream: &[u8]) -> Option<Claim> {
+    let tier = node.tier.get()?;
+    let mut claim = Claim::new(&tier.reads);
+    let (mut parser, limits, mut ranges) =
+        (RequestParser::default(), RequestLimits::default(), Vec::new());
+    while let Ok(Step::Request { consumed }) = parser.next(stream, &limits, &mut ranges) {
+        let words: SmallVec<[&[u8]; 8]> = ranges.iter().map(|range| range.of(stream)).collect();
+        let entry = words.first().and_then(|name| node.registry.find_recorded(name));
+        if let Some(entry) = entry.filter(|entry| entry.command.fits(words.len())) {
+            let request = Request::resolve(&node.keyspace, entry, Args::new(&words), None);
+            let keys = request.keys_with_values(node).map(|key| (db, key.name));
+            tier.claim_all(&mut claim, &node.keyspace, keys);
+        }
+        stream = stream.get(consumed..)?;
+    }
+    Some(claim)
 }

@@ -83,6 +83,18 @@ impl<S: Small, B> OneWord<S, B> {
         self.at.as_ptr().map_addr(|address| address & !BIG).cast::<B>()
     }
 
+    /// Holds a blob that was filled by an `S`.
+    pub fn from_blob(blob: Blob) -> OneWord<S, B> {
+        let small = ManuallyDrop::new(OneWord::<Blob, B>::small(blob));
+        OneWord { at: small.at, owns: PhantomData }
+    }
+
+    /// The blob of the small form.
+    pub fn blob(&self) -> Option<&Blob> {
+        // SAFETY: without the bit the word is bit for bit an `S`, which is a transparent wrapper of a blob.
+        (!self.is_big()).then(|| unsafe { &*(&raw const self.at).cast::<Blob>() })
+    }
+
     /// Where what it owns begins, to fetch it ahead.
     #[inline]
     pub fn address(&self) -> *const u8 {

@@ -1,0 +1,248 @@
+//! The storage tier: cold values look like any others to commands, files and replicas, and memory stays within its limit.
+//! `storage_faults` has the faults of the disk.
+
+use std::io::Write;
+use std::ops::Range;
+
+use larder_testing::free_port;
+
+use crate::harness::memcached::Memcached;
+use crate::harness::{Client, Folder, Server, refusal, until};
+
+pub const TIER: [&str; 7] =
+    ["--storage-provider", "flash", "cold", "--enable-debug-command", "yes", "--workers", "2"];
+
+pub fn tiered(folder: &Folder, options: &[&str]) -> Server {
+    Server::in_folder(folder, &[&TIER[..], options].concat())
+}
+
+pub fn text(server: &Server, name: &str) -> String {
+    let info = server.ask("INFO everything").remove(0);
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap().to_owned()
+}
+
+pub fn number(server: &Server, name: &str) -> usize {
+    text(server, name).parse().unwrap()
+}
+
+/// A value that depends on its key and on the round in which it was written.
+pub fn value(key: usize, round: usize, len: usize) -> String {
+    let unit = format!("{key}.{round}.");
+    unit.repeat(len / unit.len() + 1)[..len].to_owned()
+}
+
+pub fn send(client: &mut Client, lines: &str) {
+    client.0.get_mut().write_all(format!("{lines}\r\n").as_bytes()).unwrap();
+}
+
+pub fn receive(client: &mut Client) -> String {
+    let mut texts = Vec::new();
+    client.reply(&mut texts);
+    texts.join(" ")
+}
+
+/// Sends the lines in pipelines, and returns their replies.
+pub fn pipeline(server: &Server, lines: impl Iterator<Item = String>) -> Vec<String> {
+    let (mut client, lines, mut replies) =
+        (server.connect(), lines.collect::<Vec<_>>(), Vec::new());
+    for part in lines.chunks(50) {
+        send(&mut client, &part.join("\r\n"));
+        replies.extend(part.iter().map(|_| receive(&mut client)));
+    }
+    replies
+}
+
+pub fn fill(server: &Server, keys: Range<usize>, round: usize, len: usize) -> Vec<String> {
+    let set = |key| {
+        let (name, value) = (format!("k{key}"), value(key, round, len));
+        format!("*3\r\n$3\r\nSET\r\n${}\r\n{name}\r\n${len}\r\n{value}", name.len())
+    };
+    pipeline(server, keys.map(set))
+}
+
+#[track_caller]
+pub fn verify(server: &Server, keys: Range<usize>, round: usize, len: usize) {
+    let replies = pipeline(server, keys.clone().map(|key| format!("GET k{key}")));
+    for (key, reply) in keys.zip(replies) {
+        assert!(reply == value(key, round, len), "k{key} holds {reply:.80}");
+    }
+}
+
+/// Lowers `maxmemory` to so many MiB above what the server takes now, and returns it.
+pub fn limit_memory(server: &Server, mib: usize) -> usize {
+    // The first key allocates the slots of its database.
+    server.ask("SET first 1");
+    let limit = number(server, "used_memory") + (mib << 20);
+    assert_eq!(server.ask(&format!("CONFIG SET maxmemory {limit}")), ["OK"]);
+    limit
+}
+
+#[test]
+fn commands_answer_the_same_for_cold_values() {
+    let folders = [Folder::new("tier-same"), Folder::new("tier-plain")];
+    let compression = ["--value-compression", "lz4", "--enable-debug-command", "yes"];
+    let servers = [tiered(&folders[0], &compression), Server::in_folder(&folders[1], &compression)];
+    let [mut cold, mut plain] = [0, 1].map(|at| servers[at].connect());
+    let long = format!("SET long {}", value(1, 1, 900));
+    let script = "EVAL \"return redis.call('APPEND', KEYS[1], redis.call('GET', ARGV[1]))\" 1 s n";
+    let lines = "SET s text;SET n 41;RPUSH l a b c;SADD set x y;SADD ints 3 1;HSET h f v;ZADD z 1 a;\
+        SETRANGE big 70000 end;GETRANGE big 69999 -1;GET long;OBJECT ENCODING long;APPEND long x;\
+        STRLEN long;INCR n;OBJECT ENCODING n;TYPE z;TYPE l;GET l;SADD s x;MGET s n none long;\
+        SADD ints x;SREM ints x;OBJECT ENCODING ints;SMEMBERS ints;SUNIONSTORE u set ints;SCARD u;\
+        LMOVE l l2 LEFT LEFT;LRANGE l 0 -1;HGETALL h;ZINCRBY z 2 a;PEXPIREAT h 4000000000000;\
+        HSET h g w;PEXPIRETIME h;PERSIST h;RENAME h h2;COPY h2 h3;MOVE h3 1;SET s new GET;\
+        SET s newer KEEPTTL;SET w_a 2;SET w_b 1;SORT l BY w_* GET w_*;MULTI;GET s;SELECT 1;\
+        HGET h3 g;SELECT 0;EXEC;MULTI;INCR n;LPOP l;EXEC;BLPOP l 1;SWAPDB 0 1;HLEN h3;SWAPDB 0 1;\
+        PFADD p a b;PFCOUNT p;SCAN 0 COUNT 9999 TYPE zset;GETDEL w_a;DEL z;DEBUG DIGEST";
+    let mut is_queued = false;
+    for line in [long.as_str()].into_iter().chain(lines.split(';')).chain([script, "GET s"]) {
+        if !is_queued {
+            servers[0].ask("DEBUG STORAGE SPILL");
+        }
+        is_queued = line == "MULTI" || (is_queued && line != "EXEC");
+        assert_eq!(cold.ask(line), plain.ask(line), "{line}");
+    }
+    servers[0].ask("DEBUG STORAGE SPILL");
+    assert_eq!(number(&servers[0], "storage_cold_keys"), 1 + plain.ask("KEYS *").len());
+    assert_eq!(text(&servers[1], "storage_provider"), "none");
+}
+
+#[test]
+fn only_commands_that_need_a_value_read_it_and_the_second_read_keeps_it() {
+    let folder = Folder::new("tier-reads");
+    let server = tiered(&folder, &[]);
+    fill(&server, 0..200, 0, 1000);
+    assert_eq!(server.ask("DEBUG STORAGE SPILL"), ["200"]);
+    let lines = "EXISTS k0;TYPE k0;EXPIRE k0 999;TTL k0;PERSIST k0;OBJECT IDLETIME k0;WATCH k0;\
+        SCAN 0;SET k1 x;SET k2 x NX EX 9;MSET k3 x k4 x;DEL k5;SETEX k6 9 x";
+    pipeline(&server, lines.split(';').map(str::to_owned));
+    assert!(server.ask("MEMORY USAGE k0")[0].parse::<usize>().unwrap() > 1000);
+    assert_eq!(number(&server, "storage_reads"), 0);
+    for place in ["disk", "memory"] {
+        verify(&server, 100..200, 0, 1000);
+        assert!(server.ask("DEBUG STORAGE WHERE k150")[0].starts_with(place));
+    }
+    let counts = ["storage_reads", "storage_disk_hits", "storage_blocking_reads"];
+    assert_eq!(counts.map(|name| number(&server, name)), [200, 200, 0]);
+    assert_eq!(server.ask("EVAL \"return #redis.call('GET', 'k9')\" 0"), ["1000"]);
+    assert_eq!(number(&server, "storage_blocking_reads"), 1);
+}
+
+#[test]
+fn a_blocked_client_and_a_memcached_client_get_cold_values() {
+    let folder = Folder::new("tier-clients");
+    let server = tiered(&folder, &[]);
+    let (mut memcached, mut blocked) = (Memcached::of(&server), server.connect());
+    assert_eq!(memcached.ask("set a 7 0 2\r\nhi\r\nset b 0 0 2\r\nho"), "STORED|STORED");
+    let before = memcached.ask("gets a b");
+    server.ask("RPUSH target old");
+    assert_eq!(server.ask("DEBUG STORAGE SPILL"), ["3"]);
+    assert_eq!(memcached.ask("gets a b"), before);
+    assert_eq!(memcached.ask("append a 0 0 1\r\n!"), "STORED");
+    assert_eq!(memcached.ask("get a"), "VALUE a 7 3|hi!|END");
+    send(&mut blocked, "BLMOVE source target LEFT RIGHT 0");
+    until("the client blocks", || number(&server, "blocked_clients") == 1);
+    server.ask("RPUSH source new");
+    assert_eq!(receive(&mut blocked), "new");
+    assert_eq!(server.ask("LRANGE target 0 -1"), ["old", "new"]);
+    assert_eq!(number(&server, "storage_blocking_reads"), 0);
+}
+
+#[test]
+fn data_larger_than_memory_is_written_saved_synced_and_loaded_within_the_limit() {
+    const KEYS: usize = 3000;
+    const LEN: usize = 16_000;
+    let folders = [Folder::new("tier-primary"), Folder::new("tier-replica")];
+    let options = ["--maxmemory", "16mb", "--rdbcompression", "no", "--rdbchecksum", "no"];
+    let sync = ["--repl-diskless-sync-delay", "0", "--repl-diskless-load", "swapdb"];
+    let [mut primary, replica] =
+        [0, 1].map(|at| tiered(&folders[at], &[&options[..], &sync].concat()));
+    let is_within_limit = |server: &Server| number(server, "used_memory_peak") < 30 << 20;
+    assert!(fill(&primary, 0..KEYS, 0, LEN).iter().all(|reply| reply == "OK"));
+    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
+    until("the replica is in sync", || text(&replica, "master_link_status") == "up");
+    pipeline(&primary, (0..200).map(|key| format!("SETRANGE k{key} 0 {}", value(key, 0, 9))));
+    primary.ask("SET done 1");
+    until("the replica has the stream", || replica.ask("GET done") == ["1"]);
+    verify(&replica, 0..KEYS, 0, LEN);
+    assert!(is_within_limit(&primary) && is_within_limit(&replica));
+    assert_eq!((number(&primary, "sync_full"), number(&primary, "evicted_keys")), (1, 0));
+    assert_eq!(primary.ask("SAVE"), ["OK"]);
+    primary.kill().unwrap();
+    primary.start_again().unwrap();
+    verify(&primary, 0..KEYS, 0, LEN);
+    assert!(is_within_limit(&primary));
+}
+
+#[test]
+fn a_snapshot_keeps_the_cold_values_of_its_cut() {
+    for (save, progress) in
+        [("BGSAVE", "rdb_bgsave_in_progress"), ("BGREWRITEAOF", "aof_rewrite_in_progress")]
+    {
+        let folder = Folder::new("tier-cut");
+        let is_log = if save == "BGSAVE" { "no" } else { "yes" };
+        let log =
+            ["--appendonly", is_log, "--appendfsync", "always", "--aof-use-rdb-preamble", "no"];
+        let mut server = tiered(&folder, &log);
+        fill(&server, 0..100, 0, 500);
+        server.ask("DEBUG STORAGE SPILL");
+        server.ask("DEBUG STORAGE FAULT hang-reads");
+        assert!(server.ask(save)[0].starts_with("Background"));
+        fill(&server, 0..50, 1, 500);
+        if save == "BGSAVE" {
+            server.ask("FLUSHDB");
+        }
+        server.ask("DEBUG STORAGE FAULT none");
+        server.ask("DEBUG STORAGE COMPACT");
+        until("the snapshot is written", || number(&server, progress) == 0);
+        server.kill().unwrap();
+        server.start_again().unwrap();
+        verify(&server, 0..50, usize::from(save != "BGSAVE"), 500);
+        verify(&server, 50..100, 0, 500);
+    }
+}
+
+#[test]
+fn space_returns_by_compaction_and_by_a_flush() {
+    let folder = Folder::new("tier-space");
+    let server = tiered(&folder, &["--maxstorage", "8mb"]);
+    fill(&server, 0..1000, 0, 2000);
+    server.ask("DEBUG STORAGE SPILL");
+    let files = number(&server, "storage_file_bytes");
+    pipeline(&server, (200..1000).map(|key| format!("DEL k{key}")));
+    until("the files shrink", || number(&server, "storage_file_bytes") < files / 2);
+    verify(&server, 0..200, 0, 2000);
+    server.ask("FLUSHALL");
+    until("the files are gone", || std::fs::read_dir(folder.path("cold")).unwrap().count() == 1);
+    assert_eq!(number(&server, "storage_live_bytes"), 0);
+}
+
+#[test]
+fn the_policy_applies_only_when_the_disk_is_full() {
+    for policy in ["noeviction", "allkeys-lru"] {
+        let folder = Folder::new("tier-full");
+        let server = tiered(&folder, &["--maxstorage", "8mb", "--maxmemory-policy", policy]);
+        limit_memory(&server, 2);
+        assert!(fill(&server, 0..700, 0, 8000).iter().all(|reply| reply == "OK"));
+        assert_eq!(number(&server, "evicted_keys"), 0);
+        let replies = fill(&server, 700..1500, 0, 8000);
+        let refused = replies.iter().filter(|reply| reply.starts_with("OOM")).count();
+        let evicted = number(&server, "evicted_keys");
+        assert_eq!((refused > 0, evicted > 0), (policy == "noeviction", policy != "noeviction"));
+        assert!(number(&server, "storage_file_bytes") <= 8 << 20);
+        assert!(number(&server, "storage_cold_keys") > 600);
+    }
+}
+
+#[test]
+fn a_folder_belongs_to_one_server_which_deletes_only_its_own_files() {
+    let folder = Folder::new("tier-folder");
+    std::fs::create_dir(folder.path("cold")).unwrap();
+    let [own, foreign] =
+        ["cold/segment-00000077.tier", "cold/notes"].map(|it| folder.file(it, "x"));
+    let _server = tiered(&folder, &[]);
+    assert!(!std::fs::exists(own).unwrap() && std::fs::exists(foreign).unwrap());
+    let (port, dir) = (free_port().to_string(), folder.0.display().to_string());
+    let second = refusal(&[&["--port", &port, "--dir", &dir][..], &TIER].concat());
+    assert!(second.contains("'cold' is in use by another server"), "{second}");
+}

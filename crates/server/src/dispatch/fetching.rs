@@ -1,0 +1,248 @@
+//! The gate of the storage tier. It pins the keys of a request, and starts the reads of their cold values. A request that
+//! must wait is parked with [`Retry::Fetch`], and passes all gates again once its values are in memory.
+//!
+//! A request that needs no value, such as SET, still waits for a read that an earlier request of another client waits for.
+//! Requests on one key thus keep their order, while those on other keys overtake.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use larder_commands::CommandError;
+use larder_commands::rules::{Special, Touches};
+use larder_engine::request::Key;
+use larder_store::DbIndex;
+use larder_store::cold::Presence;
+use larder_store::keyspace::Located;
+use larder_tier::{Claim, Location, Waiter};
+
+use super::outcome::{Outcome, Retry, Stop};
+use super::queue;
+use super::runner::{Call, CommandRunner};
+use crate::client::session::Session;
+use crate::node::slot_wait;
+use crate::node::tier::{self, Runtime};
+use crate::node::worker_messages::{WorkerHandle, WorkerMessage};
+use crate::request::Request;
+use crate::server::Server;
+
+/// No further request starts reads while so many bytes wait for the disk.
+const UNFINISHED_BYTES_MAX: usize = 16 << 20;
+/// Nothing is read ahead while all reads together hold so many bytes.
+const AHEAD_BYTES_MAX: usize = 8 << 20;
+/// Reads ahead for one connection.
+const AHEAD_MAX: usize = 128;
+
+/// Tells a worker to look at a parked connection again, when its last clone is dropped.
+struct WakeUp {
+    workers: Arc<Vec<WorkerHandle>>,
+    worker: usize,
+    token: u64,
+}
+
+impl Drop for WakeUp {
+    fn drop(&mut self) {
+        if let Some(worker) = self.workers.get(self.worker) {
+            worker.post(WorkerMessage::Fetched(self.token));
+            worker.mailbox.wake();
+        }
+    }
+}
+
+/// One pass over the keys of a request.
+struct Fetching<'f> {
+    server: &'f Server,
+    tier: &'f Runtime,
+    claim: &'f mut Claim,
+    /// The worker and the token of the connection.
+    address: (usize, u64),
+    /// Decided once, so that a wide request gets all its reads.
+    may_start: bool,
+    /// The request already waits behind all earlier ones.
+    is_queued: bool,
+}
+
+impl<'f> Fetching<'f> {
+    fn begin<'w: 'f>(
+        runner: &CommandRunner<'w>,
+        claim: &'f mut Option<Box<Claim>>,
+        token: u64,
+    ) -> Option<Self> {
+        let (server, tier) = (runner.server, runner.server.tier.get()?);
+        let claim = claim.get_or_insert_with(|| Box::new(Claim::new(&tier.reads)));
+        let may_start = tier.reads.unfinished_bytes() < UNFINISHED_BYTES_MAX;
+        Some(Fetching {
+            server,
+            tier,
+            claim,
+            address: (runner.worker, token),
+            may_start,
+            is_queued: false,
+        })
+    }
+
+    fn request(&mut self, db: DbIndex, request: &Request<'_>) -> Result<(), Stop> {
+        let (is_used, is_merged) = (request.uses_values(), request.is_merged(self.server));
+        request.keys.iter().try_for_each(|Key { name, at, .. }| {
+            let travels = is_merged && self.server.regions.settings.mode_of(name).is_some();
+            self.key(db, name, *at, is_used || travels)
+        })
+    }
+
+    fn transaction(&mut self, mut db: DbIndex, requests: &[Request<'_>]) -> Result<(), Stop> {
+        for request in requests {
+            if let Touches::NextDatabase = request.entry.command.rules.touches {
+                db = queue::database_of(self.server, request.args).unwrap_or(db);
+            }
+            self.request(db, request)?;
+        }
+        Ok(())
+    }
+
+    fn key(&mut self, db: DbIndex, key: &[u8], at: Located, is_used: bool) -> Result<(), Stop> {
+        if !is_used && self.tier.reads.held_bytes() == 0 {
+            return Ok(());
+        }
+        let follows_others = self.claim.pin(at.hash);
+        if !is_used && !follows_others {
+            return Ok(());
+        }
+        let location = match find(self.server, self.tier, db, key, at, slot_wait::patience()) {
+            Presence::Memory => return Ok(()),
+            Presence::Disk(location) => location,
+            Presence::Busy => {
+                slot_wait::note_barred();
+                return Err(Stop::Barred);
+            }
+        };
+        let read = match is_used {
+            true if !self.may_start && !self.claim.has(&location) => return Err(Stop::Barred),
+            true => Some(self.claim.read(location, key, tier::micros())),
+            false => None,
+        };
+        // The others may wait for further reads, or may have been woken and not have run yet.
+        if follows_others || read.as_ref().is_some_and(|read| read.result().is_none()) {
+            let (workers, (worker, token)) = (&self.server.workers, self.address);
+            let wake_up =
+                || Arc::new(WakeUp { workers: Arc::clone(workers), worker, token }) as Waiter;
+            let waiter = self.claim.waiter.get_or_insert_with(wake_up);
+            read.into_iter().for_each(|read| read.add_waiter(waiter));
+            if follows_others && !std::mem::replace(&mut self.is_queued, true) {
+                self.tier.reads.queue_behind_all(waiter);
+            }
+        }
+        Ok(())
+    }
+
+    fn verdict(self, found: Result<(), Stop>) -> Result<(), Stop> {
+        let failure = self.claim.failure().map(|it| CommandError::from(tier::unreadable(it)));
+        match failure.map(Stop::from).or(found.err()) {
+            Some(stop) => {
+                self.claim.waiter = None;
+                Err(stop)
+            }
+            None if self.claim.waiter.is_some() => Err(Stop::Fetch),
+            None => Ok(()),
+        }
+    }
+}
+
+fn find(
+    server: &Server,
+    tier: &Runtime,
+    db: DbIndex,
+    key: &[u8],
+    at: Located,
+    patience: Duration,
+) -> Presence<Location> {
+    server.keyspace.presence(db, at, key, patience, |address| tier.storage.locate(address))
+}
+
+impl CommandRunner<'_> {
+    /// Makes sure that a request can run without the disk.
+    ///
+    /// # Errors
+    /// If it must wait, or one of its values is not available.
+    #[inline(never)]
+    pub(super) fn fetch_values(
+        &mut self,
+        session: &mut Session,
+        token: u64,
+        request: &Request<'_>,
+    ) -> Result<(), Stop> {
+        let multi = session.multi.as_ref();
+        let ended = multi.filter(|multi| request.entry.is_exec && !multi.broken);
+        let is_queued = multi.is_some() && !request.entry.command.rules.has(Special::NotQueued);
+        if is_queued || (request.keys.is_empty() && ended.is_none()) {
+            return Ok(());
+        }
+        let Some(mut fetching) = Fetching::begin(self, &mut session.running.claim, token) else {
+            return Ok(());
+        };
+        let found = match ended.map(queue::words_of) {
+            Some(words) => fetching.transaction(session.db, &queue::resolve(self.server, &words)),
+            None => fetching.request(session.db, request),
+        };
+        fetching.verdict(found)
+    }
+}
+
+impl Call<'_, '_, '_> {
+    /// Fetches and pins keys that a control command has learned of while it runs. If that returns false, the command must
+    /// return at once without a reply, and runs again later. It holds no slot.
+    ///
+    /// # Errors
+    /// If a value is not available.
+    pub fn fetch<'k>(
+        &mut self,
+        keys: impl IntoIterator<Item = (DbIndex, &'k [u8])>,
+    ) -> Result<bool, CommandError> {
+        let (keyspace, claim) = (&self.runner.server.keyspace, &mut self.session.running.claim);
+        let Some(mut fetching) = Fetching::begin(self.runner, claim, self.token) else {
+            return Ok(true);
+        };
+        let found = if self.in_exec || self.others.is_some() {
+            // There is no way back from here.
+            let _excused = tier::allow_waiting();
+            fetching.tier.wait_for(&fetching.tier.claim_all(fetching.claim, keyspace, keys));
+            Ok(())
+        } else {
+            keys.into_iter()
+                .try_for_each(|(db, key)| fetching.key(db, key, keyspace.locate(key), true))
+        };
+        if let Some(failure) = fetching.claim.failure().map(tier::unreadable) {
+            return Err(failure.into());
+        }
+        self.retry = match fetching.verdict(found) {
+            Ok(()) => return Ok(true),
+            Err(Stop::Fetch) => Some(Retry::Fetch),
+            Err(_) => Some(Retry::Barred),
+        };
+        Ok(false)
+    }
+}
+
+/// Releases the pins and the values of a request, unless it runs again on this node or blocks.
+#[inline]
+pub(super) fn settle(session: &mut Session, outcome: &Outcome) {
+    if let Some(claim) = &mut session.running.claim {
+        match outcome {
+            Outcome::Retry(Retry::Fetch | Retry::Barred | Retry::Exclusive | Retry::Reports)
+            | Outcome::Waits => {}
+            _ => claim.end_request(),
+        }
+    }
+}
+
+/// Starts the read for a key that a later request of a parked session names. False if no more should be read ahead.
+pub fn read_ahead(server: &Server, session: &mut Session, key: &[u8], at: Located) -> bool {
+    let (Some(tier), Some(claim)) = (server.tier.get(), &mut session.running.claim) else {
+        return false;
+    };
+    if claim.ahead() >= AHEAD_MAX || tier.reads.held_bytes() >= AHEAD_BYTES_MAX {
+        return false;
+    }
+    if let Presence::Disk(location) = find(server, tier, session.db, key, at, Duration::ZERO) {
+        claim.read_ahead(location, key, tier::micros());
+    }
+    true
+}

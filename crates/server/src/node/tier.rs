@@ -1,0 +1,325 @@
+//! The storage tier (`storage-provider flash`): cold values lie in segment files, and their keys stay in memory. This file
+//! holds its state, and decides whether a full memory makes writers wait or makes the policy evict. It knows no client.
+//!
+//! | Memory in use | What happens |
+//! |---|---|
+//! | Above 90 % of `maxmemory` | The `spill` thread moves the coldest values to disk (`spilling`) |
+//! | Above `maxmemory`, in the state [`State::Ok`] | Writes wait for it (`node::budget`) |
+//! | Above `maxmemory`, in any other state | The eviction policy applies, as it does without the tier |
+//!
+//! The `read-N` threads fetch the values that parked requests wait for (`reading`). The `compact` thread gives space back
+//! (`compacting`).
+
+mod compacting;
+pub mod files;
+mod reading;
+mod spilling;
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
+use std::thread::Thread;
+use std::time::Duration;
+
+use larder_engine::restrictions::Restriction;
+use larder_store::cold;
+use larder_tier::{Reads, Storage};
+use parking_lot::Mutex;
+
+use self::files::Folder;
+pub use self::reading::{Damage, allow_waiting, forbid_waiting, unreadable};
+pub use self::spilling::Loading;
+use super::Node;
+use super::chores::Owner;
+use crate::config::Config;
+use crate::system::clock::uptime_nanos;
+use crate::system::log::{notice, warning};
+use crate::telemetry::histogram::Histogram;
+
+/// Threads that read. Each has one read in flight.
+const READERS: usize = 8;
+/// A disk that completes nothing for this long counts as failing.
+const PATIENCE_MICROS: u64 = 5_000_000;
+/// Spilling begins at this share of `maxmemory`.
+const SPILL_PERCENT: usize = 90;
+/// If cold keys take this share, the policy evicts rather than leave no room for hot values.
+const KEYS_PERCENT_MAX: usize = 85;
+/// What a key takes in its table.
+const TABLE_BYTES_PER_KEY: usize = 12;
+
+/// Whether the tier takes further values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// It does.
+    Ok,
+    /// `maxstorage` or the file system has no room.
+    Full,
+    /// Writes to the disk fail or hang.
+    Failing,
+    /// Memory is full of what cannot be moved: keys, small values, big collections.
+    Exhausted,
+}
+
+/// The storage tier of a node, which may be off.
+#[derive(Default)]
+pub struct Tier(OnceLock<Arc<Runtime>>);
+
+/// A storage tier that is on.
+pub struct Runtime {
+    /// The segments.
+    pub storage: Storage,
+    /// The reads that requests wait for.
+    pub reads: Arc<Reads>,
+    /// The real disk.
+    pub folder: Folder,
+    /// What INFO shows.
+    pub counts: Counts,
+    /// The cold keys.
+    pub stubs: Stubs,
+    /// Damaged values whose keys are yet to be deleted.
+    pub damage: Mutex<Vec<Damage>>,
+    /// When the node began to hand its shard over because of them; else 0.
+    pub resigned_at: AtomicU64,
+    /// `maxmemory`, which counts on a replica too.
+    maxmemory: AtomicUsize,
+    maxstorage: AtomicU64,
+    spills_all: AtomicBool,
+    /// The policy can evict any key.
+    evicts_any: AtomicBool,
+    /// The `spill` thread has found memory above `maxmemory`.
+    is_pressed: AtomicBool,
+    /// What stopped the last attempt to spill.
+    obstacle: Mutex<Obstacle>,
+    /// When a read last failed, unless one has succeeded since; else 0.
+    read_failed_at: AtomicU64,
+    /// The entries that the disk has failed to read.
+    bad_sectors: Mutex<reading::BadSectors>,
+    /// Held by the thread that compacts.
+    compacting: Mutex<()>,
+    spiller: OnceLock<Thread>,
+    compactor: OnceLock<Thread>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Obstacle {
+    None,
+    /// A write is under way since then.
+    Writing(u64),
+    /// The files have had no room since then.
+    NoRoom(u64),
+    Lasting(State),
+}
+
+/// The sums over all stubs.
+#[derive(Default)]
+pub struct Stubs {
+    /// Their number.
+    pub count: AtomicUsize,
+    /// The bytes of their records.
+    record_bytes: AtomicUsize,
+    /// The bytes of their values, uncompressed.
+    pub value_bytes: AtomicUsize,
+}
+
+/// Events since the start or CONFIG RESETSTAT. `observe::storage` describes each.
+#[derive(Default)]
+pub struct Counts {
+    pub disk_hits: AtomicU64,
+    pub blocking_reads: AtomicU64,
+    pub read_errors: AtomicU64,
+    pub write_errors: AtomicU64,
+    pub damaged: AtomicU64,
+    pub spilled: AtomicU64,
+    pub returned: AtomicU64,
+    pub spilled_bytes: AtomicU64,
+    pub compacted_bytes: AtomicU64,
+    pub read_micros: AtomicU64,
+    pub read_latency: Mutex<Histogram>,
+}
+
+impl Counts {
+    /// CONFIG RESETSTAT.
+    pub fn reset(&self) {
+        let reads = [&self.disk_hits, &self.blocking_reads, &self.read_micros, &self.returned];
+        let writes = [&self.spilled, &self.spilled_bytes, &self.compacted_bytes];
+        let faults = [&self.read_errors, &self.write_errors, &self.damaged];
+        reads.into_iter().chain(writes).chain(faults).for_each(|count| count.store(0, Relaxed));
+        *self.read_latency.lock() = Histogram::default();
+    }
+}
+
+impl Stubs {
+    /// The memory that cold keys take.
+    pub fn memory(&self) -> usize {
+        self.record_bytes.load(Relaxed) + self.count.load(Relaxed) * TABLE_BYTES_PER_KEY
+    }
+}
+
+/// Opens the folder and starts the threads, if the tier is configured. No data is loaded yet.
+///
+/// # Errors
+/// Why the folder cannot be used.
+pub fn start<S: Owner>(server: &Arc<S>) -> Result<(), String> {
+    let config = server.config();
+    let Some(path) = &config.storage_provider.folder else { return Ok(()) };
+    let folder = Folder::open(path)?;
+    let runtime = Arc::new(Runtime {
+        storage: Storage::new(Box::new(folder.clone()), 0),
+        reads: Arc::default(),
+        folder,
+        counts: Counts::default(),
+        stubs: Stubs::default(),
+        damage: Mutex::default(),
+        resigned_at: AtomicU64::new(0),
+        maxmemory: AtomicUsize::new(0),
+        maxstorage: AtomicU64::new(0),
+        spills_all: AtomicBool::new(false),
+        evicts_any: AtomicBool::new(false),
+        is_pressed: AtomicBool::new(false),
+        obstacle: Mutex::new(Obstacle::None),
+        read_failed_at: AtomicU64::new(0),
+        bad_sectors: Mutex::default(),
+        compacting: Mutex::default(),
+        spiller: OnceLock::new(),
+        compactor: OnceLock::new(),
+    });
+    let is_first = cold::install(Arc::clone(&runtime) as _);
+    assert!(is_first && server.tier.0.set(Arc::clone(&runtime)).is_ok(), "a process has one tier");
+    server.restrictions.set(Restriction::Tiered, true);
+    server.configure_tier(&config);
+    runtime.review_limit();
+    let spawn = |name: String, work: fn(&Runtime, &Node)| {
+        let (runtime, server) = (Arc::clone(&runtime), Arc::clone(server));
+        let thread = std::thread::Builder::new().name(name).spawn(move || work(&runtime, &server));
+        let thread = thread.map_err(|error| format!("No thread for the storage tier: {error}"))?;
+        Ok::<_, String>(thread.thread().clone())
+    };
+    for number in 0..READERS {
+        spawn(format!("read-{number}"), |runtime, _| runtime.serve_reads())?;
+    }
+    let compactor = spawn("compact".to_owned(), Runtime::keep_compacting)?;
+    runtime.compactor.get_or_init(|| compactor);
+    let spiller = spawn("spill".to_owned(), Runtime::keep_spilling)?;
+    runtime.spiller.get_or_init(|| spiller);
+    notice(&format!(
+        "Cold values go to '{path}', up to {} bytes, {} direct I/O. These files do not outlive a restart",
+        runtime.storage.usage().limit,
+        if runtime.folder.is_direct() { "with" } else { "without" }
+    ));
+    if config.maxmemory == 0 && !config.storage_spill_all {
+        warning("WARNING: storage-provider moves no value to disk until maxmemory is set");
+    }
+    Ok(())
+}
+
+impl Tier {
+    /// The tier, if it is on.
+    #[inline]
+    pub fn get(&self) -> Option<&Runtime> {
+        self.0.get().map(|runtime| &**runtime)
+    }
+}
+
+impl Node {
+    /// Lets the options of the tier take effect.
+    pub fn configure_tier(&self, config: &Config) {
+        let Some(tier) = self.tier.get() else { return };
+        tier.maxmemory.store(usize::try_from(config.maxmemory).unwrap_or(usize::MAX), Relaxed);
+        tier.spills_all.store(config.storage_spill_all, Relaxed);
+        tier.evicts_any.store(self.settings.eviction.is_some_and(|it| !it.volatile_only), Relaxed);
+        tier.maxstorage.store(config.maxstorage, Relaxed);
+        wake(&tier.spiller);
+        wake(&tier.compactor);
+    }
+
+    /// Whether the tier will make room in memory, so that no key must be evicted and no write refused.
+    #[inline]
+    pub fn tier_makes_room(&self) -> bool {
+        self.tier.get().is_some_and(|tier| tier.state(self) == State::Ok)
+    }
+
+    /// Whether writes must wait until the tier has made room. It also wakes the `spill` thread if that has work.
+    #[inline]
+    pub fn tier_holds_writes(&self) -> bool {
+        self.tier.get().is_some_and(|tier| tier.holds_writes(self))
+    }
+}
+
+impl Runtime {
+    /// Whether it takes further values.
+    pub fn state(&self, node: &Node) -> State {
+        let is_overdue = |since: u64| micros().saturating_sub(since) > PATIENCE_MICROS;
+        match *self.obstacle.lock() {
+            Obstacle::Lasting(state) => return state,
+            Obstacle::Writing(since) if is_overdue(since) => return State::Failing,
+            Obstacle::NoRoom(since) if is_overdue(since) => return State::Full,
+            Obstacle::None | Obstacle::Writing(_) | Obstacle::NoRoom(_) => {}
+        }
+        // The entries of flushed keys count until the background has freed their stubs.
+        let is_freeing = || node.background.waiting() > 0 && !node.keyspace.has_snapshot();
+        if self.storage.is_full() && !is_freeing() {
+            State::Full
+        } else if self.is_crowded() && !is_freeing() {
+            State::Exhausted
+        } else {
+            State::Ok
+        }
+    }
+
+    /// Whether reads have failed of late.
+    pub fn fails_reads(&self) -> bool {
+        let failed_at = self.read_failed_at.load(Relaxed);
+        failed_at != 0 && micros().saturating_sub(failed_at) < 2 * PATIENCE_MICROS
+    }
+
+    fn holds_writes(&self, node: &Node) -> bool {
+        let excess = self.excess(node);
+        if excess == 0 {
+            return false;
+        }
+        wake(&self.spiller);
+        excess > self.margin() && self.state(node) == State::Ok
+    }
+
+    /// By how much memory exceeds the level at which spilling begins.
+    fn excess(&self, node: &Node) -> usize {
+        node.memory_above(self.maxmemory.load(Relaxed) - self.margin())
+    }
+
+    /// The distance from that level to `maxmemory`.
+    fn margin(&self) -> usize {
+        self.maxmemory.load(Relaxed) / 100 * (100 - SPILL_PERCENT)
+    }
+
+    fn is_crowded(&self) -> bool {
+        let most = self.maxmemory.load(Relaxed) / 100 * KEYS_PERCENT_MAX;
+        most > 0 && self.evicts_any.load(Relaxed) && self.stubs.memory() > most
+    }
+
+    /// Sets the limit of the files from `maxstorage` and from the room in their file system.
+    fn review_limit(&self) {
+        let possible = self.folder.free_bytes().map(|free| free + self.storage.usage().files);
+        // Other files need room too, such as the log.
+        let possible = possible.map_or(u64::MAX, |bytes| bytes / 100 * 95);
+        let wanted = Some(self.maxstorage.load(Relaxed)).filter(|bytes| *bytes > 0);
+        self.storage.set_limit(wanted.map_or(possible, |bytes| bytes.min(possible)));
+    }
+
+    fn is_pinned(&self) -> impl Fn(u64) -> bool {
+        |hash| self.reads.pins.has(hash)
+    }
+}
+
+/// The clock of the tier. It is never 0.
+pub fn micros() -> u64 {
+    uptime_nanos() / 1000 + 1
+}
+
+fn wake(thread: &OnceLock<Thread>) {
+    thread.get().into_iter().for_each(Thread::unpark);
+}
+
+/// Sleeps for at most this long, or until the thread is woken.
+fn rest(millis: u64) {
+    std::thread::park_timeout(Duration::from_millis(millis));
+}

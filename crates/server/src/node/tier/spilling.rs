@@ -1,0 +1,265 @@
+//! Moving values to disk: the `spill` thread, and loaders that wait for it. A value stays in memory until its write has
+//! succeeded, and only an unchanged value is replaced by a stub.
+
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use larder_base::time::Millis;
+use larder_store::Keyspace;
+use larder_store::cold::{Admission, Sweep};
+use larder_tier::{Batch, WriteError};
+
+use super::{Obstacle, Runtime, State, micros, rest, wake};
+use crate::node::Node;
+use crate::system::clock::now;
+use crate::system::log::{notice, warning};
+
+/// The least that one write should hold, because it is padded to a whole block.
+const BATCH_BYTES_MIN: usize = 64 << 10;
+/// After the disk has refused a write.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// A round through all keys that finds nothing is repeated after this many times its duration.
+const IDLE_REST: u32 = 10;
+/// For how long [`Choice::Eager`] stays after it was needed.
+const EAGER_FOR: Duration = Duration::from_secs(10);
+
+/// Which values are worth a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Choice {
+    /// Those that free much memory for a while.
+    Usual,
+    /// Any that is larger than a stub, because the alternative is eviction.
+    Eager,
+    /// Every one, for tests.
+    All,
+}
+
+/// What one attempt has done.
+struct Attempt {
+    spilled: Result<usize, WriteError>,
+    /// It has ended a round through all keys in which no value could go.
+    found_none: bool,
+    ended_round: bool,
+}
+
+/// The state of the `spill` thread.
+struct Spiller {
+    sweep: Sweep,
+    eager_until: Instant,
+    /// When the round began, and whether it has been eager and memory full all the while.
+    round: (Instant, bool),
+}
+
+impl Runtime {
+    /// The loop of the `spill` thread.
+    pub(super) fn keep_spilling(&self, node: &Node) {
+        let now = Instant::now();
+        let mut spiller =
+            Spiller { sweep: Sweep::default(), eager_until: now, round: (now, false) };
+        while !node.is_stopping() {
+            let excess = self.excess(node);
+            let is_pressed = excess > self.margin();
+            self.is_pressed.store(is_pressed, Relaxed);
+            if excess == 0 && !self.spills_all.load(Relaxed) {
+                self.set_obstacle(Obstacle::None);
+                spiller.round = (Instant::now(), false);
+                rest(100);
+            } else if self.storage.is_full() || self.is_crowded() {
+                self.set_obstacle(Obstacle::None);
+                std::thread::sleep(Duration::from_millis(2));
+                rest(100);
+            } else {
+                self.spill_next(node, &mut spiller, excess);
+            }
+        }
+    }
+
+    fn spill_next(&self, node: &Node, spiller: &mut Spiller, excess: usize) {
+        // Eviction keeps memory a little below `maxmemory`.
+        let is_short = excess > self.margin() / 10 * 9;
+        let choice = match () {
+            () if self.spills_all.load(Relaxed) => Choice::All,
+            () if Instant::now() < spiller.eager_until => Choice::Eager,
+            () => Choice::Usual,
+        };
+        spiller.round.1 &= is_short && choice != Choice::Usual;
+        let bytes = match choice {
+            Choice::All => usize::MAX,
+            Choice::Usual | Choice::Eager => (excess + self.margin() / 5).max(BATCH_BYTES_MIN),
+        };
+        if *self.obstacle.lock() == Obstacle::None {
+            self.set_obstacle(Obstacle::Writing(micros()));
+        }
+        let attempt = self.spill(node, &node.keyspace, &mut spiller.sweep, choice, bytes);
+        let (begun, was_thorough) = spiller.round;
+        match attempt.spilled {
+            Err(error) => self.give_way(error),
+            Ok(_) if attempt.found_none && was_thorough => {
+                self.set_obstacle(Obstacle::Lasting(State::Exhausted));
+            }
+            Ok(0) if is_short && !matches!(*self.obstacle.lock(), Obstacle::Writing(_)) => {}
+            Ok(_) => self.set_obstacle(Obstacle::None),
+        }
+        node.watch_budget();
+        if attempt.found_none && is_short {
+            spiller.eager_until = Instant::now() + EAGER_FOR + begun.elapsed() * (IDLE_REST + 2);
+        }
+        if attempt.ended_round {
+            if attempt.found_none || choice == Choice::All {
+                self.rest_after(node, begun.elapsed(), choice);
+            }
+            spiller.round = (Instant::now(), true);
+        }
+    }
+
+    /// Rests after a round that found nothing, unless writers begin to wait.
+    fn rest_after(&self, node: &Node, round: Duration, choice: Choice) {
+        let least = Duration::from_millis(if choice == Choice::All { 2 } else { 50 });
+        let until = Instant::now() + least.max(round * IDLE_REST);
+        while Instant::now() < until && !self.holds_writes(node) && self.is_rest_useful(node) {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    }
+
+    /// A state that was found earlier must not outlast the lack of memory.
+    fn is_rest_useful(&self, node: &Node) -> bool {
+        self.excess(node) > self.margin() / 2 || *self.obstacle.lock() == Obstacle::None
+    }
+
+    /// Waits after a write has failed.
+    fn give_way(&self, error: WriteError) {
+        match error {
+            WriteError::NoRoom => {
+                if !matches!(*self.obstacle.lock(), Obstacle::NoRoom(_)) {
+                    self.set_obstacle(Obstacle::NoRoom(micros()));
+                }
+                wake(&self.compactor);
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            WriteError::Disk(error) => {
+                use io::ErrorKind::{QuotaExceeded, StorageFull};
+                let is_full = matches!(error.kind(), StorageFull | QuotaExceeded);
+                let obstacle =
+                    Obstacle::Lasting(if is_full { State::Full } else { State::Failing });
+                if std::mem::replace(&mut *self.obstacle.lock(), obstacle) != obstacle {
+                    warning(&format!(
+                        "The storage tier cannot write: {error}. Values stay in memory, and maxmemory-policy applies"
+                    ));
+                }
+                std::thread::sleep(RETRY_AFTER);
+            }
+        }
+    }
+
+    fn set_obstacle(&self, obstacle: Obstacle) {
+        let before = std::mem::replace(&mut *self.obstacle.lock(), obstacle);
+        if matches!(before, Obstacle::Lasting(State::Full | State::Failing)) {
+            notice("The storage tier tries to take values again");
+        }
+    }
+
+    /// Writes one batch of about `bytes`, and replaces its values by stubs.
+    fn spill(
+        &self,
+        node: &Node,
+        keyspace: &Keyspace,
+        sweep: &mut Sweep,
+        choice: Choice,
+        bytes: usize,
+    ) -> Attempt {
+        let (now, is_pinned) = (now(), self.is_pinned());
+        let (value_bytes_min, lives_until) = match choice {
+            Choice::Usual => (128, now.saturating_add(5000)),
+            Choice::Eager => (40, now),
+            Choice::All => (1, Millis(i64::MIN)),
+        };
+        let admission = Admission {
+            value_bytes_min,
+            entry_bytes_max: self.storage.entry_bytes_max(),
+            lives_until,
+            takes_all: choice == Choice::All,
+            is_pinned: &is_pinned,
+        };
+        let (mut batch, bytes) = (Batch::default(), bytes.min(self.storage.batch_bytes()));
+        let round = sweep.gather(keyspace, &node.settings, now, admission, &mut batch, bytes);
+        let spilled = if batch.is_empty() { Ok(0) } else { self.write(keyspace, batch) };
+        Attempt { spilled, found_none: round == Some(0), ended_round: round.is_some() }
+    }
+
+    fn write(&self, keyspace: &Keyspace, mut batch: Batch) -> Result<usize, WriteError> {
+        let placed =
+            self.storage.append(&mut batch).inspect_err(|error| self.count_error(error))?;
+        let is_pinned = self.is_pinned();
+        let entries = batch.entries().zip(&placed.addresses);
+        let count = entries.filter(|(it, at)| keyspace.make_cold(*it, **at, &is_pinned)).count();
+        self.counts.spilled.fetch_add(count as u64, Relaxed);
+        self.counts.spilled_bytes.fetch_add(super::compacting::padded(&batch), Relaxed);
+        Ok(count)
+    }
+
+    pub(super) fn count_error(&self, error: &WriteError) {
+        self.counts.write_errors.fetch_add(matches!(error, WriteError::Disk(_)).into(), Relaxed);
+    }
+
+    /// Moves every value to disk that can be cold, and returns their number.
+    ///
+    /// # Errors
+    /// If a write fails, or finds no room.
+    pub fn spill_all(&self, node: &Node) -> Result<usize, WriteError> {
+        let (mut sweep, mut all, mut before_round) = (Sweep::default(), 0, 0);
+        while !self.storage.is_full() {
+            let attempt = self.spill(node, &node.keyspace, &mut sweep, Choice::All, usize::MAX);
+            all += attempt.spilled?;
+            if attempt.ended_round && std::mem::replace(&mut before_round, all) == all {
+                return Ok(all);
+            }
+        }
+        Err(WriteError::NoRoom)
+    }
+}
+
+/// Keeps a load of more data than memory holds within `maxmemory`.
+pub struct Loading<'n> {
+    node: &'n Node,
+    keyspace: &'n Keyspace,
+    sweep: Sweep,
+    /// The keyspace had nothing to spill, and is left alone until then.
+    rests_until: Option<Instant>,
+}
+
+impl<'n> Loading<'n> {
+    /// For a load into this keyspace, which may lie beside the node's own.
+    pub fn new(node: &'n Node, keyspace: &'n Keyspace) -> Loading<'n> {
+        Loading { node, keyspace, sweep: Sweep::default(), rests_until: None }
+    }
+
+    /// Waits until there is room for more. The caller holds no slot.
+    #[inline]
+    pub fn keep_pace(&mut self) {
+        let Some(tier) = self.node.tier.get() else { return };
+        // The `spill` thread sees only the node's own keyspace.
+        if !std::ptr::eq(self.keyspace, &self.node.keyspace) {
+            self.spill_beside(tier);
+        }
+        while tier.holds_writes(self.node) && !self.node.is_stopping() {
+            std::thread::sleep(Duration::from_micros(500));
+        }
+    }
+
+    fn spill_beside(&mut self, tier: &Runtime) {
+        let begun = Instant::now();
+        if self.rests_until.is_some_and(|until| begun < until) {
+            return;
+        }
+        while tier.excess(self.node) > 0 && !tier.storage.is_full() && !self.node.is_stopping() {
+            let (node, sweep) = (self.node, &mut self.sweep);
+            let attempt = tier.spill(node, self.keyspace, sweep, Choice::Eager, usize::MAX);
+            if attempt.found_none || attempt.spilled.is_err() {
+                wake(&tier.compactor);
+                self.rests_until = Some(Instant::now() + begun.elapsed() * IDLE_REST);
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Cold values: those that lie in the storage tier, while their keys stay in memory as stubs (`record::stub`). The store
+//! reaches the disk only through the process's [`Source`].
+//!
+//! Moving a value changes no key, so neither snapshots, the journal nor subscribers learn of it. Every way to a value reads a
+//! cold one through the source, so a reader that did not fetch it ahead is slow but gets the right bytes, or an error.
+
+mod moving;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, OnceLock};
+
+use larder_tier::Address;
+
+pub use self::moving::{Admission, Presence, Sweep};
+use crate::record::{Record, RecordRef};
+
+static SOURCE: OnceLock<Arc<dyn Source>> = OnceLock::new();
+
+/// Why a cold value is not available.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unreadable {
+    /// The disk has failed, or did not answer.
+    Disk,
+    /// The bytes on disk are not those that were written.
+    Damaged,
+}
+
+impl std::fmt::Display for Unreadable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Unreadable::Disk => {
+                "The value cannot be read from the storage tier. Check the disk of 'storage-provider', and try again"
+            }
+            Unreadable::Damaged => {
+                "The value is damaged in the storage tier, and its key will be deleted"
+            }
+        })
+    }
+}
+
+impl std::error::Error for Unreadable {}
+
+/// The sizes of one cold key.
+#[derive(Clone, Copy, Debug)]
+pub struct Footprint {
+    /// Its record in memory.
+    pub stub_bytes: usize,
+    /// Its value, uncompressed.
+    pub value_bytes: usize,
+}
+
+/// The storage tier, as stubs need it.
+pub trait Source: Send + Sync {
+    /// A stub with this address was created or copied.
+    fn retain(&self, address: Address, footprint: Footprint);
+
+    /// Such a stub was dropped.
+    fn release(&self, address: Address, footprint: Footprint);
+
+    /// Lends the value of an entry. It waits for the disk unless the value was fetched ahead.
+    ///
+    /// # Errors
+    /// If the value is not available. `take` is not called then.
+    fn read(
+        &self,
+        key: &[u8],
+        address: Address,
+        take: &mut dyn FnMut(&[u8]),
+    ) -> Result<(), Unreadable>;
+
+    /// Reads the values of many entries, which are sorted by address, and returns a result for each.
+    fn read_sorted(&self, entries: &[(&[u8], Address)]) -> Vec<Result<Vec<u8>, Unreadable>>;
+
+    /// Whether a value that is read for the second time should stay in memory.
+    fn has_room(&self) -> bool;
+
+    /// Counts the cold values that a command has used: those that were hits of reads, and those that stay in memory.
+    fn count_use(&self, hits: u64, returned: u64);
+}
+
+/// Sets the source for all keyspaces of the process. False if there is one already.
+pub fn install(source: Arc<dyn Source>) -> bool {
+    SOURCE.set(source).is_ok()
+}
+
+pub(crate) fn source() -> &'static dyn Source {
+    &**SOURCE.get().unwrap_or_else(|| unreachable!("there is no stub without a source"))
+}
+
+impl RecordRef<'_> {
+    /// A copy of the record with its value in memory.
+    #[cold]
+    pub(crate) fn loaded(self) -> Result<Record, Unreadable> {
+        let Some(stub) = self.stub() else { unreachable!("only a stub is loaded") };
+        let mut record = None;
+        source().read(self.key(), stub.address, &mut |it| record = Some(self.thawed(stub, it)))?;
+        record.ok_or(Unreadable::Disk)
+    }
+}

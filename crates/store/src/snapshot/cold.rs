@@ -1,0 +1,93 @@
+//! The cold values of a snapshot. The walk only copies their stubs, which keeps the entries on disk. They are read later, in
+//! the order of their addresses and while no slot is locked, and none of them returns to memory.
+
+use super::{Item, Snapshot};
+use crate::cold;
+use crate::keyspace::{DbIndex, Keyspace};
+use crate::record::Record;
+
+/// Stubs that are sorted together. The more there are, the more of them are neighbours on disk.
+const GATHERED_MAX: usize = 32 << 10;
+/// Bytes that one step reads and shows.
+const PART_BYTES: usize = 2 << 20;
+
+/// Tells whether the value of a key is needed.
+pub type Wants<'a> = &'a dyn Fn(DbIndex, &[u8]) -> bool;
+
+/// The stubs whose values are yet to be shown.
+#[derive(Debug, Default)]
+pub(super) struct ColdValues {
+    pub gathered: Vec<(DbIndex, Record)>,
+    /// Descending by address.
+    sorted: Vec<(DbIndex, Record)>,
+}
+
+impl ColdValues {
+    /// Whether so many have gathered that nothing else may go first.
+    pub fn is_full(&self) -> bool {
+        self.gathered.len() >= GATHERED_MAX
+    }
+
+    pub fn is_showing(&self) -> bool {
+        !self.sorted.is_empty()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.gathered.is_empty() && self.sorted.is_empty()
+    }
+}
+
+impl Snapshot {
+    /// Shows about `budget` records or members, fewer if they are long, each as it was at the cut, some under the lock of a
+    /// slot: be quick. Returns false when all were shown; the lane is free then.
+    pub fn step(
+        &mut self,
+        keyspace: &Keyspace,
+        budget: usize,
+        visit: &mut dyn FnMut(Item<'_>),
+    ) -> bool {
+        self.step_where(keyspace, budget, &|_, _| true, visit)
+    }
+
+    /// Reads and shows the next part of the cold values. Always true, since the snapshot goes on.
+    pub(super) fn show_cold(
+        &mut self,
+        budget: usize,
+        wants: Wants<'_>,
+        visit: &mut dyn FnMut(Item<'_>),
+    ) -> bool {
+        let ColdValues { gathered, sorted } = &mut self.cold;
+        if sorted.is_empty() {
+            self.seen += gathered.len();
+            sorted.extend(gathered.drain(..).filter(|(db, stub)| wants(*db, stub.key())));
+            self.seen -= sorted.len();
+            sorted.sort_by_cached_key(|(_, stub)| std::cmp::Reverse(stub.as_ref().cold_address()));
+        }
+        // Reads are cheaper in bulk, but a budget of one means one.
+        let (count_max, mut bytes, mut part) = (budget * budget.min(16), 0, Vec::new());
+        while bytes < PART_BYTES
+            && part.len() < count_max.max(1)
+            && let Some((db, record)) = sorted.pop()
+        {
+            let Some(stub) = record.as_ref().stub() else { unreachable!("only stubs gather") };
+            bytes += record.as_ref().cold_bytes() + record.key().len();
+            self.seen += 1;
+            if wants(db, record.key()) {
+                part.push((db, record, stub));
+            }
+        }
+        if part.is_empty() {
+            return true;
+        }
+        let entries: Vec<_> = part.iter().map(|(_, it, stub)| (it.key(), stub.address)).collect();
+        let values = cold::source().read_sorted(&entries);
+        assert_eq!(values.len(), part.len(), "a snapshot leaves no key out");
+        for ((db, record, stub), value) in part.iter().zip(values) {
+            match value.map(|bytes| record.as_ref().thawed(*stub, &bytes)) {
+                Ok(record) => record.as_ref().with_resident(|it| visit(Item::Record(*db, it))),
+                Err(reason) => visit(Item::Unreadable(reason)),
+            }
+        }
+        true
+    }
+}
