@@ -162,8 +162,31 @@ impl<'e, 'a> Execution<'e, 'a> {
         request: &Request<'_>,
         ready: &mut Vec<Ready>,
     ) -> Result<Outcome, CommandError> {
+        self.call_as(request, ready, self.engine.restrictions.has(Restriction::Tiered))
+    }
+
+    /// The same for a caller that has seen under the lock that the command needs no cold value.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    #[inline]
+    pub fn call_in_memory(
+        &mut self,
+        request: &Request<'_>,
+        ready: &mut Vec<Ready>,
+    ) -> Result<Outcome, CommandError> {
+        self.call_as(request, ready, false)
+    }
+
+    #[inline(always)]
+    fn call_as(
+        &mut self,
+        request: &Request<'_>,
+        ready: &mut Vec<Ready>,
+        may_be_cold: bool,
+    ) -> Result<Outcome, CommandError> {
         let start = self.context.reply.len();
-        let outcome = match self.engine.restrictions.has(Restriction::Tiered) {
+        let outcome = match may_be_cold {
             true => self.run_with_values(request),
             false => self.run_handler(request),
         };

@@ -22,6 +22,7 @@ pub mod view;
 
 pub use cold::Unreadable;
 pub use keyspace::{DbIndex, Interest, Keyspace};
+pub use larder_json as json;
 pub use note::Note;
 pub use record::{Payload, Readable, Record, RecordMut, RecordRef};
 pub use settings::Settings;

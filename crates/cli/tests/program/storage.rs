@@ -84,6 +84,7 @@ fn commands_answer_the_same_for_cold_values() {
     let servers = [tiered(&folders[0], &compression), Server::in_folder(&folders[1], &compression)];
     let [mut cold, mut plain] = [0, 1].map(|at| servers[at].connect());
     let long = format!("SET long {}", value(1, 1, 900));
+    let document = format!("JSON.SET doc $ [{}1]", "1234,".repeat(200));
     let script = "EVAL \"return redis.call('APPEND', KEYS[1], redis.call('GET', ARGV[1]))\" 1 s n";
     let lines = "SET s text;SET n 41;RPUSH l a b c;SADD set x y;SADD ints 3 1;HSET h f v;ZADD z 1 a;\
         SETRANGE big 70000 end;GETRANGE big 69999 -1;GET long;OBJECT ENCODING long;APPEND long x;\
@@ -93,9 +94,15 @@ fn commands_answer_the_same_for_cold_values() {
         HSET h g w;PEXPIRETIME h;PERSIST h;RENAME h h2;COPY h2 h3;MOVE h3 1;SET s new GET;\
         SET s newer KEEPTTL;SET w_a 2;SET w_b 1;SORT l BY w_* GET w_*;MULTI;GET s;SELECT 1;\
         HGET h3 g;SELECT 0;EXEC;MULTI;INCR n;LPOP l;EXEC;BLPOP l 1;SWAPDB 0 1;HLEN h3;SWAPDB 0 1;\
+        JSON.SET j $ 0;JSON.SET j $ [1];TYPE j;JSON.ARRAPPEND j $ 2;JSON.GET j;GET j;RENAME j j2;JSON.GET j2;\
         PFADD p a b;PFCOUNT p;SCAN 0 COUNT 9999 TYPE zset;GETDEL w_a;DEL z;DEBUG DIGEST";
     let mut is_queued = false;
-    for line in [long.as_str()].into_iter().chain(lines.split(';')).chain([script, "GET s"]) {
+    for line in [&long, &document].map(String::as_str).into_iter().chain(lines.split(';')).chain([
+        script,
+        "GET s",
+        "JSON.ARRAPPEND doc $ 7",
+        "JSON.GET doc",
+    ]) {
         if !is_queued {
             servers[0].ask("DEBUG STORAGE SPILL");
         }
@@ -138,6 +145,9 @@ fn a_blocked_client_and_a_memcached_client_get_cold_values() {
     server.ask("RPUSH target old");
     assert_eq!(server.ask("DEBUG STORAGE SPILL"), ["3"]);
     assert_eq!(memcached.ask("gets a b"), before);
+    assert_eq!(memcached.ask("set b 0 0 1\r\nx"), "STORED");
+    server.ask("DEBUG STORAGE SPILL");
+    assert_eq!(memcached.ask("lru_crawler metadump all").matches("key=").count(), 2);
     assert_eq!(memcached.ask("append a 0 0 1\r\n!"), "STORED");
     assert_eq!(memcached.ask("get a"), "VALUE a 7 3|hi!|END");
     send(&mut blocked, "BLMOVE source target LEFT RIGHT 0");

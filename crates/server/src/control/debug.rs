@@ -11,6 +11,7 @@ use larder_commands::digest::Digest;
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_engine::reporting;
+use larder_store::cold::BulkReader;
 use larder_store::value::{Hash, List, Set, SortedSet};
 use larder_store::{DbIndex, Deadline, EventClass, ExpiryMode, Readable, Settings, View};
 
@@ -234,21 +235,20 @@ fn view<'s>(call: &Call<'s, '_, '_>) -> View<'s> {
 
 fn digest(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     let keyspace = &call.runner.server.keyspace;
-    let (mut digest, mut result) = (Digest::default(), Ok(()));
+    let mut digest = Digest::default();
     let now = call.runner.now;
     let mut view = view(call);
     for db in (0..keyspace.databases()).filter_map(|db| u8::try_from(db).ok()) {
         if keyspace.len(DbIndex(db)) > 0 {
             digest.then(&u32::from(db).to_be_bytes());
             view.select(DbIndex(db));
-            view.for_each_key(|_, record| {
-                result =
-                    result.and_then(|()| record.with_plain(|plain| digest.add_record(plain, now)));
-            });
+            let (mut reader, add) =
+                (BulkReader::default(), &mut |plain: Readable<'_>| digest.add_record(plain, now));
+            view.for_each_key(|_, record| reader.add(record, add));
+            reader.finish(add)?;
         }
     }
     drop(view);
-    result?;
     call.reply().simple(&digest.to_hex());
     Ok(())
 }

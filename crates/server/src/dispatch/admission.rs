@@ -150,7 +150,12 @@ impl Gate {
             Gate::Login => gates::check_login(session, entry, args)?,
             Gate::Pause => {
                 if server.restrictions.has_any(HOLDING) && server.holds(session, entry, args, now) {
-                    return Err(Stop::Paused);
+                    // With the storage tier the throttle is routine, so such a write must run even if its client leaves.
+                    let is_routine = server.restrictions.has(Restriction::Tiered)
+                        && !server
+                            .restrictions
+                            .has_any([Restriction::Paused, Restriction::BrieflyComparing]);
+                    return Err(if is_routine { Stop::Barred } else { Stop::Paused });
                 }
             }
             Gate::Rights => rights::check_request(server, client, request, now)?,
@@ -201,8 +206,10 @@ impl Gate {
             }
             Gate::Monitor => Opening::unless(session.modes.monitor),
             Gate::Transaction => Opening::unless(session.multi.is_some()),
-            // A short path declines a cold key when it has locked its slot.
-            Gate::Storage => Opening::ReadsAndWrites,
+            // Only the usual path releases what a parked request holds. A short path declines a cold key under its lock.
+            Gate::Storage => Opening::unless(
+                session.running.claim.as_ref().is_some_and(|claim| claim.is_in_use()),
+            ),
         }
     }
 

@@ -1,5 +1,5 @@
 //! The stub that stays in memory for a cold value. It is a record in the encoded form with a reserved code, so its key,
-//! deadline, note and meta bits lie where they always do. The payload is:
+//! deadline, note and meta bits lie where they always do, and that of a JSON document keeps its raw bit. The payload is:
 //!
 //! ```text
 //! 0   code: 255
@@ -19,6 +19,7 @@ use larder_tier::Address;
 
 use super::encoded::PLAIN;
 use super::head::{self, FORM_BOXED, FORM_ENCODED, FORM_INT, FORM_MASK, HAS_NOTE, RAW};
+use super::json::FORM_JSON;
 use super::{Record, RecordMut, RecordRef};
 use crate::cold::{self, Footprint};
 use crate::value::{Kind, Value, ValueRef, flat};
@@ -88,8 +89,11 @@ impl Stub {
 
     /// The type of the value.
     pub fn kind(self) -> Kind {
-        let shape = u32::from(self.shape);
-        if shape & FORM_MASK == FORM_BOXED { head::kind(shape) } else { Kind::String }
+        match u32::from(self.shape) {
+            FORM_JSON => Kind::Module,
+            shape if shape & FORM_MASK == FORM_BOXED => head::kind(shape),
+            _ => Kind::String,
+        }
     }
 }
 
@@ -146,7 +150,8 @@ impl<'a> RecordRef<'a> {
 
     /// A stub with the key, the deadline, the note and the bits of this record.
     pub(crate) fn with_stub(self, stub: Stub) -> Record {
-        let mut record = self.inline_twin(FORM_ENCODED, STUB_BYTES);
+        let form = if self.is_inline_json() { FORM_JSON } else { FORM_ENCODED };
+        let mut record = self.inline_twin(form, STUB_BYTES);
         stub.write(record.zeroed_payload());
         record.as_ref().retain_stub();
         record

@@ -6,11 +6,6 @@ use crate::cold;
 use crate::keyspace::{DbIndex, Keyspace};
 use crate::record::Record;
 
-/// Stubs that are sorted together. The more there are, the more of them are neighbours on disk.
-const GATHERED_MAX: usize = 32 << 10;
-/// Bytes that one step reads and shows.
-const PART_BYTES: usize = 2 << 20;
-
 /// Tells whether the value of a key is needed.
 pub type Wants<'a> = &'a dyn Fn(DbIndex, &[u8]) -> bool;
 
@@ -25,7 +20,7 @@ pub(super) struct ColdValues {
 impl ColdValues {
     /// Whether so many have gathered that nothing else may go first.
     pub fn is_full(&self) -> bool {
-        self.gathered.len() >= GATHERED_MAX
+        self.gathered.len() >= cold::SORTED_TOGETHER
     }
 
     pub fn is_showing(&self) -> bool {
@@ -64,30 +59,18 @@ impl Snapshot {
             sorted.sort_by_cached_key(|(_, stub)| std::cmp::Reverse(stub.as_ref().cold_address()));
         }
         // Reads are cheaper in bulk, but a budget of one means one.
-        let (count_max, mut bytes, mut part) = (budget * budget.min(16), 0, Vec::new());
-        while bytes < PART_BYTES
-            && part.len() < count_max.max(1)
-            && let Some((db, record)) = sorted.pop()
-        {
-            let Some(stub) = record.as_ref().stub() else { unreachable!("only stubs gather") };
-            bytes += record.as_ref().cold_bytes() + record.key().len();
-            self.seen += 1;
-            if wants(db, record.key()) {
-                part.push((db, record, stub));
-            }
-        }
-        if part.is_empty() {
-            return true;
-        }
-        let entries: Vec<_> = part.iter().map(|(_, it, stub)| (it.key(), stub.address)).collect();
-        let values = cold::source().read_sorted(&entries);
-        assert_eq!(values.len(), part.len(), "a snapshot leaves no key out");
-        for ((db, record, stub), value) in part.iter().zip(values) {
-            match value.map(|bytes| record.as_ref().thawed(*stub, &bytes)) {
-                Ok(record) => record.as_ref().with_resident(|it| visit(Item::Record(*db, it))),
-                Err(reason) => visit(Item::Unreadable(reason)),
-            }
-        }
+        let mut part =
+            cold::take_part(sorted, budget.saturating_mul(budget.min(16)).max(1), |(_, stub)| {
+                stub.as_ref()
+            });
+        self.seen += part.len();
+        part.retain(|(db, stub)| wants(*db, stub.key()));
+        cold::load_sorted(part.iter().map(|(_, stub)| stub.as_ref()), |at, loaded| {
+            let Some((db, _)) = part.get(at) else {
+                unreachable!("the position is one in the part")
+            };
+            visit(loaded.map_or_else(Item::Unreadable, |record| Item::Record(*db, record)));
+        });
         true
     }
 }

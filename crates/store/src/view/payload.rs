@@ -2,6 +2,7 @@
 
 use crate::record::stub::Stub;
 use crate::record::{Payload, RecordRef};
+use crate::value::module::json;
 use crate::value::{self, Kind, Typed};
 
 impl RecordRef<'_> {
@@ -9,6 +10,7 @@ impl RecordRef<'_> {
     pub fn kind(self) -> Kind {
         match self.value() {
             Some(value) => value.kind(),
+            None if self.is_inline_json() => Kind::Module,
             None => self.stub().map_or(Kind::String, Stub::kind),
         }
     }
@@ -17,6 +19,7 @@ impl RecordRef<'_> {
     pub fn type_name(self) -> &'static str {
         match self.value() {
             Some(value) => value.type_name(),
+            None if self.is_inline_json() => json::NAME,
             None => value::type_names().nth(self.kind() as usize).unwrap_or("string"),
         }
     }
@@ -37,7 +40,7 @@ impl<'a> RecordRef<'a> {
         let name = self.with_plain(|record| match record.payload() {
             Payload::Int(_) => "int",
             Payload::Text(text) if text.len() <= EMBSTR_MAX && !record.is_raw() => "embstr",
-            Payload::Text(_) => "raw",
+            Payload::Text(_) | Payload::Json(_) => "raw",
             Payload::Boxed(value) => value.encoding_name(),
         });
         name.unwrap_or("unknown")
