@@ -121,19 +121,30 @@ pub struct Stubs {
     pub value_bytes: AtomicUsize,
 }
 
-/// Events since the start or CONFIG RESETSTAT. `observe::storage` describes each.
+/// Events since the start or CONFIG RESETSTAT.
 #[derive(Default)]
 pub struct Counts {
+    /// Hits whose values came from disk.
     pub disk_hits: AtomicU64,
+    /// Reads that a thread waited for.
     pub blocking_reads: AtomicU64,
+    /// Reads that failed or timed out.
     pub read_errors: AtomicU64,
+    /// Writes that the disk refused.
     pub write_errors: AtomicU64,
+    /// Values that were damaged for good.
     pub damaged: AtomicU64,
+    /// Values that moved to disk.
     pub spilled: AtomicU64,
+    /// Values that moved back to memory.
     pub returned: AtomicU64,
+    /// Bytes written for new values.
     pub spilled_bytes: AtomicU64,
+    /// Bytes written by compaction.
     pub compacted_bytes: AtomicU64,
+    /// The total time of the reads for commands.
     pub read_micros: AtomicU64,
+    /// The times of those reads.
     pub read_latency: Mutex<Histogram>,
 }
 

@@ -36,9 +36,10 @@ pub(super) fn padded(batch: &Batch) -> u64 {
 impl Runtime {
     /// The loop of the `compact` thread.
     pub(super) fn keep_compacting(&self, node: &Node) {
-        let mut was_failing = false;
+        let (mut was_failing, mut trimmed) = (false, (0, 0));
         while !node.is_stopping() {
             self.review_limit();
+            self.trim_allocator(node, &mut trimmed);
             let result = self.compact_next(&node.keyspace, micros());
             let is_failing = matches!(result, Err(WriteError::Disk(_)));
             if let (Err(WriteError::Disk(error)), false) = (&result, was_failing) {
@@ -48,6 +49,25 @@ impl Runtime {
             if !matches!(result, Ok(true)) {
                 rest(100);
             }
+        }
+    }
+
+    /// The allocator keeps the pages of freed buffers for some seconds, and a busy tier frees many large ones. `last` is the
+    /// time of the last look, and the bytes that had been written then.
+    fn trim_allocator(&self, node: &Node, last: &mut (u64, u64)) {
+        const EVERY_MICROS: u64 = 250_000;
+        /// It includes the allocator's own tables.
+        const KEPT_BYTES: usize = 10 << 20;
+        let written =
+            self.counts.spilled_bytes.load(Relaxed) + self.counts.compacted_bytes.load(Relaxed);
+        let is_busy = written != last.1 || node.keyspace.has_snapshot();
+        if !is_busy || micros() - last.0 < EVERY_MICROS {
+            return;
+        }
+        *last = (micros(), written);
+        let figures = (node.memory.figures)();
+        if figures.resident.saturating_sub(figures.active) > KEPT_BYTES + self.margin() / 4 {
+            (node.memory.purge)();
         }
     }
 

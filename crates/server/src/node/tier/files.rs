@@ -25,12 +25,19 @@ const DIRECT: i32 = 0;
 /// A fault of the disk that DEBUG STORAGE FAULT imitates.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
+    /// The disk works.
     None,
+    /// Reads fail.
     ReadError,
+    /// Writes fail.
     WriteError,
+    /// Writes find no space.
     Full,
+    /// Reads do not return.
     HangReads,
+    /// Writes do not return.
     HangWrites,
+    /// Each read and write takes 20 ms.
     Slow,
 }
 
