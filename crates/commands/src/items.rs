@@ -37,7 +37,13 @@ const GROWS: Flags = CHANGES.or(Flags::DENYOOM);
 const DELETE: Rules = Rules::write(Shared::ByOptions(|args| {
     if is_plain_deletion(args) { Ok(Rule::Delete) } else { Err(ITEMS) }
 }))
-.invalidates(Invalidates::Always);
+.invalidates(Invalidates::Always)
+.uses_values(|args| !is_plain_deletion(args));
+
+/// Only `cas` and `replace` look at the item that they overwrite.
+const SET: Rules = Rules::ITEM.uses_values(|args| {
+    Operation::parse(Verb::Set, args.at(2)).is_none_or(|it| writing::has_condition(&it))
+});
 
 macro_rules! row {
     ($verb:ident, $arity:literal, $flags:expr, $access:literal, $run:path, $rules:expr) => {
@@ -57,7 +63,7 @@ pub const COMMANDS: &[(Command, &str)] = &[
     (row!(GetAndTouch, 3, CHANGES, "RW access update", reading::get, Rules::ITEM), "getex"),
     (row!(GetOrCreate, 3, GROWS, "RW access update", reading::get, Rules::ITEM), "set"),
     (row!(Touch, 3, CHANGES, "RW update", reading::get, Rules::ITEM), "expire"),
-    (row!(Set, 4, GROWS, "OW update", writing::set, Rules::ITEM), "set"),
+    (row!(Set, 4, GROWS, "OW update", writing::set, SET), "set"),
     (row!(Append, 4, GROWS, "RW insert", writing::append, Rules::ITEM), "append"),
     (row!(Delete, 3, CHANGES, "RM delete", writing::delete, DELETE), "del"),
     (row!(Increment, 3, GROWS, "RW access update", writing::count, Rules::ITEM), "incrby"),

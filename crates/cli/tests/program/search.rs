@@ -169,6 +169,37 @@ fn a_user_finds_and_deletes_only_permitted_keys() {
 }
 
 #[test]
+fn values_on_disk_are_indexed_and_found() {
+    let folder = Folder::new("search-tier");
+    let server = Server::in_folder(
+        &folder,
+        &[&DEBUG[..], &["--storage-provider", "flash", "cold"]].concat(),
+    );
+    let client = &mut server.connect();
+    ok(client, "DEBUG SET-ACTIVE-EXPIRE 0");
+    ok(client, "CONFIG SET storage-spill-all yes");
+    fill(client, 0..500, 20);
+    until("all values are on disk", || info(client, "storage_cold_keys") == 500);
+    ok(client, CREATE);
+    assert_eq!(nearest(client, 1), ["d:0"]);
+    let sum = "FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 n AS sum";
+    assert_eq!(client.ask(sum), ["1", "sum", "124750"]);
+    assert_eq!(info(client, "storage_blocking_reads"), 0);
+    for line in ["MULTI", "FT.ALTER i SCHEMA ADD other TAG", sum] {
+        client.ask(line);
+    }
+    assert_eq!(client.ask("EXEC"), ["OK", "1", "sum", "124750"]);
+    client.ask("PEXPIRE d:0 1");
+    until("the key is due", || total(client) == "499");
+
+    // A failing disk gives an error, not a short result.
+    ok(client, "DEBUG STORAGE FAULT read-error");
+    assert!(client.ask(sum)[0].starts_with("IOERR"));
+    ok(client, "DEBUG STORAGE FAULT none");
+    assert_eq!(client.ask(sum), ["1", "sum", "124750"]);
+}
+
+#[test]
 fn a_temporary_index_is_dropped_and_its_keys_stay() {
     let folder = Folder::new("search-temporary");
     let server = Server::in_folder(&folder, &[]);

@@ -14,7 +14,7 @@ use std::thread::Thread;
 use larder_commands::CommandError;
 use larder_search::{Definition, Index};
 use larder_store::keyspace::subscribers::{BulkChange, KeyChange, Subscriber};
-use larder_store::{DbIndex, Keyspace, Readable};
+use larder_store::{DbIndex, Keyspace, Readable, RecordRef};
 use parking_lot::{Mutex, RwLock};
 
 pub use self::live::{LiveIndex, Progress};
@@ -125,6 +125,15 @@ impl Subscriber for Catalog {
             for (_, index) in all.iter().filter(|(_, index)| index.schema.covers(key)) {
                 index.update(key, record, now());
             }
+        }
+    }
+
+    fn cold_key_changed(&self, db: DbIndex, record: RecordRef<'_>) {
+        let all = self.all.read();
+        for (_, index) in
+            all.iter().filter(|(_, it)| db == INDEXED && it.schema.covers(record.key()))
+        {
+            index.data.write().set_deadline(record.key(), record.deadline());
         }
     }
 

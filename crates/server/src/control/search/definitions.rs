@@ -1,7 +1,7 @@
 //! The commands that create, alter and drop indexes. They run in the exclusive section.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use larder_base::slot::Slot;
 use larder_commands::rules::Replay;
@@ -23,6 +23,8 @@ use crate::system::log::notice;
 
 /// Keys that FT.DROPINDEX deletes between two looks at the clock.
 const DELETED_TOGETHER: usize = 64;
+/// How long a transaction waits for an index that makes no progress.
+const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The function of the commands that clients send.
 pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
@@ -93,9 +95,20 @@ pub fn delete_keys(
     let earlier = call.session.running.take_unfinished::<Deletion>();
     let mut next = earlier.filter(|it| Arc::ptr_eq(&it.index, index)).map(|it| it.next);
     let may_pause = call.transaction.is_none();
+    let mut retry = Retry::Unfinished;
     while !may_pause || begun.elapsed() < TURN {
-        if index.catch_up(server, call.runner.now) != Progress::Complete {
-            continue;
+        match index.catch_up(server, call.runner.now, !may_pause) {
+            Progress::Complete => {}
+            Progress::Barred if may_pause => {
+                retry = Retry::Barred;
+                break;
+            }
+            Progress::Barred if begun.elapsed() > PATIENCE => {
+                return Err(CommandError::text(
+                    "ERR The index cannot read the existing keys. Check the disk of 'storage-provider'",
+                ));
+            }
+            Progress::Barred | Progress::Partial => continue,
         }
         let data = index.data.read();
         if next.is_none() && call.session.login.is_limited {
@@ -113,7 +126,7 @@ pub fn delete_keys(
         call.session.running.unfinished =
             Some(Box::new(Deletion { index: Arc::clone(index), next }));
     }
-    call.retry = Some(Retry::Unfinished);
+    call.retry = Some(retry);
     Ok(false)
 }
 

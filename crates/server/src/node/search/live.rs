@@ -8,15 +8,18 @@ use larder_base::slot::Slot;
 use larder_base::time::Millis;
 use larder_cluster::slot_set::SlotSet;
 use larder_search::{Definition, Index, Prepared, Schema, Summary};
-use larder_store::{ExpiryMode, Keyspace, Readable, View};
+use larder_store::cold::Unreadable;
+use larder_store::{ExpiryMode, Keyspace, Readable, RecordRef, View};
 use parking_lot::{Mutex, RwLock};
 
 use super::{INDEXED, documents};
-use crate::node::{Node, slot_wait};
+use crate::node::{Node, slot_wait, tier};
 use crate::system::clock::now;
 
 /// Records that one step of a scan looks at under the lock of a slot.
 const STEP_KEYS: usize = 8;
+/// Values that a scan reads from the storage tier in parallel.
+const COLD_KEYS: usize = 64;
 
 /// An index that follows the keyspace.
 pub struct LiveIndex {
@@ -41,6 +44,8 @@ struct Scan {
     left: SlotSet,
     /// The slot that is partly read, and the cursor in it.
     position: Option<(Slot, u64)>,
+    /// Keys that were passed over, because their values are on disk.
+    cold: Vec<Vec<u8>>,
 }
 
 /// What a step of catching up has achieved.
@@ -50,7 +55,7 @@ pub enum Progress {
     Complete,
     /// More steps are needed.
     Partial,
-    /// Nothing, because another thread holds a slot or the scan.
+    /// Nothing, because another thread holds a slot or the scan, or the next step needs the disk.
     Barred,
 }
 
@@ -67,7 +72,7 @@ impl LiveIndex {
             generation: AtomicU64::new(0),
             slots_left: AtomicUsize::new(left.len()),
             slots_to_scan: AtomicUsize::new(left.len()),
-            scan: Mutex::new(Scan { left, position: None }),
+            scan: Mutex::new(Scan { left, position: None, cold: Vec::new() }),
             uses: AtomicU64::new(0),
             used: AtomicI64::new(now().0),
         }
@@ -102,7 +107,7 @@ impl LiveIndex {
         let mut scan = self.scan.lock();
         self.slots_left.store(left.len(), Release);
         self.slots_to_scan.store(left.len(), Relaxed);
-        *scan = Scan { left, position: None };
+        *scan = Scan { left, position: None, cold: Vec::new() };
         self.generation.fetch_add(1, Release);
         self.data.write().take()
     }
@@ -146,8 +151,9 @@ impl LiveIndex {
     }
 
     /// Does one step of what must precede a query at `now`: reading the existing keys, and hashes whose fields have expired.
-    pub fn catch_up(&self, node: &Node, now: Millis) -> Progress {
-        let scanned = self.scan_step(node, now);
+    /// Only a caller that `may_wait` reads values from the storage tier.
+    pub fn catch_up(&self, node: &Node, now: Millis, may_wait: bool) -> Progress {
+        let scanned = self.scan_step(node, now, may_wait);
         if scanned != Progress::Complete {
             return scanned;
         }
@@ -155,35 +161,82 @@ impl LiveIndex {
             return Progress::Complete;
         };
         let Some(mut view) = lock(node, Slot::of_key(&key), now) else { return Progress::Barred };
-        self.update(&key, view.record(&key), now);
+        // A hash whose fields expire is never cold, so a cold one was written and indexed meanwhile.
+        if !view.stored_record(&key).is_some_and(RecordRef::is_cold) {
+            self.update(&key, view.record(&key), now);
+        }
         Progress::Partial
     }
 
     /// Reads a few of the existing keys.
-    pub(super) fn scan_step(&self, node: &Node, now: Millis) -> Progress {
+    pub(super) fn scan_step(&self, node: &Node, now: Millis, may_wait: bool) -> Progress {
         if self.slots_left.load(Acquire) == 0 {
             return Progress::Complete;
         }
-        let Some(mut scan) = self.scan.try_lock_for(slot_wait::PATIENCE) else {
-            return Progress::Barred;
+        let scan = if may_wait {
+            self.scan.try_lock_for(slot_wait::PATIENCE)
+        } else {
+            self.scan.try_lock()
         };
+        let Some(mut scan) = scan else { return Progress::Barred };
         // The keys of a hidden slot cannot be listed. It stays in the set until it is shown.
         let is_visible = |slot: &Slot| !node.keyspace.is_hidden(slot.get());
         let begun = scan.position.filter(|(slot, _)| is_visible(slot));
         let first = || scan.left.iter().find(is_visible).map(|slot| (slot, u64::from(slot.get())));
-        let Some((slot, cursor)) = begun.or_else(first) else { return Progress::Complete };
+        let progress = match begun.or_else(first).filter(|_| scan.cold.len() < COLD_KEYS) {
+            Some((slot, cursor)) => self.read_slot(node, &mut scan, slot, cursor, now),
+            None if scan.cold.is_empty() => Progress::Complete,
+            None if may_wait => self.read_cold(node, &mut scan.cold, now),
+            None => Progress::Barred,
+        };
+        self.slots_left.store(scan.left.len().max(usize::from(!scan.cold.is_empty())), Release);
+        progress
+    }
+
+    fn read_slot(
+        &self,
+        node: &Node,
+        scan: &mut Scan,
+        slot: Slot,
+        cursor: u64,
+        now: Millis,
+    ) -> Progress {
         let Some(mut view) = lock(node, slot, now) else { return Progress::Barred };
         let mut keys = Vec::new();
-        let is_covered = |record: larder_store::RecordRef<'_>| self.schema.covers(record.key());
+        let is_covered = |record: RecordRef<'_>| documents::is_covered(&self.schema, record);
         let next = view
             .scan_until(slot.get(), cursor, STEP_KEYS, is_covered, |key| keys.push(key.to_vec()));
         for key in keys {
-            self.update(&key, view.record(&key), now);
+            match view.stored_record(&key).is_some_and(RecordRef::is_cold) {
+                true => scan.cold.push(key),
+                false => self.update(&key, view.record(&key), now),
+            }
         }
         scan.position = Some((slot, next)).filter(|_| next != 0);
-        if next == 0 && is_visible(&slot) {
+        if next == 0 && !node.keyspace.is_hidden(slot.get()) {
             scan.left.remove(slot);
-            self.slots_left.store(scan.left.len(), Release);
+        }
+        Progress::Partial
+    }
+
+    /// Indexes keys whose values are on disk. While the disk fails, the index stays incomplete.
+    fn read_cold(&self, node: &Node, keys: &mut Vec<Vec<u8>>, now: Millis) -> Progress {
+        let _excused = tier::allow_waiting();
+        let fetched =
+            node.tier.fetch_and_wait(&node.keyspace, keys.iter().map(|key| (INDEXED, &**key)));
+        if matches!(fetched, Err(Unreadable::Disk)) {
+            return Progress::Barred;
+        }
+        while let Some(key) = keys.last() {
+            let Some(mut view) = lock(node, Slot::of_key(key), now) else {
+                return Progress::Barred;
+            };
+            self.update(key, view.record(key), now);
+            // The tier deletes the key of a damaged value.
+            if matches!(view.take_unreadable(), Some(Unreadable::Disk)) {
+                return Progress::Barred;
+            }
+            keys.pop();
         }
         Progress::Partial
     }
