@@ -4,7 +4,6 @@
 /// Directives that are always refused.
 const DIRECTIVES: &[(&str, &str)] = &[
     ("sentinel", "sentinel is not part of this version"),
-    ("storage-provider", "all data is kept in memory: there is no flash storage"),
     ("scratch-file-path", "all data is kept in memory: there is no scratch file"),
     (
         "tls-allowlist",

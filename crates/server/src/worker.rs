@@ -13,6 +13,7 @@ mod gating;
 pub mod limits;
 mod memcached;
 mod over_rate;
+mod parking;
 pub mod placement;
 mod reading;
 mod reporting;
@@ -238,6 +239,7 @@ impl Worker {
         let server = Arc::clone(&self.server);
         let Some(handle) = server.workers.get(self.number) else { return Ok(()) };
         let mut events = Vec::new();
+        let _worker = crate::node::tier::forbid_waiting();
         let mut next_tick = Instant::now() + self.period();
         while !server.is_stopping() {
             let wake = self.sweeper.again.map_or(next_tick, |again| again.min(next_tick));
@@ -500,6 +502,7 @@ impl Worker {
             }
             WorkerMessage::Rerouted(token) => self.reroute(state, token),
             WorkerMessage::Interrupted(token) => self.forwarder.touch(token),
+            WorkerMessage::Fetched(token) => self.on_fetched(state, token),
             WorkerMessage::Trunk(client) => self.adopt_trunk(state, client),
             WorkerMessage::Moved(token) => self.take_over(state, token),
             WorkerMessage::Attended(client) => {
@@ -561,6 +564,7 @@ impl Worker {
         } else if let Some(waiter) = waiter {
             // It went away in the moment it was served: what was taken for it goes back.
             let (rng, ready) = (&mut self.rng, &mut self.ready);
+            let _excused = crate::node::tier::allow_waiting();
             self.server.give_back(&waiter, bytes, self.now, stats, rng, ready);
         }
     }

@@ -39,6 +39,10 @@ pub(super) fn set(ctx: &mut Context<'_>, call: &Call<'_>) -> Result<(), Status> 
     Ok(())
 }
 
+pub(super) fn has_condition(operation: &Operation) -> bool {
+    operation.compare.is_some() || operation.options.has(Options::REPLACE)
+}
+
 pub(super) fn append(ctx: &mut Context<'_>, call: &Call<'_>) -> Result<(), Status> {
     let Call { operation, key, value } = call;
     let Some(found) = find_unchanged(ctx, call)? else {

@@ -223,7 +223,7 @@ pub const COMMANDS: &[Command] = &[
         ("key [path]", "Returns the values that match, as nested replies."),
         reading::resp,
     ),
-    JSON.with(Rules::REPLACE).row(
+    JSON.with(Rules::REPLACE.uses_values(|args| !matches!(args.at(2), b"$" | b"."))).row(
         "json.set",
         -4,
         GROW,

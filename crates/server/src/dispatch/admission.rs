@@ -57,6 +57,9 @@ impl CommandRunner<'_> {
                 session.running.lacks_memory =
                     self.server.is_out_of_memory() && !self.make_room(session, token);
             }
+            if gate == Gate::Storage && self.server.restrictions.has(Restriction::Tiered) {
+                self.fetch_values(session, token, request)?;
+            }
             let client = self.view(session);
             if let Some(place) = gate.check(self.server, client, request, self.now, attempt)? {
                 verdict = place;
@@ -95,6 +98,8 @@ pub(super) enum Gate {
     Monitor,
     /// Some commands may not be queued.
     Transaction,
+    /// A value is in the storage tier. It comes last, so that a refused request reads nothing.
+    Storage,
 }
 
 /// Which requests on one key pass without a closer look. Each includes those before it.
@@ -114,7 +119,7 @@ impl Opening {
 
 impl Gate {
     /// The order decides which error a request gets if several gates are closed.
-    pub(super) const ALL: [Gate; 10] = [
+    pub(super) const ALL: [Gate; 11] = [
         Gate::Limits,
         Gate::Login,
         Gate::Pause,
@@ -125,6 +130,7 @@ impl Gate {
         Gate::State,
         Gate::Monitor,
         Gate::Transaction,
+        Gate::Storage,
     ];
 
     /// Checks one request. A gate that decides where the request runs returns that.
@@ -144,7 +150,12 @@ impl Gate {
             Gate::Login => gates::check_login(session, entry, args)?,
             Gate::Pause => {
                 if server.restrictions.has_any(HOLDING) && server.holds(session, entry, args, now) {
-                    return Err(Stop::Paused);
+                    // With the storage tier the throttle is routine, so such a write must run even if its client leaves.
+                    let is_routine = server.restrictions.has(Restriction::Tiered)
+                        && !server
+                            .restrictions
+                            .has_any([Restriction::Paused, Restriction::BrieflyComparing]);
+                    return Err(if is_routine { Stop::Barred } else { Stop::Paused });
                 }
             }
             Gate::Rights => rights::check_request(server, client, request, now)?,
@@ -163,6 +174,8 @@ impl Gate {
             }
             Gate::Monitor => gates::check_monitor(session, entry, args)?,
             Gate::Transaction => gates::check_transaction(session, entry)?,
+            // Passing it pins the keys, which `admit` has done.
+            Gate::Storage => {}
         }
         Ok(None)
     }
@@ -193,6 +206,10 @@ impl Gate {
             }
             Gate::Monitor => Opening::unless(session.modes.monitor),
             Gate::Transaction => Opening::unless(session.multi.is_some()),
+            // Only the usual path releases what a parked request holds. A short path declines a cold key under its lock.
+            Gate::Storage => Opening::unless(
+                session.running.claim.as_ref().is_some_and(|claim| claim.is_in_use()),
+            ),
         }
     }
 
@@ -205,7 +222,8 @@ impl Gate {
             | Gate::Subscription
             | Gate::Memory
             | Gate::Monitor
-            | Gate::Transaction => false,
+            | Gate::Transaction
+            | Gate::Storage => false,
         }
     }
 }
@@ -248,6 +266,7 @@ impl Pass {
             state,
             monitor,
             transaction,
+            storage,
         ] = Gate::ALL;
         let opening = Opening::unless(needs_usual_path(server, session, restrictions))
             .min(limits.opening(server, session, restrictions))
@@ -259,8 +278,15 @@ impl Pass {
             .min(memory.opening(server, session, restrictions))
             .min(state.opening(server, session, restrictions))
             .min(monitor.opening(server, session, restrictions))
-            .min(transaction.opening(server, session, restrictions));
+            .min(transaction.opening(server, session, restrictions))
+            .min(storage.opening(server, session, restrictions));
         Pass { opening, restrictions }
+    }
+
+    /// Whether a key may be cold.
+    #[inline]
+    pub fn is_tiered(self) -> bool {
+        self.restrictions.has_any([Restriction::Tiered])
     }
 
     /// Whether it admits any request.

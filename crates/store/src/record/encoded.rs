@@ -1,7 +1,7 @@
 //! Strings in the encoded form, which are under the care of `crate::compression`. The payload is:
 //!
 //! ```text
-//! 0  code: 0 if the string follows as it is, else that of `larder_compression`
+//! 0  code: 0 if the string follows as it is, else that of `larder_compression`; 255 marks a stub (`super::stub`)
 //! 1  heat: a count of recent reads
 //! 2  the string's length, u16
 //! 4  the string, or its compressed bytes
@@ -10,6 +10,7 @@
 use larder_compression::{Code, Method};
 
 use super::head::{FORM_ENCODED, FORM_MASK, FORM_TEXT, HAS_NOTE, RAW};
+use super::stub::COLD;
 use super::{Record, RecordMut, RecordRef};
 
 pub(super) const HEAD: usize = 4;
@@ -58,7 +59,7 @@ impl<'a> RecordRef<'a> {
         }
         let encoded = Encoded::of(self.raw.payload_bytes());
         let is_ordinary = self.is_inline_json() && encoded.code == PLAIN && encoded.len == 0;
-        (!is_ordinary).then_some(encoded)
+        (!is_ordinary && encoded.code != COLD).then_some(encoded)
     }
 
     /// Whether its value is compressed.

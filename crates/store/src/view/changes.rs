@@ -11,9 +11,10 @@ use larder_base::slot::Slot;
 use larder_base::time::Millis;
 
 use super::{ExpiryMode, View, locked};
+use crate::cold::BulkReader;
 use crate::keyspace::subscribers::{BulkChange, KeyChange, Subscriber, Visitor};
 use crate::keyspace::{DbIndex, Interest, Keyspace};
-use crate::record::Record;
+use crate::record::{Readable, Record};
 use crate::settings::Settings;
 use crate::table::Place;
 
@@ -267,14 +268,18 @@ impl Keyspace {
     pub(crate) fn visit_all(&self, visit: &mut Visitor<'_>) {
         let settings = Settings::default();
         for db in self.stored_databases() {
+            let (mut reader, see) =
+                (BulkReader::default(), &mut |record: Readable<'_>| visit(db, record));
             for slot in self.occupied_slots(db).into_iter().filter_map(Slot::new) {
                 let keys = self.keys_in_slot(db, slot, usize::MAX);
                 let mut view = self.view_slots(&settings, db, &[slot.get()], Millis(0));
                 view.set_expiry_mode(ExpiryMode::Keep);
                 for key in keys {
-                    view.record(&key).into_iter().for_each(|record| visit(db, record));
+                    view.stored_record(&key).into_iter().for_each(|record| reader.add(record, see));
                 }
             }
+            // The tier has reported such a value, and there is nothing to show of it.
+            let _ = reader.finish(see);
         }
     }
 }
@@ -309,6 +314,10 @@ impl View<'_> {
         let subscribers = self.keyspace.subscribers.read();
         for (db, key, change) in std::mem::take(&mut self.events.undelivered) {
             self.select(db);
+            if let Some(stub) = self.stored_record(&key).filter(|record| record.is_cold()) {
+                subscribers.iter().for_each(|it| it.cold_key_changed(db, stub));
+                continue;
+            }
             let record = self.record(&key);
             subscribers.iter().for_each(|it| it.key_changed(db, &key, change, record));
         }

@@ -16,11 +16,12 @@ use larder_commands::{Args, CommandError};
 use larder_engine::request::{self, OwnedArgs};
 use larder_search::limits::RESULT_BYTES_MAX;
 use larder_search::{Job, Kind, Next, Partial, Request, Scope, shown};
-use larder_store::ExpiryMode;
+use larder_store::{ExpiryMode, RecordRef};
 
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
 use crate::node::search::{INDEXED, LiveIndex, Progress, documents, fault};
+use crate::node::tier;
 use crate::server::Server;
 
 /// How long a request works before other clients get their turn.
@@ -34,6 +35,8 @@ struct Query {
     began: Instant,
     /// The job and its moment, once the index has caught up.
     job: Option<(Job, Millis)>,
+    /// The keys whose values were last asked of the storage tier.
+    fetched: Vec<Vec<u8>>,
 }
 
 /// A query between two turns, with what it was asked.
@@ -95,6 +98,7 @@ pub fn run_local(
                 request: Arc::new(request),
                 began,
                 job: None,
+                fetched: Vec::new(),
             }
         }
     };
@@ -113,8 +117,7 @@ pub fn run_local(
             Stop::Pause(retry) => retry,
         };
         query.check_timeout(server)?;
-        // A transaction or a script cannot be left.
-        if call.others.is_none() && !call.in_exec {
+        if may_pause(call) {
             let words = kept_words.unwrap_or_else(|| request::owned(words));
             let paused = Paused { query, words, slots: slots.cloned() };
             call.session.running.unfinished = Some(Box::new(paused));
@@ -142,7 +145,7 @@ impl Query {
         }
         while begun.elapsed() < TURN {
             let Some((job, now)) = &mut self.job else {
-                match self.index.catch_up(server, call.runner.now) {
+                match self.index.catch_up(server, call.runner.now, !may_pause(call)) {
                     Progress::Partial => {}
                     Progress::Barred => return Ok(Stop::Pause(Retry::Barred)),
                     Progress::Complete => {
@@ -157,19 +160,11 @@ impl Query {
             match next {
                 Next::Step => {}
                 Next::Read(key) => {
-                    let Some(mut view) = call.lock([(INDEXED, server.keyspace.locate(&key))])
-                    else {
-                        call.retry = None;
-                        return Ok(Stop::Pause(Retry::Barred));
-                    };
-                    view.select(INDEXED);
-                    // The job goes by the deadline in the index, and by its own moment.
-                    view.set_expiry_mode(ExpiryMode::Keep);
-                    let read =
-                        documents::with(&self.index.schema, view.record(&key), scope.now, |it| {
-                            job.read(&self.index.data.read(), &scope, it)
-                        });
-                    read.map_err(fault)?;
+                    if let Some(retry) =
+                        read(call, &self.index, job, &scope, &key, &mut self.fetched)?
+                    {
+                        return Ok(Stop::Pause(retry));
+                    }
                 }
                 Next::Done => {
                     let Some((job, _)) = self.job.take() else { unreachable!("it has just run") };
@@ -195,6 +190,55 @@ impl Query {
         Err(CommandError::new(format!(
             "Timeout limit was reached after {limit} ms. {cause}, or raise TIMEOUT or 'search-timeout'"
         )))
+    }
+}
+
+/// A transaction or a script cannot be left and resumed.
+fn may_pause(call: &Call<'_, '_, '_>) -> bool {
+    call.others.is_none() && !call.in_exec
+}
+
+/// Gives a job the document that it asked for, or says when to try again.
+fn read(
+    call: &mut Call<'_, '_, '_>,
+    index: &LiveIndex,
+    job: &mut Job,
+    scope: &Scope<'_>,
+    key: &[u8],
+    fetched: &mut Vec<Vec<u8>>,
+) -> Result<Option<Retry>, CommandError> {
+    let at = call.runner.server.keyspace.locate(key);
+    let mut is_fetched = false;
+    loop {
+        let Some(mut view) = call.lock([(INDEXED, at)]) else { return Ok(call.retry.take()) };
+        view.select(INDEXED);
+        // The job goes by the deadline in the index, and by its own moment.
+        view.set_expiry_mode(ExpiryMode::Keep);
+        if is_fetched || !view.stored_record(key).is_some_and(RecordRef::is_cold) {
+            let _excused = is_fetched.then(tier::allow_waiting);
+            let read = documents::with(&index.schema, view.record(key), scope.now, |document| {
+                job.read(&index.data.read(), scope, document)
+            });
+            return match view.take_unreadable() {
+                Some(reason) => Err(reason.into()),
+                None => read.map(|()| None).map_err(fault),
+            };
+        }
+        drop(view);
+        is_fetched = if fetched.iter().any(|it| it == key) {
+            call.fetch([(INDEXED, key)])?
+        } else {
+            // A long query must not keep every value that it has read.
+            let may_release = may_pause(call);
+            if let Some(claim) = call.session.running.claim.as_mut().filter(|_| may_release) {
+                claim.end_request();
+            }
+            *fetched = job.upcoming().map(<[u8]>::to_vec).collect();
+            call.fetch(fetched.iter().map(|key| (INDEXED, &**key)))?
+        };
+        if !is_fetched {
+            return Ok(call.retry.take());
+        }
     }
 }
 

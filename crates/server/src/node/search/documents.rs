@@ -4,7 +4,7 @@ use larder_base::time::Millis;
 use larder_commands::CommandError;
 use larder_search::{Document, KeyType, Schema, shown};
 use larder_store::json::{Node, Path};
-use larder_store::{Hash, Readable};
+use larder_store::{Hash, Kind, Readable, RecordRef};
 
 /// Lends the document that a record is for a schema. There is none if the key is absent or of another type.
 pub fn with<R>(
@@ -23,6 +23,15 @@ pub fn with<R>(
             None => read(None),
         },
     }
+}
+
+/// Whether a record has the name and the type of a schema's keys. This needs no value.
+pub(super) fn is_covered(schema: &Schema, record: RecordRef<'_>) -> bool {
+    schema.covers(record.key())
+        && match schema.key_type {
+            KeyType::Hash => record.kind() == Kind::Hash,
+            KeyType::Json => record.is_json(),
+        }
 }
 
 /// When a key ends: at its own deadline, or with the last of its fields.

@@ -58,7 +58,7 @@ pub fn start<S: Owner>(server: &Arc<S>, drop_abandoned: fn(&S)) -> io::Result<()
 fn tend(node: &Node, index: &LiveIndex) -> bool {
     let begun = Instant::now();
     while begun.elapsed() < TURN {
-        if index.scan_step(node, now()) != Progress::Partial && !link(index) {
+        if index.scan_step(node, now(), true) != Progress::Partial && !link(index) {
             return false;
         }
         // A worker that shares this core must not wait for the end of a time slice.
