@@ -45,7 +45,7 @@ fn every_node_answers_for_all_shards_on_both_ports() {
         client.expect(&format!("PING; {COUNT}; PING"), "PONG; [24]; PONG");
         client.expect("FT.SEARCH other *", "other: no such index");
         client.expect_in_last(&format!("MULTI; {COUNT}; EXEC"), "FT.SEARCH");
-        client.expect_in_last("EVAL \"return redis.call('FT.SEARCH', 'i', '*')\" 0", "FT.SEARCH");
+        client.expect_in_last("EVAL \"return redis.call('FT.SEARCH', 'i', '*')\" 0", "a script");
         client.expect_in_last(&format!("HELLO 3; {COUNT}"), "total_results 24");
     }
     writer.expect(&format!("HSET k:new n 1; {COUNT}; DEL k:new; {COUNT}"), "1; [25]; 1; [24]");
