@@ -95,6 +95,7 @@ groups:
 
       - alert: LarderMemoryAlmostFull
         # A cache that evicts is full by design. A volatile policy evicts nothing while no key has a TTL.
+        # A node with a storage tier stays near 90 % while its disk takes values.
         expr: >-
           (redis_memory_used_bytes - redis_mem_not_counted_for_eviction_bytes) / (redis_memory_max_bytes > 0) > 0.9
           and on (job, instance) (
@@ -102,11 +103,27 @@ groups:
             or (redis_instance_info{job=~"larder.*", maxmemory_policy=~"volatile-.*"}
               unless on (job, instance) redis_db_keys_expiring > 0)
           )
+          unless on (job, instance) redis_storage_state_info{value="ok"}
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory and does not evict."
+
+      - alert: LarderStorageFailing
+        expr: redis_storage_state_info{job=~"larder.*", value="failing"}
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The storage disk of {{ $labels.instance }} is failing."
+
+      - alert: LarderValuesDamaged
+        expr: increase(redis_storage_damaged_values_total{job=~"larder.*"}[1h]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged values on its storage disk."
 
       - alert: LarderWritesRefusedForMemory
         expr: rate(redis_errors_total{job=~"larder.*", err="OOM"}[2m]) > 0

@@ -17,6 +17,11 @@ tests:
       - { series: 'redis_memory_max_bytes{job="larder", instance="store"}', values: 100+0x10 }
       - { series: 'redis_memory_max_bytes{job="larder", instance="cache"}', values: 100+0x10 }
       - { series: 'redis_memory_max_bytes{job="larder", instance="unlimited"}', values: 0+0x10 }
+      - { series: 'redis_instance_info{job="larder", instance="tiered", maxmemory_policy="noeviction"}', values: 1+0x10 }
+      - { series: 'redis_memory_used_bytes{job="larder", instance="tiered"}', values: 95+0x10 }
+      - { series: 'redis_mem_not_counted_for_eviction_bytes{job="larder", instance="tiered"}', values: 0+0x10 }
+      - { series: 'redis_memory_max_bytes{job="larder", instance="tiered"}', values: 100+0x10 }
+      - { series: 'redis_storage_state_info{job="larder", instance="tiered", value="ok"}', values: 1+0x10 }
     alert_rule_test:
       - eval_time: 8m
         alertname: LarderMemoryAlmostFull

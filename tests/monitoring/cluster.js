@@ -62,6 +62,8 @@ class ClusterNode {
       masterauth: PASSWORD,
       maxmemory: "64mb",
       "maxmemory-policy": "allkeys-lru",
+      maxstorage: "64mb",
+      "storage-spill-all": "yes",
       "availability-zone": this.zone,
       "slowlog-log-slower-than": 200_000,
       "cluster-enabled": "yes",
@@ -69,7 +71,8 @@ class ClusterNode {
       "cluster-node-timeout": 9000,
       "repl-diskless-sync-delay": 0,
     };
-    this.kill = start(LARDER, Object.entries(options).flatMap(([name, value]) => [`--${name}`, String(value)]));
+    const words = Object.entries(options).flatMap(([name, value]) => [`--${name}`, String(value)]);
+    this.kill = start(LARDER, [...words, "--storage-provider", "flash", "tier"]);
   }
 
   get(path) {

@@ -67,6 +67,7 @@ test("a healthy cluster is shown with its zones, load and keys", async () => {
   await until("every chart has a value", async () => (await page.locator(".reading b").allInnerTexts()).every((text) => /^\d/.test(text)));
   await shows(page, "#big-keys tbody tr:first-child", "queue:mail");
   await shows(page, "#prefixes code", "product:*");
+  await shows(page, "#storage tbody tr", /of 64 MiB.*%/);
   await shows(page, "#slots .note", "Busiest slots");
   await page.getByRole("button", { name: "Memory" }).click();
   await shows(page, "#slots .legend", "MiB");

@@ -223,11 +223,13 @@ impl Info {
         }
     }
 
-    /// Whether the server is a primary within a hundredth of `maxmemory` that has nothing to evict, and so refuses writes.
+    /// Whether the server is a primary within a hundredth of `maxmemory` that can neither evict nor move values to disk, and so
+    /// refuses writes.
     #[must_use]
     pub fn is_full(&self) -> bool {
         !self.is_replica()
             && !self.can_evict()
+            && !self.can_spill()
             && self.memory_limit().is_some_and(|limit| self.counted_memory() >= limit - limit / 100)
     }
 }

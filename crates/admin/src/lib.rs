@@ -22,6 +22,7 @@ pub mod replies;
 mod report;
 pub mod restore;
 mod standalone;
+pub mod storage;
 mod survey;
 
 pub use definitions::is_secret_option;

@@ -1,8 +1,11 @@
-//! Estimates what happens to a node with `maxmemory` when it gets more data or a lower limit. It must never change a node.
+//! Estimates what happens to a node with `maxmemory` when it gets more data or a lower limit. A node's storage tier counts
+//! as room. It must never change a node.
 
 use larder_remote::{Connection, Error};
 
 use crate::info::{Evicts, Info};
+use crate::replies;
+use crate::storage::{COLD_KEY_BYTES, KEYS_PERCENT, movable_bytes};
 
 /// The keys whose size and TTL stand for all keys of a node.
 const SAMPLE: usize = 512;
@@ -12,40 +15,73 @@ const WORKER_BYTES: u64 = 1 << 20;
 /// Estimates are rough, so data that cannot be evicted must leave this part of `maxmemory` free.
 const MARGIN_SHARE: u64 = 20;
 
-/// The memory of some keys, in bytes.
+/// The memory that some keys take if all their values are in memory, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Amount {
     pub all: u64,
     /// The part that belongs to keys without a TTL.
     pub without_ttl: u64,
+    /// The part that a storage tier can take.
+    pub movable: u64,
+}
+
+/// The share `part / whole` of some bytes.
+fn share(bytes: u64, part: u64, whole: u64) -> u64 {
+    let share = u128::from(bytes) * u128::from(part) / u128::from(whole.max(1));
+    u64::try_from(share).unwrap_or(u64::MAX)
 }
 
 impl Amount {
     pub fn plus(self, other: Amount) -> Amount {
-        Amount { all: self.all + other.all, without_ttl: self.without_ttl + other.without_ttl }
+        Amount {
+            all: self.all + other.all,
+            without_ttl: self.without_ttl + other.without_ttl,
+            movable: self.movable + other.movable,
+        }
     }
 
-    /// Divides `all` bytes of a node's keys by a random sample of its database 0.
-    pub fn sampled(all: u64, info: &Info, connection: &mut Connection) -> Result<Amount, Error> {
-        match info.keys_with_ttl() {
-            0 => return Ok(Amount { all, without_ttl: all }),
-            count if count == info.keys() => return Ok(Amount { all, without_ttl: 0 }),
-            _ => {}
+    /// Divides `all` bytes of a node's keys by a random sample of its database 0, as far as that matters to a node with `room`.
+    pub fn sampled(
+        all: u64,
+        room: &Room,
+        info: &Info,
+        connection: &mut Connection,
+    ) -> Result<Amount, Error> {
+        let without_ttl = match info.keys_with_ttl() {
+            count if count == 0 || room.evicts != Evicts::KeysWithTtl => Some(all),
+            count if count == info.keys() => Some(0),
+            _ => None,
+        };
+        if let Some(without_ttl) = without_ttl.filter(|_| room.disk == 0 || all == 0) {
+            return Ok(Amount { all, without_ttl, movable: 0 });
         }
         let keys = connection.pipeline(&vec![vec!["RANDOMKEY"]; SAMPLE])?;
         let keys = keys.iter().filter(|key| !key.is_error()).filter_map(|key| key.as_bytes());
-        let asks: Vec<Vec<&[u8]>> = keys
-            .flat_map(|key| [vec![b"MEMORY".as_slice(), b"USAGE", key], vec![b"PTTL", key]])
-            .collect();
-        let (mut seen, mut without_ttl) = (0_u128, 0_u128);
-        for [size, ttl] in connection.pipeline(&asks)?.as_chunks().0 {
+        let questions = |key| {
+            [vec![b"MEMORY".as_slice(), b"USAGE", key], vec![b"PTTL", key], vec![b"TYPE", key]]
+        };
+        let answers = connection.pipeline(&keys.clone().flat_map(questions).collect::<Vec<_>>())?;
+        let mut seen = Amount::default();
+        for (key, [size, ttl, kind]) in keys.zip(answers.as_chunks().0) {
             // A key may have expired or moved since it was drawn.
-            let size = u128::from(size.as_integer().unwrap_or(0).unsigned_abs());
-            seen += size;
-            without_ttl += if ttl.as_integer() == Some(-1) { size } else { 0 };
+            let size = size.as_integer().unwrap_or(0).unsigned_abs();
+            let value_bytes = size.saturating_sub(COLD_KEY_BYTES + key.len() as u64);
+            seen = seen.plus(Amount {
+                all: size,
+                without_ttl: if ttl.as_integer() == Some(-1) { size } else { 0 },
+                movable: movable_bytes(replies::text(kind), value_bytes),
+            });
         }
-        let part = u128::from(all).saturating_mul(without_ttl) / seen.max(1);
-        Ok(Amount { all, without_ttl: u64::try_from(part).unwrap_or(all) })
+        Ok(Amount {
+            all,
+            without_ttl: without_ttl.unwrap_or(share(all, seen.without_ttl, seen.all)),
+            // The values that are on disk may be in other databases.
+            movable: share(all, seen.movable, seen.all).max(share(
+                all,
+                info.cold_bytes(),
+                info.cold_bytes() + info.counted_memory(),
+            )),
+        })
     }
 }
 
@@ -56,6 +92,8 @@ pub struct Room {
     pub evicts: Evicts,
     /// The memory that the node needs without any key.
     pub fixed: u64,
+    /// The values that its storage tier can hold; 0 without one.
+    pub disk: u64,
     pub held: Amount,
 }
 
@@ -74,11 +112,11 @@ impl Room {
             0 => 0,
             _ => info.counted_memory().saturating_sub(own + bytes("mem_replication_backlog")),
         };
-        let held = match evicts {
-            Evicts::KeysWithTtl => Amount::sampled(data, info, connection)?,
-            Evicts::Nothing | Evicts::AnyKey => Amount { all: data, without_ttl: data },
-        };
-        Ok(Room { limit, evicts, fixed: own + info.backlog_bytes(), held })
+        let (fixed, disk) =
+            (own + info.backlog_bytes(), info.storage().map_or(0, |it| it.capacity()));
+        let empty = Room { limit, evicts, fixed, disk, held: Amount::default() };
+        let held = Amount::sampled(data + info.cold_bytes(), &empty, info, connection)?;
+        Ok(Room { held, ..empty })
     }
 
     /// A node as it is configured; `None` if it has no limit.
@@ -96,11 +134,26 @@ impl Room {
         }
     }
 
+    /// The memory for so many bytes of keys that resemble those of `mix`, once the tier has taken what it can.
+    fn memory_for(&self, bytes: u64, mix: Amount) -> u64 {
+        let movable = share(bytes, mix.movable, mix.all).min(bytes);
+        let for_keys = share(bytes - movable, 100, KEYS_PERCENT);
+        (bytes - movable.min(self.disk)).max(for_keys).min(bytes)
+    }
+
+    /// The most bytes of such keys that the node holds in both tiers.
+    pub fn capacity(&self, mix: Amount) -> u64 {
+        let memory = self.limit.saturating_sub(self.fixed);
+        let by_keys =
+            share(share(memory, KEYS_PERCENT, 100), mix.all, mix.all.saturating_sub(mix.movable));
+        by_keys.clamp(memory, memory.saturating_add(self.disk))
+    }
+
     /// The `maxmemory` that the node needs to take `incoming`, if its own is too low. `at_once` bytes of it cannot be evicted
     /// while they arrive.
     pub fn limit_needed(&self, incoming: Amount, at_once: u64) -> Option<u64> {
-        let needed =
-            self.fixed + self.unevictable(self.held) + self.unevictable(incoming).max(at_once);
+        let kept = self.unevictable(self.held) + self.unevictable(incoming).max(at_once);
+        let needed = self.fixed + self.memory_for(kept, self.held.plus(incoming));
         let limit = needed + needed / (MARGIN_SHARE - 1);
         (limit > self.limit).then_some(limit)
     }
@@ -108,20 +161,28 @@ impl Room {
     /// The bytes that the node evicts when it takes `incoming`.
     pub fn evicted(&self, incoming: Amount) -> u64 {
         let data = self.held.plus(incoming);
-        (self.fixed + data.all).saturating_sub(self.limit).min(data.all - self.unevictable(data))
+        data.all.saturating_sub(self.capacity(data)).min(data.all - self.unevictable(data))
+    }
+
+    /// The options that limit the node's data, for a message.
+    pub fn limits(&self) -> &'static str {
+        if self.disk == 0 { "maxmemory" } else { "maxmemory and maxstorage" }
+    }
+
+    /// The advice for a node that needs a `maxmemory` of `needed` to take `incoming`.
+    pub fn advice(&self, needed: u64, incoming: Amount) -> String {
+        let with_more_disk = Room { disk: u64::MAX, ..*self };
+        let is_disk_short = self.disk > 0 && with_more_disk.limit_needed(incoming, 0).is_none();
+        format!(
+            "Raise its {}maxmemory to at least {}mb, for example with `larder cluster config set`, and run the command again.",
+            if is_disk_short { "maxstorage, or its " } else { "" },
+            needed.div_ceil(1 << 20)
+        )
     }
 }
 
 pub fn mib(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
-}
-
-/// The advice for a node whose `maxmemory` is below `needed`.
-pub fn raise_limit(needed: u64) -> String {
-    format!(
-        "Raise its maxmemory to at least {}mb, for example with `larder cluster config set`, and run the command again.",
-        needed.div_ceil(1 << 20)
-    )
 }
 
 #[cfg(test)]
@@ -130,10 +191,10 @@ mod tests {
 
     #[test]
     fn a_policy_makes_room_only_with_the_keys_that_it_may_evict() {
-        let held = Amount { all: 900, without_ttl: 600 };
+        let held = Amount { all: 900, without_ttl: 600, movable: 800 };
         let outcome = |evicts, without_ttl, at_once| {
-            let (room, incoming) =
-                (Room { limit: 1000, evicts, fixed: 100, held }, Amount { all: 400, without_ttl });
+            let room = Room { limit: 1000, evicts, fixed: 100, disk: 0, held };
+            let incoming = Amount { all: 400, without_ttl, movable: 300 };
             room.limit_needed(incoming, at_once).map_or(Ok(room.evicted(incoming)), Err)
         };
         assert_eq!(outcome(Evicts::AnyKey, 400, 0), Ok(400));
@@ -141,5 +202,21 @@ mod tests {
         assert_eq!(outcome(Evicts::KeysWithTtl, 400, 0), Err(1157));
         assert_eq!(outcome(Evicts::KeysWithTtl, 0, 400), Err(1157));
         assert_eq!(outcome(Evicts::Nothing, 0, 0), Err(1473));
+    }
+
+    #[test]
+    fn a_tier_takes_values_up_to_its_size_and_no_keys() {
+        let outcome = |evicts, all, movable| {
+            let room =
+                Room { limit: 1100, evicts, fixed: 100, disk: 9000, held: Amount::default() };
+            let incoming = Amount { all, without_ttl: all, movable };
+            let refusal = |needed| room.advice(needed, incoming).contains("maxstorage");
+            room.limit_needed(incoming, 0).map_or(Ok(room.evicted(incoming)), |it| Err(refusal(it)))
+        };
+        assert_eq!(outcome(Evicts::Nothing, 9000, 8500), Ok(0));
+        assert_eq!(outcome(Evicts::Nothing, 12_000, 11_500), Err(true));
+        assert_eq!(outcome(Evicts::Nothing, 4000, 2000), Err(false));
+        assert_eq!(outcome(Evicts::AnyKey, 12_000, 11_500), Ok(2000));
+        assert_eq!(outcome(Evicts::AnyKey, 4000, 2000), Ok(2300));
     }
 }

@@ -6,6 +6,7 @@ use serde::{Serialize, Serializer};
 
 use crate::backup::age;
 use crate::info::Info;
+use crate::storage::Storage;
 use crate::survey::Survey;
 
 #[derive(Serialize)]
@@ -42,6 +43,7 @@ struct NodeReport<'a> {
     keys: Option<u64>,
     used_memory: Option<u64>,
     maxmemory: Option<u64>,
+    storage: Option<Storage<'a>>,
     full: bool,
     ops_per_sec: Option<u64>,
     lag_bytes: Option<u64>,
@@ -104,6 +106,7 @@ fn node<'a>(survey: &'a Survey, node: &'a Node) -> NodeReport<'a> {
         keys: info.map(Info::keys),
         used_memory: number("used_memory"),
         maxmemory: info.and_then(Info::memory_limit),
+        storage: info.and_then(Info::storage),
         full: node.is_full,
         ops_per_sec: number("instantaneous_ops_per_sec"),
         lag_bytes: survey.lag(node.id),

@@ -188,6 +188,13 @@ fn notes(census: &Census) -> Vec<String> {
             ));
         }
     }
+    if census.cold_keys > 0 {
+        notes.push(format!(
+            "BYTES includes values on disk. In all databases, {} keys have theirs there, which saves {} of memory.",
+            grouped(census.cold_keys),
+            bytes(census.cold_bytes)
+        ));
+    }
     if total.idle.is_none() {
         notes.push("Idle times are unknown: an LFU policy does not keep them, or this user may not run OBJECT IDLETIME.".into());
     }
@@ -220,7 +227,7 @@ fn grouped(number: u64) -> String {
     }
 }
 
-fn bytes(count: u64) -> String {
+pub fn bytes(count: u64) -> String {
     let mut size = count as f64;
     let mut text = format!("{count} B");
     for unit in ["KiB", "MiB", "GiB", "TiB"] {

@@ -91,7 +91,7 @@ pub struct Arguments {
     /// Use huge pages
     #[arg(short = 'L', long)]
     enable_largepages: bool,
-    /// Further options, separated by commas: idle_timeout and those that begin with ssl_
+    /// Further options, separated by commas: ext_path=FILE:SIZE for items on disk, idle_timeout, and those that begin with ssl_
     #[arg(short = 'o', long, value_name = "OPTIONS")]
     extended: Vec<String>,
     /// Print the version of memcached that is served
@@ -279,6 +279,8 @@ mod tests {
                 "--tls-auth-clients optional",
             ),
             ("-Z -o ssl_chain_cert=/c.pem,ssl_verify_mode=2", "--tls-auth-clients yes"),
+            ("-o ext_path=/mnt/x:2G,ext_threads=4", "flash /mnt/x.d --maxstorage 2147483648"),
+            ("-o ext_path=/:64m", "--storage-provider flash / --maxstorage 67108864"),
             ("-F -X", "--user default on nopass ~* &* +@all -flushdb -scan"),
         ] {
             let options = options_of(line).unwrap();
@@ -293,7 +295,12 @@ mod tests {
         for (line, reason) in [
             ("-U 11211", "UDP"),
             ("-e /dev/shm/m", "--appendonly"),
-            ("-o ext_path=/mnt/x:1G", "ext_path"),
+            ("-o ext_path=/mnt/x", "FILE:SIZE"),
+            ("-o ext_path=/mnt/x:1024", "FILE:SIZE"),
+            ("-o ext_path=/mnt/x:1G:compact", "FILE:SIZE"),
+            ("-o ext_path=/mnt/x:1G -o ext_path=/mnt/y:1G", "one folder"),
+            ("-o ext_path=/dev/null:1G", "raw device"),
+            ("-o ext_nonsense=1", "ext_nonsense"),
             ("-m 1g", "MiB"),
             ("-o nonsense", "nonsense"),
             ("-Z", "ssl_chain_cert"),

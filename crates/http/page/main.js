@@ -11,6 +11,7 @@ import { regions } from "./panels/regions.js";
 import { sizing } from "./panels/sizing.js";
 import { slots } from "./panels/slots.js";
 import { slowCommands } from "./panels/slow.js";
+import { storage } from "./panels/storage.js";
 import { timeline } from "./panels/timeline.js";
 import { verdict } from "./panels/verdict.js";
 import { zones } from "./panels/zones.js";
@@ -19,7 +20,7 @@ import { shardsOf } from "./shards.js";
 /** @import { Panel, Status, View } from "./types" */
 
 /** @type {Panel[]} */
-const PANELS = [verdict, charts, zones, noLoss, regions, timeline, slots, sizing, prefixes, hotKeys, bigKeys, slowCommands];
+const PANELS = [verdict, charts, zones, noLoss, regions, storage, timeline, slots, sizing, prefixes, hotKeys, bigKeys, slowCommands];
 
 const INTERVAL_MS = 2000;
 const HIDDEN_INTERVAL_MS = 15_000;

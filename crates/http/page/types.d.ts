@@ -16,12 +16,22 @@ export interface ClusterNode {
   keys: number | null;
   used_memory: number | null;
   maxmemory: number | null;
+  storage: StorageTier | null;
   full: boolean;
   lag_bytes: number | null;
   keeper: boolean;
   member: boolean | null;
   gate_waits: number | null;
   gate_wait_usec: number | null;
+}
+
+export interface StorageTier {
+  state: "ok" | "full" | "failing" | "exhausted";
+  limit_bytes: number;
+  file_bytes: number;
+  live_bytes: number;
+  cold_keys: number;
+  damaged_values: number;
 }
 
 export interface Survey {

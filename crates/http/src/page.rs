@@ -29,6 +29,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "panels/sizing.js": SCRIPT,
     "panels/slots.js": SCRIPT,
     "panels/slow.js": SCRIPT,
+    "panels/storage.js": SCRIPT,
     "panels/timeline.js": SCRIPT,
     "panels/verdict.js": SCRIPT,
     "panels/zones.js": SCRIPT,

@@ -38,7 +38,10 @@ pub fn info(connection: Connection) -> Result<Info> {
         format!("run_id:{}/{}", address, count("pid")),
         format!("process_id:{}", count("pid")),
         format!("uptime_in_seconds:{}", count("uptime")),
-        format!("used_memory_dataset:{}", count("bytes")),
+        format!(
+            "used_memory_dataset:{}",
+            count("bytes").saturating_add(count("extstore_bytes_used"))
+        ),
         format!("evicted_keys:{}", count("evictions")),
         format!("db0:keys={}", count("curr_items")),
         format!("cmdstat_flushall:calls={}", count("cmd_flush")),

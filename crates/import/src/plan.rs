@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use larder_admin::Info;
 use larder_admin::operation::Failure;
+use larder_admin::storage::{COLD_KEY_BYTES, KEYS_PERCENT};
 use larder_base::Slot;
 
 use crate::abilities::Abilities;
@@ -13,6 +14,8 @@ use crate::side::{self, Shape};
 const DENSEST_PERCENT: u64 = 50;
 /// A larger difference between the clocks of the two sides gets a warning.
 const CLOCK_SKEW_MS: i64 = 2000;
+/// The length of a key's name, for estimates.
+const USUAL_NAME_BYTES: u64 = 24;
 const NAMES_SHOWN: usize = 20;
 
 /// How the data is read, and how changes are learnt.
@@ -169,8 +172,12 @@ fn is_one_process(a: &Info, b: &Info) -> bool {
         && uptime(a).abs_diff(uptime(b)) <= 2
 }
 
-/// The memory that a node's keys take.
+/// The memory that a node's keys would take with all their values in memory.
 pub fn data_bytes(info: &Info) -> u64 {
+    bytes_in_memory(info) + info.cold_bytes()
+}
+
+fn bytes_in_memory(info: &Info) -> u64 {
     let beyond_start =
         || info.counted_memory().saturating_sub(info.number("used_memory_startup").unwrap_or(0));
     if info.keys() == 0 {
@@ -178,6 +185,15 @@ pub fn data_bytes(info: &Info) -> u64 {
     } else {
         info.number("used_memory_dataset").unwrap_or_else(beyond_start)
     }
+}
+
+/// What a node's storage tier adds to its free memory, for keys like those of `amount`. The keys themselves stay in memory.
+fn room_on_disk(info: &Info, free_memory: u64, amount: Amount, reuses_memory: bool) -> u64 {
+    let Some(tier) = info.storage() else { return 0 };
+    let kept = if reuses_memory { 0 } else { tier.cold_value_bytes };
+    let keys_max = free_memory / 100 * KEYS_PERCENT / (COLD_KEY_BYTES + USUAL_NAME_BYTES);
+    let by_keys = keys_max.saturating_mul(amount.bytes / amount.keys.max(1));
+    tier.capacity().saturating_sub(kept).min(by_keys.saturating_sub(free_memory))
 }
 
 /// Says whether the data fits, or refuses a target that is certainly too small. `reuses_memory`: the keys that the target holds
@@ -189,6 +205,9 @@ pub fn fit(
     wishes: Wishes,
 ) -> Result<String, Failure> {
     let mut verdict = match target.shards.iter().any(|shard| shard.info.memory_limit().is_some()) {
+        true if target.shards.iter().any(|shard| shard.info.storage().is_some()) => {
+            "It fits into the target's memory and storage tier, unless much of it is in large collections or streams.".to_owned()
+        }
         true => "It fits below the target's maxmemory.".to_owned(),
         false => {
             "The target has no maxmemory, so it fits if the machines have that much memory free."
@@ -197,12 +216,17 @@ pub fn fit(
     };
     for shard in &target.shards {
         let Some(limit) = shard.info.memory_limit() else { continue };
-        let kept = shard.info.counted_memory().saturating_sub(if reuses_memory {
-            data_bytes(&shard.info)
-        } else {
-            0
-        });
-        let (room, address) = (limit.saturating_sub(kept), &shard.address);
+        let (info, address) = (&shard.info, &shard.address);
+        let released = match info.number("storage_cold_key_bytes") {
+            _ if reuses_memory => bytes_in_memory(info),
+            // The values that are in memory now can move to disk, and take room there.
+            Some(keys) => bytes_in_memory(info).saturating_sub(keys),
+            None => 0,
+        };
+        let kept = info.counted_memory().saturating_sub(released);
+        let free = limit.saturating_sub(kept);
+        let room = free.saturating_add(room_on_disk(info, free, amount, reuses_memory));
+        let room = room.saturating_sub(if reuses_memory { 0 } else { released });
         let incoming = amount.bytes / Slot::COUNT as u64 * shard.slots.iter().count() as u64;
         let figures = format!(
             "{address} has room for {}, and its keys take {} on the source",
@@ -214,9 +238,12 @@ pub fn fit(
         } else if wishes.allows_eviction {
             verdict = format!("It may not fit: {figures}. The target may evict keys.");
         } else if incoming / 100 * DENSEST_PERCENT > room {
+            let limits = match info.storage() {
+                Some(_) => "maxmemory or maxstorage".to_owned(),
+                None => format!("maxmemory to about {}mb", (kept + incoming).div_ceil(1 << 20)),
+            };
             return Err(Failure::new(format!("The target is too small: {figures}.")).advise(format!(
-                "Raise its maxmemory to about {}mb, add shards, or select fewer keys with --match. With --allow-eviction the import goes on, and the target keeps what fits.",
-                (kept + incoming).div_ceil(1 << 20)
+                "Raise its {limits}, add shards, or select fewer keys with --match. With --allow-eviction the import goes on, and the target keeps what fits."
             )));
         } else {
             verdict =

@@ -72,6 +72,7 @@ fn main() -> Result<()> {
         "saving" => saving::run(args),
         "stall" => stall::run(args),
         "steady-rate" => compare::steady::run(args),
+        "storage" => measure::storage::run(args),
         "user-limits" => measure::user_limits::run(args),
         _ => bail!("unknown task {task}: `cargo xtask` lists the tasks"),
     }

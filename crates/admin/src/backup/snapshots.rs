@@ -219,7 +219,9 @@ impl Job {
         if !is_recent {
             return Ok(None);
         }
-        let sink = self.file.create(info.number("used_memory").unwrap_or(0));
+        let sink = self
+            .file
+            .create(info.number("used_memory").unwrap_or(0).saturating_add(info.cold_bytes()));
         let mut sink = Summed::new(sink.map_err(Broken::Sink)?, &self.received_bytes);
         let copied = ordinary::copy(&mut incoming, &mut sink);
         if let Some(cause) = incoming.failure {

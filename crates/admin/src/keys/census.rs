@@ -67,8 +67,12 @@ pub struct Census {
     pub measured_keys: u64,
     /// The servers that were asked.
     pub servers: usize,
-    /// The memory that these servers use for data; `None` if the census covers only some of their keys.
+    /// The memory that these servers use for data, and `cold_bytes`; `None` if the census covers only some of their keys.
     pub dataset_bytes: Option<u64>,
+    /// The keys of these servers whose values are on disk.
+    pub cold_keys: u64,
+    /// The memory that those values would take. It is part of the keys' sizes.
+    pub cold_bytes: u64,
     /// About so many keys are left out, because the user may not read them.
     pub unreadable_keys: u64,
     /// The shards that are left out, because none of their nodes answers.
@@ -187,7 +191,7 @@ impl Sources {
         // Larder's figure includes the tables of an empty server, which would look like missed keys in a small cache.
         let dataset = sources.iter().map(|Source { info, .. }| {
             let empty = info.number("used_memory_startup").unwrap_or(0);
-            Some(info.number("used_memory_dataset")?.saturating_sub(empty))
+            Some(info.number("used_memory_dataset")?.saturating_sub(empty) + info.cold_bytes())
         });
         let is_whole = request.db.is_none() && unreadable_keys == 0;
         Ok(Census {
@@ -195,6 +199,8 @@ impl Sources {
             measured_keys: tally.measured,
             servers: sources.len(),
             dataset_bytes: dataset.sum::<Option<u64>>().filter(|_| is_whole),
+            cold_keys: sources.iter().filter_map(|it| Some(it.info.storage()?.cold_keys)).sum(),
+            cold_bytes: sources.iter().map(|it| it.info.cold_bytes()).sum(),
             unreadable_keys,
             missing_shards: self.missing_shards.clone(),
             breakdown: tally.tree.breakdown(request.levels),

@@ -8,7 +8,7 @@ use super::failure::Failure;
 use super::measure;
 use super::session::Session;
 use crate::info::{Evicts, Info};
-use crate::memory::{Amount, Room, mib, raise_limit};
+use crate::memory::{Amount, Room, mib};
 
 /// One atomic move brings at most this part of what an evicting target can hold, because arriving keys cannot be evicted.
 const BATCH_SHARE: u64 = 4;
@@ -22,6 +22,7 @@ fn room_of(session: &mut Session, id: NodeId) -> Result<Option<Room>, Failure> {
     if let Some(policy) = inherited("maxmemory-policy") {
         info.assume("maxmemory_policy", policy.clone());
     }
+    assume_maxstorage(&mut info, inherited("maxstorage").map(String::as_str));
     let address = session.node(id)?.address.clone();
     Ok(Room::of(&info, session.pool.connection(&address)?)?)
 }
@@ -40,10 +41,10 @@ pub(super) fn check_move(
         let own = sizes.iter().filter(|(slot, _)| owner.slots.contains(**slot));
         let all = own.map(|(_, bytes)| bytes).sum();
         incoming = incoming.plus(match survey.info(owner.id) {
-            Some(info) if room.evicts == Evicts::KeysWithTtl => {
-                Amount::sampled(all, info, session.pool.connection(&owner.address)?)?
+            Some(info) => {
+                Amount::sampled(all, &room, info, session.pool.connection(&owner.address)?)?
             }
-            _ => Amount { all, without_ttl: all },
+            None => Amount { all, without_ttl: all, movable: 0 },
         });
     }
     let is_whole =
@@ -63,7 +64,7 @@ pub(super) fn check_move(
             (true, false) => "the largest slot does not fit at once",
             (false, _) => "its maxmemory-policy cannot evict enough",
         };
-        let mut advice = raise_limit(needed);
+        let mut advice = room.advice(needed, incoming);
         if is_for_whole && allows_key_by_key {
             advice += " Or add --key-by-key.";
         }
@@ -87,7 +88,7 @@ pub(super) fn batch(session: &mut Session, to: NodeId, slots: SlotSet) -> Result
     let Some(room) = room_of(session, to)?.filter(|room| room.evicts != Evicts::Nothing) else {
         return Ok(slots);
     };
-    let most = room.limit.saturating_sub(room.fixed + room.unevictable(room.held)) / BATCH_SHARE;
+    let most = room.capacity(room.held).saturating_sub(room.unevictable(room.held)) / BATCH_SHARE;
     let (sizes, mut sum) = (measure::bytes(session, &slots)?, 0);
     let fitting = slots.iter().take_while(|slot| {
         let (before, size) = (sum, sizes.get(slot).copied().unwrap_or(0));
@@ -110,10 +111,11 @@ pub(super) fn check_options(
     let backlog = new("repl-backlog-size").and_then(|text| parse_memory(text.as_bytes()));
     let ignores = new("replica-ignore-maxmemory").or(new("slave-ignore-maxmemory"));
     let changes_size = limit.is_some() || backlog.is_some();
-    let is_concerned = changes_size || policy.is_some() || ignores.is_some();
-    let Some(info) = session.survey().info(id).filter(|_| is_concerned).cloned() else {
+    let is_concerned = changes_size || policy.or(ignores).or(new("maxstorage")).is_some();
+    let Some(mut info) = session.survey().info(id).filter(|_| is_concerned).cloned() else {
         return Ok(None);
     };
+    assume_maxstorage(&mut info, new("maxstorage"));
     // The node itself refuses a value that cannot be read.
     let limit = limit.map_or(info.memory_limit(), |text| limit_in_bytes(text, &info));
     let Some(limit) = limit.filter(|limit| *limit > 0) else { return Ok(None) };
@@ -142,10 +144,18 @@ pub(super) fn check_options(
     let (evicted, noise) = (room.evicted(Amount::default()), limit / 100);
     let eviction = (evicted > noise)
         .then(|| format!("evict about {} of its {} of data", mib(evicted), mib(room.held.all)));
-    let refusal = (room.fixed + room.unevictable(room.held) + noise >= limit)
+    let refusal = (room.unevictable(room.held) + noise >= room.capacity(room.held))
         .then(|| "refuse writes, because its maxmemory-policy cannot evict enough".to_owned());
     let effects: Vec<String> = eviction.into_iter().chain(refusal).collect();
     Ok((!effects.is_empty()).then(|| format!("Node {address} will {}.", effects.join(", and "))))
+}
+
+/// The limit that 0 stands for is not known beforehand, so the present one stays.
+fn assume_maxstorage(info: &mut Info, text: Option<&str>) {
+    let limit = text.and_then(|text| parse_memory(text.as_bytes())).filter(|limit| *limit > 0);
+    if let Some(limit) = limit.filter(|_| info.storage().is_some()) {
+        info.assume("storage_limit_bytes", limit.to_string());
+    }
 }
 
 /// INFO lacks the limit of a control group, so a percentage may stand for less than this.

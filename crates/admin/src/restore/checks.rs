@@ -8,7 +8,7 @@ use larder_store::Thresholds;
 use super::source::Source;
 use super::{Existing, in_batches, primaries, values};
 use crate::backup::{counted, total};
-use crate::memory::{Amount, Room, mib, raise_limit};
+use crate::memory::{Amount, Room, mib};
 use crate::operation::{Failure, Session};
 use crate::replies;
 
@@ -47,6 +47,10 @@ fn require_room(
     let sizes = owner.slots.iter().filter_map(|slot| source.slot_bytes.get(slot.index()));
     let incoming = sizes.copied().fold(Amount::default(), Amount::plus);
     let (size, limit) = (mib(incoming.all), mib(room.limit));
+    let tier = match room.disk {
+        0 => String::new(),
+        disk => format!(" with {} on disk", mib(disk)),
+    };
     let is_merge = existing == Existing::Merge;
     // Even a merge may overwrite every key that the target holds.
     let emptied = Room { held: Amount::default(), ..room };
@@ -59,14 +63,15 @@ fn require_room(
     };
     if let Some(needed) = needed {
         let problem = format!(
-            "The keys for {address} need about {size}. They do not fit below its maxmemory of {limit}, and its maxmemory-policy cannot evict enough."
+            "The keys for {address} need about {size}. They do not fit below its maxmemory of {limit}{tier}, and its maxmemory-policy cannot evict enough."
         );
-        return Err(Failure::new(problem).advise(raise_limit(needed)));
+        return Err(Failure::new(problem).advise(emptied.advice(needed, incoming)));
     }
     let room = if is_merge { room } else { emptied };
     if room.limit_needed(incoming, 0).is_some() {
         return Ok(Some(format!(
-            "Unless compression or overwritten keys make room, the {size} for {address} exceed its maxmemory, and the restore stops halfway."
+            "Unless compression or overwritten keys make room, the {size} for {address} exceed its {}, and the restore stops halfway.",
+            room.limits()
         )));
     }
     let (evicted, bound) =

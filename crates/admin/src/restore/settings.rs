@@ -8,8 +8,9 @@ use super::Wanted;
 use super::source::Source;
 use crate::backup::settings::{self, Map};
 use crate::definitions::comparable_rules;
-use crate::memory::mib;
+use crate::memory::{Amount, mib};
 use crate::operation::{self, Change, Failure, Plan, Session};
+use crate::storage::Storage;
 
 const DEFAULT_USER: &str = "default";
 
@@ -170,16 +171,19 @@ fn limits_in(options: &Map) -> Result<LimitsByUser, Failure> {
 fn about_memory(session: &Session, source: &Source, saved: &Map) -> Option<String> {
     let limit: u64 = saved.get("maxmemory")?.parse().ok().filter(|limit| *limit > 0)?;
     let sizes = session.layout().owners().map(|owner| {
-        owner
-            .slots
-            .iter()
-            .filter_map(|slot| source.slot_bytes.get(slot.index()))
-            .map(|it| it.all)
-            .sum()
+        let slots = owner.slots.iter().filter_map(|slot| source.slot_bytes.get(slot.index()));
+        let data = slots.copied().fold(Amount::default(), Amount::plus);
+        let tier = session.survey().info(owner.id).and_then(|info| info.storage());
+        let maxstorage =
+            saved.get("maxstorage").and_then(|it| it.parse().ok()).filter(|it| *it > 0);
+        let disk = tier.map_or(0, |tier| {
+            Storage { limit_bytes: maxstorage.unwrap_or(tier.limit_bytes), ..tier }.capacity()
+        });
+        data.all - data.movable.min(disk)
     });
     let largest: u64 = sizes.max().filter(|largest| *largest > limit)?;
     Some(format!(
-        "A shard of the target gets about {}, and the backup sets maxmemory to {}. That shard then evicts keys or refuses writes.",
+        "A shard of the target gets about {} in memory, and the backup sets maxmemory to {}. That shard then evicts keys or refuses writes.",
         mib(largest),
         mib(limit)
     ))

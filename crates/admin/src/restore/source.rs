@@ -15,6 +15,7 @@ use crate::backup::series::{self, State};
 use crate::backup::{Place, counted};
 use crate::memory::Amount;
 use crate::operation::Failure;
+use crate::storage::movable_bytes;
 
 /// The memory that a key takes besides its name and its value: the head of its record, and its place in a table.
 const KEY_OVERHEAD: usize = 48;
@@ -237,7 +238,8 @@ impl Source {
         if let Some(bytes) = self.slot_bytes.get_mut(Slot::of_key(&entry.key).index()) {
             let all = (entry.key.len() + size.bytes + KEY_OVERHEAD) as u64;
             let without_ttl = if entry.deadline.is_none() { all } else { 0 };
-            *bytes = bytes.plus(Amount { all, without_ttl });
+            let movable = movable_bytes(entry.value.as_ref().type_name(), size.bytes as u64);
+            *bytes = bytes.plus(Amount { all, without_ttl, movable });
         }
         self.databases.insert(entry.db);
         self.has_field_ttl |= values::has_field_ttl(&entry.value);

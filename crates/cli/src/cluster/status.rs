@@ -10,6 +10,7 @@ use larder_admin::{Access, Address, Info, Pool, Survey};
 use larder_cluster::layout::{Node, Verdict, ranges_text};
 
 use super::console::{self, say, summary};
+use crate::keys::bytes;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The exit status when the state is not known, because the login or an option is wrong.
@@ -101,6 +102,10 @@ fn row(survey: &Survey, node: &Node) -> [String; TITLES.len()] {
         }
         None => info.text("used_memory_human").to_owned(),
     };
+    let disk = |info: &Info| match info.storage() {
+        Some(tier) => format!(", disk {} of {}", bytes(tier.file_bytes), bytes(tier.limit_bytes)),
+        None => String::new(),
+    };
     let state = match survey.state(node.id).and_then(|state| state.error.as_ref()) {
         Some(error) => format!("{} ({error})", node.health.name()),
         None => node.health.name().to_owned(),
@@ -113,7 +118,7 @@ fn row(survey: &Survey, node: &Node) -> [String; TITLES.len()] {
         roles(node, info),
         state,
         cell(info.map(|info| info.keys().to_string())),
-        cell(info.map(memory)),
+        cell(info.map(|info| memory(info) + &disk(info))),
         cell(survey.lag(node.id).map(|bytes| format!("{bytes} B"))),
         cell(has_slots.then(|| format!("{} ({})", node.slots.len(), ranges_text(&node.slots)))),
         cell(info.map(Info::product)),

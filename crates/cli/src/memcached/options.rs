@@ -31,6 +31,17 @@ const WITHOUT_EFFECT: &[&str] = &[
     "relaxed_privileges",
     "ssl_wbuf_size",
     "ssl_kernel_tls",
+    // The storage tier derives its segments, threads and compaction from its size.
+    "ext_page_size",
+    "ext_wbuf_size",
+    "ext_threads",
+    "ext_io_depth",
+    "ext_item_",
+    "ext_low_ttl",
+    "ext_drop_",
+    "ext_recache_rate",
+    "ext_compact_under",
+    "ext_max_",
 ];
 
 /// The server's options so far, the flags that have no effect, and what else the user should know.
@@ -236,8 +247,12 @@ impl Options {
         }
         let has_ca = given.iter().any(|(name, _)| *name == "ssl_ca_cert")
             || has_server_option(arguments, "--tls-ca-cert-");
+        if given.iter().filter(|(name, _)| *name == "ext_path").count() > 1 {
+            return Err("-o ext_path: Larder uses one folder. Give it once, and join several disks into one file system.".to_owned());
+        }
         for (name, value) in given {
             match (name, value) {
+                ("ext_path", _) => self.add_storage(value)?,
                 ("idle_timeout", _) => self.add("timeout", value),
                 ("ssl_chain_cert", _) => self.add_path("tls-cert-file", Path::new(value))?,
                 ("ssl_key", _) => self.add_path("tls-key-file", Path::new(value))?,
@@ -264,6 +279,40 @@ impl Options {
                 }
             }
         }
+        Ok(())
+    }
+
+    /// The tier needs a folder. It lies beside memcached's file, which stays as it is for a way back.
+    fn add_storage(&mut self, value: &str) -> Result<(), String> {
+        let wrong = |reason: &str| format!("-o ext_path={value}: {reason}");
+        let (file, bytes) = value
+            .split_once(':')
+            .and_then(|(file, size)| Some((file, storage_bytes(size)?)))
+            .filter(|(file, _)| !file.is_empty())
+            .ok_or_else(|| {
+                wrong("give FILE:SIZE with the unit m, g, t or p, such as /mnt/ssd/items:64g")
+            })?;
+        let file = std::path::absolute(file).map_err(|error| wrong(&error.to_string()))?;
+        let folder = match file.metadata() {
+            Ok(found) if found.is_dir() => file.display().to_string(),
+            Ok(found) if !found.is_file() => {
+                return Err(wrong(
+                    "Larder cannot use a raw device. Mount a file system on it, and name a file there.",
+                ));
+            }
+            found => {
+                let folder = format!("{}.d", file.display());
+                self.notices.extend(found.is_ok().then(|| {
+                    format!(
+                        "Larder keeps cold items in {folder}. Delete {} to free its space.",
+                        file.display()
+                    )
+                }));
+                folder
+            }
+        };
+        self.words.extend(["--storage-provider".to_owned(), "flash".to_owned(), folder]);
+        self.add("maxstorage", bytes);
         Ok(())
     }
 
@@ -298,6 +347,15 @@ impl Options {
         }
         Ok(Some(file))
     }
+}
+
+/// The size in `ext_path`, whose units are powers of two.
+fn storage_bytes(size: &str) -> Option<u64> {
+    let size = size.to_ascii_lowercase();
+    let units = [('m', 20), ('g', 30), ('t', 40), ('p', 50)];
+    let (digits, shift) =
+        units.into_iter().find_map(|(unit, shift)| Some((size.strip_suffix(unit)?, shift)))?;
+    digits.parse::<u64>().ok().filter(|count| *count > 0)?.checked_mul(1 << shift)
 }
 
 /// One address of `-l`.

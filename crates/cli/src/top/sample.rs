@@ -83,6 +83,8 @@ pub struct Activity {
     pub p99: Option<u64>,
     /// Share of the look-ups that found their key, 0 to 1.
     pub hits: Option<f64>,
+    /// Share of the hits whose value came from the storage tier, 0 to 1.
+    pub disk_hits: Option<f64>,
 }
 
 impl Activity {
@@ -99,7 +101,11 @@ impl Activity {
         let lookups = hits
             .zip(grown(oldest, last, "keyspace_misses"))
             .map(|(hits, misses)| (hits as f64, (hits + misses) as f64));
+        let by_tier = grown(oldest, last, "storage_disk_hits")
+            .zip(grown(oldest, last, "storage_memory_hits"))
+            .filter(|(disk, memory)| disk + memory > 0);
         Activity {
+            disk_hits: by_tier.map(|(disk, memory)| disk as f64 / (disk + memory) as f64),
             commands: ran.filter(|_| seconds > 0.0).map(|ran: u64| ran as f64 / seconds),
             p50: percentile(&calls, 50),
             p99: percentile(&calls, 99),

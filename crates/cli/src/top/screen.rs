@@ -1,7 +1,7 @@
 //! What `larder top` shows, as lines: a summary, a table of the servers, big and hot keys, and what is wrong. It asks nobody.
 
 use larder_admin::{Info, Survey};
-use larder_cluster::layout::Verdict;
+use larder_cluster::layout::{StorageFault, Verdict};
 
 use super::fleet::{Fleet, Node};
 use super::keys::{Ranked, rank};
@@ -90,7 +90,7 @@ fn columns(fleet: &Fleet) -> Vec<Column> {
         fleet.nodes.keys().map(|address| (Style::Plain, printable(address.to_string().as_bytes())));
     let traffic =
         |name: &'static str| column(&move |_, info| plain(count(info.text(name).parse().ok()?)));
-    vec![
+    let mut columns = vec![
         Column::text("NODE", 0, addresses.collect()),
         Column::text("ROLE", 0, fleet.nodes.values().map(role).collect()),
         Column::text("ZONE", 5, column(&|_, info| plain(zone(info)?))),
@@ -113,7 +113,23 @@ fn columns(fleet: &Fleet) -> Vec<Column> {
         Column::number("IN KB/S", 8, traffic("instantaneous_input_kbps")),
         Column::number("OUT KB/S", 8, traffic("instantaneous_output_kbps")),
         Column::number("UP", 7, field("uptime_in_seconds", age)),
-    ]
+    ];
+    if fleet.nodes.values().filter_map(Node::last).any(|sample| sample.info.storage().is_some()) {
+        let hits = column(&|node, _| plain(percent(node.activity().disk_hits?)));
+        columns.push(Column::number("DISK", 2, column(&|_, info| disk(info))));
+        columns.push(Column::number("DISK HITS", 4, hits));
+    }
+    columns
+}
+
+/// The size of the storage tier's files, or what is wrong with it.
+fn disk(info: &Info) -> Option<Cell> {
+    Some(match info.storage_fault() {
+        Some(StorageFault::Failing) => (Style::Alarm, "failing".to_owned()),
+        Some(StorageFault::Full) => (Style::Alarm, "full".to_owned()),
+        Some(StorageFault::Damaged(_)) => (Style::Alarm, "damaged".to_owned()),
+        None => (Style::Plain, bytes(info.storage()?.file_bytes as f64)),
+    })
 }
 
 fn role(node: &Node) -> Cell {
@@ -144,7 +160,7 @@ fn limit(info: &Info) -> Cell {
     };
     let share = info.number("used_memory").unwrap_or(0) as f64 / limit as f64;
     // Where nothing is evicted, a full memory refuses writes.
-    let is_full = share > 0.9 && !info.can_evict();
+    let is_full = share > 0.9 && !info.can_evict() && !info.can_spill();
     (if is_full { Style::Alarm } else { Style::Plain }, percent(share))
 }
 

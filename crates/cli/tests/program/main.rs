@@ -69,6 +69,8 @@ mod slot_failures;
 mod snapshot_memory;
 mod startup;
 mod status_page;
+mod storage_together;
+mod storage_tools;
 mod streams;
 mod tls;
 mod tls_links;

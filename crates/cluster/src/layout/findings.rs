@@ -1,7 +1,9 @@
 //! What an operator should know about a layout, as typed findings and as plain sentences. It must never know where they are
 //! shown.
 
-use super::{Difference, Domain, Health, Layout, Loss, Node, OpenMove, Share, ranges_text};
+use super::{
+    Difference, Domain, Health, Layout, Loss, Node, OpenMove, Share, StorageFault, ranges_text,
+};
 use crate::{NodeId, SlotSet};
 
 /// The state of a cluster in a word.
@@ -34,6 +36,8 @@ pub enum Finding {
     NodeUnknown(NodeId),
     /// This node refuses writes for lack of memory.
     Full(NodeId),
+    /// This node's storage tier needs attention.
+    Storage(NodeId, StorageFault),
     /// These nodes name other owners for some slots.
     Disagreement(Vec<NodeId>),
     /// Slots are moving, or a move was interrupted.
@@ -76,6 +80,8 @@ impl Layout {
             findings.extend(alone.map(|owner| Finding::OneCopy(owner.id)));
             findings.extend(self.losses().into_iter().map(Finding::Loss));
         }
+        let storage = |node: &Node| Some(Finding::Storage(node.id, node.storage_fault?));
+        findings.extend(self.nodes.iter().filter_map(storage));
         let disagreeing = self.nodes.iter().filter(|node| node.disagrees);
         let disagreeing: Vec<NodeId> = disagreeing.map(|node| node.id).collect();
         if !disagreeing.is_empty() {
@@ -156,6 +162,7 @@ impl Finding {
             | Finding::NodeDown(_)
             | Finding::NodeUnknown(_)
             | Finding::Full(_)
+            | Finding::Storage(..)
             | Finding::Disagreement(_)
             | Finding::Differs(_)
             | Finding::NeverSynced(_)
@@ -177,6 +184,9 @@ impl Finding {
             Finding::NodeDown(_) => "node_down",
             Finding::NodeUnknown(_) => "node_unknown",
             Finding::Full(_) => "node_full",
+            Finding::Storage(_, StorageFault::Failing) => "storage_failing",
+            Finding::Storage(_, StorageFault::Full) => "storage_full",
+            Finding::Storage(_, StorageFault::Damaged(_)) => "storage_damaged",
             Finding::Disagreement(_) => "disagreement",
             Finding::OpenMove(_) => "open_move",
             Finding::Differs(difference) => difference.topic.kind(),
@@ -203,6 +213,7 @@ impl Finding {
             Finding::Full(id) => {
                 format!("Primary {} has reached maxmemory and refuses writes.", name(id))
             }
+            Finding::Storage(id, fault) => fault.sentence(&name(id)),
             Finding::Disagreement(ids) => {
                 format!("Some slots have other owners in the view of {}.", layout.names(ids))
             }
@@ -250,6 +261,23 @@ fn shard_down(layout: &Layout, id: NodeId) -> String {
             format!("Primary {} of {} {state}.", layout.name(id), slots_text(&node.slots))
         }
         None => format!("Primary {} {state}.", layout.name(id)),
+    }
+}
+
+impl StorageFault {
+    fn sentence(self, node: &str) -> String {
+        match self {
+            StorageFault::Failing => {
+                format!("The storage disk of node {node} is failing. The node's log has the error.")
+            }
+            StorageFault::Full => format!(
+                "The storage tier of node {node} is full, and the node cannot evict. Raise maxstorage, or free space on its disk."
+            ),
+            StorageFault::Damaged(count) => format!(
+                "Node {node} has found {count} damaged {} on its storage disk. Check the disk; CONFIG RESETSTAT clears this finding.",
+                if count == 1 { "value" } else { "values" }
+            ),
+        }
     }
 }
 

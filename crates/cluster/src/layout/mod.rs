@@ -59,6 +59,8 @@ pub struct Node {
     pub may_fail_over: bool,
     /// It is at `maxmemory` and has nothing to evict, so it refuses writes.
     pub is_full: bool,
+    /// What is wrong with its storage tier.
+    pub storage_fault: Option<StorageFault>,
     /// Its own table of slot owners differs from this layout.
     pub disagrees: bool,
     /// It is one of the nodes that decide failovers while keepers are on.
@@ -67,6 +69,17 @@ pub struct Node {
     pub is_member: bool,
     /// It is a replica whose link to its primary has never been up.
     pub has_never_synced: bool,
+}
+
+/// A state of a node's storage tier that needs an operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StorageFault {
+    /// Reads or writes of its disk fail.
+    Failing,
+    /// It takes no more values, and the node cannot evict.
+    Full,
+    /// So many values were damaged.
+    Damaged(u64),
 }
 
 /// What a node does in its shard.
@@ -210,6 +223,7 @@ impl Node {
             health: Health::Up,
             may_fail_over: true,
             is_full: false,
+            storage_fault: None,
             disagrees: false,
             is_keeper: false,
             is_member: true,

@@ -3,7 +3,8 @@
 //! are listed with their reasons in `tests/differential-waivers.txt`.
 //!
 //! `--scripts` plays only scripts and functions, and `--fields` only hashes whose fields have deadlines. `--redis-8` plays the
-//! commands that Redis 7.4 lacks, beside Redis 8.8. A seed and a number of replies always give the same commands.
+//! commands that Redis 7.4 lacks, beside Redis 8.8. With `--storage`, Larder moves all values to its storage tier
+//! before every few commands. A seed and a number of replies always give the same commands.
 
 mod compare;
 mod coverage;
@@ -64,6 +65,10 @@ const TINY: &[&str] = &[
     "4",
 ];
 
+/// A tier that takes every value, and is so small that it must reclaim space during a run.
+const STORAGE: &[&str] =
+    &["--storage-provider", "flash", "tier", "--maxstorage", "32mb", "--storage-spill-all", "yes"];
+
 /// What a run is about.
 struct Subjects {
     groups: &'static [&'static [Group]],
@@ -111,6 +116,7 @@ struct Options {
     seed: u64,
     workers: String,
     tiny: bool,
+    spills: bool,
     peer: Option<String>,
 }
 
@@ -122,6 +128,7 @@ fn options(args: &[String]) -> Result<Options> {
         seed: 1,
         workers: "1".to_owned(),
         tiny: false,
+        spills: false,
         peer: None,
     };
     let mut words = args.iter();
@@ -129,6 +136,7 @@ fn options(args: &[String]) -> Result<Options> {
         let mut value = || words.next().with_context(|| format!("{word} wants a value"));
         match word.as_str() {
             "--tiny" => options.tiny = true,
+            "--storage" => options.spills = true,
             "--fields" => options.subjects = &FIELDS,
             "--scripts" => options.subjects = &SCRIPTS,
             "--redis-8" => options.subjects = &REDIS_8,
@@ -158,7 +166,9 @@ pub fn run(args: &[String]) -> Result<Outcome> {
     let tiny = if options.tiny { TINY } else { &[] };
     let mut own = vec!["--workers", &options.workers, "--spread-connections", "yes"];
     own.extend(tiny);
+    own.extend(if options.spills { STORAGE } else { &[] });
     let servers = Servers {
+        spills: options.spills,
         ours: Server::start_with(&options.subject, &own)?,
         // It looks at the deadlines of those who wait by its tick only.
         oracle: Server::start_with(&peer, &[tiny, &["--hz", "500"]].concat())?,
@@ -186,6 +196,9 @@ pub fn run(args: &[String]) -> Result<Outcome> {
     let missing = search.coverage.print(&required);
     waivers.print();
     ensure!(compared > 0, "nothing was compared");
+    if options.spills {
+        check_storage(&servers.ours)?;
+    }
     let mut failures = search.found.len();
     if !missing.is_empty() {
         println!("never compared with success: {}", missing.join(", "));
@@ -202,6 +215,17 @@ pub fn run(args: &[String]) -> Result<Outcome> {
         options.seed
     );
     Ok(Outcome { failures })
+}
+
+/// A run with the tier proves something only if commands have read values from it.
+fn check_storage(server: &Server) -> Result<()> {
+    let info = server.connect()?.text(&["INFO", "storage"])?;
+    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
+    let hits: u64 = field("storage_disk_hits:").context("the tier is off")?.parse()?;
+    println!("{hits} values were read from the storage tier");
+    let is_sound = field("storage_damaged_values:") == Some("0");
+    ensure!(hits > 0 && is_sound, "the tier was not used, or has damaged values:\n{info}");
+    Ok(())
 }
 
 struct Search<'s> {

@@ -12,4 +12,5 @@ pub mod regions;
 pub mod resync;
 pub mod saving;
 pub mod stall;
+pub mod storage;
 pub mod user_limits;

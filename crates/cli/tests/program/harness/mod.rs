@@ -1,6 +1,7 @@
 //! What the tests of the real program add to `larder-testing`: a client that speaks inline commands, and shortcuts
 //! that stop the test on an error. It must never talk to a server that it did not start.
 
+pub mod cold;
 pub mod follower;
 pub mod memcached;
 pub mod nodes;

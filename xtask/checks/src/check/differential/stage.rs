@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use larder_protocol::encode::encode_command;
 
 use super::compare::{difference, shown};
@@ -20,6 +20,8 @@ use crate::process::Server;
 
 /// Events in one write.
 const BATCH: usize = 500;
+/// The same while all values move to the storage tier before each write. Only the first command on a key finds it cold.
+const SPILLED_BATCH: usize = 6;
 /// Length of a pause: longer than the short deadlines that the generator sets.
 const PAUSE: Duration = Duration::from_millis(4);
 const FENCE: &[u8] = b"~fence~";
@@ -30,6 +32,8 @@ pub struct Servers {
     pub ours: Server,
     /// redis-server.
     pub oracle: Server,
+    /// Whether Larder has a storage tier.
+    pub spills: bool,
 }
 
 /// Two replies that should be one.
@@ -133,7 +137,7 @@ impl<'s> Stage<'s> {
     pub fn play(&mut self, events: &[Event]) -> Result<Option<Difference>> {
         let mut at = 0;
         while at < events.len() {
-            let len = group(&events[at..]);
+            let len = group(&events[at..], if self.servers.spills { SPILLED_BATCH } else { BATCH });
             self.group(at, &events[at..at + len])
                 .with_context(|| format!("at {}", line(&events[at].words)))?;
             if self.found.is_some() {
@@ -177,6 +181,9 @@ impl<'s> Stage<'s> {
         if self.found.is_some() {
             return Ok(());
         }
+        if self.servers.spills && first.kind != Kind::Pause {
+            self.spill()?;
+        }
         match first.kind {
             Kind::Pause => std::thread::sleep(PAUSE),
             Kind::Plain => self.plain(at, events)?,
@@ -187,6 +194,16 @@ impl<'s> Stage<'s> {
                 self.lanes[first.lane] = self.connect()?;
             }
         }
+        Ok(())
+    }
+
+    fn spill(&mut self) -> Result<()> {
+        let wire = &mut self.control[0];
+        wire.forget();
+        wire.send(&encoded(&[b"DEBUG", b"STORAGE", b"SPILL"]))?;
+        let reply = wire.frame()?;
+        let reply = wire.bytes(&reply);
+        ensure!(reply.starts_with(b":"), "DEBUG STORAGE SPILL: {}", reply.escape_ascii());
         Ok(())
     }
 
@@ -404,7 +421,7 @@ impl<'s> Stage<'s> {
 }
 
 /// How many of the events belong into one write.
-fn group(events: &[Event]) -> usize {
+fn group(events: &[Event], batch: usize) -> usize {
     let first = &events[0];
     // Alone: what answers as often as there are subscriptions, so that all of it is known as its reply, and
     // what changes how messages are written, so that those before it are read first. Also AUTH, whose error
@@ -418,7 +435,7 @@ fn group(events: &[Event]) -> usize {
         return 1;
     }
     let most = match first.kind {
-        Kind::Plain => BATCH,
+        Kind::Plain => batch,
         // Whole, or the end of a silence would be cut off.
         Kind::Sealed => usize::MAX,
         Kind::Waits | Kind::Ends | Kind::Pause => 1,

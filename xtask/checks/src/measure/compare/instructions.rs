@@ -25,13 +25,18 @@ const COUNTED_ROUNDS: usize = 50;
 /// Prints the count for each workload, and keeps the profiles in target/instructions.
 pub fn run(args: &[String]) -> Result<()> {
     let names = args.iter().skip_while(|arg| *arg != "--workloads").nth(1);
-    let workloads = workloads(names.map_or(DEFAULT, String::as_str))?;
+    counts(&foreign::measured(args)?, names.map_or(DEFAULT, String::as_str)).map(drop)
+}
+
+/// Does the same for a program and a list of workloads, and returns the counts.
+pub fn counts(program: &str, names: &str) -> Result<Vec<u64>> {
+    let (workloads, mut counts) = (workloads(names)?, Vec::new());
     let folder = foreign::built("instructions");
     fs::create_dir_all(&folder)?;
     let profile = format!("{folder}/callgrind.{}", std::process::id());
     let output = format!("--callgrind-out-file={profile}");
     let tool = ["valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", &output];
-    let server = Server::start_under(&tool, &foreign::measured(args)?, &["--workers", "1"])?;
+    let server = Server::start_under(&tool, program, &["--workers", "1"])?;
     preload(&server, KEYS, "SET key: VALUE")?;
     println!("{CONNECTIONS} connections, pipeline {DEPTH}, {KEYS} keys; profiles are in {folder}");
     for (workload, dump) in workloads.into_iter().zip(1..) {
@@ -39,9 +44,11 @@ pub fn run(args: &[String]) -> Result<()> {
         let kept = Path::new(&folder).join(workload.name);
         fs::rename(format!("{profile}.{dump}"), &kept)?;
         let commands = (COUNTED_ROUNDS * CONNECTIONS * DEPTH) as u64;
-        println!("{:<10} {:>6}", workload.name, total(&kept)? / commands);
+        let each = total(&kept)? / commands;
+        println!("{:<10} {each:>6}", workload.name);
+        counts.push(each);
     }
-    Ok(())
+    Ok(counts)
 }
 
 /// Plays a workload, and has callgrind write its next profile.

@@ -7,10 +7,13 @@ mod faults;
 pub mod regions;
 mod settings;
 pub mod snapshots;
+pub mod storage;
 
 use anyhow::Result;
 
-use super::features::{AOF, CLUSTER, FULL, LONE, NO_LOSS, REGIONS, Row, THREE_SHARDS, USERS};
+use super::features::{
+    AOF, CLUSTER, FULL, LONE, NO_LOSS, REGIONS, Row, STORAGE, THREE_SHARDS, USERS,
+};
 use super::world::World;
 
 /// Something that happens to the servers.
@@ -58,6 +61,7 @@ pub const EVENTS: &[Event] = &[
     event("settings-while-down", &[], settings::change_while_down),
     event("settings-while-cut-off", &[CLUSTER], settings::change_while_cut_off),
     event("slow-snapshots", &[FULL], snapshots::slow),
+    event("bad-storage-disk", &[STORAGE], storage::bad_disk),
     event("cluster-backup", &[], copies::backup),
     Event { is_idle_with: ALWAYS, ..event("cluster-restore", &[], copies::restore) },
     Event { is_idle_with: ALWAYS, ..event("geo-create", &[&[REGIONS]], regions::create_again) },

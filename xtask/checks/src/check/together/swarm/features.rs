@@ -38,7 +38,12 @@ pub const USERS: &str = "users";
 pub const ALLKEYS_LRU: &str = "allkeys-lru";
 pub const VOLATILE_LRU: &str = "volatile-lru";
 pub const NOEVICTION: &str = "noeviction";
+/// A storage tier that takes every value at once, so that all clients work on cold keys.
+pub const ALL_COLD: &str = "all-values-on-disk";
+/// A storage tier as in production. It is so small that it fills up too.
+pub const OVERFLOW: &str = "overflow-to-disk";
 
+pub const STORAGE: &[&str] = &[ALL_COLD, OVERFLOW];
 pub const CLUSTER: &[&str] = &[ONE_SHARD, THREE_SHARDS];
 pub const AOF: &[&str] = &[AOF_EVERYSEC, AOF_ALWAYS];
 /// The features with which a client keeps the memory full.
@@ -65,6 +70,15 @@ pub const FEATURES: &[Feature] = &[
     feature(ALLKEYS_LRU, "memory", "maxmemory-policy allkeys-lru"),
     feature(VOLATILE_LRU, "memory", "maxmemory-policy volatile-lru"),
     feature(NOEVICTION, "memory", "maxmemory-policy noeviction"),
+    feature(
+        ALL_COLD,
+        "storage",
+        "storage-provider flash tier\nmaxstorage 16mb\nstorage-spill-all yes",
+    ),
+    Feature {
+        row: Row { name: OVERFLOW, needs: &[FULL] },
+        ..feature(OVERFLOW, "storage", "storage-provider flash tier\nmaxstorage 8mb")
+    },
     feature("two-workers", "workers", "workers 2\nspread-connections yes"),
 ];
 

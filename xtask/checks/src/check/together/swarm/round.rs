@@ -13,7 +13,7 @@ use larder_net::{KeyFile, TlsConfig};
 
 use super::app::App;
 use super::clients::{Client, FORWARDING, Filler, WARM_UP_STEPS};
-use super::events::{Event, regions, snapshots};
+use super::events::{Event, regions, snapshots, storage};
 use super::features::{
     ALLKEYS_LRU, FULL, KEEPERS, NO_LOSS, NOEVICTION, ONE_SHARD, REGIONS, TLS, USERS,
 };
@@ -183,6 +183,7 @@ impl Round {
         world.log("the clients have stopped");
         world.settle()?;
         snapshots::check_bound(world)?;
+        storage::check(world, event.is_none())?;
         let promise = promise(world);
         world.log(&format!("audit: local {:?}, shared {:?}", promise.local, promise.shared));
         let mut app = App::new(stage, Port::Usual, 0);

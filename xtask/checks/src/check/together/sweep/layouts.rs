@@ -16,6 +16,9 @@ pub const SLOT: &str = "3300";
 /// A busy machine must not cause a failover.
 const CLUSTER: &str = "--cluster-enabled yes --cluster-databases 16 --cluster-node-timeout 30000";
 
+/// A tier that takes every value, however small, and gives none back.
+const STORAGE: &str = "--storage-provider flash tier --maxstorage 64mb --storage-spill-all yes";
+
 /// A server with its three ports.
 pub struct Node {
     server: Server,
@@ -124,6 +127,11 @@ impl Launcher {
         self.start(1, "")
     }
 
+    /// A server with a storage tier.
+    pub fn tiered(&self) -> Result<Layout> {
+        self.start(1, STORAGE)
+    }
+
     /// A server that loads its file for hours.
     pub fn loading(&self) -> Result<Layout> {
         let mut layout = self.start(1, "--key-load-delay 1800000000")?;
@@ -213,7 +221,16 @@ impl Launcher {
 
     /// Two regions of one server each. Keys with the prefix `s:` are shared, and those with `i:` are invalidated.
     pub fn regions(&self) -> Result<Layout> {
-        let layout = self.start(2, "")?;
+        self.regions_with("")
+    }
+
+    /// The same, each with a storage tier.
+    pub fn tiered_regions(&self) -> Result<Layout> {
+        self.regions_with(STORAGE)
+    }
+
+    fn regions_with(&self, options: &str) -> Result<Layout> {
+        let layout = self.start(2, options)?;
         let [eu, us] = [0, 1].map(|number| layout.nodes[number].server.port);
         self.tool(&format!(
             "geo create --shared s: --invalidate i: eu=127.0.0.1:{eu} us=127.0.0.1:{us} --yes"

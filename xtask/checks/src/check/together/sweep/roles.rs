@@ -63,6 +63,8 @@ pub const LONE: Role = Role {
 
 const REGION: Role = Role { layout: Launcher::regions, refusals: &[IN_REGION], ..LONE };
 const SHARED: Role = Role { refusals: &[IN_REGION, NOT_MERGEABLE], ..REGION };
+/// The keys of each batch are on disk when its requests arrive. Nothing ends that role.
+const SPILL: Option<[&str; 2]> = Some(["DEBUG STORAGE SPILL", "PING"]);
 
 /// The slow layouts come first.
 #[rustfmt::skip]
@@ -87,6 +89,8 @@ pub const ROLES: &[Role] = &[
     Role { name: "region-invalidate", prefixes: ["i:{b}"; 2], ..REGION },
     Role { name: "region-shared", prefixes: ["s:{b}"; 2], ..SHARED },
     Role { name: "region-mixed", prefixes: ["i:{b}", "s:{b}"], ..SHARED },
+    Role { name: "cold-shared", layout: Launcher::tiered_regions, prefixes: ["s:{b}"; 2], switches: SPILL, ..SHARED },
+    Role { name: "cold", layout: Launcher::tiered, switches: SPILL, ..LONE },
     Role { name: "plain-replica", layout: Launcher::pair, node: 1, refusals: &[READ_ONLY], ..LONE },
     Role { name: "stale-replica", layout: Launcher::stale, has_data: false, refusals: &[READ_ONLY, STALE], ..LONE },
     Role { name: "loading", layout: Launcher::loading, has_data: false, refusals: &[LOADING], ..LONE },

@@ -1,0 +1,232 @@
+//! The storage tier beside other features, and with a bad disk. `cargo xtask together` adds random combinations.
+
+use std::io::Write;
+
+use larder_testing::free_port;
+
+use crate::harness::cold::{ALL_COLD, ask_each, damage, field, figure, fill, spill, value, verify};
+use crate::harness::memcached::Memcached;
+use crate::harness::operated::Operated;
+use crate::harness::{Client, PROGRAM, until};
+use crate::no_loss::Trial;
+
+fn lone(zones: &str, lines: &str) -> Operated {
+    Operated::start(zones, &format!("cluster-enabled no\n{ALL_COLD}\n{lines}"))
+}
+
+fn replicate(nodes: &Operated) {
+    nodes.ask(1, &format!("REPLICAOF 127.0.0.1 {}", nodes.nodes[0].port));
+    until("the replica is in sync", || field(nodes.nodes[1].port, "master_link_status") == "up");
+}
+
+fn send(client: &mut Client, line: &str) {
+    client.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).unwrap();
+}
+
+fn reply(client: &mut Client) -> String {
+    let mut texts = Vec::new();
+    client.reply(&mut texts);
+    texts.join(" ")
+}
+
+#[test]
+fn concurrent_changes_of_cold_keys_reach_the_replica_and_the_aof_once() {
+    const WRITERS: usize = 4;
+    let mut nodes = lone("ab", "workers 2\nspread-connections yes\nappendonly yes\nmaxstorage 4mb");
+    replicate(&nodes);
+    let port = nodes.nodes[0].port;
+    let line = |number: usize| match (number % 5, number % 7) {
+        (0, key) => format!("INCR n{key}"),
+        (1, key) => format!("APPEND s{key} x"),
+        (2, key) => format!("HINCRBY h{key} field 1"),
+        (3, key) => format!("EVAL \"return redis.call('INCR', 'u' .. ARGV[1])\" 0 {key}"),
+        (_, key) => format!("PEXPIRE n{key} 9000000"),
+    };
+    std::thread::scope(|scope| {
+        let write = || (0..35).for_each(|_| drop(ask_each(port, 0..35, line)));
+        let writers: Vec<_> = (0..WRITERS).map(|_| scope.spawn(write)).collect();
+        while !writers.iter().all(|writer| writer.is_finished()) {
+            for step in ["DEBUG STORAGE SPILL", "DEBUG STORAGE COMPACT", "BGREWRITEAOF"] {
+                (0..2).for_each(|node| drop(nodes.ask(node, step)));
+            }
+        }
+    });
+    let total = (35 * WRITERS).to_string();
+    for key in 0..7 {
+        for line in ["GET n", "STRLEN s", "HVALS h", "GET u"] {
+            assert_eq!(nodes.ask(0, &format!("{line}{key}")), total, "{line}{key}");
+        }
+    }
+    assert!(figure(port, "storage_reads") > 0);
+    let digest = nodes.ask(0, "DEBUG DIGEST");
+    until("the replica is equal", || nodes.ask(1, "DEBUG DIGEST") == digest);
+    nodes.ask(0, "SHUTDOWN NOW");
+    nodes.nodes[0].start_again().unwrap();
+    assert_eq!(nodes.ask(0, "DEBUG DIGEST"), digest);
+}
+
+#[test]
+fn a_damaged_value_is_deleted_everywhere_and_does_not_block_saving() {
+    let nodes = lone("ab", "");
+    let port = nodes.nodes[0].port;
+    fill(port, "k", 0..20);
+    replicate(&nodes);
+    damage(&nodes.nodes[0], "k0");
+    damage(&nodes.nodes[0], "k1");
+    assert!(nodes.ask(0, "MGET k2 k0").contains("IOERR"));
+    until("the replica loses the key too", || nodes.ask(1, "EXISTS k0") == "0");
+    // Only the save meets the second value.
+    until("a save succeeds", || nodes.ask(0, "SAVE") == "OK");
+    until("both keys are gone", || (0..2).all(|node| nodes.ask(node, "DBSIZE") == "18"));
+    nodes.nodes.iter().for_each(|node| verify(node.port, "k", 2..20));
+}
+
+#[test]
+fn a_replica_with_a_damaged_value_becomes_equal_to_its_primary_again() {
+    let nodes = lone("ab", "");
+    fill(nodes.nodes[0].port, "k", 0..20);
+    replicate(&nodes);
+    damage(&nodes.nodes[1], "k0");
+    assert_eq!(nodes.ask(0, "APPEND k0 x"), "4001");
+    until("the replica has the value", || nodes.ask(1, "GET k0") == value(0) + "x");
+    assert_eq!(nodes.ask(1, "DEBUG DIGEST"), nodes.ask(0, "DEBUG DIGEST"));
+}
+
+#[test]
+fn in_no_loss_mode_a_damaged_value_comes_back_from_another_member() {
+    let trial = Trial::one_shard(ALL_COLD);
+    trial.await_members();
+    let (primary, _) = trial.run(&format!("SET k {}", value(1)));
+    damage(&trial.cluster.nodes[primary], "k");
+    until("the value is served again", || {
+        let (_, reply) = trial.run("GET k");
+        assert!(reply == value(1) || reply.starts_with("IOERR"), "{reply:.100}");
+        reply == value(1)
+    });
+    trial.await_members();
+    for node in &trial.cluster.nodes {
+        until("every member has the value", || {
+            let mut client = node.connect();
+            client.ask("READONLY");
+            client.ask("GET k") == [value(1)]
+        });
+    }
+}
+
+#[test]
+fn a_hanging_disk_holds_up_only_the_clients_of_cold_keys_on_every_port() {
+    let forwarding = free_port();
+    let mut cluster = Operated::start("", "");
+    cluster.add(PROGRAM, &format!("workers 1\n{ALL_COLD}\nstorage-spill-all no"));
+    cluster.add(PROGRAM, &format!("workers 1\nforward-port {forwarding}\nforward-timeout 60000"));
+    cluster.expect("create @0 @1 --yes", 0, &[]);
+    let tag = ["{a}", "{b}"].into_iter().find(|tag| cluster.owner(tag) == 0).unwrap();
+    let owner = &cluster.nodes[0];
+    fill(owner.port, tag, 0..5);
+    spill(owner, &format!("{tag}0"));
+    assert_eq!(cluster.ask(0, &format!("SET {tag}hot 1")), "OK");
+    let mut items = Memcached::of(&cluster.nodes[1]);
+    let [mut plain, mut forwarded, mut script, mut leaving] =
+        [owner.port, forwarding, owner.port, owner.port].map(Client::to);
+
+    assert_eq!(cluster.ask(0, "DEBUG STORAGE FAULT hang-reads"), "OK");
+    send(&mut plain, &format!("GET {tag}0"));
+    send(&mut forwarded, &format!("GET {tag}1"));
+    send(&mut script, &format!("EVAL \"return redis.call('GET', KEYS[1])\" 1 {tag}2"));
+    items.send(&format!("get {tag}3"));
+    send(&mut leaving, &format!("GET {tag}4"));
+    drop(leaving);
+    for port in [owner.port, forwarding] {
+        let mut client = Client::to(port);
+        assert_eq!(client.ask(&format!("GET {tag}hot")), ["1"]);
+        assert_eq!(client.ask(&format!("EXISTS {tag}0 {tag}1")), ["2"]);
+    }
+    assert_eq!(cluster.ask(0, "DEBUG STORAGE FAULT none"), "OK");
+
+    // On a very slow machine the wait for the disk has timed out meanwhile.
+    for (number, client) in [&mut plain, &mut forwarded, &mut script].into_iter().enumerate() {
+        let reply = reply(client);
+        assert!(reply == value(number) || reply.starts_with("IOERR"), "{reply:.100}");
+    }
+    let head = items.line();
+    assert!(head.starts_with("SERVER_ERROR") || items.line() == value(3), "{head}");
+    assert_eq!(figure(owner.port, "storage_blocking_reads"), 0);
+    verify(forwarding, tag, 0..5);
+}
+
+#[test]
+fn a_read_error_changes_nothing_and_is_never_a_miss() {
+    let nodes = lone("a", "");
+    let (server, mut client) = (&nodes.nodes[0], nodes.nodes[0].connect());
+    fill(server.port, "k", 0..2);
+    spill(server, "k0");
+    let digest = nodes.ask(0, "DEBUG DIGEST");
+    assert_eq!(nodes.ask(0, "DEBUG STORAGE FAULT read-error"), "OK");
+    for line in [
+        "GET k0",
+        "APPEND k0 x",
+        "GETDEL k0",
+        "SET k0 new GET",
+        "RENAME k0 other",
+        "COPY k0 other",
+        "DUMP k0",
+        "EVAL \"return redis.call('APPEND', KEYS[1], 'x')\" 1 k0",
+        "EVAL \"return redis.call('APPEND', 'k' .. 0, 'x')\" 0",
+    ] {
+        let reply = client.ask(line).join(" ");
+        assert!(reply.contains("IOERR"), "{line}: {reply:.100}");
+    }
+    ["MULTI", "SET other 1", "APPEND k1 x"].iter().for_each(|line| drop(client.ask(line)));
+    assert!(client.ask("EXEC")[0].starts_with("EXECABORT"));
+    for request in ["get k0", "append k0 0 0 1|x", "mg k0 v"] {
+        let reply = Memcached::of(server).ask(request);
+        assert!(reply.starts_with("SERVER_ERROR"), "{request}: {reply:.100}");
+    }
+    assert_ne!(nodes.ask(0, "SAVE"), "OK", "a snapshot without the values is no snapshot");
+    assert_eq!(nodes.ask(0, "DEBUG STORAGE FAULT none"), "OK");
+    assert_eq!(nodes.ask(0, "DEBUG DIGEST"), digest);
+}
+
+#[test]
+fn a_cache_evicts_only_once_its_disk_is_full() {
+    let lines =
+        "storage-spill-all no\nmaxmemory 10mb\nmaxstorage 16mb\nmaxmemory-policy allkeys-lru";
+    let nodes = lone("a", lines);
+    let port = nodes.nodes[0].port;
+    fill(port, "k", 0..3000);
+    assert_eq!(figure(port, "evicted_keys"), 0);
+    fill(port, "k", 3000..9000);
+    assert!(figure(port, "evicted_keys") > 0);
+    assert!(figure(port, "storage_file_bytes") <= 16 << 20);
+    let replies = ask_each(port, 0..9000, |number| format!("GET k{number}"));
+    let kept: Vec<usize> = (0..9000).filter(|number| replies[*number] != "nil").collect();
+    assert!(kept.iter().all(|number| replies[*number] == value(*number)));
+    assert!(kept.len() > 3000, "{} keys are left", kept.len());
+    let recent = kept.iter().filter(|number| **number >= 6000).count();
+    assert!(recent > kept.len() / 2, "only {recent} of {} keys are recent", kept.len());
+
+    assert_eq!(nodes.ask(0, "FLUSHALL"), "OK");
+    until("the space returns", || figure(port, "storage_file_bytes") < 1 << 20);
+}
+
+#[test]
+fn regions_merge_changes_of_cold_keys() {
+    let nodes = lone("ab", "");
+    let line = nodes.fill_in("geo create --yes --shared s: eu=@0 us=@1");
+    assert!(crate::harness::run(&line.split(' ').collect::<Vec<_>>()).status.success());
+    fill(nodes.nodes[0].port, "s:", 0..20);
+    for round in 0..5 {
+        for node in 0..2 {
+            nodes.ask(node, "DEBUG STORAGE SPILL");
+            nodes.ask(node, "INCRBY s:count 3");
+            nodes.ask(node, &format!("SADD s:set {node}-{round}"));
+        }
+    }
+    for node in 0..2 {
+        until("the regions converge", || {
+            ["GET s:count", "SCARD s:set", "EXISTS s:19"].map(|it| nodes.ask(node, it))
+                == ["30", "10", "1"]
+        });
+        verify(nodes.nodes[node].port, "s:", 0..20);
+    }
+}
