@@ -168,6 +168,11 @@ impl Storage {
         is_full
     }
 
+    /// The live bytes at which it is full.
+    pub fn live_max(&self) -> u64 {
+        self.limit.load(Relaxed) / 100 * FULL_PERCENT
+    }
+
     /// The size at which a batch should be written.
     pub fn batch_bytes(&self) -> usize {
         to_usize((self.segment_bytes() / 2).min(PIECE_BYTES))

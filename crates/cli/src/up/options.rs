@@ -152,7 +152,10 @@ impl Options {
         own.extend(self.network.port_options(index)?);
         own.extend(self.network.extra_port_options(index));
         let on_stop = ["--shutdown-on-sigint", "now"].into_iter().chain(on_stop).map(str::to_owned);
-        Ok(self.given.iter().cloned().chain(on_stop).chain(words(&own)).collect())
+        let storage = config.storage_provider.folder.iter().flat_map(|path| {
+            ["--storage-provider".to_owned(), "flash".to_owned(), own_folder(path, ports)]
+        });
+        Ok(self.given.iter().cloned().chain(on_stop).chain(storage).chain(words(&own)).collect())
     }
 
     /// The folder with the data of a node.
@@ -276,9 +279,21 @@ fn needs_login(raw: &RawConfig, config: &Config, first_node: &Path) -> Result<bo
 /// A file that no two nodes may share. A path that leaves the node's folder gets the node's port into its name.
 fn own_file(path: &str, ports: Ports) -> String {
     let file = Path::new(path);
-    if file.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
+    if stays_in_folder(file) {
         return path.to_owned();
     }
     let ending = file.extension().map(|it| format!(".{}", it.display())).unwrap_or_default();
     format!("{}-{}{ending}", path.strip_suffix(&ending).unwrap_or(path), ports.name())
+}
+
+/// A folder that no two nodes may share. Outside the node's folder it may be a mount point, so each node gets one inside it.
+fn own_folder(path: &str, ports: Ports) -> String {
+    match Path::new(path) {
+        folder if stays_in_folder(folder) => path.to_owned(),
+        folder => folder.join(ports.name().to_string()).display().to_string(),
+    }
+}
+
+fn stays_in_folder(path: &Path) -> bool {
+    path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
 }

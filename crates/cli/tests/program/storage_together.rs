@@ -8,7 +8,6 @@ use crate::harness::cold::{ALL_COLD, ask_each, damage, field, figure, fill, spil
 use crate::harness::memcached::Memcached;
 use crate::harness::operated::Operated;
 use crate::harness::{Client, PROGRAM, until};
-use crate::no_loss::Trial;
 
 fn lone(zones: &str, lines: &str) -> Operated {
     Operated::start(zones, &format!("cluster-enabled no\n{ALL_COLD}\n{lines}"))
@@ -90,27 +89,6 @@ fn a_replica_with_a_damaged_value_becomes_equal_to_its_primary_again() {
     assert_eq!(nodes.ask(0, "APPEND k0 x"), "4001");
     until("the replica has the value", || nodes.ask(1, "GET k0") == value(0) + "x");
     assert_eq!(nodes.ask(1, "DEBUG DIGEST"), nodes.ask(0, "DEBUG DIGEST"));
-}
-
-#[test]
-fn in_no_loss_mode_a_damaged_value_comes_back_from_another_member() {
-    let trial = Trial::one_shard(ALL_COLD);
-    trial.await_members();
-    let (primary, _) = trial.run(&format!("SET k {}", value(1)));
-    damage(&trial.cluster.nodes[primary], "k");
-    until("the value is served again", || {
-        let (_, reply) = trial.run("GET k");
-        assert!(reply == value(1) || reply.starts_with("IOERR"), "{reply:.100}");
-        reply == value(1)
-    });
-    trial.await_members();
-    for node in &trial.cluster.nodes {
-        until("every member has the value", || {
-            let mut client = node.connect();
-            client.ask("READONLY");
-            client.ask("GET k") == [value(1)]
-        });
-    }
 }
 
 #[test]

@@ -266,6 +266,17 @@ impl Runtime {
         }
     }
 
+    /// The bytes of keys like the present cold ones that fit into `memory` and a tier of `percent` of this one's size.
+    pub fn capacity(&self, memory: usize, percent: usize) -> usize {
+        let (usage, keys) = (self.storage.usage(), self.stubs.memory() as u128);
+        let (values, wide) = (self.stubs.value_bytes.load(Relaxed) as u128, memory as u128);
+        let live_max = u128::from(self.storage.live_max()) * percent as u128 / 100;
+        let on_disk = (live_max * values).checked_div(usage.live.into()).unwrap_or(live_max);
+        let by_keys = (wide * KEYS_PERCENT_MAX as u128 / 100 * (keys + values)).checked_div(keys);
+        let bytes = by_keys.unwrap_or(u128::MAX).clamp(wide, wide + on_disk);
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
+
     /// Whether reads have failed of late.
     pub fn fails_reads(&self) -> bool {
         let failed_at = self.read_failed_at.load(Relaxed);

@@ -1,11 +1,13 @@
 //! The figures of the memcached ports: their rows for INFO and the metrics, and the reports of `stats`.
 
 use std::fmt::Write;
+use std::sync::atomic::Ordering::Relaxed;
 
 use larder_acl::{Call, Databases};
 use larder_memcached::{Counters, Report, VERSION};
 
 use crate::config::{Config, LogLevel, MemcachedProtocol, TlsAuthClients};
+use crate::node::tier::Runtime;
 use crate::observe::metric::Metric;
 use crate::observe::metric::Unit::Number;
 use crate::observe::metric::Value::{Absent, Count};
@@ -100,10 +102,27 @@ fn general(s: &Snapshot<'_>) -> Vec<(&'static str, String)> {
         ("cmd_get", counters.get_hits + counters.get_misses),
         ("cmd_touch", counters.touch_hits + counters.touch_misses),
     ];
-    figures.extend(
-        counts.into_iter().chain(counters.named()).map(|(name, count)| (name, count.to_string())),
-    );
+    let extstore = s.server.tier.get().into_iter().flat_map(extstore);
+    let counts = counts.into_iter().chain(counters.named()).chain(extstore);
+    figures.extend(counts.map(|(name, count)| (name, count.to_string())));
     figures
+}
+
+/// The figures of the storage tier, under the names of memcached's extstore.
+fn extstore(tier: &Runtime) -> [(&'static str, u64); 9] {
+    let (usage, counts) = (tier.storage.usage(), &tier.counts);
+    let written = counts.spilled_bytes.load(Relaxed) + counts.compacted_bytes.load(Relaxed);
+    [
+        ("get_extstore", counts.disk_hits.load(Relaxed)),
+        ("badcrc_from_extstore", counts.damaged.load(Relaxed)),
+        ("recache_from_extstore", counts.returned.load(Relaxed)),
+        ("extstore_objects_used", tier.stubs.count.load(Relaxed) as u64),
+        ("extstore_objects_written", counts.spilled.load(Relaxed)),
+        ("extstore_bytes_used", usage.live),
+        ("extstore_bytes_fragmented", usage.files.saturating_sub(usage.live)),
+        ("extstore_bytes_written", written),
+        ("extstore_limit_maxbytes", usage.limit),
+    ]
 }
 
 /// The log level for that many flags `-v`, or for the argument of `verbosity`.
@@ -186,7 +205,7 @@ fn tls_settings(options: &Config) -> Vec<(&'static str, String)> {
 
 fn settings(s: &Snapshot<'_>) -> Vec<(&'static str, String)> {
     let options = &s.options;
-    let needs_login = s.server.protected.load(std::sync::atomic::Ordering::Relaxed);
+    let needs_login = s.server.protected.load(Relaxed);
     let port = if options.memcached_port == 0 {
         options.memcached_tls_port
     } else {

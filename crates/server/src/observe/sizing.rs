@@ -53,7 +53,10 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
         let overhead = server.memory_marks.at_start.load(Relaxed) + totals.clients.bytes + fixed;
         let conditions = Conditions {
             settings: &server.settings,
-            room: SIZES.map(|percent| (maxmemory / 100 * percent).saturating_sub(overhead)),
+            room: SIZES.map(|percent| {
+                let memory = (maxmemory / 100 * percent).saturating_sub(overhead);
+                server.tier.get().map_or(memory, |tier| tier.capacity(memory, percent))
+            }),
             keys_wanted: (maxmemory >> 15).clamp(1024, 4096),
             accesses_max: ACCESSES_PER_TURN,
         };

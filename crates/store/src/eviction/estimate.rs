@@ -173,6 +173,7 @@ impl From<RecordRef<'_>> for Held {
         const TABLE_BYTES: usize = 12;
         let shallow = record.shallow_size();
         let bytes = larder_heap::footprint(shallow) + record.memory_usage() - shallow + TABLE_BYTES;
+        let bytes = bytes + record.cold_bytes();
         let deadline = record.deadline().unwrap_or(Millis(i64::MAX));
         Held { bytes: u32::try_from(bytes).unwrap_or(u32::MAX), deadline }
     }
