@@ -562,6 +562,7 @@ impl Worker {
         } else if let Some(waiter) = waiter {
             // It went away in the moment it was served: what was taken for it goes back.
             let (rng, ready) = (&mut self.rng, &mut self.ready);
+            let _excused = crate::node::tier::allow_waiting();
             self.server.give_back(&waiter, bytes, self.now, stats, rng, ready);
         }
     }

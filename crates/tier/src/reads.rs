@@ -231,6 +231,12 @@ impl Claim {
         }
     }
 
+    /// Whether a request has pinned keys, and has not ended.
+    #[inline]
+    pub fn is_in_use(&self) -> bool {
+        !self.pins.is_empty()
+    }
+
     /// The number of reads for later requests.
     pub fn ahead(&self) -> usize {
         self.ahead.len()

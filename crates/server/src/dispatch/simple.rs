@@ -76,7 +76,7 @@ impl<'r> SimpleRun<'r> {
         let writes = entry.command.flags.has(Flags::WRITE);
         session.delivery.wrote |= writes && server.cluster.is_on();
         let request = Request::resolve(&server.keyspace, entry, args, Some(at));
-        let outcome = self.execution.call(&request, ready);
+        let outcome = self.execution.call_in_memory(&request, ready);
         self.execution.commit(stats, ready);
         assert!(!matches!(outcome, Ok(Outcome::Wait(_))), "a simple command never blocks");
         if writes && server.journal.records_effects() {

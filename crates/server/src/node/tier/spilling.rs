@@ -13,7 +13,7 @@ use larder_tier::{Batch, WriteError};
 use super::{Obstacle, Runtime, State, micros, rest, wake};
 use crate::node::Node;
 use crate::system::clock::now;
-use crate::system::log::{notice, warning};
+use crate::system::log::{notice, verbose, warning};
 
 /// The least that one write should hold, because it is padded to a whole block.
 const BATCH_BYTES_MIN: usize = 64 << 10;
@@ -23,6 +23,10 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 const IDLE_REST: u32 = 10;
 /// For how long [`Choice::Eager`] stays after it was needed.
 const EAGER_FOR: Duration = Duration::from_secs(10);
+
+/// For how long memory must be full of what cannot be moved, before keys are evicted for that.
+const GRACE: Duration = Duration::from_secs(1);
+const EXHAUSTED: Obstacle = Obstacle::Lasting(State::Exhausted);
 
 /// Which values are worth a write.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,21 +53,38 @@ struct Spiller {
     eager_until: Instant,
     /// When the round began, and whether it has been eager and memory full all the while.
     round: (Instant, bool),
+    /// Since when memory has been full of what cannot be moved.
+    empty_since: Option<Instant>,
+    exhausted_at: Option<Instant>,
+}
+
+impl Spiller {
+    /// Whether a round that has found nothing lets the policy evict. Large replies fill memory only for a moment, and
+    /// evicting for them would cost very many cold keys. So writers wait for a while first, unless that was in vain of late.
+    fn is_exhausted(&mut self) -> bool {
+        let since = *self.empty_since.get_or_insert_with(Instant::now);
+        since.elapsed() >= GRACE || self.exhausted_at.is_some_and(|at| at.elapsed() < 30 * GRACE)
+    }
 }
 
 impl Runtime {
     /// The loop of the `spill` thread.
     pub(super) fn keep_spilling(&self, node: &Node) {
         let now = Instant::now();
-        let mut spiller =
-            Spiller { sweep: Sweep::default(), eager_until: now, round: (now, false) };
+        let mut spiller = Spiller {
+            sweep: Sweep::default(),
+            eager_until: now,
+            round: (now, false),
+            empty_since: None,
+            exhausted_at: None,
+        };
         while !node.is_stopping() {
             let excess = self.excess(node);
             let is_pressed = excess > self.margin();
             self.is_pressed.store(is_pressed, Relaxed);
             if excess == 0 && !self.spills_all.load(Relaxed) {
                 self.set_obstacle(Obstacle::None);
-                spiller.round = (Instant::now(), false);
+                (spiller.round, spiller.empty_since) = ((Instant::now(), false), None);
                 rest(100);
             } else if self.storage.is_full() || self.is_crowded() {
                 self.set_obstacle(Obstacle::None);
@@ -95,13 +116,21 @@ impl Runtime {
         let (begun, was_thorough) = spiller.round;
         match attempt.spilled {
             Err(error) => self.give_way(error),
+            // It ends only when the tier has gained ground, or writers would wait for one round after another.
+            Ok(_) if is_short && *self.obstacle.lock() == EXHAUSTED => {
+                spiller.exhausted_at = Some(Instant::now())
+            }
             Ok(_) if attempt.found_none && was_thorough => {
-                self.set_obstacle(Obstacle::Lasting(State::Exhausted));
+                let is_lasting = spiller.is_exhausted();
+                self.set_obstacle(if is_lasting { EXHAUSTED } else { Obstacle::None });
             }
             Ok(0) if is_short && !matches!(*self.obstacle.lock(), Obstacle::Writing(_)) => {}
             Ok(_) => self.set_obstacle(Obstacle::None),
         }
         node.watch_budget();
+        if !is_short {
+            spiller.empty_since = None;
+        }
         if attempt.found_none && is_short {
             spiller.eager_until = Instant::now() + EAGER_FOR + begun.elapsed() * (IDLE_REST + 2);
         }
@@ -117,8 +146,9 @@ impl Runtime {
     fn rest_after(&self, node: &Node, round: Duration, choice: Choice) {
         let least = Duration::from_millis(if choice == Choice::All { 2 } else { 50 });
         let until = Instant::now() + least.max(round * IDLE_REST);
+        std::thread::sleep(least / 25);
         while Instant::now() < until && !self.holds_writes(node) && self.is_rest_useful(node) {
-            std::thread::sleep(Duration::from_millis(2));
+            std::thread::sleep(least.min(Duration::from_millis(5)));
         }
     }
 
@@ -155,7 +185,12 @@ impl Runtime {
     fn set_obstacle(&self, obstacle: Obstacle) {
         let before = std::mem::replace(&mut *self.obstacle.lock(), obstacle);
         if matches!(before, Obstacle::Lasting(State::Full | State::Failing)) {
-            notice("The storage tier tries to take values again");
+            notice("The storage tier takes values again");
+        }
+        if obstacle == EXHAUSTED {
+            verbose(
+                "Memory is full of what the storage tier cannot take, so maxmemory-policy applies",
+            );
         }
     }
 
