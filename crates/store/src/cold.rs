@@ -62,6 +62,10 @@ pub trait Source: Send + Sync {
     /// Such a stub was dropped.
     fn release(&self, address: Address, footprint: Footprint);
 
+    /// A stub that was retained is only a reader's copy, or ends being one. Such a copy keeps its entry on disk, but is no
+    /// further key and takes no further room.
+    fn count_as_copy(&self, address: Address, footprint: Footprint, is_copy: bool);
+
     /// Lends the value of an entry. It waits for the disk unless the value was fetched ahead.
     ///
     /// # Errors
@@ -95,7 +99,7 @@ pub(crate) fn source() -> &'static dyn Source {
 /// Shows the values of many records in any order. It puts the cold ones off, and reads them in bulk.
 #[derive(Default)]
 pub struct BulkReader {
-    stubs: Vec<Record>,
+    stubs: Vec<StubCopy>,
     failure: Option<Unreadable>,
 }
 
@@ -105,7 +109,7 @@ impl BulkReader {
         if !record.is_cold() {
             return record.with_resident(see);
         }
-        self.stubs.push(record.copy_as(record.key()));
+        self.stubs.push(StubCopy::new(record.copy_as(record.key())));
         if self.stubs.len() >= SORTED_TOGETHER {
             self.flush(see);
         }
@@ -123,12 +127,43 @@ impl BulkReader {
     fn flush(&mut self, see: &mut dyn FnMut(Readable<'_>)) {
         self.stubs.sort_by_cached_key(|stub| Reverse(stub.as_ref().cold_address()));
         while !self.stubs.is_empty() {
-            let part = take_part(&mut self.stubs, usize::MAX, Record::as_ref);
-            load_sorted(part.iter().map(Record::as_ref), |_, loaded| match loaded {
+            let part = take_part(&mut self.stubs, usize::MAX, StubCopy::as_ref);
+            load_sorted(part.iter().map(StubCopy::as_ref), |_, loaded| match loaded {
                 Ok(record) => see(record),
                 Err(reason) => self.failure = Some(reason),
             });
         }
+    }
+}
+
+/// The copy of a stub whose value is about to be read. If it counted like a key, a snapshot could make the tier look full.
+#[derive(Debug)]
+pub(crate) struct StubCopy(Record);
+
+impl StubCopy {
+    pub fn new(copy: Record) -> StubCopy {
+        let copy = StubCopy(copy);
+        copy.count(true);
+        copy
+    }
+
+    pub fn as_ref(&self) -> RecordRef<'_> {
+        self.0.as_ref()
+    }
+
+    pub fn key(&self) -> &[u8] {
+        self.0.key()
+    }
+
+    fn count(&self, is_copy: bool) {
+        let Some(address) = self.as_ref().cold_address() else { unreachable!("it is a stub") };
+        source().count_as_copy(address, self.as_ref().footprint(), is_copy);
+    }
+}
+
+impl Drop for StubCopy {
+    fn drop(&mut self) {
+        self.count(false);
     }
 }
 

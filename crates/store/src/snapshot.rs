@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use self::cold::{ColdValues, Wants};
 use self::weight::{Total, bytes_at_once, is_long, shared_content};
 pub(crate) use self::weight::{Weight, cost_of};
-use crate::cold::Unreadable;
+use crate::cold::{StubCopy, Unreadable};
 use crate::flushed::Flushed;
 use crate::keyspace::{DbIndex, Keyspace, Located, SlotData};
 use crate::lock::{BriefGuard, mark_as_step};
@@ -601,7 +601,7 @@ impl Snapshot {
             let at = |record: &RecordMut<'_>| keyspace.locate(record.as_ref().key());
             let cost = match (bytes_at_once(&mut record), aside.as_deref_mut()) {
                 _ if record.as_ref().is_cold() => {
-                    cold.push((logical, copy_of(record.as_ref())));
+                    cold.push((logical, StubCopy::new(copy_of(record.as_ref()))));
                     1
                 }
                 (None, _) => {
@@ -663,7 +663,7 @@ impl Snapshot {
         for record in showing.records.iter().skip(showing.shown) {
             showing.shown += 1;
             if record.as_ref().is_cold() {
-                self.cold.gathered.push((logical, copy_of(record.as_ref())));
+                self.cold.gathered.push((logical, StubCopy::new(copy_of(record.as_ref()))));
                 continue;
             }
             self.seen += 1;

@@ -206,6 +206,14 @@ impl Storage {
         self.live.fetch_sub(address.len.into(), Relaxed);
     }
 
+    /// Leaves a counted reference out of the live bytes of [`Usage`], or takes it in again. It keeps its segment all the while.
+    pub fn count_as_copy(&self, address: Address, is_copy: bool) {
+        match is_copy {
+            true => self.live.fetch_sub(address.len.into(), Relaxed),
+            false => self.live.fetch_add(address.len.into(), Relaxed),
+        };
+    }
+
     /// Finds an entry to which the caller holds a reference.
     pub fn locate(&self, address: Address) -> Location {
         let Some(segment) = self.cell(address.segment).segment.read().clone() else {

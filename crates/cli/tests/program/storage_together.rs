@@ -188,6 +188,21 @@ fn a_cache_evicts_only_once_its_disk_is_full() {
 }
 
 #[test]
+fn a_snapshot_does_not_make_a_half_full_tier_look_full() {
+    let nodes = lone("a", "maxstorage 8mb\nrdb-key-save-delay 2000");
+    let port = nodes.nodes[0].port;
+    fill(port, "k", 0..1000);
+    spill(&nodes.nodes[0], "k0");
+    nodes.ask(0, "BGSAVE");
+    until("the snapshot reads values", || {
+        figure(port, "current_save_keys_processed") > 0
+            || figure(port, "rdb_saves") > 0 && figure(port, "rdb_bgsave_in_progress") == 0
+    });
+    assert_eq!(field(port, "storage_state"), "ok");
+    assert!(figure(port, "storage_cold_keys") < 1010);
+}
+
+#[test]
 fn regions_merge_changes_of_cold_keys() {
     let nodes = lone("ab", "");
     let line = nodes.fill_in("geo create --yes --shared s: eu=@0 us=@1");

@@ -48,7 +48,9 @@ fn backups_imports_and_the_census_count_the_values_on_disk() {
 
     let reads = figure(ports[0], "storage_reads");
     let (_, census) = tool(&nodes, "keys @0 --all --json");
-    let census: serde_json::Value = serde_json::from_str(&census).unwrap();
+    // On a slow machine, lines of progress follow the document.
+    let mut documents = serde_json::Deserializer::from_str(&census).into_iter();
+    let census: serde_json::Value = documents.next().unwrap().unwrap();
     assert!(
         (16_000_000..17_500_000).contains(&census["total"]["bytes"].as_u64().unwrap()),
         "{census}"

@@ -160,6 +160,18 @@ impl Counts {
 }
 
 impl Stubs {
+    fn add(&self, footprint: cold::Footprint) {
+        self.count.fetch_add(1, Relaxed);
+        self.record_bytes.fetch_add(footprint.stub_bytes, Relaxed);
+        self.value_bytes.fetch_add(footprint.value_bytes, Relaxed);
+    }
+
+    fn remove(&self, footprint: cold::Footprint) {
+        self.count.fetch_sub(1, Relaxed);
+        self.record_bytes.fetch_sub(footprint.stub_bytes, Relaxed);
+        self.value_bytes.fetch_sub(footprint.value_bytes, Relaxed);
+    }
+
     /// The memory that cold keys take.
     pub fn memory(&self) -> usize {
         self.record_bytes.load(Relaxed) + self.count.load(Relaxed) * TABLE_BYTES_PER_KEY

@@ -5,19 +5,19 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::node::tier::{Counts, Runtime, State};
 use crate::observe::metric::Unit::{Bytes, Flag, Microseconds, Number};
-use crate::observe::metric::Value::{Absent, Count, Text};
+use crate::observe::metric::Value::{Absent, Count, Word};
 use crate::observe::metric::{Metric, Value};
 use crate::observe::snapshot::Snapshot;
 
 /// The rows of the section Storage.
 pub const STORAGE: &[Metric] = &[
     Metric::text("storage_provider", "Where cold values are kept: flash, or none.", |s| {
-        Text(s.server.tier.get().map_or("none", |_| "flash").into())
+        Word(s.server.tier.get().map_or("none", |_| "flash"))
     }),
     Metric::text(
         "storage_state",
         "Whether the tier takes further values: ok, full, failing or exhausted.",
-        |s| of(s, |tier| Text(state(s, tier).into())),
+        |s| of(s, |tier| Word(state(s, tier))),
     ),
     Metric::gauge("storage_direct_io", Flag, "Whether the files bypass the page cache.", |s| {
         of(s, |tier| Value::flag(tier.folder.is_direct()))

@@ -31,6 +31,8 @@ static TIER: LazyLock<Arc<Tier>> = LazyLock::new(|| {
 });
 
 impl Source for Tier {
+    fn count_as_copy(&self, _: Address, _: Footprint, _: bool) {}
+
     fn retain(&self, address: Address, _: Footprint) {
         self.storage.retain(address);
     }

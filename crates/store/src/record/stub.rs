@@ -201,7 +201,7 @@ impl<'a> RecordRef<'a> {
         }
     }
 
-    fn footprint(self) -> Footprint {
+    pub(crate) fn footprint(self) -> Footprint {
         Footprint { stub_bytes: self.shallow_size(), value_bytes: self.cold_bytes() }
     }
 }

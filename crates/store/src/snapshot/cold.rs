@@ -2,9 +2,8 @@
 //! the order of their addresses and while no slot is locked, and none of them returns to memory.
 
 use super::{Item, Snapshot};
-use crate::cold;
+use crate::cold::{self, StubCopy};
 use crate::keyspace::{DbIndex, Keyspace};
-use crate::record::Record;
 
 /// Tells whether the value of a key is needed.
 pub type Wants<'a> = &'a dyn Fn(DbIndex, &[u8]) -> bool;
@@ -12,9 +11,9 @@ pub type Wants<'a> = &'a dyn Fn(DbIndex, &[u8]) -> bool;
 /// The stubs whose values are yet to be shown.
 #[derive(Debug, Default)]
 pub(super) struct ColdValues {
-    pub gathered: Vec<(DbIndex, Record)>,
+    pub gathered: Vec<(DbIndex, StubCopy)>,
     /// Descending by address.
-    sorted: Vec<(DbIndex, Record)>,
+    sorted: Vec<(DbIndex, StubCopy)>,
 }
 
 impl ColdValues {

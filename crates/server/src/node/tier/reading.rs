@@ -210,16 +210,17 @@ impl Runtime {
 impl Source for Runtime {
     fn retain(&self, address: Address, footprint: Footprint) {
         self.storage.retain(address);
-        self.stubs.count.fetch_add(1, Relaxed);
-        self.stubs.record_bytes.fetch_add(footprint.stub_bytes, Relaxed);
-        self.stubs.value_bytes.fetch_add(footprint.value_bytes, Relaxed);
+        self.stubs.add(footprint);
     }
 
     fn release(&self, address: Address, footprint: Footprint) {
         self.storage.release(address);
-        self.stubs.count.fetch_sub(1, Relaxed);
-        self.stubs.record_bytes.fetch_sub(footprint.stub_bytes, Relaxed);
-        self.stubs.value_bytes.fetch_sub(footprint.value_bytes, Relaxed);
+        self.stubs.remove(footprint);
+    }
+
+    fn count_as_copy(&self, address: Address, footprint: Footprint, is_copy: bool) {
+        self.storage.count_as_copy(address, is_copy);
+        if is_copy { self.stubs.remove(footprint) } else { self.stubs.add(footprint) }
     }
 
     fn read(
