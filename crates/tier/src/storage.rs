@@ -168,6 +168,11 @@ impl Storage {
         is_full
     }
 
+    /// The live bytes at which it is full.
+    pub fn live_max(&self) -> u64 {
+        self.limit.load(Relaxed) / 100 * FULL_PERCENT
+    }
+
     /// The size at which a batch should be written.
     pub fn batch_bytes(&self) -> usize {
         to_usize((self.segment_bytes() / 2).min(PIECE_BYTES))
@@ -199,6 +204,14 @@ impl Storage {
         let before = self.cell(address.segment).live.fetch_sub(address.len.into(), SeqCst);
         assert!(before >= address.len.into(), "an entry is released once for each retain");
         self.live.fetch_sub(address.len.into(), Relaxed);
+    }
+
+    /// Leaves a counted reference out of the live bytes of [`Usage`], or takes it in again. It keeps its segment all the while.
+    pub fn count_as_copy(&self, address: Address, is_copy: bool) {
+        match is_copy {
+            true => self.live.fetch_sub(address.len.into(), Relaxed),
+            false => self.live.fetch_add(address.len.into(), Relaxed),
+        };
     }
 
     /// Finds an entry to which the caller holds a reference.

@@ -73,6 +73,8 @@ mod startup;
 mod status_page;
 mod storage;
 mod storage_faults;
+mod storage_together;
+mod storage_tools;
 mod streams;
 mod tls;
 mod tls_links;

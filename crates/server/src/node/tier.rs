@@ -160,6 +160,18 @@ impl Counts {
 }
 
 impl Stubs {
+    fn add(&self, footprint: cold::Footprint) {
+        self.count.fetch_add(1, Relaxed);
+        self.record_bytes.fetch_add(footprint.stub_bytes, Relaxed);
+        self.value_bytes.fetch_add(footprint.value_bytes, Relaxed);
+    }
+
+    fn remove(&self, footprint: cold::Footprint) {
+        self.count.fetch_sub(1, Relaxed);
+        self.record_bytes.fetch_sub(footprint.stub_bytes, Relaxed);
+        self.value_bytes.fetch_sub(footprint.value_bytes, Relaxed);
+    }
+
     /// The memory that cold keys take.
     pub fn memory(&self) -> usize {
         self.record_bytes.load(Relaxed) + self.count.load(Relaxed) * TABLE_BYTES_PER_KEY
@@ -275,6 +287,17 @@ impl Runtime {
         } else {
             State::Ok
         }
+    }
+
+    /// The bytes of keys like the present cold ones that fit into `memory` and a tier of `percent` of this one's size.
+    pub fn capacity(&self, memory: usize, percent: usize) -> usize {
+        let (usage, keys) = (self.storage.usage(), self.stubs.memory() as u128);
+        let (values, wide) = (self.stubs.value_bytes.load(Relaxed) as u128, memory as u128);
+        let live_max = u128::from(self.storage.live_max()) * percent as u128 / 100;
+        let on_disk = (live_max * values).checked_div(usage.live.into()).unwrap_or(live_max);
+        let by_keys = (wide * KEYS_PERCENT_MAX as u128 / 100 * (keys + values)).checked_div(keys);
+        let bytes = by_keys.unwrap_or(u128::MAX).clamp(wide, wide + on_disk);
+        usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
     /// Whether reads have failed of late.
