@@ -283,7 +283,9 @@ impl Data {
         let databases = (0..DATABASES).map(|db| {
             let mut digest = Digest::default();
             let mut view = self.keyspace.view_all(&self.settings, DbIndex(db), self.now);
-            view.for_each_key(|_, record| record.with_plain(|it| digest.add_record(it, self.now)).unwrap());
+            view.for_each_key(|_, record| {
+                record.with_plain(|it| digest.add_record(it, self.now)).unwrap()
+            });
             digest.to_hex()
         });
         databases.collect()

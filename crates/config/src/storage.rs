@@ -1,7 +1,5 @@
 //! The value of `storage-provider`. It must never touch the folder that it names.
 
-use crate::values::Reason;
-
 /// Where cold values are kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StorageProvider {
@@ -10,14 +8,14 @@ pub struct StorageProvider {
 }
 
 impl StorageProvider {
-    pub(crate) fn parse(words: &[&str]) -> Result<StorageProvider, Reason> {
+    pub(crate) fn parse(words: &[&str]) -> Result<StorageProvider, &'static str> {
         let is_path = |path: &str| !path.is_empty() && !path.contains(char::is_control);
         match words {
             [none] if none.eq_ignore_ascii_case("none") => Ok(StorageProvider { folder: None }),
             [flash, path] if flash.eq_ignore_ascii_case("flash") && is_path(path) => {
                 Ok(StorageProvider { folder: Some((*path).to_owned()) })
             }
-            _ => Err("it must be 'flash PATH' or 'none'".into()),
+            _ => Err("it must be 'flash PATH' or 'none'"),
         }
     }
 

@@ -411,7 +411,9 @@ pub(super) fn parse(kind: Kind, base: &Value, words: &[&str]) -> Result<Value, R
         Kind::OomScores => parse_oom_scores(words),
         Kind::Percentiles => parse_percentiles(words),
         Kind::ReplicaOf => parse_replica_of(words),
-        Kind::StorageProvider => StorageProvider::parse(words).map(Value::Storage),
+        Kind::StorageProvider => {
+            StorageProvider::parse(words).map(Value::Storage).map_err(Reason::from)
+        }
         Kind::Bool
         | Kind::Integer(..)
         | Kind::Octal(..)

@@ -4,17 +4,18 @@
 //! Moving a value changes no key, so neither snapshots, the journal nor subscribers learn of it. Every way to a value reads a
 //! cold one through the source, so a reader that did not fetch it ahead is slow but gets the right bytes, or an error.
 
+mod loading;
 mod moving;
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
 use std::sync::{Arc, OnceLock};
 
 use larder_tier::Address;
 
+pub use self::loading::BulkReader;
+pub(crate) use self::loading::{load_sorted, take_part};
 pub use self::moving::{Admission, Presence, Sweep};
-use crate::record::{Readable, Record, RecordRef};
 
 /// Stubs that a reader of many values sorts together. The more there are, the more of them are neighbours on disk.
 pub(crate) const SORTED_TOGETHER: usize = 32 << 10;
@@ -90,96 +91,4 @@ pub fn install(source: Arc<dyn Source>) -> bool {
 
 pub(crate) fn source() -> &'static dyn Source {
     &**SOURCE.get().unwrap_or_else(|| unreachable!("there is no stub without a source"))
-}
-
-/// Shows the values of many records in any order. It puts the cold ones off, and reads them in bulk.
-#[derive(Default)]
-pub struct BulkReader {
-    stubs: Vec<Record>,
-    failure: Option<Unreadable>,
-}
-
-impl BulkReader {
-    /// Shows a record, now or in a later call.
-    pub fn add(&mut self, record: RecordRef<'_>, see: &mut dyn FnMut(Readable<'_>)) {
-        if !record.is_cold() {
-            return record.with_resident(see);
-        }
-        self.stubs.push(record.copy_as(record.key()));
-        if self.stubs.len() >= SORTED_TOGETHER {
-            self.flush(see);
-        }
-    }
-
-    /// Shows the rest.
-    ///
-    /// # Errors
-    /// If a value was left out because it is not available.
-    pub fn finish(mut self, see: &mut dyn FnMut(Readable<'_>)) -> Result<(), Unreadable> {
-        self.flush(see);
-        self.failure.map_or(Ok(()), Err)
-    }
-
-    fn flush(&mut self, see: &mut dyn FnMut(Readable<'_>)) {
-        self.stubs.sort_by_cached_key(|stub| Reverse(stub.as_ref().cold_address()));
-        while !self.stubs.is_empty() {
-            let part = take_part(&mut self.stubs, usize::MAX, Record::as_ref);
-            load_sorted(part.iter().map(Record::as_ref), |_, loaded| match loaded {
-                Ok(record) => see(record),
-                Err(reason) => self.failure = Some(reason),
-            });
-        }
-    }
-}
-
-/// Takes stubs from the end of a list, as many as are read in one go.
-pub(crate) fn take_part<T>(
-    stubs: &mut Vec<T>,
-    count_max: usize,
-    stub_of: fn(&T) -> RecordRef<'_>,
-) -> Vec<T> {
-    const PART_BYTES: usize = 2 << 20;
-    let (mut part, mut bytes) = (Vec::new(), 0);
-    while bytes < PART_BYTES
-        && part.len() < count_max
-        && let Some(next) = stubs.pop()
-    {
-        bytes += stub_of(&next).total_usage();
-        part.push(next);
-    }
-    part
-}
-
-/// Reads the values of stubs that are sorted by address, and shows each with its position.
-pub(crate) fn load_sorted<'a>(
-    records: impl Iterator<Item = RecordRef<'a>>,
-    mut see: impl FnMut(usize, Result<Readable<'_>, Unreadable>),
-) {
-    let with_stub = |record: RecordRef<'a>| {
-        (record, record.stub().unwrap_or_else(|| unreachable!("only stubs are put off")))
-    };
-    let stubs: Vec<_> = records.map(with_stub).collect();
-    if stubs.is_empty() {
-        return;
-    }
-    let entries: Vec<_> = stubs.iter().map(|(record, stub)| (record.key(), stub.address)).collect();
-    let values = source().read_sorted(&entries);
-    assert_eq!(values.len(), stubs.len(), "no key is left out");
-    for (at, ((record, stub), value)) in stubs.into_iter().zip(values).enumerate() {
-        match value.map(|bytes| record.thawed(stub, &bytes)) {
-            Ok(record) => record.as_ref().with_resident(|plain| see(at, Ok(plain))),
-            Err(reason) => see(at, Err(reason)),
-        }
-    }
-}
-
-impl RecordRef<'_> {
-    /// A copy of the record with its value in memory.
-    #[cold]
-    pub(crate) fn loaded(self) -> Result<Record, Unreadable> {
-        let Some(stub) = self.stub() else { unreachable!("only a stub is loaded") };
-        let mut record = None;
-        source().read(self.key(), stub.address, &mut |it| record = Some(self.thawed(stub, it)))?;
-        record.ok_or(Unreadable::Disk)
-    }
 }

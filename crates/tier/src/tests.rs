@@ -1,5 +1,4 @@
 //! The tier on the simulated disk, against a map of what each key should hold.
-#![expect(clippy::indexing_slicing, reason = "tests")]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -10,12 +10,13 @@
 use larder_compression::{Code, Method};
 
 use super::head::{FORM_ENCODED, FORM_MASK, FORM_TEXT, HAS_NOTE, RAW};
-use super::stub::COLD;
 use super::{Record, RecordMut, RecordRef};
 
 pub(super) const HEAD: usize = 4;
 /// The code of a string that is not compressed, because it is read often.
 pub(crate) const PLAIN: Code = 0;
+/// The code of a stub. No codec has it.
+pub(super) const COLD: Code = Code::MAX;
 
 /// The payload of an encoded record.
 #[derive(Clone, Copy)]

@@ -17,15 +17,13 @@ use std::sync::Arc;
 
 use larder_tier::Address;
 
-use super::encoded::PLAIN;
+use super::encoded::{COLD, PLAIN};
 use super::head::{self, FORM_BOXED, FORM_ENCODED, FORM_INT, FORM_MASK, HAS_NOTE, RAW};
 use super::json::FORM_JSON;
 use super::{Record, RecordMut, RecordRef};
 use crate::cold::{self, Footprint};
 use crate::value::{Kind, Value, ValueRef, flat};
 
-/// The code of a stub. No codec has it.
-pub(super) const COLD: u8 = u8::MAX;
 const STUB_BYTES: usize = 18;
 
 /// The payload of a stub.
