@@ -6,8 +6,6 @@
 
 mod reading;
 mod rows;
-#[cfg(test)]
-mod tests;
 mod updating;
 mod writing;
 

@@ -42,6 +42,8 @@ fn main() -> Result<()> {
         "memcached-differential" => check::memcached::differential::run(args),
         "field-ttl" => check::field_ttl::run(args),
         "flips" => check::flips::run(args),
+        "json-costs" => measure::json::run(args),
+        "json-differential" => check::json_differential::run(args),
         "key-prefixes" => check::key_prefixes::run(args),
         "import" => check::import::run(args),
         "manifests" => check::manifests::run(args),

@@ -4,6 +4,7 @@ mod answers;
 mod blocking;
 mod commands;
 mod faults;
+mod json;
 mod listening;
 mod neighbours;
 mod users;

@@ -31,6 +31,7 @@ mod harness;
 mod held_settings;
 mod http;
 mod import;
+mod json;
 mod key_prefixes;
 mod large_values;
 mod manual;

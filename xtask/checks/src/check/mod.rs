@@ -17,6 +17,7 @@ pub mod flips;
 pub mod forwarding;
 pub mod import;
 pub mod installed;
+pub mod json_differential;
 pub mod key_prefixes;
 pub mod manifests;
 pub mod memcached;

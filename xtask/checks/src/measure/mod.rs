@@ -4,6 +4,7 @@ pub mod compare;
 pub mod failover;
 pub mod forward_cost;
 pub mod hit_ratio;
+pub mod json;
 pub mod memcached;
 pub mod memory;
 pub mod neighbours;

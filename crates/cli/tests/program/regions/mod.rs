@@ -5,6 +5,7 @@ mod bad_input;
 mod faults;
 mod identity;
 mod invalidate;
+mod json;
 mod links;
 mod members;
 mod merges;

@@ -82,6 +82,7 @@ pub const FIXTURES: &[(&str, Fixture)] = &[
             "XREADGROUP GROUP 1 1 COUNT 1 STREAMS $K0 >",
         ],
     ),
+    ("json", &[r#"JSON.SET $K0 $ {"a":1,"b":"1","c":true,"d":[1,2],"e":{"f":1}}"#]),
     ("", &["SET $K0 $ENTRY"]),
     ("", MISSING),
 ];

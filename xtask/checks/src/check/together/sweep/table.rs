@@ -10,7 +10,7 @@ use super::case::{Batch, Case, Check, FIXTURES, Fixture, MISSING, Request};
 use crate::process::{Client, text_of};
 
 /// The guesses for all arguments whose names say nothing, in the order in which they are tried.
-const GUESSES: [&str; 5] = ["1", "2", "9", "[1", "0"];
+const GUESSES: [&str; 6] = ["1", "2", "9", "[1", "0", "\"1\""];
 
 /// A command or a subcommand.
 pub struct Row {
@@ -186,6 +186,7 @@ fn value_of(name: &str, token: Option<&str>) -> Word {
         ("username", _) => "limited",
         ("password", _) => "$PASSWORD",
         ("pattern", _) => "*",
+        ("path", _) => "$.*",
         ("encoding", _) => "u8",
         ("type", _) => "string",
         ("token" | "fresh-until", _) => "12345678",

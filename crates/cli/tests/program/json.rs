@@ -1,0 +1,126 @@
+//! JSON documents of every form survive files, replicas and compression, and bad writes change nothing. Their replies are
+//! tested by `tests/conformance/modules/json.resp`.
+
+use std::io::Write;
+
+use larder_persist::crc64::Crc64;
+use larder_protocol::encode::encode_command;
+
+use crate::harness::{Client, Folder, Server, until};
+
+const OPTIONS: [&str; 6] =
+    ["--enable-debug-command", "yes", "--appendonly", "yes", "--repl-diskless-sync-delay", "0"];
+
+/// Sends words as they are, and joins the parts of the reply.
+pub fn call(client: &mut Client, words: &[impl AsRef<[u8]>]) -> String {
+    let (mut request, mut reply) = (Vec::new(), Vec::new());
+    encode_command(&mut request, words);
+    client.0.get_mut().write_all(&request).unwrap();
+    client.reply(&mut reply);
+    reply.join(" ")
+}
+
+/// A document with so many items of about 50 bytes.
+pub fn document(items: usize) -> String {
+    let item = |number| format!(r#"{{"id":{number},"note":"one item among many others"}}"#);
+    format!(r#"{{"n":0,"items":[{}]}}"#, (0..items).map(item).collect::<Vec<_>>().join(","))
+}
+
+fn field(server: &Server, name: &str) -> String {
+    let info = server.ask("INFO everything").remove(0);
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap().to_owned()
+}
+
+#[test]
+fn every_form_reaches_files_and_replicas() {
+    let folders = [Folder::new("json"), Folder::new("json-replica")];
+    let [server, replica] = [0, 1].map(|at| Server::in_folder(&folders[at], &OPTIONS));
+    let client = &mut server.connect();
+    // The third grows out of its record, and the fourth shrinks into one.
+    let keys = [("tiny", 0), ("small", 20), ("grows", 1300), ("shrinks", 3000), ("large", 9000)];
+    for (key, items) in keys {
+        assert_eq!(call(client, &["JSON.SET", key, "$", &document(items)]), "OK");
+        assert_eq!(client.ask(&format!("PEXPIREAT {key} 4000000000000")), ["1"]);
+    }
+    client.ask("CONFIG SET value-compression lz4");
+    until("two documents are compressed", || field(&server, "compressed_values") == "2");
+    assert_eq!(client.ask("JSON.GET small"), [document(20)]);
+    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", server.port));
+    until("the replica is in sync", || field(&replica, "master_link_status") == "up");
+    assert_eq!(client.ask("COPY large copy"), ["1"]);
+    for (key, items) in keys {
+        let len = call(client, &["JSON.ARRAPPEND", key, "$.items", &document(100)]);
+        assert_eq!(len, (items + 1).to_string());
+        assert_eq!(client.ask(&format!("JSON.NUMINCRBY {key} $.n 1.5")), ["[1.5]"]);
+        assert_eq!(client.ask(&format!("TYPE {key}")), ["ReJSON-RL"]);
+        assert!(client.ask(&format!("GET {key}"))[0].starts_with("WRONGTYPE"));
+        assert!(client.ask(&format!("APPEND {key} x"))[0].starts_with("WRONGTYPE"));
+    }
+    assert_eq!(client.ask("JSON.DEL shrinks $.items[?(@.id>9)]"), ["2990"]);
+    assert_eq!(client.ask("JSON.GET copy"), [document(9000)]);
+    assert_eq!(client.ask("JSON.GET large $.items[8000].id"), ["[8000]"]);
+    assert!(keys.iter().all(|(key, _)| client.ask(&format!("PEXPIRETIME {key}")) == ["4000000000000"]));
+
+    let digest = client.ask("DEBUG DIGEST");
+    until("the replica has the same", || replica.ask("DEBUG DIGEST") == digest);
+    for preamble in ["no", "yes"] {
+        for reload in ["DEBUG LOADAOF", "DEBUG RELOAD"] {
+            assert_eq!(client.ask(reload), ["OK"]);
+            assert_eq!(client.ask("DEBUG DIGEST"), digest, "{reload}");
+        }
+        client.ask(&format!("CONFIG SET aof-use-rdb-preamble {preamble}"));
+        client.ask("BGREWRITEAOF");
+        until("the rewrite has ended", || field(&server, "aof_rewrite_in_progress") == "0");
+    }
+    client.ask("CONFIG SET maxmemory-policy allkeys-lru maxmemory 1");
+    until("all are evicted", || client.ask("DBSIZE") == ["0"]);
+    until("none is counted", || field(&server, "compressed_values") == "0");
+}
+
+#[test]
+fn payloads_of_both_versions_load_unless_they_are_damaged() {
+    let folder = Folder::new("json-payloads");
+    let server = Server::in_folder(&folder, &[]);
+    let client = &mut server.connect();
+    let payload = |version: u64, saved: &[u8]| {
+        let id = (0x45e2_5238_df91_2c00 | version).to_be_bytes();
+        let len = u8::try_from(saved.len()).unwrap();
+        let mut bytes = [&[7, 0x81], &id[..], &[5, len], saved, &[0, 9, 0]].concat();
+        bytes.extend(Crc64::of(&bytes).to_le_bytes());
+        bytes
+    };
+    let cases: [(u64, &[u8], &str); 5] = [
+        (3, br#"{"a": [1.50]}"#, "OK"),
+        (4, b"\xa1\x61a\xd8\x55\x44\x00\x00\xc0\x3f", "OK"),
+        (3, br#"{"a":[1.5"#, "ERR Bad data format"),
+        (4, b"\xa1\x61a", "ERR Bad data format"),
+        (5, b"1", "ERR Bad data format"),
+    ];
+    for (version, saved, reply) in cases {
+        let words: [&[u8]; 5] = [b"RESTORE", b"k", b"0", &payload(version, saved), b"REPLACE"];
+        assert_eq!(call(client, &words), reply);
+        assert_eq!(client.ask("JSON.GET k"), [r#"{"a":[1.5]}"#]);
+    }
+}
+
+#[test]
+fn a_write_beyond_a_limit_changes_nothing() {
+    let folder = Folder::new("json-limits");
+    let server = Server::in_folder(&folder, &["--proto-max-bulk-len", "1mb"]);
+    let (client, text) = (&mut server.connect(), document(2000));
+    assert_eq!(call(client, &["JSON.SET", "k", "$", &text]), "OK");
+    let (deep, long) = (["[".repeat(126), "]".repeat(126)].concat(), document(100));
+    let cases: [(&[&str], &str); 6] = [
+        (&["JSON.SET", "k", "$.items[0]", &deep], "more than 127 levels"),
+        (&["JSON.MERGE", "k", "$.items[0]", &deep], "more than 127 levels"),
+        (&["JSON.SET", "k", "$..id", &long], "maximum size"),
+        (&["JSON.MSET", "k", "$.n", "1", "k", "$..id", &long], "maximum size"),
+        (&["JSON.NUMINCRBY", "k", "$..id", "9223372036854775000"], "overflow"),
+        (&["JSON.DEL", "k", "$..[?($..[?($..id)])]"], "too many values"),
+    ];
+    for (words, error) in cases {
+        let reply = call(client, words);
+        assert!(reply.starts_with("ERR") && reply.contains(error), "{}: {reply}", words[0]);
+        assert_eq!(client.ask("JSON.GET k"), [text.as_str()]);
+    }
+}
