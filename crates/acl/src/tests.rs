@@ -81,7 +81,7 @@ fn rules_about_what_only_other_servers_have_are_kept_and_decide_nothing() {
     for (rules, wanted) in [
         ("+@all -SFLUSH -@array -hotkeys|start", "+@all -sflush -@array -hotkeys|start"),
         // Whether a category has the command is for the other server to know.
-        ("+@write -vadd +@read -@json", "-@all +@write -vadd +@read -@json"),
+        ("+@write -vadd +@read -@topk", "-@all +@write -vadd +@read -@topk"),
         ("-vadd", "-@all -vadd"),
         ("+JSON.GET +ft.config|get -json.get", "-@all +ft.config|get -json.get"),
         ("+hotkeys|get +vsim -hotkeys", "-@all +vsim -hotkeys"),

@@ -293,7 +293,7 @@ pub mod tests {
             ("HPEXPIREAT h 5 FIELDS 2 f g", "7 <>1h .f .g"),
             ("HSETEX h KEEPTTL FIELDS 1 f v", "7 <>1h .f"),
             ("HSETEX h PXAT 5 FIELDS 1 f v", "8 <>1h"),
-            ("JSON.SET a $ 1", "other"),
+            ("TS.ADD a 1 1", "other"),
         ] {
             assert_eq!(steps(line), expected, "{line}");
         }

@@ -187,7 +187,10 @@ proptest! {
 fn cbor_has_typed_arrays_and_narrow_floats() {
     let cases: [(&[u8], &str); 8] = [
         (b"\xa2\x61a\x83\x01\x38\x63\xf6\x61\"\xf5", r#"{"a":[1,-100,null],"\"":true}"#),
-        (b"\x9f\xf9\xbe\x00\xf9\x00\x01\xfa\x47\xc3\x50\x00\xff", "[-1.5,5.960464477539063e-8,100000.0]"),
+        (
+            b"\x9f\xf9\xbe\x00\xf9\x00\x01\xfa\x47\xc3\x50\x00\xff",
+            "[-1.5,5.960464477539063e-8,100000.0]",
+        ),
         (b"\x7f\x61a\x62bc\xff", "\"abc\""),
         (b"\x1b\xff\xff\xff\xff\xff\xff\xff\xff", "18446744073709551615"),
         (b"\xd8\x4d\x44\xfe\xff\x00\x01", "[-2,256]"),

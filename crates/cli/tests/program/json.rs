@@ -59,7 +59,9 @@ fn every_form_reaches_files_and_replicas() {
     assert_eq!(client.ask("JSON.DEL shrinks $.items[?(@.id>9)]"), ["2990"]);
     assert_eq!(client.ask("JSON.GET copy"), [document(9000)]);
     assert_eq!(client.ask("JSON.GET large $.items[8000].id"), ["[8000]"]);
-    assert!(keys.iter().all(|(key, _)| client.ask(&format!("PEXPIRETIME {key}")) == ["4000000000000"]));
+    assert!(
+        keys.iter().all(|(key, _)| client.ask(&format!("PEXPIRETIME {key}")) == ["4000000000000"])
+    );
 
     let digest = client.ask("DEBUG DIGEST");
     until("the replica has the same", || replica.ask("DEBUG DIGEST") == digest);

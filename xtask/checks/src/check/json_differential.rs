@@ -52,10 +52,14 @@ pub fn run(args: &[String]) -> Result<()> {
             }
         }
         let template = dice.pick(TEMPLATES);
-        let words = dice.command(template.trim_start_matches('!'));
-        let before = documents(&mut pair.ours)?;
+        let (is_write, before) = (template.starts_with('!'), documents(&mut pair.ours)?);
+        let words = loop {
+            let words = dice.command(template.trim_start_matches('!'));
+            if !is_write || !may_filter_members(&words, &before) {
+                break words;
+            }
+        };
         let replies = pair.ask(&words)?;
-        let is_write = template.starts_with('!');
         let is_equal = !is_write || pair.align()?;
         if is_equal && replies[0] == replies[1] {
             continue;
@@ -83,6 +87,16 @@ fn documents(client: &mut Client) -> Result<Vec<Value>> {
         Value::Array(documents) => Ok(documents),
         other => anyhow::bail!("JSON.MGET answered {other:?}"),
     }
+}
+
+/// Whether a filter may select members of an object. RedisJSON 2.8.3 cannot write to those, and may crash if it is asked to.
+fn may_filter_members(words: &[String], documents: &[Value]) -> bool {
+    let texts: Vec<String> = documents.iter().cloned().map(text_of).collect();
+    let are_arrays = texts.iter().all(|text| text.starts_with('['));
+    words.iter().any(|word| match word.strip_prefix("$[?") {
+        Some(rest) => !are_arrays || rest.contains('?') || words[0] == "JSON.MSET",
+        None => word.contains('?'),
+    })
 }
 
 /// Whether two replies are the same JSON, apart from the order of members.
@@ -141,7 +155,9 @@ impl Pair {
         let is_error = |reply: &Value| matches!(reply, Value::Error(_));
         Some(match () {
             () if has_several_paths && is_same_json(ours, theirs) => "the order of several paths",
-            () if has_several_paths && is_error(ours) && is_error(theirs) => "which path is missing",
+            () if has_several_paths && is_error(ours) && is_error(theirs) => {
+                "which path is missing"
+            }
             () if !is_write => return None,
             () if is_error(ours) && ours == theirs => "a write that fails changes nothing",
             () if our_text.contains("would overflow") => "integer overflow is an error",

@@ -69,7 +69,8 @@ fn play(client: &mut Client, commands: &[Command]) -> Result<()> {
 
 /// The server's CPU microseconds per command, while the commands are repeated for some time.
 fn cpu_micros(client: &mut Client, commands: &[Command], time: Duration) -> Result<f64> {
-    let cpu = |it: &mut Client| anyhow::Ok(field(it, "used_cpu_sys")? + field(it, "used_cpu_user")?);
+    let cpu =
+        |it: &mut Client| anyhow::Ok(field(it, "used_cpu_sys")? + field(it, "used_cpu_user")?);
     let (before, start, mut count) = (cpu(client)?, Instant::now(), 0);
     while count == 0 || start.elapsed() < time {
         play(client, commands)?;
@@ -116,7 +117,11 @@ fn appends(client: &mut Client, time: Duration) -> Result<()> {
     for text in [document(11), document(106_000)] {
         client.expect(&["JSON.SET", "log", "$", &text])?;
         micros.push(2.0 * cpu_micros(client, &commands, time * ROUNDS)?);
-        println!("An append and a pop on {} bytes: {:.2} microseconds", text.len(), micros[micros.len() - 1]);
+        println!(
+            "An append and a pop on {} bytes: {:.2} microseconds",
+            text.len(),
+            micros[micros.len() - 1]
+        );
     }
     println!("Ratio: {:.2}", micros[1] / micros[0]);
     Ok(())
@@ -128,11 +133,16 @@ fn memory(program: &str, file: &str, keys: usize) -> Result<()> {
     let texts = lines.lines().map(minified).collect::<Result<Vec<_>>>()?;
     ensure!(!texts.is_empty(), "{file} has no documents");
     let mean = texts.iter().map(Vec::len).sum::<usize>() / texts.len();
-    println!("{} documents of {mean} bytes on average. Bytes per key, of {keys} keys:", texts.len());
+    println!(
+        "{} documents of {mean} bytes on average. Bytes per key, of {keys} keys:",
+        texts.len()
+    );
     let mut of_strings = None;
-    for (title, name, method) in
-        [("strings", "SET", "no"), ("documents", "JSON.SET", "no"), ("with zstd", "JSON.SET", "zstd")]
-    {
+    for (title, name, method) in [
+        ("strings", "SET", "no"),
+        ("documents", "JSON.SET", "no"),
+        ("with zstd", "JSON.SET", "zstd"),
+    ] {
         let server = Server::start_with(program, &["--value-compression", method])?;
         let client = &mut server.connect()?;
         let before = field(client, "used_memory")?;
