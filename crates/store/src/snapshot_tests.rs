@@ -19,7 +19,7 @@ type Picture = BTreeMap<(u8, Vec<u8>), String>;
 
 fn describe(record: Readable<'_>) -> String {
     let text = match record.payload() {
-        Payload::Text(text) => format!("{}", text.escape_ascii()),
+        Payload::Text(text) | Payload::Json(text) => format!("{}", text.escape_ascii()),
         Payload::Int(value) => value.to_string(),
         Payload::Boxed(value) => match value {
             ValueRef::Text(text) => format!("{}", text.escape_ascii()),

@@ -110,11 +110,14 @@ pub(super) fn mget(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Com
     Ok(Outcome::Done)
 }
 
+/// Makes the error for a legacy path and the type that it has found.
+type Mismatch = fn(&[u8], Type) -> CommandError;
+
 /// A read of each match. Where a legacy path or the key leads nowhere, the reply is null unless a function gives an error.
 struct Inspection<'p> {
     path: &'p [u8],
     /// The type that it reads, and the error of a legacy path for another type.
-    wants: Option<(Type, fn(&[u8], Type) -> CommandError)>,
+    wants: Option<(Type, Mismatch)>,
     without_key: fn(&[u8]) -> Option<CommandError>,
     without_match: fn(&[u8]) -> Option<CommandError>,
 }
