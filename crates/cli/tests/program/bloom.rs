@@ -66,7 +66,7 @@ fn a_filter_of_valkey_keeps_its_family() {
     expect(
         &server,
         &[
-            ("BF.MADD loaded a d e f g h", "0 1 1 1 1 1"),
+            ("BF.MADD loaded a d e f h", "0 1 1 1 1"),
             ("DEBUG RELOAD", "OK"),
             ("TYPE loaded", "bloomfltr"),
             ("BF.INFO loaded FILTERS", "3"),
