@@ -37,6 +37,14 @@ pub const DJANGO: Environment =
 /// What examples/cities imports.
 pub const CITIES: Environment =
     Environment { folder: "cities", requirements: "examples/cities/requirements.txt" };
+/// What examples/semantic-cache imports.
+pub const SEMANTIC_CACHE: Environment = Environment {
+    folder: "semantic-cache",
+    requirements: "examples/semantic-cache/requirements.txt",
+};
+/// ONNX Runtime and faiss, for the measurements of vector search.
+pub const VECTORS: Environment =
+    Environment { folder: "vectors", requirements: "tests/search/requirements.txt" };
 /// A YAML parser and redis-py.
 pub const MANIFESTS: Environment =
     Environment { folder: "clients/manifests", requirements: "tests/containers/requirements.txt" };

@@ -97,6 +97,7 @@ impl<T: Copy + Default> Rows<T> {
     }
 
     #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "a page number is below a row number")]
     fn locate(&self, number: u32) -> (usize, usize) {
         debug_assert!(number < self.len);
         let page = (u128::from(self.reciprocal).wrapping_mul(number.into()) >> 64) as usize;

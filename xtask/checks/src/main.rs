@@ -73,6 +73,8 @@ fn main() -> Result<()> {
         "stall" => stall::run(args),
         "steady-rate" => compare::steady::run(args),
         "user-limits" => measure::user_limits::run(args),
+        "vectors" => measure::vectors::run(args),
+        "semantic-cache" => measure::vectors::run_example(args),
         _ => bail!("unknown task {task}: `cargo xtask` lists the tasks"),
     }
 }

@@ -13,3 +13,4 @@ pub mod resync;
 pub mod saving;
 pub mod stall;
 pub mod user_limits;
+pub mod vectors;
