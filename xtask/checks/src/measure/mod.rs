@@ -16,3 +16,4 @@ pub mod saving;
 pub mod stall;
 pub mod storage;
 pub mod user_limits;
+pub mod vectors;
