@@ -13,7 +13,6 @@ use larder_cluster::{NodeId, SlotSet};
 use larder_protocol::Reply;
 
 use crate::frame::{elements, error, is_error, string, unexpected};
-use crate::join::{Join, Joined, Plan};
 use crate::part::{Needs, Part, Target};
 use crate::topology::Topology;
 
@@ -98,15 +97,14 @@ impl<'a> Answer<'a> {
     }
 }
 
-/// Makes the client's reply from the results of all parts.
-pub type Combiner = Box<dyn FnOnce(Vec<Vec<u8>>) -> Vec<u8> + Send + Sync>;
-
-/// What follows once every slot is covered.
-pub enum Ending {
-    /// The client's reply.
-    Reply(Combiner),
-    /// A further request, whose reply the client gets.
-    Then(Box<Plan>),
+/// What follows a round.
+pub(crate) enum Next {
+    /// A further round.
+    Send(Vec<Part>),
+    /// Every slot is covered by one of these results.
+    Covered(Vec<Vec<u8>>),
+    /// The client gets this error.
+    Failed(Vec<u8>),
 }
 
 /// The state of such a request between two rounds.
@@ -116,7 +114,6 @@ pub struct Gather {
     /// What the parts of the running round have asked, in their order.
     questions: Vec<Question>,
     results: Vec<Vec<u8>>,
-    ending: Ending,
 }
 
 enum Question {
@@ -148,41 +145,37 @@ impl fmt::Debug for Gather {
 }
 
 impl Gather {
-    /// The first round, whose parts are `command` with these words.
-    #[must_use]
-    pub fn begin(
+    /// The state and the parts of the first round, which are `command` with these words.
+    pub(crate) fn begin(
         command: &'static [u8],
         words: Vec<Vec<u8>>,
-        ending: Ending,
         topology: &Topology,
-    ) -> Plan {
-        let gather = Gather { command, words, questions: Vec::new(), results: Vec::new(), ending };
+    ) -> (Gather, Vec<Part>) {
+        let mut gather = Gather { command, words, questions: Vec::new(), results: Vec::new() };
         let remainder = Remainder { missing: SlotSet::all(), ..Remainder::default() };
-        Box::new(gather).next_round(remainder, topology)
+        let parts = gather.next_round(remainder, topology);
+        (gather, parts)
     }
 
     /// Takes the replies of a round.
-    pub(crate) fn after(mut self: Box<Gather>, replies: &[&[u8]], topology: &Topology) -> Joined {
+    pub(crate) fn after(&mut self, replies: &[&[u8]], topology: &Topology) -> Next {
         if let Some(failure) = replies.iter().find(|reply| is_error(reply)) {
-            return Joined::Reply(failure.to_vec());
+            return Next::Failed(failure.to_vec());
         }
         let held = self.results.iter().map(Vec::len).chain(replies.iter().map(|it| it.len()));
         if held.sum::<usize>() > RESULT_BYTES_MAX {
-            return Joined::Reply(error(&format!(
+            return Next::Failed(error(&format!(
                 "ERR The results of all shards exceed {} MiB. Ask for fewer results or fewer fields",
                 RESULT_BYTES_MAX / MIB
             )));
         }
         let Some(remainder) = self.take_answers(replies) else {
-            return Joined::Reply(unexpected());
+            return Next::Failed(unexpected());
         };
         if !remainder.missing.is_empty() || !remainder.questions.is_empty() {
-            return Joined::Then(self.next_round(remainder, topology));
+            return Next::Send(self.next_round(remainder, topology));
         }
-        match self.ending {
-            Ending::Reply(combine) => Joined::Reply(combine(self.results)),
-            Ending::Then(plan) => Joined::Then(*plan),
-        }
+        Next::Covered(std::mem::take(&mut self.results))
     }
 
     /// `None` if an answer does not fit its question.
@@ -218,7 +211,7 @@ impl Gather {
         Some(rest)
     }
 
-    fn next_round(mut self: Box<Gather>, remainder: Remainder, topology: &Topology) -> Plan {
+    fn next_round(&mut self, remainder: Remainder, topology: &Topology) -> Vec<Part> {
         let Remainder { mut questions, missing, is_repeated } = remainder;
         let shares = topology.slots_by_owner.values().map(|owned| owned.intersection(&missing));
         questions.extend(shares.filter(|slots| !slots.is_empty()).map(Question::Owned));
@@ -237,7 +230,7 @@ impl Gather {
             parts.iter_mut().for_each(|part| part.pause_ms = PAUSE_MS);
         }
         self.questions = questions;
-        Plan::alone(parts, Join::Gather(self))
+        parts
     }
 
     /// The part for the owner of the first of these slots.
@@ -363,19 +356,18 @@ mod tests {
                 stamp: 0,
             };
             (0..10).for_each(|_| model.change());
-            let ending = Ending::Reply(Box::new(|results| results.concat()));
-            let mut plan = Gather::begin(b"PART", Vec::new(), ending, &topology);
+            let (mut gather, mut parts) = Gather::begin(b"PART", Vec::new(), &topology);
             let mut keys = loop {
                 let mut ask = |part| {
                     model.change();
                     model.answer(part)
                 };
-                let replies: Vec<Vec<u8>> = plan.parts.iter().map(&mut ask).collect();
+                let replies: Vec<Vec<u8>> = parts.iter().map(&mut ask).collect();
                 let replies: Vec<&[u8]> = replies.iter().map(Vec::as_slice).collect();
-                match plan.join.of(&replies, None, &topology) {
-                    Joined::Then(next) => plan = next,
-                    Joined::Reply(keys) => break keys,
-                    Joined::Nothing => panic!("the client gets a reply"),
+                match gather.after(&replies, &topology) {
+                    Next::Send(next) => parts = next,
+                    Next::Covered(results) => break results.concat(),
+                    Next::Failed(error) => panic!("{}", error.escape_ascii()),
                 }
             };
             keys.sort_unstable();

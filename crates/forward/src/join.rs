@@ -1,6 +1,7 @@
 //! Makes one reply of the replies to a request's parts.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use larder_base::Slot;
 use larder_cluster::NodeId;
@@ -9,7 +10,7 @@ use smallvec::SmallVec;
 
 use crate::combine::{self, Combine};
 use crate::frame::{array, elements, error, integer, is_error, unexpected};
-use crate::gather::Gather;
+use crate::gather::{self, Gather};
 use crate::part::{Kind, Needs, Part};
 use crate::pops::{self, Pop};
 use crate::refusal::Refusal;
@@ -28,7 +29,39 @@ pub struct Plan {
     pub is_alone: bool,
 }
 
+/// Makes the client's reply from the results of all parts.
+pub type Combiner = Box<dyn FnOnce(Vec<Vec<u8>>) -> Vec<u8> + Send + Sync>;
+
+/// What follows once a [`Gather`] has covered every slot.
+pub enum Ending {
+    /// The client's reply.
+    Reply(Combiner),
+    /// A further request, whose reply the client gets.
+    Then(Box<Plan>),
+}
+
+impl fmt::Debug for Ending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Ending::Reply(_) => f.write_str("Reply"),
+            Ending::Then(plan) => plan.fmt(f),
+        }
+    }
+}
+
 impl Plan {
+    /// A request that must cover every slot exactly once. Its parts are `command` with these words.
+    #[must_use]
+    pub fn gather(
+        command: &'static [u8],
+        words: Vec<Vec<u8>>,
+        ending: Ending,
+        topology: &Topology,
+    ) -> Plan {
+        let (gather, parts) = Gather::begin(command, words, topology);
+        Plan::alone(parts, Join::Gather(Box::new((gather, ending))))
+    }
+
     /// A plan that runs alone.
     pub fn alone(parts: impl IntoIterator<Item = Part>, join: Join) -> Plan {
         Plan { parts: parts.into_iter().collect(), join, is_alone: true }
@@ -69,7 +102,7 @@ pub enum Join {
     /// One step of a BLPOP or BRPOP across slots.
     Pop(Box<Pop>),
     /// One round of a request that must cover every slot.
-    Gather(Box<Gather>),
+    Gather(Box<(Gather, Ending)>),
     /// The keyspace sections of the other primaries.
     Info {
         /// The entry node's reply of INFO, into which they are summed.
@@ -107,7 +140,16 @@ impl Join {
         let first = replies.first().copied().unwrap_or_default();
         Joined::Reply(match self {
             Join::Nothing => return Joined::Nothing,
-            Join::Gather(gather) => return gather.after(replies, topology),
+            Join::Gather(mut state) => match state.0.after(replies, topology) {
+                gather::Next::Failed(reply) => reply,
+                gather::Next::Send(parts) => {
+                    return Joined::Then(Plan::alone(parts, Join::Gather(state)));
+                }
+                gather::Next::Covered(results) => match state.1 {
+                    Ending::Reply(combine) => combine(results),
+                    Ending::Then(plan) => return Joined::Then(*plan),
+                },
+            },
             Join::Pop(mut pop) => match pop.after(replies) {
                 pops::Next::Reply(reply) => reply,
                 pops::Next::Send(parts) => return Joined::Then(Plan::alone(parts, Join::Pop(pop))),

@@ -25,12 +25,12 @@ pub use cbor::from_cbor;
 pub use edit::{Change, Edits};
 pub use error::Error;
 pub use format::Format;
+pub use node::pieces::Tree;
 pub use node::{Child, Node, Type};
 pub use number::Number;
 pub use parse::{Parsed, parse, parse_prefix, parse_saved};
 pub use path::{Budget, Location, Match, Path};
 pub use scan::{quote, unquote};
-pub use tree::Tree;
 
 /// The deepest nesting that a command may create. Redis cannot load a deeper document.
 pub const DEPTH_MAX: usize = 127;

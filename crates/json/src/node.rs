@@ -1,10 +1,12 @@
 //! Reads a value, whether it is one text or has several pieces.
 
+pub(crate) mod pieces;
+
 use std::borrow::Cow;
 
+use self::pieces::{Container, Piece};
 use crate::Number;
 use crate::scan::{self, Entries};
-use crate::tree::{Container, Piece};
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -227,7 +229,7 @@ impl<'a> Node<'a> {
     }
 }
 
-pub(crate) fn find_member<'a>(members: &'a [u8], name: &[u8]) -> Option<(usize, Node<'a>)> {
+fn find_member<'a>(members: &'a [u8], name: &[u8]) -> Option<(usize, Node<'a>)> {
     let mut entries = Entries { rest: members, is_object: true }.enumerate();
     entries.find(|(_, entry)| entry.name == name).map(|(at, entry)| (at, Node::of(entry.value)))
 }

@@ -1,50 +1,19 @@
-//! Large documents. An array or object is a list of pieces: runs of small entries as text, and large entries as trees of their
-//! own. Copies share all pieces, so an edit copies only the runs that it touches and, once after a copy, the lists above them.
+//! Builds, edits and frees large documents. Copies share all pieces, so an edit copies only the runs that it touches and, once
+//! after a copy, the lists above them.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use larder_heap::Heap;
 
-use crate::Node;
 use crate::edit::{self, Change, Edit, Edits};
-use crate::node::{Form, find_member};
+use crate::node::pieces::{Container, Piece, Shape, Text, Tree};
 use crate::scan::{self, Entries};
 
 /// A longer run is split, and a longer entry gets its own piece. Tests use tiny pieces, so that small documents have many.
 const RUN_BYTES_MAX: usize = if cfg!(test) { 24 } else { 4096 };
 /// What a shared allocation takes besides its contents.
 const SHARED_BYTES: usize = 48;
-
-type Text = Arc<larder_heap::Vec<u8>>;
-
-/// A document that owns its text. A clone is cheap.
-#[derive(Clone, Debug)]
-pub struct Tree(Shape);
-
-#[derive(Clone, Debug)]
-enum Shape {
-    Text(Text),
-    Pieces(Arc<Container>),
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct Container {
-    pub is_object: bool,
-    pub pieces: Vec<Piece>,
-    /// The number of entries.
-    pub len: usize,
-    /// The sum of [`Piece::size`].
-    bytes: usize,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) enum Piece {
-    /// At least one entry.
-    Run { text: Text, len: usize },
-    /// One entry. The name is empty in an array.
-    Large { name: Box<[u8]>, value: Tree },
-}
 
 fn shared(bytes: &[u8]) -> Text {
     let mut text = larder_heap::Vec::with_capacity_in(bytes.len(), Heap);
@@ -69,14 +38,6 @@ impl Tree {
     /// Keeps a canonical text in one piece until it is edited.
     pub fn whole(text: &[u8]) -> Tree {
         Tree(Shape::Text(shared(text)))
-    }
-
-    /// The document, to read.
-    pub fn root(&self) -> Node<'_> {
-        match &self.0 {
-            Shape::Text(text) => Node::of(text),
-            Shape::Pieces(container) => Node(Form::Pieces(container)),
-        }
     }
 
     /// Applies edits that were collected for this document.
@@ -182,43 +143,6 @@ impl Tree {
 }
 
 impl Container {
-    pub fn size(&self) -> usize {
-        1 + self.bytes.max(1)
-    }
-
-    pub fn write(&self, out: &mut Vec<u8>) {
-        out.push(if self.is_object { b'{' } else { b'[' });
-        for (at, piece) in self.pieces.iter().enumerate() {
-            if at > 0 {
-                out.push(b',');
-            }
-            match piece {
-                Piece::Run { text, .. } => out.extend_from_slice(text),
-                Piece::Large { name, value } => {
-                    scan::label(out, name);
-                    value.root().write(out);
-                }
-            }
-        }
-        out.push(if self.is_object { b'}' } else { b']' });
-    }
-
-    pub fn member(&self, wanted: &[u8]) -> Option<(usize, Node<'_>)> {
-        // Searching for the name is many times faster than scanning the members, and rules most runs out.
-        let finder = memchr::memmem::Finder::new(wanted);
-        let mut first = 0;
-        self.pieces.iter().find_map(|piece| {
-            first += piece.len();
-            let (at, value) = match piece {
-                Piece::Run { text, .. } => {
-                    finder.find(text).and_then(|_| find_member(text, wanted))?
-                }
-                Piece::Large { name, value } => (**name == *wanted).then(|| (0, value.root()))?,
-            };
-            Some((first - piece.len() + at, value))
-        })
-    }
-
     /// Replaces some pieces with entries.
     fn replace(&mut self, old: Range<usize>, entries: &[u8]) {
         let pieces = pieces_of(Entries { rest: entries, is_object: self.is_object });
@@ -310,26 +234,6 @@ impl Container {
             _ => {}
         }
         self.replace(old, &out);
-    }
-}
-
-impl Piece {
-    /// The number of entries.
-    pub fn len(&self) -> usize {
-        match self {
-            Piece::Run { len, .. } => *len,
-            Piece::Large { .. } => 1,
-        }
-    }
-
-    /// The length of its text, and of the comma or bracket behind that.
-    fn size(&self) -> usize {
-        1 + match self {
-            Piece::Run { text, .. } => text.len(),
-            Piece::Large { name, value } => {
-                name.len() + usize::from(!name.is_empty()) + value.root().size()
-            }
-        }
     }
 }
 

@@ -10,9 +10,9 @@ use self::expression::Expression;
 use self::groups::Grouping;
 pub(crate) use self::groups::Groups;
 use crate::error::{Error, shown};
+use crate::fields::{Fields, get, size_of_fields, too_large};
 use crate::limits::{FIELDS_MAX, RESULT_BYTES_MAX, RESULTS_MAX, STEPS_MAX};
-use crate::partial::{Fields, get, size_of_fields, too_large};
-use crate::request::{Named, limit, named_fields, too_many_fields};
+use crate::options::{Named, limit, named_fields, too_many_fields};
 use crate::words::{Words, bad};
 
 /// Rows that SORTBY keeps if neither MAX nor LIMIT says how many.

@@ -2,11 +2,9 @@
 
 use crate::aggregate::Groups;
 use crate::error::Error;
+use crate::fields::{Fields, size_of_fields};
 use crate::value::Value;
 use crate::wire::{Reader, Writer};
-
-/// The names and values of a row.
-pub(crate) type Fields = Vec<(Vec<u8>, Value)>;
 
 /// One node's part of an answer.
 #[derive(Debug, Default)]
@@ -33,21 +31,6 @@ impl Row {
     pub fn size(&self) -> usize {
         size_of::<Row>() + 2 * (self.key.len() + self.sort.size()) + size_of_fields(&self.fields)
     }
-}
-
-pub(crate) fn size_of_fields(fields: &Fields) -> usize {
-    fields.iter().map(|(name, value)| size_of::<Vec<u8>>() + name.len() + value.size()).sum()
-}
-
-/// The value of a row's field, which is null if the row lacks it.
-pub(crate) fn get<'f>(fields: &'f Fields, name: &[u8]) -> &'f Value {
-    fields.iter().find(|(it, _)| it == name).map_or(&Value::Null, |(_, value)| value)
-}
-
-pub(crate) fn too_large(bytes_max: usize) -> Error {
-    Error::new(format!(
-        "ERR The result takes more than {bytes_max} bytes. Narrow the query, or ask for fewer results or fields"
-    ))
 }
 
 impl Partial {

@@ -4,7 +4,8 @@ use larder_protocol::Reply;
 
 use crate::aggregate::{Groups, Pipeline};
 use crate::error::Error;
-use crate::partial::{Fields, Partial, Row};
+use crate::fields::Fields;
+use crate::partial::{Partial, Row};
 use crate::request::{Output, Page, Request};
 use crate::value::Value;
 

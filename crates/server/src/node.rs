@@ -61,7 +61,6 @@ use crate::system::oom_score::OomScore;
 use crate::telemetry::KeyStats;
 use crate::telemetry::latency::Latency;
 use crate::telemetry::monitor::Monitors;
-use crate::telemetry::slot_stats::SlotStats;
 use crate::telemetry::stats::Stats;
 
 /// The shared base of a server. The runtimes see this much of it.
@@ -74,11 +73,9 @@ pub struct Node {
     pub defragmentation: Defragmentation,
     /// Counts of what was evicted.
     pub evictions: Evictions,
-    /// What the commands of each hash slot take.
-    pub slot_stats: SlotStats,
     /// The state of the memcached ports.
     pub memcached: memcached::Memcached,
-    /// Hot keys and big keys.
+    /// Hot keys, big keys, and the load of each slot.
     pub key_stats: KeyStats,
     /// Libraries of functions.
     pub functions: FunctionRegistry,
@@ -156,7 +153,6 @@ impl Node {
             background,
             defragmentation: Defragmentation::default(),
             evictions: Evictions::default(),
-            slot_stats: SlotStats::default(),
             memcached: memcached::Memcached::default(),
             key_stats: KeyStats::default(),
             functions: FunctionRegistry::default(),

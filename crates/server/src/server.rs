@@ -218,8 +218,8 @@ impl Server {
         self.events.store(events.0, Ordering::Release);
         self.latency.configure(config.latency_monitor_threshold, config.latency_tracking);
         self.tracking.configure(config.tracking_table_max_keys);
-        self.slot_stats.switch(self.cluster.is_on() && config.cluster_slot_stats_enabled);
-        self.key_stats.hot.configure(config.http_port != 0, self.slot_stats.is_on());
+        self.key_stats.slots.switch(self.cluster.is_on() && config.cluster_slot_stats_enabled);
+        self.key_stats.hot.configure(config.http_port != 0, self.key_stats.slots.is_on());
         self.users.set_limits(&config.user_limits);
         self.output_max.store(output_max(&config), Ordering::Relaxed);
         let limits = [

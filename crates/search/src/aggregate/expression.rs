@@ -5,8 +5,8 @@ use std::cmp::Ordering;
 use larder_base::number::parse_f64;
 
 use crate::error::{Error, shown};
+use crate::fields::{Fields, get};
 use crate::limits::{DEPTH_MAX, QUERY_BYTES_MAX, QUERY_NODES_MAX};
-use crate::partial::{Fields, get};
 use crate::query::{Scanner, unescape};
 use crate::text::{is_word_byte, to_lower};
 use crate::value::Value;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::property;
 use crate::error::{Error, shown};
+use crate::fields::{Fields, get};
 use crate::limits::STEPS_MAX;
-use crate::partial::{Fields, get};
 use crate::value::Value;
 use crate::wire::{Reader, Writer};
 use crate::words::{Words, bad, upper};

@@ -3,8 +3,9 @@
 use super::{Job, Mode, Rank, Round, Scope, Stage};
 use crate::document::{Document, Extracted, extract, load};
 use crate::error::Error;
+use crate::fields::too_large;
 use crate::index::Index;
-use crate::partial::{Row, too_large};
+use crate::partial::Row;
 use crate::query::Target;
 use crate::request::{Output, SortBy, Source};
 use crate::value::Value;

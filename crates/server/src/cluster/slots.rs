@@ -155,11 +155,11 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
         }
     }
     server.keyspace.hide(&hidden);
-    if server.slot_stats.is_on() {
+    if server.key_stats.slots.is_on() {
         let before = server.cluster().table();
         let all = (0..).map_while(Slot::new);
         all.filter(|slot| before.is_own(*slot) != table.is_own(*slot))
-            .for_each(|slot| server.slot_stats.forget(slot));
+            .for_each(|slot| server.key_stats.slots.forget(slot));
     }
     server.cluster().install(table);
     for state in states.iter_mut() {

@@ -90,7 +90,7 @@ impl CommandRecorder<'_> {
         let (hot, events) = (&self.server.key_stats.hot, &self.server.key_stats.events);
         let only_lookup = if events.is_on() { lookups::only_lookup(self.stats) } else { None };
         let (is_sampled, by_slot) =
-            (hot.samples(self.stats.commands), self.server.slot_stats.is_on());
+            (hot.samples(self.stats.commands), self.server.key_stats.slots.is_on());
         if !(is_sampled || by_slot) || ran.entry.command.group == Group::Scripting {
             return;
         }
@@ -134,7 +134,7 @@ impl CommandRecorder<'_> {
         let received = head(args.len()) + words.sum::<usize>();
         let writes = command.flags.has(Flags::WRITE) && !ran.failed;
         let copied = if writes { received * server.replication.replicas.len() } else { 0 };
-        server.slot_stats.count(slot, ran.nanos, received, ran.reply.len() + copied);
+        server.key_stats.slots.count(slot, ran.nanos, received, ran.reply.len() + copied);
     }
 
     /// Logs a command that took long, or wanted or answered much.

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use larder_base::time::Millis;
 use larder_commands::rules::{Replay, SearchForm};
 use larder_commands::{Args, CommandError};
-use larder_forward::gather::{Combiner, Ending, Gather};
-use larder_forward::join::Plan;
+use larder_forward::join::{Combiner, Ending, Plan};
 use larder_forward::plan::Planner;
 use larder_forward::request::Request;
 use larder_protocol::{Reply, Version};
@@ -74,7 +73,7 @@ pub fn plan(
     let version = indexes::version(turn.server, &index.name).to_string();
     let head = [task.word(), &index.name, version.as_bytes()];
     let words = head.iter().chain(args.from(1)).map(|word| word.to_vec()).collect();
-    Ok(Gather::begin(command, words, ending, planner.topology))
+    Ok(Plan::gather(command, words, ending, planner.topology))
 }
 
 fn merge_results(query: larder_search::Request, version: Version) -> Ending {

@@ -101,7 +101,7 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
     server.connected.rejected.store(0, Ordering::Relaxed);
     server.connected.reserve.closed.store(0, Ordering::Relaxed);
     server.replication.reset_counts();
-    server.slot_stats.reset();
+    server.key_stats.slots.reset();
     server.cluster.tell(larder_cluster::membership::Event::ResetStats);
     server.evictions.reset();
     server.budget.reset();

@@ -13,7 +13,7 @@ pub mod slot_stats;
 pub mod snapshot_memory;
 pub mod stats;
 
-/// The statistics of keys that KEYSTATS reports.
+/// The statistics of keys that KEYSTATS and CLUSTER SLOT-STATS report.
 #[derive(Default)]
 pub struct KeyStats {
     /// The keys and slots with the most requests.
@@ -22,6 +22,8 @@ pub struct KeyStats {
     pub big: big_keys::BigKeys,
     /// Hits, misses and evictions with the names of their keys.
     pub events: key_events::KeyEvents,
+    /// What the commands of each hash slot take.
+    pub slots: slot_stats::SlotStats,
 }
 
 impl KeyStats {

@@ -6,8 +6,8 @@ use larder_json::{Edits, Node};
 use super::writing::deadline_of_new;
 use super::{Deadline, INLINE_TEXT_MAX, Impact, Spot, View, WrongType};
 use crate::record::{Readable, Record};
+use crate::value::Typed;
 use crate::value::module::json::{Document, NAME};
-use crate::value::{Typed, Value};
 
 impl View<'_> {
     /// The document at a key, as a read.
@@ -78,13 +78,5 @@ fn json_record(key: &[u8], text: &[u8], when: Option<Millis>) -> Record {
         Record::json(key, text, when)
     } else {
         Record::boxed(key, Document::new(text).wrap(), when)
-    }
-}
-
-/// The record for a value that is no short string. A small document moves into it.
-pub(super) fn record_of(key: &[u8], value: Value, when: Option<Millis>) -> Record {
-    match Document::of(value.as_ref()).map(Document::root) {
-        Some(root) if root.size() <= INLINE_TEXT_MAX => Record::json(key, &root.text(), when),
-        _ => Record::boxed(key, value, when),
     }
 }

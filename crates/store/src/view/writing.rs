@@ -7,7 +7,6 @@ use std::sync::Arc;
 use larder_base::number;
 use larder_base::time::Millis;
 
-use super::json::record_of;
 use super::{
     Deadline, Edit, EventClass, Gone, INLINE_TEXT_MAX, Impact, Spot, View, WrongType, locked, wake,
 };
@@ -16,6 +15,7 @@ use crate::expiry;
 use crate::keyspace::subscribers::KeyChange;
 use crate::note::Note;
 use crate::record::{Record, RecordRef};
+use crate::value::module::json::Document;
 use crate::value::{Kind, Text, Typed, Value, ValueMut};
 
 impl View<'_> {
@@ -448,6 +448,14 @@ impl View<'_> {
             }
             _ => false,
         }
+    }
+}
+
+/// The record for a value that is no short string. A small document moves into it.
+fn record_of(key: &[u8], value: Value, when: Option<Millis>) -> Record {
+    match Document::of(value.as_ref()).map(Document::root) {
+        Some(root) if root.size() <= INLINE_TEXT_MAX => Record::json(key, &root.text(), when),
+        _ => Record::boxed(key, value, when),
     }
 }
 
