@@ -22,7 +22,7 @@ use larder_store::{EventClass, Note, Text};
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
-use crate::rules::Rules;
+use crate::rules::{Rules, Special};
 use crate::sharing::{ITEMS, Invalidates, Rule, Shared};
 use crate::table::{Command, Flags, Group, KeySpec};
 
@@ -73,7 +73,7 @@ pub const COMMANDS: &[(Command, &str)] = &[
             name: LIST,
             arity: 4,
             flags: READS.or(Flags::WHOLE_KEYSPACE).or(Flags::LOCKS_INCREMENTALLY),
-            ..Command::data(Group::Generic, listing::list, Rules::LOCAL)
+            ..Command::data(Group::Generic, listing::list, Rules::LOCAL.and(Special::FindsKeys))
         },
         "scan",
     ),

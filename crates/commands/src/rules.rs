@@ -508,6 +508,9 @@ pub enum Special {
     FromReplica,
     /// Without a cluster, even its HELP is refused.
     NeedsCluster,
+    /// Reads values of keys that it does not declare, and fails before any change if one is not available. It can
+    /// therefore run again once the storage tier has fetched them.
+    FindsKeys,
     /// The subcommand that lists the others.
     Help,
 }

@@ -10,7 +10,7 @@ use larder_store::{Deadline, End, EventClass, Hash, Kind, List, Set, SortedSet, 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
-use crate::rules::{Rules, Touches};
+use crate::rules::{Rules, Special, Touches};
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
 
 const CATEGORIES: &[&str] = &["@set", "@sortedset", "@list", "@dangerous"];
@@ -40,7 +40,11 @@ pub const COMMANDS: &[Command] = &[
         summary: "Answers or stores the elements of a list, set or sorted set in order.",
         usage: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] \
                 [ALPHA] [STORE destination]",
-        ..Command::data(Group::Generic, sort, Rules::SEQUENCE.touches(Touches::KeysByPatterns))
+        ..Command::data(
+            Group::Generic,
+            sort,
+            Rules::SEQUENCE.touches(Touches::KeysByPatterns).and(Special::FindsKeys),
+        )
     },
     Command {
         name: "sort_ro",
@@ -53,7 +57,11 @@ pub const COMMANDS: &[Command] = &[
         summary: "Answers the elements of a list, set or sorted set in order.",
         usage: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] \
                 [ALPHA]",
-        ..Command::data(Group::Generic, sort_ro, Rules::READ.touches(Touches::KeysByPatterns))
+        ..Command::data(
+            Group::Generic,
+            sort_ro,
+            Rules::READ.touches(Touches::KeysByPatterns).and(Special::FindsKeys),
+        )
     },
 ];
 
@@ -289,6 +297,8 @@ fn sort_by(
         for element in chosen {
             weighed.push((weigh(ctx, &options, &element)?, element));
         }
+        // Without all weights, the patterns of GET would be looked up for the wrong elements.
+        ctx.keys.take_unreadable().map_or(Ok(()), Err)?;
         if options.descending {
             weighed.sort_by(|a, b| compare(b, a));
         } else {

@@ -150,6 +150,11 @@ impl Blocked {
         keys.map(|(db, _, key)| Ready { db: *db, key: key.to_vec() }).collect()
     }
 
+    /// All who wait for keys of a database, once for each of those keys.
+    pub fn waiters_in(&self, db: DbIndex) -> Vec<Arc<Waiter>> {
+        self.queues.lock().values().flatten().filter(|waiter| waiter.db == db).cloned().collect()
+    }
+
     /// The client that has waited longest for a key.
     fn first(&self, db: DbIndex, key: &[u8]) -> Option<Arc<Waiter>> {
         self.queues.lock().get(&by_slot::name(db, key))?.front().cloned()

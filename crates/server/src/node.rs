@@ -221,7 +221,7 @@ impl Node {
         stats: &mut Stats,
         rng: &mut Rng,
     ) {
-        // A waiter holds the values of its keys, but SWAPDB may have brought others.
+        // The keys of a waiter are pinned or fetched, unless it began to wait just before a SWAPDB.
         let _excused = tier::allow_waiting();
         self.engine.serve_ready(ready, now().max(since), stats, rng);
     }

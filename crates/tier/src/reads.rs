@@ -193,6 +193,7 @@ pub struct Claim {
     reads: Arc<Reads>,
     pins: HashSet<u64, FxBuildHasher>,
     own: ById<Arc<Read>>,
+    own_bytes: usize,
     ahead: ById<Arc<Read>>,
     /// Present from the moment at which the request finds that it must wait, until all its reads are started.
     pub waiter: Option<Waiter>,
@@ -202,7 +203,7 @@ impl Claim {
     /// One that holds nothing.
     pub fn new(reads: &Arc<Reads>) -> Claim {
         let (pins, own, ahead) = Default::default();
-        Claim { reads: Arc::clone(reads), pins, own, ahead, waiter: None }
+        Claim { reads: Arc::clone(reads), pins, own, own_bytes: 0, ahead, waiter: None }
     }
 
     /// Pins a key. Returns whether this claim joins others that have pinned it before.
@@ -217,8 +218,11 @@ impl Claim {
 
     /// The read of an entry for the present request. It stays the same even if it fails.
     pub fn read(&mut self, location: Location, key: &[u8], now: u64) -> Arc<Read> {
-        let (Claim { reads, own, ahead, .. }, id) = (self, location.id());
-        let start = || ahead.remove(&id).unwrap_or_else(|| reads.start(location, key, now));
+        let (Claim { reads, own, own_bytes, ahead, .. }, id) = (self, location.id());
+        let start = || {
+            *own_bytes += location.address.len as usize;
+            ahead.remove(&id).unwrap_or_else(|| reads.start(location, key, now))
+        };
         Arc::clone(own.entry(id).or_insert_with(start))
     }
 
@@ -237,6 +241,11 @@ impl Claim {
         !self.pins.is_empty()
     }
 
+    /// The bytes of the entries that the present request reads.
+    pub fn bytes(&self) -> usize {
+        self.own_bytes
+    }
+
     /// The number of reads for later requests.
     pub fn ahead(&self) -> usize {
         self.ahead.len()
@@ -252,6 +261,7 @@ impl Claim {
         self.pins.drain().for_each(|hash| self.reads.pins.remove(hash));
         self.pins.shrink_to(KEPT_BY_CLAIM);
         self.own.clear();
+        self.own_bytes = 0;
         self.own.shrink_to(KEPT_BY_CLAIM);
         self.waiter = None;
     }

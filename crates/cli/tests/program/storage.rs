@@ -85,6 +85,7 @@ fn commands_answer_the_same_for_cold_values() {
     let [mut cold, mut plain] = [0, 1].map(|at| servers[at].connect());
     let long = format!("SET long {}", value(1, 1, 900));
     let document = format!("JSON.SET doc $ [{}1]", "1234,".repeat(200));
+    let large = format!("JSON.SET large $ [{}1]", "1234,".repeat(12_900));
     let script = "EVAL \"return redis.call('APPEND', KEYS[1], redis.call('GET', ARGV[1]))\" 1 s n";
     let lines = "SET s text;SET n 41;RPUSH l a b c;SADD set x y;SADD ints 3 1;HSET h f v;ZADD z 1 a;\
         SETRANGE big 70000 end;GETRANGE big 69999 -1;GET long;OBJECT ENCODING long;APPEND long x;\
@@ -95,14 +96,17 @@ fn commands_answer_the_same_for_cold_values() {
         SET s newer KEEPTTL;SET w_a 2;SET w_b 1;SORT l BY w_* GET w_*;MULTI;GET s;SELECT 1;\
         HGET h3 g;SELECT 0;EXEC;MULTI;INCR n;LPOP l;EXEC;BLPOP l 1;SWAPDB 0 1;HLEN h3;SWAPDB 0 1;\
         JSON.SET j $ 0;JSON.SET j $ [1];TYPE j;JSON.ARRAPPEND j $ 2;JSON.GET j;GET j;RENAME j j2;JSON.GET j2;\
+        TYPE large;JSON.ARRAPPEND large $ 2;JSON.GET large $[-2:];JSON.ARRLEN large;COPY large large2;\
+        BF.RESERVE f 0.01 2;BF.MADD f a b c d e;TYPE f;BF.ADD f a;BF.MEXISTS f a e z;BF.CARD f;GET f;\
+        BF.INSERT v SEED 0123456789abcdef0123456789abcdef CAPACITY 2 ITEMS a b c;TYPE v;BF.ADD v d;\
         PFADD p a b;PFCOUNT p;SCAN 0 COUNT 9999 TYPE zset;GETDEL w_a;DEL z;DEBUG DIGEST";
     let mut is_queued = false;
-    for line in [&long, &document].map(String::as_str).into_iter().chain(lines.split(';')).chain([
-        script,
-        "GET s",
-        "JSON.ARRAPPEND doc $ 7",
-        "JSON.GET doc",
-    ]) {
+    for line in [&long, &document, &large]
+        .map(String::as_str)
+        .into_iter()
+        .chain(lines.split(';'))
+        .chain([script, "GET s", "JSON.ARRAPPEND doc $ 7", "JSON.GET doc"])
+    {
         if !is_queued {
             servers[0].ask("DEBUG STORAGE SPILL");
         }
@@ -159,6 +163,68 @@ fn a_blocked_client_and_a_memcached_client_get_cold_values() {
 }
 
 #[test]
+fn keys_that_a_command_does_not_name_are_fetched_without_holding_the_worker() {
+    let folder = Folder::new("tier-unnamed");
+    let server = tiered(&folder, &[]);
+    let (mut memcached, mut client, mut blocked) =
+        (Memcached::of(&server), server.connect(), server.connect());
+    let lines =
+        "RPUSH l a b c;MSET w_a 3 w_b 2 w_c 1 n_a x n_b y;SELECT 1;RPUSH source s;RPUSH target t";
+    pipeline(&server, lines.split(';').map(str::to_owned));
+    let listing = memcached.ask("lru_crawler metadump all");
+    client.ask("DEBUG STORAGE SPILL");
+    assert_eq!(memcached.ask("lru_crawler metadump all"), listing);
+    client.ask("CONFIG RESETSTAT");
+    assert_eq!(client.ask("SORT l BY w_* LIMIT 0 2 GET n_*"), ["nil", "y"]);
+    let counts = ["storage_reads", "keyspace_hits", "keyspace_misses"];
+    assert_eq!(counts.map(|name| number(&server, name)), [5, 5, 1]);
+
+    send(&mut blocked, "BLMOVE source target LEFT RIGHT 0");
+    until("the client blocks", || number(&server, "blocked_clients") == 1);
+    client.ask("DEBUG STORAGE SPILL");
+    ["MULTI", "SWAPDB 0 1", "SELECT 1", "GET n_a"].iter().for_each(|line| drop(client.ask(line)));
+    assert_eq!(client.ask("EXEC"), ["OK", "OK", "x"]);
+    assert_eq!(receive(&mut blocked), "s");
+    assert_eq!(number(&server, "storage_blocking_reads"), 0);
+}
+
+#[test]
+fn a_filter_moves_to_disk_unless_it_is_probed_all_the_time() {
+    let folder = Folder::new("tier-filters");
+    let server = tiered(&folder, &[]);
+    let mut client = server.connect();
+    for name in ["idle", "busy"] {
+        client.ask(&format!("BF.INSERT {name} CAPACITY 100000 ITEMS a"));
+    }
+    client.ask("CONFIG SET maxmemory 1");
+    until("the idle filter is on disk, and the busy one is not", || {
+        assert_eq!(client.ask("BF.EXISTS busy a"), ["1"]);
+        let [idle, busy] =
+            ["idle", "busy"].map(|it| client.ask(&format!("DEBUG STORAGE WHERE {it}")));
+        idle[0].starts_with("disk") && busy == ["memory"]
+    });
+    assert_eq!(client.ask("BF.MEXISTS idle a b"), ["1", "0"]);
+}
+
+#[test]
+fn migrate_moves_cold_values_and_keeps_those_that_it_cannot_read() {
+    let folders = [Folder::new("tier-source"), Folder::new("tier-target")];
+    let [source, target] = [0, 1].map(|at| tiered(&folders[at], &[]));
+    fill(&source, 0..20, 0, 500);
+    fill(&target, 10..20, 1, 500);
+    [&source, &target].iter().for_each(|server| drop(server.ask("DEBUG STORAGE SPILL")));
+    let keys: String = (0..20).map(|key| format!(" k{key}")).collect();
+    let line = format!("MIGRATE 127.0.0.1 {} \"\" 0 60000 REPLACE KEYS{keys}", target.port);
+    source.ask("DEBUG STORAGE FAULT read-error");
+    assert!(source.ask(&line)[0].starts_with("IOERR The value cannot be read"));
+    source.ask("DEBUG STORAGE FAULT none");
+    assert_eq!(source.ask(&line), ["OK"]);
+    verify(&target, 0..20, 0, 500);
+    let counts = ["storage_cold_keys", "storage_live_bytes", "storage_blocking_reads"];
+    assert_eq!(counts.map(|name| number(&source, name)), [0; 3]);
+}
+
+#[test]
 fn data_larger_than_memory_is_written_saved_synced_and_loaded_within_the_limit() {
     const KEYS: usize = 3000;
     const LEN: usize = 16_000;
@@ -182,6 +248,8 @@ fn data_larger_than_memory_is_written_saved_synced_and_loaded_within_the_limit()
     primary.start_again().unwrap();
     verify(&primary, 0..KEYS, 0, LEN);
     assert!(is_within_limit(&primary));
+    let keys: String = (0..KEYS).map(|key| format!(" k{key}")).collect();
+    assert!(primary.ask(&format!("MGET{keys}"))[0].starts_with("OOM The values that this request"));
 }
 
 #[test]

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use larder_commands::CommandError;
-use larder_commands::rules::{Special, Touches};
+use larder_commands::rules::{Replay, Special, Touches};
+use larder_commands::{Args, CommandError};
 use larder_engine::request::Key;
 use larder_store::DbIndex;
 use larder_store::cold::Presence;
@@ -31,6 +31,10 @@ const UNFINISHED_BYTES_MAX: usize = 16 << 20;
 const AHEAD_BYTES_MAX: usize = 8 << 20;
 /// Reads ahead for one connection.
 const AHEAD_MAX: usize = 128;
+
+const TOO_LARGE: CommandError = CommandError::text(
+    "OOM The values that this request needs from the storage tier are larger than 'maxmemory'. Ask for fewer keys at once",
+);
 
 /// Tells a worker to look at a parked connection again, when its last clone is dropped.
 struct WakeUp {
@@ -88,14 +92,49 @@ impl<'f> Fetching<'f> {
         })
     }
 
-    fn transaction(&mut self, mut db: DbIndex, requests: &[Request<'_>]) -> Result<(), Stop> {
+    /// Requests that run in a row. SELECT and SWAPDB among them decide where the keys of the later ones are now.
+    fn requests(&mut self, mut db: DbIndex, requests: &[Request<'_>]) -> Result<(), Stop> {
+        let mut swaps: Vec<[DbIndex; 2]> = Vec::new();
+        let before = |swaps: &[[DbIndex; 2]], db| {
+            swaps.iter().rev().fold(db, |db, &[a, b]| match db {
+                _ if db == a => b,
+                _ if db == b => a,
+                _ => db,
+            })
+        };
         for request in requests {
-            if let Touches::NextDatabase = request.entry.command.rules.touches {
-                db = queue::database_of(self.server, request.args).unwrap_or(db);
+            let rules = &request.entry.command.rules;
+            let database = |at| queue::database_at(self.server, request.args, at);
+            if let Touches::NextDatabase = rules.touches {
+                db = database(1).unwrap_or(db);
+            } else if rules.replay == Replay::Swap
+                && let (Some(a), Some(b)) = (database(1), database(2))
+            {
+                swaps.push([a, b]);
+                [a, b].into_iter().try_for_each(|db| self.waiters(db, before(&swaps, db)))?;
             }
-            self.request(db, request)?;
+            self.request(before(&swaps, db), request)?;
         }
         Ok(())
+    }
+
+    /// The requests of the clients that are blocked in `db`, which SWAPDB is about to serve with the keys of `source`.
+    fn waiters(&mut self, db: DbIndex, source: DbIndex) -> Result<(), Stop> {
+        let server = self.server;
+        server.blocked.waiters_in(db).iter().try_for_each(|waiter| {
+            let words: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
+            let request = Request::resolve(&server.keyspace, waiter.entry, Args::new(&words), None);
+            self.request(source, &request)
+        })
+    }
+
+    /// Keys that a command has learned of while it ran.
+    fn keys<'k>(
+        &mut self,
+        keys: impl IntoIterator<Item = (DbIndex, &'k [u8])>,
+    ) -> Result<(), Stop> {
+        let keyspace = &self.server.keyspace;
+        keys.into_iter().try_for_each(|(db, key)| self.key(db, key, keyspace.locate(key), true))
     }
 
     fn key(&mut self, db: DbIndex, key: &[u8], at: Located, is_used: bool) -> Result<(), Stop> {
@@ -115,6 +154,7 @@ impl<'f> Fetching<'f> {
             }
         };
         let read = match is_used {
+            true if self.is_too_large() => return Err(TOO_LARGE.into()),
             true if !self.may_start && !self.claim.has(&location) => return Err(Stop::Barred),
             true => Some(self.claim.read(location, key, tier::micros())),
             false => None,
@@ -133,9 +173,31 @@ impl<'f> Fetching<'f> {
         Ok(())
     }
 
+    fn is_too_large(&self) -> bool {
+        self.claim.bytes() > self.tier.request_bytes_max()
+    }
+
+    /// Why the request cannot run.
+    fn fault(&self) -> Option<CommandError> {
+        let failure = self.claim.failure().map(|it| tier::unreadable(it).into());
+        failure.or_else(|| self.is_too_large().then_some(TOO_LARGE))
+    }
+
+    /// The verdict for a command that has begun: when it must run again, or `None` if its values are in memory.
+    fn retry(self, found: Result<(), Stop>) -> Result<Option<Retry>, CommandError> {
+        if let Some(fault) = self.fault() {
+            self.claim.waiter = None;
+            return Err(fault);
+        }
+        Ok(match self.verdict(found) {
+            Ok(()) => None,
+            Err(Stop::Fetch) => Some(Retry::Fetch),
+            Err(_) => Some(Retry::Barred),
+        })
+    }
+
     fn verdict(self, found: Result<(), Stop>) -> Result<(), Stop> {
-        let failure = self.claim.failure().map(|it| CommandError::from(tier::unreadable(it)));
-        match failure.map(Stop::from).or(found.err()) {
+        match self.fault().map(Stop::from).or(found.err()) {
             Some(stop) => {
                 self.claim.waiter = None;
                 Err(stop)
@@ -171,18 +233,38 @@ impl CommandRunner<'_> {
     ) -> Result<(), Stop> {
         let multi = session.multi.as_ref();
         let ended = multi.filter(|multi| request.entry.is_exec && !multi.broken);
-        let is_queued = multi.is_some() && !request.entry.command.rules.has(Special::NotQueued);
-        if is_queued || (request.keys.is_empty() && ended.is_none()) {
+        let rules = &request.entry.command.rules;
+        let is_queued = multi.is_some() && !rules.has(Special::NotQueued);
+        let has_keys = !request.keys.is_empty() || ended.is_some() || rules.replay == Replay::Swap;
+        if is_queued || !has_keys {
             return Ok(());
         }
         let Some(mut fetching) = Fetching::begin(self, &mut session.running.claim, token) else {
             return Ok(());
         };
         let found = match ended.map(queue::words_of) {
-            Some(words) => fetching.transaction(session.db, &queue::resolve(self.server, &words)),
-            None => fetching.request(session.db, request),
+            Some(words) => fetching.requests(session.db, &queue::resolve(self.server, &words)),
+            None => fetching.requests(session.db, std::slice::from_ref(request)),
         };
         fetching.verdict(found)
+    }
+
+    /// Fetches and pins the keys for which a command with [`Special::FindsKeys`] has given up. Returns when it runs again.
+    ///
+    /// # Errors
+    /// If a value is not available.
+    #[cold]
+    pub(super) fn fetch_found(
+        &mut self,
+        session: &mut Session,
+        token: u64,
+        keys: &[Box<[u8]>],
+    ) -> Result<Retry, CommandError> {
+        let Some(mut fetching) = Fetching::begin(self, &mut session.running.claim, token) else {
+            unreachable!("there is no cold value without a tier")
+        };
+        let found = fetching.keys(keys.iter().map(|key| (session.db, &**key)));
+        Ok(fetching.retry(found)?.unwrap_or(Retry::Unfinished))
     }
 }
 
@@ -206,17 +288,10 @@ impl Call<'_, '_, '_> {
             fetching.tier.wait_for(&fetching.tier.claim_all(fetching.claim, keyspace, keys));
             Ok(())
         } else {
-            keys.into_iter()
-                .try_for_each(|(db, key)| fetching.key(db, key, keyspace.locate(key), true))
+            fetching.keys(keys)
         };
-        if let Some(failure) = fetching.claim.failure().map(tier::unreadable) {
-            return Err(failure.into());
-        }
-        self.retry = match fetching.verdict(found) {
-            Ok(()) => return Ok(true),
-            Err(Stop::Fetch) => Some(Retry::Fetch),
-            Err(_) => Some(Retry::Barred),
-        };
+        let Some(retry) = fetching.retry(found)? else { return Ok(true) };
+        self.retry = Some(retry);
         Ok(false)
     }
 }

@@ -28,16 +28,16 @@ pub fn queue(server: &Server, session: &mut Session, entry: Entry, args: Args<'_
     multi.asks_all_nodes |= matches!(entry.command.row(args).rules.route, Route::Nodes(_));
     if let Touches::NextDatabase = entry.command.rules.touches {
         // One that fails leaves the database as it is.
-        multi.selected = database_of(server, args).or(multi.selected);
+        multi.selected = database_at(server, args, 1).or(multi.selected);
     }
     multi.bytes += request::memory_of(args.all());
     multi.queue.push(request::owned(args));
     Reply::new(&mut session.out, session.version).simple("QUEUED");
 }
 
-/// The database that a SELECT chooses, unless it fails.
-pub fn database_of(server: &Server, args: Args<'_>) -> Option<DbIndex> {
-    let number = u8::try_from(args.i64(1).ok()?).ok()?;
+/// The database that an argument names, if there is such a database.
+pub fn database_at(server: &Server, args: Args<'_>, at: usize) -> Option<DbIndex> {
+    let number = u8::try_from(args.i64(at).ok()?).ok()?;
     (usize::from(number) < server.keyspace.databases()).then_some(DbIndex(number))
 }
 

@@ -24,6 +24,7 @@ use crate::execution::{Caller, Execution, Origin};
 use crate::node::client_slots::Others;
 use crate::node::script_flags::declares_writes;
 use crate::node::slot_wait::{note_barred, patience};
+use crate::node::tier::{self, Deferral};
 use crate::pubsub::Address;
 use crate::request::Request;
 use crate::server::Server;
@@ -139,8 +140,8 @@ impl CommandRunner<'_> {
         args: Args<'_>,
         others: &mut Others<'_>,
     ) -> Outcome {
-        // Commands on the whole keyspace use keys that they do not declare.
-        let _excused = crate::node::tier::allow_waiting();
+        // SAVE and DEBUG read keys that they do not declare, and a transaction cannot begin again.
+        let _excused = tier::allow_waiting();
         self.resume(session, token, args, Some(others))
     }
 
@@ -185,10 +186,7 @@ impl CommandRunner<'_> {
             session.note_write(request);
         }
         let ran = match entry.command.run {
-            Run::Data(_) => {
-                let outcome = self.run_data(session, token, request, others.is_some());
-                outcome.map(|outcome| outcome.is_err()).ok_or(Retry::Barred)
-            }
+            Run::Data(_) => self.run_data(session, token, request, others.is_some()),
             Run::Control => self.run_control(session, token, request, others, start),
         };
         let failed = match ran {
@@ -285,15 +283,17 @@ impl CommandRunner<'_> {
         self.recorder().enter(session, &CompletedCommand { entry, args, nanos, failed, reply });
     }
 
-    /// A data command of a client outside transactions. `Err` = it answered an error, `None` = it was not begun, since somebody
-    /// holds its slots for long.
+    /// A data command of a client outside transactions; whether it answered an error.
+    ///
+    /// # Errors
+    /// If it must run again, since somebody holds its slots for long or it has found cold values.
     fn run_data(
         &mut self,
         session: &mut Session,
         token: u64,
         request: &Request<'_>,
         exclusive: bool,
-    ) -> Option<Result<(), ()>> {
+    ) -> Result<bool, Retry> {
         let (server, keyspace) = (self.server, &self.server.keyspace);
         let caller = caller(server, session);
         // Looked up before the view is made: in between, it would have to be moved.
@@ -314,17 +314,22 @@ impl CommandRunner<'_> {
             lock_keys(keys, request);
             if keys.has_given_up() {
                 note_barred();
-                return None;
+                return Err(Retry::Barred);
             }
         }
         self.now = keys.keep_time(now);
         keys.serve(session.modes.no_touch, session.running.offered.as_ref());
         let start = execution.reply().len();
+        let defers =
+            server.tier.get().is_some() && request.entry.command.rules.has(Special::FindsKeys);
+        let deferral = defers.then(Deferral::begin);
         let outcome = execution.call(request, self.ready);
+        let cold_keys = deferral.map(Deferral::finish).filter(|keys| !keys.is_empty());
         // One that locks slots as it goes has come to one that is held: what it answers lacks that.
         let is_cut_short = execution.keys().has_given_up();
-        if is_cut_short {
+        if is_cut_short || cold_keys.is_some() {
             execution.reply().truncate(start);
+            execution.keys().forget_reads();
         }
         if let Ok(larder_commands::Outcome::Wait(wait)) = &outcome {
             let at = Address { worker: self.worker, token };
@@ -339,15 +344,20 @@ impl CommandRunner<'_> {
         execution.commit(self.stats, self.ready);
         if is_cut_short {
             note_barred();
-            return None;
+            return Err(Retry::Barred);
         }
-        Some(match outcome {
-            Ok(_) => Ok(()),
-            Err(_) => {
-                explain_refusal(server, request.entry.command, request.args);
-                Err(())
+        if let Some(keys) = cold_keys {
+            drop(execution);
+            match self.fetch_found(session, token, &keys) {
+                Ok(retry) => return Err(retry),
+                Err(fault) => {
+                    Reply::new(&mut session.out, session.version).error_bytes(fault.as_bytes())
+                }
             }
-        })
+        } else if outcome.is_err() {
+            explain_refusal(server, request.entry.command, request.args);
+        }
+        Ok(outcome.is_err())
     }
 }
 

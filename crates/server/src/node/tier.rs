@@ -27,7 +27,7 @@ use larder_tier::{Reads, Storage};
 use parking_lot::Mutex;
 
 use self::files::Folder;
-pub use self::reading::{Damage, allow_waiting, forbid_waiting, unreadable};
+pub use self::reading::{Damage, Deferral, allow_waiting, forbid_waiting, unreadable};
 pub use self::spilling::Loading;
 use super::Node;
 use super::chores::Owner;
@@ -298,6 +298,16 @@ impl Runtime {
         let by_keys = (wide * KEYS_PERCENT_MAX as u128 / 100 * (keys + values)).checked_div(keys);
         let bytes = by_keys.unwrap_or(u128::MAX).clamp(wide, wide + on_disk);
         usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
+
+    /// The most that the cold values of one request may take, since they are all in memory while it runs.
+    pub fn request_bytes_max(&self) -> usize {
+        /// Room for two values of the greatest size.
+        const LEAST: usize = 33 << 20;
+        match self.maxmemory.load(Relaxed) {
+            0 => usize::MAX,
+            maxmemory => maxmemory.max(LEAST),
+        }
     }
 
     /// Whether reads have failed of late.

@@ -110,7 +110,7 @@ pub(crate) fn load_sorted<'a>(
     let values = source().read_sorted(&entries);
     assert_eq!(values.len(), stubs.len(), "no key is left out");
     for (at, ((record, stub), value)) in stubs.into_iter().zip(values).enumerate() {
-        match value.map(|bytes| record.thawed(stub, &bytes)) {
+        match value.and_then(|bytes| record.thawed(stub, &bytes)) {
             Ok(record) => record.as_ref().with_resident(|plain| see(at, Ok(plain))),
             Err(reason) => see(at, Err(reason)),
         }
@@ -122,8 +122,8 @@ impl RecordRef<'_> {
     #[cold]
     pub(crate) fn loaded(self) -> Result<Record, Unreadable> {
         let Some(stub) = self.stub() else { unreachable!("only a stub is loaded") };
-        let mut record = None;
-        source().read(self.key(), stub.address, &mut |it| record = Some(self.thawed(stub, it)))?;
-        record.ok_or(Unreadable::Disk)
+        let mut record = Err(Unreadable::Disk);
+        source().read(self.key(), stub.address, &mut |it| record = self.thawed(stub, it))?;
+        record
     }
 }

@@ -104,8 +104,15 @@ impl Sweep {
                 table.exchange(*bucket - 1, |mut record| {
                     record.set_was_read(false);
                     let record = record.as_ref();
-                    let flat = record.flat().filter(|it| admission.allows(record, it.len()))?;
+                    record.flat_len().filter(|len| admission.allows(record, *len))?;
                     let bits = record.eviction_bits();
+                    // Each probe of a cold filter reads all of it, so a busy one stays even if nothing else could go.
+                    if is_filter(record)
+                        && !admission.takes_all
+                        && settings.eviction_bits.is_busy(bits, moment, settings)
+                    {
+                        return None;
+                    }
                     let score = eviction::score(policy, bits, None, moment, settings);
                     let is_due = scores.is_due(score) || admission.takes_all;
                     if is_due && (admission.is_pinned)(keyspace.hasher().hash(record.key())) {
@@ -114,7 +121,7 @@ impl Sweep {
                     *candidates += 1;
                     // A bucket of large values must not make a batch of any size.
                     if is_due && batch.len() < 2 * bytes {
-                        batch.push(record.key(), &flat.parts());
+                        batch.push(record.key(), &record.flat()?.parts());
                     }
                     None
                 })
@@ -122,6 +129,10 @@ impl Sweep {
         }
         None
     }
+}
+
+fn is_filter(record: RecordRef<'_>) -> bool {
+    record.get::<larder_bloom::Filter>().is_some()
 }
 
 impl Admission<'_> {

@@ -97,6 +97,15 @@ impl EvictionBits {
         }
     }
 
+    /// Whether the record seems to be in constant use. A new one counts as busy for less than a second.
+    pub(crate) fn is_busy(self, bits: u32, moment: Moment<'_>, settings: &Settings) -> bool {
+        const IDLE_MS_MAX: u64 = 500;
+        // The time of LFU has whole minutes, so its counter must show some hundred uses too.
+        self.idle_ms(bits, moment) < IDLE_MS_MAX
+            && (self != EvictionBits::Frequency
+                || decayed(bits, moment.now, settings) > 3 * LFU_START)
+    }
+
     /// Milliseconds since the last access, as far as the bits tell.
     #[inline]
     pub fn idle_ms(self, bits: u32, moment: Moment<'_>) -> u64 {

@@ -5,14 +5,15 @@
 //! 0   code: 255
 //! 1   1 if the value was read since the last sweep for values to spill
 //! 2   shape: the form bits of the record that it replaces
-//! 3   the compression code of the value on disk, or 0
+//! 3   the compression code of the value on disk, or 0; for a boxed module value, the row of its type
 //! 4   address: segment (u16), offset (u32), length (u32)
 //! 14  the size of the value, uncompressed (u32)
 //! ```
 //!
-//! The disk holds the bytes exactly as they lay in memory, so a value returns in the encoding that it had. Every stub, and
-//! every copy of one, keeps its entry on disk and its compression dictionary until it is dropped.
+//! A value returns in the encoding that it had (`value::flat`). Every stub, and every copy of one, keeps its entry on disk
+//! and its compression dictionary until it is dropped.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use larder_tier::Address;
@@ -21,7 +22,8 @@ use super::encoded::{COLD, PLAIN};
 use super::head::{self, FORM_BOXED, FORM_ENCODED, FORM_INT, FORM_MASK, HAS_NOTE, RAW};
 use super::json::FORM_JSON;
 use super::{Record, RecordMut, RecordRef};
-use crate::cold::{self, Footprint};
+use crate::cold::{self, Footprint, Unreadable};
+use crate::value::module::TYPES;
 use crate::value::{Kind, Value, ValueRef, flat};
 
 const STUB_BYTES: usize = 18;
@@ -31,7 +33,7 @@ const STUB_BYTES: usize = 18;
 pub(crate) struct Stub {
     pub was_read: bool,
     shape: u8,
-    codec: u8,
+    code: u8,
     pub address: Address,
     value_len: u32,
 }
@@ -39,18 +41,16 @@ pub(crate) struct Stub {
 /// A value in the form in which it goes to disk.
 pub(crate) struct Flat<'a> {
     shape: u8,
+    /// The compression code, or the row of a module type.
+    code: u8,
     /// The count and the form of a packed collection, which precede its bytes.
     prefix: Option<[u8; 4]>,
-    bytes: &'a [u8],
+    bytes: Cow<'a, [u8]>,
 }
 
 impl Flat<'_> {
     pub fn parts(&self) -> [&[u8]; 2] {
-        [self.prefix.as_ref().map_or(&[][..], |prefix| prefix), self.bytes]
-    }
-
-    pub fn len(&self) -> usize {
-        self.bytes.len()
+        [self.prefix.as_ref().map_or(&[][..], |prefix| prefix), &self.bytes]
     }
 
     /// Whether it has these bytes. The stub takes the shape from the record, so nothing else needs to match.
@@ -62,7 +62,7 @@ impl Flat<'_> {
 
 impl Stub {
     fn of(payload: &[u8]) -> Option<Stub> {
-        let [COLD, was_read, shape, codec, s0, s1, ref numbers @ ..] = *payload else {
+        let [COLD, was_read, shape, code, s0, s1, ref numbers @ ..] = *payload else {
             return None;
         };
         let ([offset, len, value_len], []) = numbers.as_chunks::<4>() else {
@@ -70,14 +70,14 @@ impl Stub {
         };
         let [offset, len, value_len] = [offset, len, value_len].map(|it| u32::from_le_bytes(*it));
         let address = Address { segment: u16::from_le_bytes([s0, s1]), offset, len };
-        Some(Stub { was_read: was_read != 0, shape, codec, address, value_len })
+        Some(Stub { was_read: was_read != 0, shape, code, address, value_len })
     }
 
     fn write(self, payload: &mut [u8]) {
         let Address { segment, offset, len } = self.address;
         let [s0, s1] = segment.to_le_bytes();
         let (head, numbers) = payload.split_at_mut(6);
-        head.copy_from_slice(&[COLD, self.was_read.into(), self.shape, self.codec, s0, s1]);
+        head.copy_from_slice(&[COLD, self.was_read.into(), self.shape, self.code, s0, s1]);
         numbers.copy_from_slice([offset, len, self.value_len].map(u32::to_le_bytes).as_flattened());
     }
 
@@ -92,6 +92,17 @@ impl Stub {
             shape if shape & FORM_MASK == FORM_BOXED => head::kind(shape),
             _ => Kind::String,
         }
+    }
+
+    /// The name of the type of a boxed module value.
+    pub fn module_name(self) -> Option<&'static str> {
+        let is_module = u32::from(self.shape) == head::boxed_form(Kind::Module);
+        TYPES.get(usize::from(self.code)).filter(|_| is_module).map(|row| row.name)
+    }
+
+    /// The code of a compressed value.
+    fn compression(self) -> Option<u8> {
+        Some(self.code).filter(|code| *code != PLAIN && self.module_name().is_none())
     }
 }
 
@@ -125,30 +136,47 @@ impl<'a> RecordRef<'a> {
         self.stub().filter(is_text).map(|stub| stub.value_len as usize)
     }
 
-    /// The value as it would go to disk. `None` if it is there already, or must stay in memory.
+    /// About the bytes that the value would take on disk. `None` if it is there already, or must stay in memory.
+    pub(crate) fn flat_len(self) -> Option<usize> {
+        match self.value() {
+            Some(ValueRef::Module(module)) => Some(flat::module_len(module)),
+            _ => self.flat().map(|flat| flat.bytes.len()),
+        }
+    }
+
+    /// The value as it would go to disk. That of a module type is a copy.
     pub(crate) fn flat(self) -> Option<Flat<'a>> {
-        let (shape, prefix, bytes) = match self.value() {
+        let (mut code, mut prefix) = (self.encoded().map_or(PLAIN, |it| it.code), None);
+        let bytes = match self.value() {
             None if self.is_cold() => return None,
-            None => (self.raw.meta() & (FORM_MASK | RAW), None, self.raw.payload_bytes()),
-            Some(ValueRef::Text(text)) => (head::boxed_form(Kind::String), None, text.as_slice()),
+            None => self.raw.payload_bytes().into(),
+            Some(ValueRef::Text(text)) => text.as_slice().into(),
+            Some(ValueRef::Module(module)) => {
+                let (row, bytes) = flat::flatten_module(module)?;
+                code = row;
+                bytes
+            }
             Some(value) => {
-                let (prefix, bytes) = flat::flatten(value)?;
-                (head::boxed_form(value.kind()), Some(prefix), bytes)
+                let (count, bytes) = flat::flatten(value)?;
+                prefix = Some(count);
+                bytes.into()
             }
         };
-        Some(Flat { shape: u8::try_from(shape).ok()?, prefix, bytes })
+        let inline = self.raw.meta() & (FORM_MASK | RAW);
+        let shape = self.value().map_or(inline, |value| head::boxed_form(value.kind()));
+        Some(Flat { shape: u8::try_from(shape).ok()?, code, prefix, bytes })
     }
 
     /// The stub for this record, whose flat form was written to `address`.
     pub(crate) fn to_stub(self, flat: &Flat<'_>, address: Address) -> Record {
-        let (codec, len) = self.encoded().map_or((PLAIN, flat.len()), |it| (it.code, it.len));
-        let value_len = head::len32(len);
-        self.with_stub(Stub { was_read: false, shape: flat.shape, codec, address, value_len })
+        let value_len = head::len32(self.encoded().map_or(flat.bytes.len(), |it| it.len));
+        let Flat { shape, code, .. } = *flat;
+        self.with_stub(Stub { was_read: false, shape, code, address, value_len })
     }
 
     /// A stub with the key, the deadline, the note and the bits of this record.
     pub(crate) fn with_stub(self, stub: Stub) -> Record {
-        let form = if self.is_inline_json() { FORM_JSON } else { FORM_ENCODED };
+        let form = if self.is_json() { FORM_JSON } else { FORM_ENCODED };
         let mut record = self.inline_twin(form, STUB_BYTES);
         stub.write(record.zeroed_payload());
         record.as_ref().retain_stub();
@@ -156,21 +184,25 @@ impl<'a> RecordRef<'a> {
     }
 
     /// The record that this stub stands for, given the value from its entry.
-    pub(crate) fn thawed(self, stub: Stub, bytes: &[u8]) -> Record {
+    pub(crate) fn thawed(self, stub: Stub, bytes: &[u8]) -> Result<Record, Unreadable> {
         let shape = u32::from(stub.shape);
         if shape & FORM_MASK != FORM_BOXED {
             let record = self.inline_twin(shape, bytes.len());
             record.raw.write_payload(bytes);
             record.as_ref().encoded().into_iter().for_each(|encoded| encoded.retain());
-            return record;
+            return Ok(record);
         }
         let value = match head::kind(shape) {
             Kind::String => Value::Text(Arc::new(bytes.to_vec())),
+            Kind::Module => flat::inflate_module(stub.code, bytes).map_err(|reason| {
+                debug_assert!(false, "a module type does not load what it saves: {reason:?}");
+                Unreadable::Disk
+            })?,
             kind => flat::inflate(kind, bytes),
         };
         let mut record = Record::noted_boxed(self.key(), value, self.deadline(), self.note());
         record.as_mut().copy_bits(self);
-        record
+        Ok(record)
     }
 
     fn inline_twin(self, form: u32, payload_len: usize) -> Record {
@@ -184,8 +216,8 @@ impl<'a> RecordRef<'a> {
     pub(super) fn retain_stub(self) {
         let Some(stub) = self.stub() else { return };
         cold::source().retain(stub.address, self.footprint());
-        if stub.codec != PLAIN {
-            larder_compression::retain(stub.codec, 0, 0);
+        if let Some(code) = stub.compression() {
+            larder_compression::retain(code, 0, 0);
         }
     }
 
@@ -194,8 +226,8 @@ impl<'a> RecordRef<'a> {
     pub(super) fn release_stub(self) {
         let Some(stub) = self.stub() else { return };
         cold::source().release(stub.address, self.footprint());
-        if stub.codec != PLAIN {
-            larder_compression::release(stub.codec, 0, 0);
+        if let Some(code) = stub.compression() {
+            larder_compression::release(code, 0, 0);
         }
     }
 

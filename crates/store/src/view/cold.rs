@@ -3,7 +3,7 @@
 
 use larder_tier::Address;
 
-use super::{EventClass, Impact, Spot, View, WrongType, locked};
+use super::{EventClass, Impact, Spot, View, What, WrongType, locked};
 use crate::cold::{self, Unreadable};
 use crate::keyspace::DbIndex;
 use crate::record::{Readable, Record, RecordRef};
@@ -74,6 +74,16 @@ impl View<'_> {
     pub fn take_unreadable(&mut self) -> Option<Unreadable> {
         self.strayed &= self.unreadable.is_none() || self.has_refused_write;
         self.unreadable.take()
+    }
+
+    /// Takes back the hits and misses of a command that gave up for a cold value, because it will run again.
+    pub fn forget_reads(&mut self) {
+        (self.tally.hits, self.tally.misses) = (0, 0);
+        if !self.events.is_nothing() {
+            self.events
+                .changes
+                .retain(|it| !matches!(it.what, What::Event(EventClass::KeyMiss, _)));
+        }
     }
 
     /// Deletes a key whose stub has this address, and reports that as it does an eviction. False if there is no such key.

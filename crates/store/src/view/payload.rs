@@ -20,7 +20,9 @@ impl RecordRef<'_> {
         match self.value() {
             Some(value) => value.type_name(),
             None if self.is_inline_json() => json::NAME,
-            None => value::type_names().nth(self.kind() as usize).unwrap_or("string"),
+            None => (self.stub().and_then(Stub::module_name))
+                .or_else(|| value::type_names().nth(self.kind() as usize))
+                .unwrap_or("string"),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Reading cold values: the reader threads, the store's [`Source`], and what follows from a read that fails.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,6 +25,8 @@ const SNAPSHOT_READERS: usize = 4;
 thread_local! {
     /// Whether this thread runs an event loop, and nothing excuses a wait for the disk.
     static MUST_NOT_WAIT: Cell<bool> = const { Cell::new(false) };
+    /// The keys that [`Deferral`] collects, while there is one.
+    static DEFERRED: RefCell<Option<Vec<Box<[u8]>>>> = const { RefCell::new(None) };
 }
 
 /// A value that is damaged for good.
@@ -78,6 +80,33 @@ pub fn forbid_waiting() -> impl Drop {
 /// Excuses a worker for as long as the result lives, because it cannot know its keys in advance.
 pub fn allow_waiting() -> impl Drop {
     Restore(MUST_NOT_WAIT.replace(false))
+}
+
+/// While this lives, its thread does not wait for a value that was not fetched. The value counts as unreadable instead.
+pub struct Deferral(());
+
+impl Deferral {
+    /// Begins to collect the keys of such values.
+    pub fn begin() -> Deferral {
+        DEFERRED.set(Some(Vec::new()));
+        Deferral(())
+    }
+
+    /// The keys that were collected.
+    pub fn finish(self) -> Vec<Box<[u8]>> {
+        DEFERRED.take().unwrap_or_default()
+    }
+
+    /// Collects a key, if the thread has a deferral.
+    fn takes(key: &[u8]) -> bool {
+        DEFERRED.with_borrow_mut(|keys| keys.as_mut().map(|keys| keys.push(key.into())).is_some())
+    }
+}
+
+impl Drop for Deferral {
+    fn drop(&mut self) {
+        DEFERRED.set(None);
+    }
 }
 
 /// What a client is told of a failed read.
@@ -230,7 +259,11 @@ impl Source for Runtime {
         take: &mut dyn FnMut(&[u8]),
     ) -> Result<(), Unreadable> {
         let location = self.storage.locate(address);
-        let read = self.reads.find(&location).unwrap_or_else(|| {
+        let fetched = self.reads.find(&location);
+        if fetched.is_none() && Deferral::takes(key) {
+            return Err(Unreadable::Disk);
+        }
+        let read = fetched.unwrap_or_else(|| {
             self.counts.blocking_reads.fetch_add(1, Relaxed);
             let read = self.reads.start(location, key, micros());
             self.wait_for(std::slice::from_ref(&read));

@@ -172,8 +172,6 @@ impl Worker {
             wanted.as_bytes(),
         ];
         let start = client.session.out.len();
-        // The CAS value of a string that a Redis client wrote is derived from the string, even if that is cold.
-        let _excused = crate::node::tier::allow_waiting();
         let (mut client, ran) = self.dispatch(&mut lent, client, &words, None)?;
         debug_assert_ne!(ran, Ran::Forwarded, "a listing covers this node only");
         if ran == Ran::Held {

@@ -207,10 +207,12 @@ fn judge(
         ensure!(role.may_refuse(&fixture, Port::Usual, error), "its fixture got {error}");
         return Ok(Verdict::Refused);
     }
-    let is_same = match case.check {
-        Check::Success => error_code(&seen.answer) == error_code(&lone.answer),
-        _ if lone.answer.error.is_some() => error_code(&seen.answer) == error_code(&lone.answer),
-        _ => seen.answer == lone.answer,
+    let is_inexact = case.check == Check::Success
+        || lone.answer.error.is_some()
+        || role.estimates.contains(&case.command.as_str());
+    let is_same = match is_inexact {
+        true => error_code(&seen.answer) == error_code(&lone.answer),
+        false => seen.answer == lone.answer,
     };
     ensure!(is_same, "got {:.200} in place of {:.200}", seen.answer.text, lone.answer.text);
     ensure!(

@@ -26,6 +26,8 @@ pub struct Role {
     pub holds_writes: bool,
     /// Whether a case is left out on the forwarding port, which would retry it for all of `forward-timeout`.
     pub is_never_forwarded: fn(&Case) -> bool,
+    /// The commands whose replies are estimates that depend on the role. They must only succeed as on a lone server.
+    pub estimates: &'static [&'static str],
     pub refusals: &'static [&'static [Refusal]],
 }
 
@@ -58,13 +60,19 @@ pub const LONE: Role = Role {
     switches: None,
     holds_writes: false,
     is_never_forwarded: |_| false,
+    estimates: &[],
     refusals: &[],
 };
 
 const REGION: Role = Role { layout: Launcher::regions, refusals: &[IN_REGION], ..LONE };
 const SHARED: Role = Role { refusals: &[IN_REGION, NOT_MERGEABLE], ..REGION };
 /// The keys of each batch are on disk when its requests arrive. Nothing ends that role.
-const SPILL: Option<[&str; 2]> = Some(["DEBUG STORAGE SPILL", "PING"]);
+const COLD: Role = Role {
+    layout: Launcher::tiered,
+    switches: Some(["DEBUG STORAGE SPILL", "PING"]),
+    estimates: &["memory|usage"],
+    ..LONE
+};
 
 /// The slow layouts come first.
 #[rustfmt::skip]
@@ -89,8 +97,8 @@ pub const ROLES: &[Role] = &[
     Role { name: "region-invalidate", prefixes: ["i:{b}"; 2], ..REGION },
     Role { name: "region-shared", prefixes: ["s:{b}"; 2], ..SHARED },
     Role { name: "region-mixed", prefixes: ["i:{b}", "s:{b}"], ..SHARED },
-    Role { name: "cold-shared", layout: Launcher::tiered_regions, prefixes: ["s:{b}"; 2], switches: SPILL, ..SHARED },
-    Role { name: "cold", layout: Launcher::tiered, switches: SPILL, ..LONE },
+    Role { name: "cold-shared", layout: Launcher::tiered_regions, prefixes: ["s:{b}"; 2], refusals: SHARED.refusals, ..COLD },
+    Role { name: "cold", ..COLD },
     Role { name: "plain-replica", layout: Launcher::pair, node: 1, refusals: &[READ_ONLY], ..LONE },
     Role { name: "stale-replica", layout: Launcher::stale, has_data: false, refusals: &[READ_ONLY, STALE], ..LONE },
     Role { name: "loading", layout: Launcher::loading, has_data: false, refusals: &[LOADING], ..LONE },
