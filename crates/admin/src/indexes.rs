@@ -104,6 +104,15 @@ pub fn names(definitions: &[Definition]) -> Vec<String> {
     definitions.iter().map(|definition| definition.name.escape_ascii().to_string()).collect()
 }
 
+/// Removes the indexes that a cluster of Larder refuses, and returns a sentence for each.
+pub fn leave_out_temporary(definitions: &mut Vec<Definition>) -> Vec<String> {
+    let temporary: Vec<_> =
+        definitions.extract_if(.., |it| it.schema.temporary.is_some()).collect();
+    let explain =
+        |name| format!("The search index {name} is left out: a cluster has no TEMPORARY indexes.");
+    names(&temporary).into_iter().map(explain).collect()
+}
+
 /// `None` if the server does not know the command.
 fn if_known(reply: Result<Value, Error>) -> Result<Option<Value>, Error> {
     match reply {

@@ -27,8 +27,10 @@ const PAUSE_MS: i64 = 10;
 pub enum Step {
     /// The result for those of the slots that the node alone holds, or else [`Answer::Migrating`].
     Owned,
-    /// The result for the node's share of slots that are migrating.
-    Share,
+    /// The result for the keys that are still on the source of migrating slots.
+    Staying,
+    /// The result for the keys that have reached the target of migrating slots.
+    Arrived,
     /// The stamp of slots that are migrating.
     Stamp,
 }
@@ -37,7 +39,8 @@ impl Step {
     const fn word(self) -> &'static [u8] {
         match self {
             Step::Owned => b"OWNED",
-            Step::Share => b"SHARE",
+            Step::Staying => b"STAYING",
+            Step::Arrived => b"ARRIVED",
             Step::Stamp => b"STAMP",
         }
     }
@@ -45,8 +48,21 @@ impl Step {
     /// Reads the step of a part.
     #[must_use]
     pub fn parse(word: &[u8]) -> Option<Step> {
-        [Step::Owned, Step::Share, Step::Stamp].into_iter().find(|step| step.word() == word)
+        [Step::Owned, Step::Staying, Step::Arrived, Step::Stamp]
+            .into_iter()
+            .find(|step| step.word() == word)
     }
+}
+
+/// Slots that migrate key by key.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Transfer {
+    /// The slots.
+    pub slots: SlotSet,
+    /// The node that their keys leave.
+    pub source: NodeId,
+    /// The node that gets them.
+    pub target: NodeId,
 }
 
 /// A node's answer to a part.
@@ -54,8 +70,8 @@ impl Step {
 pub enum Answer<'a> {
     /// The result for exactly these slots.
     Covers(SlotSet, &'a [u8]),
-    /// These slots are migrating to that node, and have this stamp.
-    Migrating(SlotSet, NodeId, &'a [u8]),
+    /// These slots are migrating, and have this stamp.
+    Migrating(Transfer, &'a [u8]),
     /// The stamp, which changes whenever a key of the slots may have moved.
     Stamp(&'a [u8]),
     /// The migration has gone on, so the slots must be asked for again.
@@ -73,8 +89,8 @@ impl<'a> Answer<'a> {
             Answer::Outdated => strings(&[]),
             Answer::Stamp(stamp) => strings(&[stamp]),
             Answer::Covers(slots, result) => strings(&[&slots.to_bitmap(), result]),
-            Answer::Migrating(slots, to, stamp) => {
-                strings(&[&slots.to_bitmap(), to.as_bytes(), stamp]);
+            Answer::Migrating(Transfer { slots, source, target }, stamp) => {
+                strings(&[&slots.to_bitmap(), source.as_bytes(), target.as_bytes(), stamp]);
             }
         }
     }
@@ -92,7 +108,10 @@ impl<'a> Answer<'a> {
             [] => Answer::Outdated,
             [stamp] => Answer::Stamp(stamp),
             [slots, result] => Answer::Covers(set(slots)?, result),
-            [slots, to, stamp] => Answer::Migrating(set(slots)?, NodeId::parse(to)?, stamp),
+            [slots, source, target, stamp] => {
+                let (source, target) = (NodeId::parse(source)?, NodeId::parse(target)?);
+                Answer::Migrating(Transfer { slots: set(slots)?, source, target }, stamp)
+            }
             _ => return None,
         })
     }
@@ -127,8 +146,7 @@ enum Question {
 }
 
 struct Migration {
-    slots: SlotSet,
-    target: NodeId,
+    transfer: Transfer,
     stamp: Vec<u8>,
     shares: Vec<Vec<u8>>,
 }
@@ -195,10 +213,10 @@ impl Gather {
                     rest.add_uncovered(&asked, &slots)?;
                     self.results.push(result.to_vec());
                 }
-                (Question::Owned(asked), Answer::Migrating(slots, target, stamp)) => {
-                    rest.add_uncovered(&asked, &slots)?;
+                (Question::Owned(asked), Answer::Migrating(transfer, stamp)) => {
+                    rest.add_uncovered(&asked, &transfer.slots)?;
                     let stamp = stamp.to_vec();
-                    let migration = Migration { slots, target, stamp, shares: Vec::new() };
+                    let migration = Migration { transfer, stamp, shares: Vec::new() };
                     rest.questions.push(Question::Shares(migration));
                 }
                 (Question::Owned(_), Answer::Stamp(_) | Answer::Outdated) => return None,
@@ -207,12 +225,12 @@ impl Gather {
                         let shares = vec![source.to_vec(), target.to_vec()];
                         rest.questions.push(Question::Stamp(Migration { shares, ..migration }));
                     }
-                    _ => rest.repeat(&migration.slots),
+                    _ => rest.repeat(&migration.transfer.slots),
                 },
                 (Question::Stamp(migration), Answer::Stamp(stamp)) if stamp == migration.stamp => {
                     self.results.extend(migration.shares);
                 }
-                (Question::Stamp(migration), _) => rest.repeat(&migration.slots),
+                (Question::Stamp(migration), _) => rest.repeat(&migration.transfer.slots),
             }
         }
         Some(rest)
@@ -223,14 +241,19 @@ impl Gather {
         let shares = topology.slots_by_owner.values().map(|owned| owned.intersection(&missing));
         questions.extend(shares.filter(|slots| !slots.is_empty()).map(Question::Owned));
         let mut parts = Vec::new();
+        // The routing table of this node may be behind, so the two ends of a migration are addressed by name.
+        let part_for =
+            |node, step, slots| Part { target: Target::Node(node), ..self.part(step, slots) };
         for question in &questions {
             match question {
                 Question::Owned(slots) => parts.push(self.part(Step::Owned, slots)),
-                Question::Shares(Migration { slots, target, .. }) => {
-                    let part = self.part(Step::Share, slots);
-                    parts.extend([part.clone(), Part { target: Target::Node(*target), ..part }]);
+                Question::Shares(Migration { transfer, .. }) => {
+                    parts.push(part_for(transfer.source, Step::Staying, &transfer.slots));
+                    parts.push(part_for(transfer.target, Step::Arrived, &transfer.slots));
                 }
-                Question::Stamp(migration) => parts.push(self.part(Step::Stamp, &migration.slots)),
+                Question::Stamp(Migration { transfer, .. }) => {
+                    parts.push(part_for(transfer.source, Step::Stamp, &transfer.slots));
+                }
             }
         }
         if is_repeated {
@@ -335,13 +358,20 @@ mod tests {
             }
             let (own, share) = (self.keys(node, &stable), self.keys(node, &asked));
             let stamp = [id(node).as_bytes()[0], self.stamp];
+            let (is_owner, is_migrating) =
+                (self.owner(first.index()) == node, is_moving(first.index()));
             let answer = match Step::parse(words[1].as_bytes().unwrap()).unwrap() {
                 Step::Owned if !stable.is_empty() => Answer::Covers(stable, &own),
                 Step::Owned => {
-                    Answer::Migrating([first].into_iter().collect(), id(1 - node), &stamp)
+                    let slots = [first].into_iter().collect();
+                    Answer::Migrating(
+                        Transfer { slots, source: id(node), target: id(1 - node) },
+                        &stamp,
+                    )
                 }
-                Step::Share if is_moving(first.index()) => Answer::Covers(asked, &share),
-                Step::Share => Answer::Outdated,
+                Step::Staying if is_owner && is_migrating => Answer::Covers(asked, &share),
+                Step::Arrived if is_owner != is_migrating => Answer::Covers(asked, &share),
+                Step::Staying | Step::Arrived => Answer::Outdated,
                 Step::Stamp => Answer::Stamp(&stamp),
             };
             let mut out = Vec::new();

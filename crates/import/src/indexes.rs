@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use larder_admin::indexes::{Definition, Indexes};
+use larder_admin::indexes::{Definition, Indexes, leave_out_temporary};
 use larder_admin::operation::Failure;
 
 use crate::selection::Selection;
@@ -44,7 +44,7 @@ impl Outlook {
             }
             found => found?,
         };
-        let Some(Indexes { definitions: wanted, left_out, are_foreign }) = found else {
+        let Some(Indexes { definitions: mut wanted, left_out, are_foreign }) = found else {
             return Ok(None);
         };
         warnings.extend(left_out);
@@ -60,6 +60,9 @@ impl Outlook {
                      EF_RUNTIME. If you use them, set them on the target."
                         .to_owned()
                 }));
+                if target.1.is_cluster && !held.are_foreign {
+                    warnings.extend(leave_out_temporary(&mut wanted));
+                }
                 return Ok(Some(Outlook { wanted, held }));
             }
             Some(_) => "database 0 is not copied to database 0",
@@ -81,7 +84,7 @@ pub struct Indexer {
 impl Indexer {
     pub fn copy(
         &mut self,
-        wanted: &[Definition],
+        mut wanted: Vec<Definition>,
         target: &mut Side,
         shape: &Shape,
         traffic: &Traffic,
@@ -91,7 +94,11 @@ impl Indexer {
             return Ok(());
         };
         let held = of(target, shape)?.unwrap_or_default();
-        for words in held.changes(wanted, |name| self.owned.contains(name)) {
+        if shape.is_cluster && !held.are_foreign {
+            // The plan has warned of them.
+            leave_out_temporary(&mut wanted);
+        }
+        for words in held.changes(&wanted, |name| self.owned.contains(name)) {
             traffic.sent.fetch_add(1, Ordering::SeqCst);
             let reply = target.connection(shard)?.call(&words);
             traffic.answered.fetch_add(1, Ordering::SeqCst);

@@ -264,7 +264,7 @@ impl Supervisor<'_, '_> {
             let wanted = indexes::of(source, source_shape)?.ok_or_else(|| {
                 Stop::Gap("The source does not list its search indexes".to_owned())
             })?;
-            indexer.copy(&wanted.definitions, target, target_shape, &self.job.traffic)?;
+            indexer.copy(wanted.definitions, target, target_shape, &self.job.traffic)?;
         }
         Ok(())
     }

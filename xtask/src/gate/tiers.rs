@@ -195,6 +195,15 @@ pub const LONG: Tier = Tier {
             &[REDIS_70, PythonPackages, Node],
             &[Check("clients forwarding")],
         ),
+        // Only shards with thousands of vectors use their graphs.
+        step(
+            "search-together",
+            &[],
+            &[Check(
+                "together swarm --seed 3 --rounds 2 --vectors 18000 --without all-values-on-disk \
+                 --with searches,three-shards,allkeys-lru,kill-primary,cluster-failover,cluster-add,cluster-rebalance",
+            )],
+        ),
         step("search-frameworks", &[REDIS_70, PythonPackages], &[Check("clients search")]),
         step("bus-interop", &[REDIS_70], &[Cargo("test --workspace --test interop -- --ignored")]),
         step(

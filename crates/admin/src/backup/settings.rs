@@ -38,7 +38,10 @@ pub fn collect(session: &mut Session, warnings: &mut Vec<String>) -> Result<Sett
     };
     let (users, options) = (read("users", users)?, read("options", options)?);
     let mut settings = Settings { users, options, indexes: None };
-    if let Some(address) = addresses.first() {
+    // A user who may not read indexes gets no warning if there are none.
+    let count = |id| session.survey().info(id)?.number("search_number_of_indexes");
+    let has_none = session.layout().owners().all(|node| count(node.id) == Some(0));
+    if let Some(address) = addresses.first().filter(|_| !has_none) {
         match Indexes::read(session.pool.connection(address)?) {
             Ok(found) => {
                 let found = found.unwrap_or_default();

@@ -2,34 +2,39 @@
 
 use super::source::Source;
 use super::{Existing, connection};
-use crate::indexes::{Indexes, names};
+use crate::indexes::{Indexes, leave_out_temporary, names};
 use crate::operation::{Failure, Plan, Session, Task};
 
 /// The step that creates the indexes, and drops others if the target is replaced.
-pub fn plan<'a>(
+pub fn plan(
     session: &mut Session,
-    source: &'a Source,
+    source: &Source,
     existing: Existing,
-) -> Result<Plan<'a>, Failure> {
-    let (wanted, mut plan) = (&source.indexes, Plan::default());
+) -> Result<Plan<'static>, Failure> {
+    let (mut wanted, mut plan) = (source.indexes.clone(), Plan::default());
     let replaces = existing == Existing::Replace;
     if wanted.is_empty() && !replaces {
         return Ok(plan);
     }
-    let listed = names(wanted).join(", ");
-    let held = match held(session) {
+    let unable = unable_node(session);
+    let held = match if unable.is_some() { Ok(None) } else { held(session) } {
         Ok(Some(held)) => held,
         // A user without rights to search can still restore a backup that has no index.
         Ok(None) | Err(_) if wanted.is_empty() => return Ok(plan),
         Ok(None) => {
-            plan.warnings.push(format!(
-                "The target cannot search, so these indexes are left out: {listed}."
-            ));
+            let subject = unable.map_or("The target".to_owned(), |name| format!("Node {name}"));
+            let listed = names(&wanted).join(", ");
+            plan.warnings
+                .push(format!("{subject} cannot search, so these indexes are left out: {listed}."));
             return Ok(plan);
         }
         Err(failure) => return Err(failure),
     };
-    if let Some(other) = held.conflict(wanted).filter(|_| existing == Existing::Refuse) {
+    if !session.layout().is_standalone && !held.are_foreign {
+        plan.warnings.extend(leave_out_temporary(&mut wanted));
+    }
+    let listed = names(&wanted).join(", ");
+    if let Some(other) = held.conflict(&wanted).filter(|_| existing == Existing::Refuse) {
         let name = other.name.escape_ascii();
         return Err(Failure::new(format!("The target holds other data: its search index {name} differs."))
             .advise("Add --replace to delete all of its data first, or --merge to overwrite only what has the same name."));
@@ -42,7 +47,7 @@ pub fn plan<'a>(
     };
     plan.tasks.push(Task::new(text, move |session| {
         // The flush of a single server has dropped its indexes since the plan was made.
-        let changes = self::held(session)?.unwrap_or_default().changes(wanted, |_| replaces);
+        let changes = self::held(session)?.unwrap_or_default().changes(&wanted, |_| replaces);
         let address = primary(session)?;
         changes
             .iter()
@@ -50,6 +55,14 @@ pub fn plan<'a>(
         Ok(())
     }));
     Ok(plan)
+}
+
+/// A member without search, for whose sake a cluster would refuse every index.
+fn unable_node(session: &Session) -> Option<String> {
+    let (survey, layout) = (session.survey(), session.layout());
+    let mut ids = layout.nodes.iter().map(|node| node.id).filter(|_| !layout.is_standalone);
+    let id = ids.find(|id| survey.info(*id).is_some_and(|info| !info.has_module("search")))?;
+    Some(layout.name(id))
 }
 
 fn primary(session: &Session) -> Result<crate::Address, Failure> {

@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering;
 
 use larder_base::Slot;
 use larder_base::time::Millis;
+use larder_cluster::SlotSet;
 use larder_cluster::routing::{ClusterState, Role};
-use larder_cluster::{NodeId, SlotSet};
-use larder_forward::gather::Step;
+use larder_forward::gather::{Step, Transfer};
 
 use super::Cluster;
 use super::judge::{DOWN, TRY_AGAIN, UNSERVED};
@@ -16,8 +16,8 @@ use crate::client::rejection::Rejection;
 pub enum Coverage {
     /// It answers for these slots.
     Slots(SlotSet),
-    /// These slots are migrating to that node, and this many of their keys have been sent.
-    Migrating(SlotSet, NodeId, u64),
+    /// These slots are migrating, and this many of their keys have been sent.
+    Migrating(Transfer, u64),
     /// This many keys of the slots have been sent.
     Stamp(u64),
     /// The question no longer fits the migration.
@@ -41,8 +41,15 @@ impl Cluster {
             Step::Stamp => {
                 Ok(self.in_flight.stamp(&asked).map_or(Coverage::Outdated, Coverage::Stamp))
             }
-            Step::Share => {
-                let holds = |slot| owns(slot) || table.importing_from(slot).is_some();
+            Step::Staying | Step::Arrived => {
+                // A target that has got a slot and passes it on no longer has all keys that arrived.
+                let holds = |slot| match target(slot) {
+                    Some(_) => step == Step::Staying,
+                    None => {
+                        step == Step::Arrived
+                            && (owns(slot) || table.importing_from(slot).is_some())
+                    }
+                };
                 let has_share = table.role == Role::Primary && asked.iter().all(holds);
                 Ok(if has_share { Coverage::Slots(asked) } else { Coverage::Outdated })
             }
@@ -55,7 +62,8 @@ impl Cluster {
                 if let Some(to) = target(first) {
                     let slots = asked.iter().filter(|slot| target(*slot) == Some(to)).collect();
                     let stamp = self.in_flight.stamp(&slots).ok_or(TRY_AGAIN)?;
-                    return Ok(Coverage::Migrating(slots, to, stamp));
+                    let source = table.myself().ok_or(TRY_AGAIN)?.id;
+                    return Ok(Coverage::Migrating(Transfer { slots, source, target: to }, stamp));
                 }
                 match table.owner(first) {
                     // It has arrived, and is still marked as importing.

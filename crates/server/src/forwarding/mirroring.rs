@@ -81,6 +81,7 @@ impl Forwarder {
         let is_current = |profile: &Arc<Profile>| {
             profile.user.as_deref() == Some(session.username())
                 && profile.is_resp3 == (session.version == Version::Resp3)
+                && profile.no_touch == session.modes.no_touch
         };
         if !client.connection.forwarding.profile.as_ref().is_some_and(is_current) {
             self.set_profile(turn, client, token);
@@ -259,15 +260,16 @@ fn broadcasts(session: &Session) -> bool {
 
 fn profile_of(session: &Session) -> Profile {
     let (user, is_resp3) = (Some(session.username().to_vec()), session.version == Version::Resp3);
+    let no_touch = session.modes.no_touch;
     // On the usual port only searches use links, and they need nothing else of the session.
     if session.via == Via::Direct {
-        return Profile { user, is_resp3, ..Profile::default() };
+        return Profile { user, is_resp3, no_touch, ..Profile::default() };
     }
     Profile {
         user,
         db: session.db.0,
         is_resp3,
-        no_touch: session.modes.no_touch,
+        no_touch,
         tracking: session.tracker.as_deref().map(tracking_options),
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use larder_base::Slot;
 use larder_cluster::NodeId;
 use larder_forward::link::Profile;
-use larder_forward::part::{Lane, LinkId, Part, Target};
+use larder_forward::part::{Lane, LinkId, Needs, Part, Target};
 use larder_forward::queue::{Choice, Network, Sending};
 use larder_forward::trunk::Unblock;
 
@@ -116,7 +116,9 @@ impl Network for ClientNetwork<'_> {
             unreachable!("the link was just chosen")
         };
         // The time that the request has spent counts as silence, unless that would fail other clients' requests too.
-        let left = deadline.since(self.turn.now).max(ANSWER_MS_MIN);
+        // A query that reaches its TIMEOUT on the owner must still be able to say so.
+        let grace = if part.needs == Needs::Search { ANSWER_MS_MIN } else { 0 };
+        let left = deadline.since(self.turn.now).saturating_add(grace).max(ANSWER_MS_MIN);
         let spent =
             if link.is_stream() { self.view.patience_ms.saturating_sub(left).max(0) } else { 0 };
         link.send((self.token, ticket), part, asks, self.turn.now.saturating_add(-spent));

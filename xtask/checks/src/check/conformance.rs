@@ -14,7 +14,7 @@
 //! `@unordered COMMAND` compares a reply as a set; `@shape COMMAND` compares only its type;
 //! `@expect TEXT` the reply of the next command on Larder alone, for commands newer than the oracle.
 
-mod recorded;
+pub mod recorded;
 
 use std::collections::HashMap;
 use std::fs;

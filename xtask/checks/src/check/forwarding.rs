@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use larder_testing::{Folder, PATIENCE, Peer, free_port};
 
-use super::conformance::{self, Observer, Tally};
+use super::conformance::{self, Observer, Tally, recorded};
 use crate::cluster::Cluster;
 use crate::foreign;
 use crate::process::{Client, Patience, Server};
@@ -18,6 +18,9 @@ use crate::process::{Client, Patience, Server};
 /// These scripts administer one node, which the forwarding port does not change.
 const OF_ONE_NODE: [&str; 6] =
     ["acl", "config", "debug", "persistence", "propagation", "replication"];
+
+/// This script of the modules needs all shards. It is compared with its recorded replies.
+const SEARCH: &str = "search";
 
 /// A busy machine must not cause a failover.
 pub const NODE_OPTIONS: &[&str] = &["--cluster-node-timeout", "20000", "--cluster-databases", "16"];
@@ -75,6 +78,10 @@ pub fn run(args: &[String]) -> Result<()> {
         }
         let (equal, different) = (tally.passed - before.0, tally.failed - before.1);
         println!("{family}: {equal} equal, {different} different, {left_out} lines left out");
+    }
+    if families.is_empty() || families.iter().any(|family| family == SEARCH) {
+        let path = Path::new(recorded::FOLDER).join(SEARCH).with_extension("resp");
+        recorded::compare_on(&entry, &[(SEARCH.to_owned(), path)], &mut tally, script::is_named)?;
     }
     println!("{} passed, {} failed", tally.passed, tally.failed);
     ensure!(tally.failed == 0, "the forwarding port and a lone redis-server differ");

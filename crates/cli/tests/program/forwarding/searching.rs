@@ -49,7 +49,11 @@ fn every_node_answers_for_all_shards_on_both_ports() {
         client.expect_in_last(&format!("HELLO 3; {COUNT}"), "total_results 24");
     }
     writer.expect(&format!("HSET k:new n 1; {COUNT}; DEL k:new; {COUNT}"), "1; [25]; 1; [24]");
+    // On the usual port too, a write does not overtake the query before it.
+    Plain::to(cluster.first + 1)
+        .expect(&format!("HSET k:{{a}} n 1; {COUNT}; DEL k:{{a}}; {COUNT}"), "1; [25]; 1; [24]");
     assert_eq!(cluster.ask(0, CREATE), "Index already exists");
+    assert!(cluster.ask(0, "FT.CREATE p ON JSON SCHEMA $[ AS a TAG").contains("Invalid JSONPath"));
     assert!(cluster.ask(0, "FT.CREATE t TEMPORARY 9 SCHEMA n TAG").contains("TEMPORARY"));
     Plain::to(cluster.first).expect_in_last("MULTI; FT.DROPINDEX i; EXEC", "FT.DROPINDEX");
     assert_eq!(
@@ -58,18 +62,20 @@ fn every_node_answers_for_all_shards_on_both_ports() {
     );
     writer.expect("HSET k:0 t word; FT.SEARCH j word NOCONTENT", "1; [1 k:0]");
 
-    // The user needs no right to the internal commands.
+    // The user needs no right to the internal commands, and its links log in with `requirepass`.
     for at in 0..3 {
         assert_eq!(cluster.ask(at, "ACL SETUSER app on >pw ~k:* +ft.search"), "OK");
-        assert_eq!(cluster.ask(at, "ACL SETUSER other on >pw ~x:* +@all"), "OK");
+        assert_eq!(cluster.ask(at, "ACL SETUSER other on >pw ~k:1* +@all"), "OK");
+        assert_eq!(cluster.ask(at, "CONFIG SET requirepass secret"), "OK");
     }
     for client in &mut cluster.clients(2..3) {
         client.expect(&format!("AUTH app pw; {COUNT}"), "OK; [24]");
         client.expect_in_last(GROUPS, "NOPERM");
-        let reply = client.ask(&format!("AUTH other pw; {COUNT}"));
-        assert!(reply == "OK; [0]" || reply.contains("NOPERM"), "{reply}");
+        client.expect(&format!("AUTH other pw; {LAST}"), "OK; [11 k:18 k:17 k:16]");
+        client.expect(GROUPS, "[2 [kind 0 c 5 a 14] [kind 1 c 6 a 12.6666666667]]");
         client.expect_in_last("FT.DROPINDEX i DD", "NOPERM");
     }
+    writer.expect(&format!("AUTH secret; {COUNT}"), "OK; [24]");
     writer.expect("SET other 1; FT.DROPINDEX i DD; DBSIZE; FT._LIST", "OK; OK; 1; []");
 }
 
@@ -156,6 +162,7 @@ fn backups_and_imports_carry_indexes_into_another_shape() {
     let succeeds = |line: &str| {
         let (has_succeeded, text) = tool(line);
         assert!(has_succeeded, "{line}: {text}");
+        text
     };
     let (mut sharded, mut alone) = (cluster.connect(0), Plain::to(lone.port));
     sharded.expect(&format!("{CREATE}; FT.ALIASADD j i"), "OK; OK");
@@ -167,7 +174,8 @@ fn backups_and_imports_carry_indexes_into_another_shape() {
     expect_all(&mut alone);
 
     sharded.expect("FT.DROPINDEX i DD; FT.CREATE stray SCHEMA other TAG", "OK; OK");
-    succeeds("import LONE CLUSTER --replace");
+    alone.expect("FT.CREATE brief TEMPORARY 600 SCHEMA n TAG", "OK");
+    assert!(succeeds("import LONE CLUSTER --replace").contains("index brief is left out"));
     expect_all(&mut sharded);
     sharded.expect("FT._LIST; FT.SEARCH j * LIMIT 0 0", "[i]; [24]");
 }

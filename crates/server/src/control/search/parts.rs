@@ -3,6 +3,10 @@
 //! A part is `step slots task index version word...`. `larder_forward::gather` defines the step and the slots. The version is that of
 //! the index on the entry node, and the words are the client's arguments. `forwarding::search` sends the parts.
 
+use std::any::Any;
+
+use larder_base::Slot;
+use larder_base::limits::MIB;
 use larder_cluster::SlotSet;
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Flags};
@@ -10,13 +14,15 @@ use larder_forward::gather::{Answer, Step};
 use larder_search::Kind;
 
 use super::definitions::delete_keys;
-use super::queries::{no_such_index, run_local};
+use super::queries::{no_such_index, result_bytes_max, run_local};
 use super::{SEARCH, visible_summary};
 use crate::client::codec;
 use crate::client::session::Via;
 use crate::cluster::coverage::Coverage;
 use crate::cluster::judge::TRY_AGAIN;
+use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::server::Server;
 use crate::server::held_settings::indexes;
 
 /// The command for a part that reads.
@@ -26,6 +32,10 @@ pub const PURGE: &[u8] = b"FT._PURGE";
 
 /// The length of the run ID with which a node's summary begins.
 const RUN_ID_BYTES: usize = 40;
+/// The result of a part may take this much, however few slots it covers.
+const RESULT_BYTES_MIN: usize = 8 * MIB;
+/// The most turns that a part works in a row.
+const TURNS_MAX: u32 = 1024;
 
 const PART_ROW: Command = Command {
     name: "ft._part",
@@ -78,6 +88,15 @@ impl Task {
     }
 }
 
+/// A part between two of its turns.
+struct Unfinished {
+    slots: SlotSet,
+    /// The turns that it works in a row.
+    turns: u32,
+    /// The state of its task.
+    work: Option<Box<dyn Any + Send + Sync>>,
+}
+
 /// The node and the encoded figures in the result of [`Task::Summary`].
 pub fn split_summary(result: &[u8]) -> (&[u8], &[u8]) {
     result.split_at(RUN_ID_BYTES.min(result.len()))
@@ -107,11 +126,11 @@ fn answer(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
     // The count means nothing on another node, or after a restart.
     let stamp = |count: u64| format!("{}:{count}", server.run_id).into_bytes();
     let result = match coverage {
-        Ok(Coverage::Slots(slots)) => compute(call, task, args, &slots).and_then(|result| {
+        Ok(Coverage::Slots(slots)) => resume(call, task, args, &slots).and_then(|result| {
             result.map_or(Ok(()), |result| reply(call, &Answer::Covers(slots, &result)))
         }),
-        Ok(Coverage::Migrating(slots, to, count)) => {
-            reply(call, &Answer::Migrating(slots, to, &stamp(count)))
+        Ok(Coverage::Migrating(transfer, count)) => {
+            reply(call, &Answer::Migrating(transfer, &stamp(count)))
         }
         Ok(Coverage::Stamp(count)) => reply(call, &Answer::Stamp(&stamp(count))),
         Ok(Coverage::Outdated) => reply(call, &Answer::Outdated),
@@ -128,7 +147,54 @@ fn reply(call: &mut Call<'_, '_, '_>, answer: &Answer<'_>) -> Result<(), Command
     Ok(())
 }
 
-/// `None` if the work has not finished, and the part is dispatched again.
+/// Goes on with a part. `None` if it has not finished, and is dispatched again.
+///
+/// A query starts over when one of its slots leaves, and a tool that moves keys takes a slot every few milliseconds. So a part works
+/// twice as long in a row after each such loss. Otherwise a long query could not end before the resharding does.
+fn resume(
+    call: &mut Call<'_, '_, '_>,
+    task: Task,
+    args: Args<'_>,
+    slots: &SlotSet,
+) -> Result<Option<Vec<u8>>, CommandError> {
+    let running = &mut call.session.running;
+    let turns = running.take_unfinished::<Unfinished>().map_or(1, |earlier| {
+        running.unfinished = earlier.work;
+        let starts_over = task != Task::Purge && earlier.slots != *slots;
+        (earlier.turns << u32::from(starts_over)).min(TURNS_MAX)
+    });
+    for _ in 0..turns {
+        call.retry = None;
+        let result = compute(call, task, args, slots)?;
+        if result.is_some() {
+            return Ok(result);
+        }
+        if call.retry != Some(Retry::Unfinished) {
+            break;
+        }
+    }
+    let running = &mut call.session.running;
+    let work = running.unfinished.take();
+    running.unfinished = Some(Box::new(Unfinished { slots: slots.clone(), turns, work }));
+    Ok(None)
+}
+
+/// The entry node holds the results of all shards at once, so each gets its slots' share of one node's limit.
+fn within_share(
+    server: &Server,
+    slots: &SlotSet,
+    result: Vec<u8>,
+) -> Result<Vec<u8>, CommandError> {
+    let limit = (result_bytes_max(server) / Slot::COUNT * slots.len()).max(RESULT_BYTES_MIN);
+    if result.len() <= limit {
+        return Ok(result);
+    }
+    Err(CommandError::new(format!(
+        "ERR The result of one shard takes more than {limit} bytes. Narrow the query, or ask for fewer results or fields"
+    )))
+}
+
+/// Works for one turn. `None` if that was not enough.
 fn compute(
     call: &mut Call<'_, '_, '_>,
     task: Task,
@@ -139,7 +205,8 @@ fn compute(
     let index = || server.search.find(name).ok_or_else(|| no_such_index(args.at(6)));
     Ok(match task {
         Task::Query(kind) => {
-            run_local(call, kind, name, words, Some(slots))?.map(|(_, partial)| partial.encode())
+            let done = run_local(call, kind, name, words, Some(slots))?;
+            done.map(|(_, partial)| within_share(server, slots, partial.encode())).transpose()?
         }
         Task::Summary => {
             let summary = visible_summary(call, &*index()?, args.at(6));

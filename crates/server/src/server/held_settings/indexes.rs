@@ -3,11 +3,15 @@
 
 use larder_commands::CommandError;
 use larder_search::{Change, Definition};
+use larder_settings::map::{ClusterId, MAP_BYTES_MAX};
 use larder_settings::{Edit, Key, Kind, Map, NodeName};
 
 use super::State;
-use crate::node::search::fault;
+use crate::node::search::{documents, fault};
 use crate::server::Server;
+
+/// Indexes may fill the settings up to this size. The rest is kept for the operator's users and options.
+const FILLED_BYTES_MAX: usize = MAP_BYTES_MAX / 4 * 3;
 
 /// Each index of the map, or the reason why this release cannot read it.
 fn entries(map: &Map) -> impl Iterator<Item = (&Key, Result<Definition, larder_search::Error>)> {
@@ -43,9 +47,19 @@ pub fn edits(map: &Map, change: &Change) -> Result<Vec<Edit>, CommandError> {
     change.apply(&mut after).map_err(fault)?;
     let edit = |name: &[u8], value| Edit { key: Kind::INDEX.key(name), value };
     let changed = after.iter().filter(|new| !before.contains(new));
+    changed.clone().try_for_each(|new| documents::check(&new.schema))?;
     let dropped = before.iter().filter(|old| after.iter().all(|new| new.name != old.name));
     let changed = changed.map(|new| edit(&new.name, Some(new.encode())));
-    Ok(changed.chain(dropped.map(|old| edit(&old.name, None))).collect())
+    let edits: Vec<Edit> = changed.chain(dropped.map(|old| edit(&old.name, None))).collect();
+    let bytes = map.edited(edits.clone(), [0; 40], 0, ClusterId::MIN).encode().len();
+    if bytes > FILLED_BYTES_MAX.max(map.encode().len()) {
+        return Err(CommandError::new(format!(
+            "ERR Indexes may fill the cluster's settings up to {} KiB, which includes the names of dropped indexes. Drop \
+             an index, or use a former name again",
+            FILLED_BYTES_MAX / 1024
+        )));
+    }
+    Ok(edits)
 }
 
 /// The version of an index's entry on this node. It grows with each change of that index.
@@ -60,4 +74,26 @@ pub fn unsupported(member: &NodeName) -> String {
         "MIXED The node {} is Redis, Valkey or Larder 0.1, and cannot search. Upgrade or remove it first",
         member.escape_ascii()
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_search::Verb;
+
+    use super::*;
+
+    #[test]
+    fn indexes_leave_room_for_users_and_can_always_be_dropped() {
+        let change = |map: &Map, verb, line: &str| {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let edits = edits(map, &Change::parse(verb, &words).unwrap()).ok()?;
+            Some(map.edited(edits, [0; 40], 0, ClusterId::MIN))
+        };
+        let small = change(&Map::default(), Verb::Create, "a SCHEMA f TAG").unwrap();
+        let filler = Edit { key: Kind::USER.key(b"u"), value: Some(vec![0; FILLED_BYTES_MAX]) };
+        let full = small.edited(vec![filler], [0; 40], 0, ClusterId::MIN);
+        assert!(change(&small, Verb::Create, "b SCHEMA f TAG").is_some());
+        assert!(change(&full, Verb::Create, "b SCHEMA f TAG").is_none());
+        assert!(change(&full, Verb::DropIndex, "a").is_some());
+    }
 }

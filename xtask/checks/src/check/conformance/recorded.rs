@@ -42,7 +42,16 @@ pub fn compare(subject: &str, scripts: &[(String, PathBuf)], tally: &mut Tally) 
     if scripts.is_empty() {
         return Ok(());
     }
-    let ours = Server::start(subject)?;
+    compare_on(&Server::start(subject)?, scripts, tally, |_, _| false)
+}
+
+/// The same on a running server. `is_excused` gets a family and a line, whose reply may then differ.
+pub fn compare_on(
+    ours: &Server,
+    scripts: &[(String, PathBuf)],
+    tally: &mut Tally,
+    is_excused: fn(&str, &str) -> bool,
+) -> Result<()> {
     let oracle = reference::program().map(|_| reference::start(&[])).transpose()?;
     for (family, script) in scripts {
         let stale = || format!("run `cargo xtask conformance --record {family}` with a reference");
@@ -51,11 +60,13 @@ pub fn compare(subject: &str, scripts: &[(String, PathBuf)], tally: &mut Tally) 
             None => fs::read_to_string(script.with_extension("replies")).with_context(stale)?,
         };
         let (mut lines, before) = (recorded.lines(), (tally.passed, tally.failed));
-        for answer in answers(script, &ours, true)? {
+        for answer in answers(script, ours, true)? {
             let wanted = answer.expected.as_deref();
             let wanted = wanted.or_else(|| lines.next()?.strip_prefix(&answer.label));
             let wanted = wanted.with_context(|| format!("{} is new: {}", answer.place, stale()))?;
-            tally.count(&answer.place, &answer.reply, wanted);
+            if !is_excused(family, answer.label.split('\t').nth(1).unwrap_or_default()) {
+                tally.count(&answer.place, &answer.reply, wanted);
+            }
         }
         ensure!(lines.next().is_none(), "the script has become shorter: {}", stale());
         let (equal, different) = (tally.passed - before.0, tally.failed - before.1);
@@ -73,7 +84,7 @@ fn recording(script: &Path, oracle: &Server) -> Result<String> {
 fn answers(path: &Path, server: &Server, is_larder: bool) -> Result<Vec<Answer>> {
     let (text, mut answers) = (fs::read_to_string(path)?, Vec::new());
     for version in ["2", "3"] {
-        server.connect()?.call(&["FLUSHALL"])?;
+        empty(&mut server.connect()?)?;
         let mut clients: HashMap<&str, Client> = HashMap::new();
         let (mut current, mut expected) = ("main", None);
         for (number, line) in text.lines().map(str::trim).enumerate() {
@@ -104,6 +115,16 @@ fn answers(path: &Path, server: &Server, is_larder: bool) -> Result<Vec<Answer>>
         }
     }
     Ok(answers)
+}
+
+/// Deletes all keys, and also the search indexes, which outlive a flush in a cluster.
+fn empty(client: &mut Client) -> Result<()> {
+    client.call(&["FLUSHALL"])?;
+    let indexes = client.call(&["FT._LIST"])?;
+    for name in indexes.as_array().unwrap_or_default().iter().filter_map(|it| it.as_bytes()) {
+        client.call(&[b"FT.DROPINDEX", name])?;
+    }
+    Ok(())
 }
 
 /// Plays one line, and returns its reply if that is to be compared.

@@ -29,6 +29,12 @@ fn is_listed(heading: &str, name: &str) -> bool {
     listed(heading).flat_map(str::split_whitespace).any(|other| other == name)
 }
 
+/// Whether the list names this line of a script.
+pub fn is_named(family: &str, line: &str) -> bool {
+    let mut entries = listed("[lines]").filter_map(|one| one.split_once(": "));
+    entries.any(|(of, start)| (of == family || of == "*") && line.starts_with(start))
+}
+
 /// The lines that are kept or left out together.
 #[derive(Default)]
 struct Episode<'s> {
@@ -84,20 +90,13 @@ pub fn reduced(family: &str, script: &str, oracle: &mut Client) -> Result<(Strin
             None if line.is_empty() || line.starts_with('#') => ("comment", line),
             None => ("call", line),
         };
-        let is_named = |text: &str| {
-            listed("[lines]").any(|one| {
-                one.split_once(": ").is_some_and(|(of, start)| {
-                    (of == family || of == "*") && text.starts_with(start)
-                })
-            })
-        };
         match directive {
-            "comment" if !line.is_empty() => is_section_left_out = is_named(line),
+            "comment" if !line.is_empty() => is_section_left_out = is_named(family, line),
             "comment" | "expect" => {}
             "conn" => connection = rest,
             "read" => drop(episode.waiting.remove(connection)),
             _ => {
-                episode.is_left_out |= is_named(rest);
+                episode.is_left_out |= is_named(family, rest);
                 let has_operand = matches!(directive, "until" | "within");
                 let words = split(rest).context("quotes")?;
                 for command in words

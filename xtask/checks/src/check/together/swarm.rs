@@ -43,6 +43,8 @@ struct Options {
     without: Vec<String>,
     keeps_going: bool,
     patience: Duration,
+    /// About so many vectors are in the index of the client `searches`; 0 for the fewest.
+    vectors: usize,
 }
 
 /// A run for a duration fails if pairs have still not met after this many rounds.
@@ -106,7 +108,7 @@ fn play(
         plan.events.iter().any(|it| it.steps_clock).then(foreign::libfaketime).transpose()?;
     let recipe = Recipe { subject: options.subject.clone(), folder: folder.clone(), faketime };
     let begun = Instant::now();
-    let report = round::play(plan, recipe, options.patience)?;
+    let report = round::play(plan, recipe, options.patience, options.vectors)?;
     let mut has_failed = false;
     for (phase, finding) in &report.findings {
         let is_expected = expected.description(finding.name).is_some();
@@ -124,8 +126,9 @@ fn play(
     if has_failed {
         let lists = [("with", &options.with), ("without", &options.without)];
         let lists = lists.iter().filter(|(_, names)| !names.is_empty());
-        let with: String =
-            lists.map(|(option, names)| format!(" --{option} {}", names.join(","))).collect();
+        let with = lists.map(|(option, names)| format!(" --{option} {}", names.join(",")));
+        let size = (options.vectors > 0).then(|| format!(" --vectors {}", options.vectors));
+        let with: String = with.chain(size).collect();
         println!("  clients: {}", plan.cast()[features.len()..].join(" "));
         println!("  logs and files: {}", folder.display());
         println!(
@@ -149,6 +152,7 @@ fn options(args: &[String]) -> Result<Options> {
         without: Vec::new(),
         keeps_going: false,
         patience: PATIENCE,
+        vectors: 0,
     };
     let mut words = args.iter();
     while let Some(word) = words.next() {
@@ -162,6 +166,7 @@ fn options(args: &[String]) -> Result<Options> {
             "--minutes" => options.duration = Some(Duration::from_secs(60) * value()?.parse()?),
             "--with" => options.with.extend(value()?.split(',').map(str::to_owned)),
             "--without" => options.without.extend(value()?.split(',').map(str::to_owned)),
+            "--vectors" => options.vectors = value()?.parse()?,
             "--keep-going" => options.keeps_going = true,
             "--patience" => options.patience = Duration::from_secs(value()?.parse()?),
             _ => bail!("unknown option {word}"),

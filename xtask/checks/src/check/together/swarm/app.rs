@@ -94,11 +94,11 @@ impl<'s> App<'s> {
         self.route(site, key, &[command])
     }
 
-    /// Runs a command without keys on a random node of the home site. An error with one of the `excuses` counts as a refusal.
-    pub fn run_anywhere(&mut self, command: &str, excuses: &[&'static str]) -> Outcome {
+    /// Runs commands without keys on a random node of the home site. An error with one of the `excuses` counts as a refusal.
+    pub fn run_anywhere(&mut self, commands: &[&str], excuses: &[&'static str]) -> Outcome {
         self.routes.remove(&(HOME, Slot::of_key(b"").get()));
         self.excuses = excuses.to_vec();
-        let outcome = self.route(HOME, "", &[command]);
+        let outcome = self.route(HOME, "", commands);
         self.excuses.clear();
         outcome
     }

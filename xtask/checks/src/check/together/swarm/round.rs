@@ -54,8 +54,8 @@ struct Round {
 }
 
 /// Plays a round in `recipe.folder`.
-pub fn play(plan: &Plan, recipe: Recipe, patience: Duration) -> Result<Report> {
-    let stage = Arc::new(stage(plan, &recipe, patience)?);
+pub fn play(plan: &Plan, recipe: Recipe, patience: Duration, vectors: usize) -> Result<Report> {
+    let stage = Arc::new(stage(plan, &recipe, patience, vectors)?);
     let mut actors = Vec::new();
     for row in &plan.clients {
         actors.extend((row.make)().into_iter().map(|client| Actor { name: row.row.name, client }));
@@ -95,7 +95,7 @@ pub fn play(plan: &Plan, recipe: Recipe, patience: Duration) -> Result<Report> {
     Ok(Report { events, ..report })
 }
 
-fn stage(plan: &Plan, recipe: &Recipe, patience: Duration) -> Result<Stage> {
+fn stage(plan: &Plan, recipe: &Recipe, patience: Duration, vectors: usize) -> Result<Stage> {
     let mut tls = None;
     if plan.features.has(TLS) {
         let folder = recipe.folder.join("tls");
@@ -109,7 +109,7 @@ fn stage(plan: &Plan, recipe: &Recipe, patience: Duration) -> Result<Stage> {
     }
     let state = Mutex::new(State { app_password: "app-secret".to_owned(), ..State::default() });
     let steps_clock = plan.events.iter().any(|event| event.steps_clock);
-    Ok(Stage { tls, has_users: plan.features.has(USERS), steps_clock, patience, state })
+    Ok(Stage { tls, has_users: plan.features.has(USERS), steps_clock, patience, vectors, state })
 }
 
 impl Round {

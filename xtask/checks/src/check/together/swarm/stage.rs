@@ -90,6 +90,8 @@ pub struct Stage {
     pub steps_clock: bool,
     /// The deadline for anything that must happen.
     pub patience: Duration,
+    /// The value of `--vectors`, or 0.
+    pub vectors: usize,
     pub state: Mutex<State>,
 }
 
