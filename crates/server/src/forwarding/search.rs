@@ -65,6 +65,7 @@ pub fn plan(
             let deletes =
                 matches!(stored::parse(kind, args)?, Change::Drop { deletes_keys: true, .. });
             let Some(index) = index.filter(|_| deletes) else { return planner.request(request) };
+            indexes::check_members(turn.server)?;
             let words = [args.at(0), args.at(1), b"KEEPDOCS"];
             let last = planner.request(&Request::new(request.row, Args::new(&words)))?;
             (index, PURGE, Task::Purge, Ending::Then(Box::new(last)))

@@ -140,6 +140,8 @@ fn nodes_that_join_or_were_down_get_the_indexes() {
     until("the member is named", || {
         cluster.ask(0, CREATE).starts_with(&format!("MIXED The node {id}"))
     });
+    let reply = cluster.connect(0).ask("HSET k:0 n 0; FT.DROPINDEX i DD; DBSIZE");
+    assert!(reply.starts_with("1; MIXED") && reply.ends_with("; 1"), "{reply}");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::client::session::Via;
 use crate::control::settings;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
-use crate::server::held_settings::Request;
+use crate::server::held_settings::{Request, indexes};
 
 /// Whether this node's keys are all that a request needs. If not, the request is forwarded.
 ///
@@ -42,7 +42,7 @@ pub(super) fn check(
             "ERR TEMPORARY is not supported in a cluster. Leave it out, and drop the index with FT.DROPINDEX",
         ));
     }
-    Ok(())
+    indexes::check_members(call.runner.server)
 }
 
 /// Hands a change to the settings, whose thread replies.

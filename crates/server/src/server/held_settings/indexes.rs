@@ -68,6 +68,15 @@ pub fn version(server: &Server, name: &[u8]) -> u64 {
     state.stored.map.get(&Kind::INDEX.key(name)).map_or(0, |entry| entry.counter)
 }
 
+/// Refuses a change early if a member cannot hold it. FT.DROPINDEX must know that before it deletes keys.
+///
+/// # Errors
+/// The reply to the client.
+pub fn check_members(server: &Server) -> Result<(), CommandError> {
+    let member = server.held_settings().unsupported_member();
+    member.map_or(Ok(()), |member| Err(CommandError::new(unsupported(&member))))
+}
+
 /// The reply to a change while this member belongs to the cluster.
 pub fn unsupported(member: &NodeName) -> String {
     format!(
