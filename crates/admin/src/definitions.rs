@@ -284,13 +284,13 @@ impl Pool {
 fn without_settings(survey: &Survey) -> Vec<Difference> {
     let infos =
         survey.layout.nodes.iter().filter_map(|node| Some((node.id, survey.info(node.id)?)));
-    let are_held = infos.clone().any(|(_, info)| info.number("settings_version") > Some(0));
+    let need_secret = infos.clone().any(|(_, info)| info.number("settings_need_secret") == Some(1));
     let mut found: BTreeMap<Topic, Vec<NodeId>> = BTreeMap::new();
     for (id, info) in infos {
         let topic = match info.settings_state() {
             Some(SettingsState::Ignored) => Topic::Ignored,
             Some(SettingsState::NoSecret) => Topic::NoSecret,
-            Some(_) if are_held && !info.has_cluster_secret() => Topic::NoSecret,
+            Some(_) if need_secret && !info.has_cluster_secret() => Topic::NoSecret,
             _ => continue,
         };
         found.entry(topic).or_default().push(id);

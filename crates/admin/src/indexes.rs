@@ -132,7 +132,7 @@ fn if_exists(reply: Result<Value, Error>) -> Result<Option<Value>, Error> {
 
 fn reason(error: &larder_search::Error) -> String {
     let text = String::from_utf8_lossy(error.as_bytes());
-    text.trim_start_matches("ERR ").trim_end_matches('.').escape_debug().to_string()
+    text.trim_start_matches("ERR ").trim_end_matches('.').replace(char::is_control, " ")
 }
 
 /// Turns a reply of FT.INFO back into the arguments of FT.CREATE, and reads those.

@@ -44,7 +44,8 @@ pub struct Info(HashMap<String, String>);
 
 impl Info {
     /// Whether the node announces a module.
-    pub(crate) fn has_module(&self, name: &str) -> bool {
+    #[must_use]
+    pub fn has_module(&self, name: &str) -> bool {
         self.0.contains_key(&format!("{MODULE}{name}"))
     }
 

@@ -52,7 +52,9 @@ impl Outlook {
             Err(Stop::Failed(_)) if wanted.is_empty() => None,
             held => held?,
         };
-        let obstacle = match held {
+        // A cluster refuses every index while one of its nodes cannot search.
+        let can_search = target.1.shards.iter().all(|shard| shard.info.has_module("search"));
+        let obstacle = match held.filter(|held| held.are_foreign || can_search) {
             // An index covers database 0 only.
             Some(held) if selection.has_db(0) && selection.target_db(0) == 0 => {
                 warnings.extend((are_foreign && !wanted.is_empty()).then(|| {
@@ -66,7 +68,7 @@ impl Outlook {
                 return Ok(Some(Outlook { wanted, held }));
             }
             Some(_) => "database 0 is not copied to database 0",
-            None => "the target cannot search",
+            None => "a node of the target cannot search",
         };
         warnings.extend(
             (!wanted.is_empty()).then(|| format!("No search index is copied, because {obstacle}.")),

@@ -103,7 +103,10 @@ impl CommandTable {
         )
     }
 
+    /// The command with this name in INFO commandstats. Modules report theirs in capitals, and the shards of a Redis cluster
+    /// put an underscore before the FT commands that they send each other.
     pub(crate) fn find(&self, name: &str) -> Option<&'static Command> {
+        let name = name.trim_start_matches('_').to_ascii_lowercase();
         self.0.get(name.as_bytes()).map(|row| row.command)
     }
 

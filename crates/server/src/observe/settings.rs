@@ -27,7 +27,7 @@ pub const SETTINGS: &[Metric] = &[
     Metric::gauge(
         "settings_entries",
         Number,
-        "Users, options and limits that the settings define.",
+        "Users, options, limits and search indexes that the settings define.",
         |s| {
             let state = s.server.held_settings().state();
             Count(state.stored.map.iter().filter(|(_, entry)| entry.value.is_some()).count() as u64)
@@ -37,6 +37,12 @@ pub const SETTINGS: &[Metric] = &[
         "settings_secret",
         "The source of the cluster's secret: none, configured or stored.",
         |s| Text(secret(s.server).into()),
+    ),
+    Metric::gauge(
+        "settings_need_secret",
+        Number,
+        "1 if the settings hold more than search indexes, so that nodes need the secret to get them.",
+        |s| Count((!s.server.held_settings().state().stored.map.is_public()).into()),
     ),
     Metric::gauge(
         "settings_conflicts",

@@ -73,7 +73,9 @@ fn every_node_answers_for_all_shards_on_both_ports() {
         client.expect_in_last(GROUPS, "NOPERM");
         client.expect(&format!("AUTH other pw; {LAST}"), "OK; [11 k:18 k:17 k:16]");
         client.expect(GROUPS, "[2 [kind 0 c 5 a 14] [kind 1 c 6 a 12.6666666667]]");
-        client.expect_in_last("FT.DROPINDEX i DD", "NOPERM");
+    }
+    for client in &mut cluster.clients(0..1) {
+        client.expect_in_last("AUTH other pw; FT.DROPINDEX i DD", "NOPERM");
     }
     writer.expect(&format!("AUTH secret; {COUNT}"), "OK; [24]");
     writer.expect("SET other 1; FT.DROPINDEX i DD; DBSIZE; FT._LIST", "OK; OK; 1; []");
@@ -169,7 +171,8 @@ fn backups_and_imports_carry_indexes_into_another_shape() {
     let (mut sharded, mut alone) = (cluster.connect(0), Plain::to(lone.port));
     sharded.expect(&format!("{CREATE}; FT.ALIASADD j i"), "OK; OK");
     fill(&mut sharded);
-    succeeds("cluster backup CLUSTER FOLDER");
+    // The tool ends with its findings. Indexes alone need no secret.
+    assert!(!succeeds("cluster backup CLUSTER FOLDER").contains("secret"));
     alone.expect("FT.CREATE i SCHEMA other TAG", "OK");
     assert!(tool("cluster restore LONE FOLDER").1.contains("its search index i differs"));
     succeeds("cluster restore LONE FOLDER --replace");

@@ -20,7 +20,6 @@ use crate::client::codec;
 use crate::client::session::Via;
 use crate::cluster::coverage::Coverage;
 use crate::cluster::judge::TRY_AGAIN;
-use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::server::Server;
 use crate::server::held_settings::indexes;
@@ -34,8 +33,6 @@ pub const PURGE: &[u8] = b"FT._PURGE";
 const RUN_ID_BYTES: usize = 40;
 /// The result of a part may take this much, however few slots it covers.
 const RESULT_BYTES_MIN: usize = 8 * MIB;
-/// The most turns that a part works in a row.
-const TURNS_MAX: u32 = 1024;
 
 const PART_ROW: Command = Command {
     name: "ft._part",
@@ -91,8 +88,6 @@ impl Task {
 /// A part between two of its turns.
 struct Unfinished {
     slots: SlotSet,
-    /// The turns that it works in a row.
-    turns: u32,
     /// The state of its task.
     work: Option<Box<dyn Any + Send + Sync>>,
 }
@@ -126,9 +121,7 @@ fn answer(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
     // The count means nothing on another node, or after a restart.
     let stamp = |count: u64| format!("{}:{count}", server.run_id).into_bytes();
     let result = match coverage {
-        Ok(Coverage::Slots(slots)) => resume(call, task, args, &slots).and_then(|result| {
-            result.map_or(Ok(()), |result| reply(call, &Answer::Covers(slots, &result)))
-        }),
+        Ok(Coverage::Slots(slots)) => resume(call, (step, task), args, slots),
         Ok(Coverage::Migrating(transfer, count)) => {
             reply(call, &Answer::Migrating(transfer, &stamp(count)))
         }
@@ -147,36 +140,38 @@ fn reply(call: &mut Call<'_, '_, '_>, answer: &Answer<'_>) -> Result<(), Command
     Ok(())
 }
 
-/// Goes on with a part. `None` if it has not finished, and is dispatched again.
-///
-/// A query starts over when one of its slots leaves, and a tool that moves keys takes a slot every few milliseconds. So a part works
-/// twice as long in a row after each such loss. Otherwise a long query could not end before the resharding does.
+/// Goes on with a part for some of the slots that it may cover, and replies if it has finished.
 fn resume(
     call: &mut Call<'_, '_, '_>,
-    task: Task,
+    (step, task): (Step, Task),
     args: Args<'_>,
-    slots: &SlotSet,
-) -> Result<Option<Vec<u8>>, CommandError> {
-    let running = &mut call.session.running;
-    let turns = running.take_unfinished::<Unfinished>().map_or(1, |earlier| {
-        running.unfinished = earlier.work;
-        let starts_over = task != Task::Purge && earlier.slots != *slots;
-        (earlier.turns << u32::from(starts_over)).min(TURNS_MAX)
-    });
-    for _ in 0..turns {
-        call.retry = None;
-        let result = compute(call, task, args, slots)?;
-        if result.is_some() {
-            return Ok(result);
-        }
-        if call.retry != Some(Retry::Unfinished) {
-            break;
+    mut slots: SlotSet,
+) -> Result<(), CommandError> {
+    if let Some(earlier) = call.session.running.take_unfinished::<Unfinished>() {
+        call.session.running.unfinished = earlier.work;
+        if step == Step::Owned && task != Task::Purge {
+            slots = remaining(&earlier.slots, slots);
         }
     }
-    let running = &mut call.session.running;
-    let work = running.unfinished.take();
-    running.unfinished = Some(Box::new(Unfinished { slots: slots.clone(), turns, work }));
-    Ok(None)
+    if let Some(result) = compute(call, task, args, &slots)? {
+        return reply(call, &Answer::Covers(slots, &result));
+    }
+    let work = call.session.running.unfinished.take();
+    call.session.running.unfinished = Some(Box::new(Unfinished { slots, work }));
+    Ok(())
+}
+
+/// The slots that a query goes on with, if it began with `begun` and this node now serves `served`.
+///
+/// A query starts over when one of its slots leaves, and a tool that moves keys takes the next slot a few milliseconds later. So the
+/// query also gives up the neighbours of a lost slot, for which the entry node asks again. Otherwise it could not end before the
+/// resharding does.
+fn remaining(begun: &SlotSet, served: SlotSet) -> SlotSet {
+    let Some(lost) = begun.difference(&served).iter().next() else { return begun.clone() };
+    let mut left: Vec<Slot> = begun.intersection(&served).iter().collect();
+    left.sort_by_key(|slot| slot.get().abs_diff(lost.get()));
+    let given_up = left.len() / 8;
+    if left.is_empty() { served } else { left.into_iter().skip(given_up).collect() }
 }
 
 /// The entry node holds the results of all shards at once, so each gets its slots' share of one node's limit.
@@ -220,4 +215,19 @@ fn compute(
         }
         Task::Purge => delete_keys(call, &index()?)?.then(Vec::new),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_gives_up_the_neighbours_of_a_lost_slot_and_takes_no_new_one() {
+        let range = SlotSet::of_range;
+        assert_eq!(remaining(&range(0..=80), range(0..=99)), range(0..=80));
+        assert_eq!(remaining(&range(0..=80), range(1..=80)), range(11..=80));
+        assert_eq!(remaining(&range(0..=80), range(0..=79)), range(0..=69));
+        assert_eq!(remaining(&range(0..=1), range(1..=9)), range(1..=1));
+        assert_eq!(remaining(&range(0..=1), range(5..=9)), range(5..=9));
+    }
 }
