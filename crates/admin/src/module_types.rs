@@ -52,7 +52,7 @@ pub(crate) fn find_key(
 ) -> Result<Option<Vec<u8>>, Error> {
     for db in (0..256).filter(|db| !info.text(&format!("db{db}")).is_empty()) {
         connection.call(&["SELECT", &db.to_string()])?;
-        let found = scan(connection, kind, slots);
+        let found = scan(connection, kind, &|key| slots.contains(Slot::of_key(key)));
         connection.call(&["SELECT", "0"])?;
         if !matches!(found, Ok(None)) {
             return found;
@@ -61,17 +61,18 @@ pub(crate) fn find_key(
     Ok(None)
 }
 
-fn scan(
+/// A wanted key of this type in the selected database.
+pub(crate) fn scan(
     connection: &mut Connection,
     kind: &ValueType,
-    slots: &SlotSet,
+    is_wanted: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Option<Vec<u8>>, Error> {
     let mut cursor = "0".to_owned();
     loop {
         let reply = connection.call(&["SCAN", &cursor, "COUNT", "5000", "TYPE", kind.name])?;
         let [next, keys] = replies::items(&reply) else { return Ok(None) };
         let mut keys = replies::items(keys).iter().filter_map(|key| key.as_bytes());
-        let found = keys.find(|key| slots.contains(Slot::of_key(key)));
+        let found = keys.find(|key| is_wanted(key));
         cursor = replies::text(next).to_owned();
         if found.is_some() || cursor == "0" {
             return Ok(found.map(<[u8]>::to_vec));

@@ -21,6 +21,8 @@ use creation::{Insertion, Limits, Recipe};
 
 pub use rows::COMMANDS;
 
+/// The error for a new item in a full filter that does not scale. Redis propagates a command that got it.
+pub const FULL: &str = "ERR non scaling filter is full";
 const NOT_FOUND: CommandError = CommandError::data("ERR not found");
 
 fn reserve(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {

@@ -111,8 +111,15 @@ impl Limits {
         if parsed.text.len() > self.size_max { Err(Error::TooLarge) } else { Ok(parsed) }
     }
 
+    /// The budget before any document has added to it.
+    fn base_budget(self) -> Budget {
+        if self.is_replay { Budget::UNLIMITED } else { Budget::BASE }
+    }
+
     fn budget(self, root: Node<'_>) -> Budget {
-        if self.is_replay { Budget::UNLIMITED } else { Budget::of(root) }
+        let mut budget = self.base_budget();
+        budget.grant(root);
+        budget
     }
 
     fn edits<'a>(self, root: Node<'_>) -> Edits<'a> {

@@ -24,6 +24,8 @@ pub enum Shared {
     Copy,
     /// [`Rule::Replace`], if regions can merge the value in the DUMP payload at position 3.
     Payload,
+    /// [`Rule::Replace`], if all regions can read JSON documents.
+    Document,
     /// The command is refused. The text names what cannot be merged.
     Refused(&'static str),
 }

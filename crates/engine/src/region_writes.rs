@@ -104,7 +104,7 @@ pub fn run(
     let outcome = if shared.is_empty() {
         context.run(handler, request.args)?
     } else {
-        let rule = rules::rule_of(&mut context.keys, request)?;
+        let rule = rules::rule_of(settings, &mut context.keys, request)?;
         write_shared(engine, context, (request, handler), (rule, &shared), has_others)?
     };
     invalidated

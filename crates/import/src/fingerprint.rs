@@ -6,8 +6,10 @@
 use std::collections::HashMap;
 
 use larder_base::Millis;
+use larder_store::json::{Node, Type};
+use larder_store::value::module::json::Document;
 use larder_store::value::stream::StreamId;
-use larder_store::{Note, Stream, Value, ValueRef};
+use larder_store::{Note, Stream, Typed, Value, ValueRef};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
 use crate::piece::{KeyRef, Piece, Sink, Whole};
@@ -76,6 +78,16 @@ fn pair(name: &[u8], value: &[u8]) -> u128 {
     XxHash3_128::oneshot_with_seed(XxHash3_64::oneshot(name), value)
 }
 
+/// The order of members does not count, because Redis changes it when it deletes one.
+fn of_document(node: Node<'_>) -> u128 {
+    let parts = node.children().map(|it| pair(it.name, &of_document(it.value).to_le_bytes()));
+    match node.kind() {
+        Type::Object => parts.fold(1, u128::wrapping_add),
+        Type::Array => parts.fold(2, |chain, it| pair(&chain.to_le_bytes(), &it.to_le_bytes())),
+        _ => XxHash3_128::oneshot(&node.text()),
+    }
+}
+
 impl Fingerprints {
     pub fn new(now: Millis) -> Fingerprints {
         Fingerprints {
@@ -110,7 +122,11 @@ impl Fingerprints {
             ValueRef::Stream(stream) => self.add_groups(stream),
             ValueRef::Module(module) => {
                 let mut chain = pair(value.as_ref().type_name().as_bytes(), b"");
-                module.get().digest(&mut |part| chain = pair(&chain.to_le_bytes(), part));
+                let mut add = |part: &[u8]| chain = pair(&chain.to_le_bytes(), part);
+                match Document::of(value.as_ref()) {
+                    Some(document) => add(&of_document(document.root()).to_le_bytes()),
+                    None => module.get().digest(&mut add),
+                }
                 self.add("module's value", [chain].into_iter());
             }
             _ => {}

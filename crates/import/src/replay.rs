@@ -12,7 +12,7 @@ use larder_persist::rdb::ValueClass;
 enum Special {
     /// It changes no data.
     Ignored,
-    /// Its keys are copied, because its result depends on keys that its row does not tell from those that it overwrites.
+    /// Its keys are copied, because its parts depend on each other in a way that its row does not tell.
     Copied,
     /// Without options, or with only a time to expire, its result does not depend on the key.
     Overwrites,
@@ -30,6 +30,7 @@ const SPECIALS: &[(&str, Special)] = &[
     ("replconf", Special::Ignored),
     ("script", Special::Ignored),
     ("msetex", Special::Copied),
+    ("json.mset", Special::Copied),
     ("set", Special::Overwrites),
     ("hexpire", Special::Fields(1)),
     ("hexpireat", Special::Fields(1)),
@@ -164,7 +165,9 @@ impl Row {
         if keys.is_empty() {
             return Effect::Unknown;
         }
-        if let (Route::Split(_), Some((name, rest))) = (rules.route, words.split_first()) {
+        if let (Route::Split(_), Some((name, rest))) = (rules.route, words.split_first())
+            && self.special != Some(Special::Copied)
+        {
             let parts = rest.chunks((rest.len() / keys.len()).max(1)).zip(keys);
             return Effect::Writes(
                 parts
@@ -288,6 +291,7 @@ pub mod tests {
             ("MOVE a 2", "copy <>1a <>2a"),
             ("COPY a b DB 3", "copy <1a >1b >3b"),
             ("SORT a BY w* STORE d", "copy <1a >1d"),
+            ("JSON.MSET a $ 1 b $.c 2", "copy <>1a <>1b"),
             ("PFADD h x", "copy <>1h"),
             ("HINCRBY h f 1", "4 <>1h .f"),
             ("HPEXPIREAT h 5 FIELDS 2 f g", "7 <>1h .f .g"),

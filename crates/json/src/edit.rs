@@ -1,7 +1,7 @@
 //! Edits: what a write does to the values that its path has matched, and how that is applied to text.
 //!
 //! All locations refer to the document before the write. The edits within a value are applied before its own, and are void if
-//! the value is replaced or removed.
+//! the value is replaced or removed. Several edits of one value are applied one after the other.
 
 use std::borrow::Cow;
 use std::ops::Range;

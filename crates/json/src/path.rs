@@ -31,11 +31,20 @@ impl Budget {
     /// For a write that another server has already accepted.
     pub const UNLIMITED: Budget = Budget(usize::MAX);
 
-    /// Enough to visit and return every value of a usual document many times over.
+    /// What every request gets, whatever its documents.
+    pub const BASE: Budget = Budget(64 << 20);
+
+    /// The budget of a request on one document.
     pub fn of(root: Node<'_>) -> Budget {
-        const BASE: usize = 64 << 20;
+        let mut budget = Budget::BASE;
+        budget.grant(root);
+        budget
+    }
+
+    /// Adds enough to visit and return every value of a usual document many times over.
+    pub fn grant(&mut self, root: Node<'_>) {
         const MAX: usize = 2 << 30;
-        Budget(MAX.min(BASE + 64 * root.size()))
+        self.0 = self.0.max(MAX.min(self.0.saturating_add(64 * root.size())));
     }
 
     /// Counts work.
@@ -121,12 +130,14 @@ struct Pattern {
 
 impl Pattern {
     fn new(source: &[u8]) -> Option<Pattern> {
-        const COMPILED_BYTES_MAX: usize = 64 << 10;
-        let source = std::str::from_utf8(source).ok()?;
-        let regex = regex_lite::RegexBuilder::new(source).size_limit(COMPILED_BYTES_MAX).build();
-        // A counted repetition multiplies the states of a short pattern.
-        let cost = (8 + source.len()) * if source.contains('{') { 16 } else { 1 };
-        Some(Pattern { regex: regex.ok()?, cost })
+        /// Each byte of a subject may visit all states, so the smallest limit that the pattern fits gives its cost.
+        const COMPILED_BYTES_MAX: [usize; 4] = [1 << 10, 4 << 10, 16 << 10, 64 << 10];
+        const STATE_BYTES: usize = 32;
+        let mut builder = regex_lite::RegexBuilder::new(std::str::from_utf8(source).ok()?);
+        COMPILED_BYTES_MAX.into_iter().find_map(|bytes| {
+            let regex = builder.size_limit(bytes).build().ok()?;
+            Some(Pattern { regex, cost: bytes / STATE_BYTES })
+        })
     }
 }
 

@@ -225,6 +225,12 @@ fn work_is_bounded() {
     let small = |path: String| Path::parse(path.as_bytes())?.find(root, &mut Budget::of(root));
     assert_eq!(small(format!("${}", "..*".repeat(9))).unwrap_err(), Error::TooMuchWork);
     assert_eq!(small(format!("${}", "[0,0]".repeat(40))).unwrap_err(), Error::TooMuchWork);
+    let deepest = ["[".repeat(126), r#"{"x":1}"#.to_owned(), "]".repeat(126)].concat();
+    let descents = format!("$..x{}{}", "[?$..x".repeat(15), "]".repeat(15));
+    assert_eq!(find(&descents, Node::of(deepest.as_bytes())).unwrap_err(), Error::TooMuchWork);
+    let letters = format!("[\"{}\"]", "a".repeat(100_000));
+    let slow = find("$[?@=~'(a{30}){30}b']", Node::of(letters.as_bytes()));
+    assert_eq!(slow.unwrap_err(), Error::TooMuchWork);
     assert!(matches!(small(format!("$[?{}", "(".repeat(99_999))), Err(Error::Path(_))));
     assert!(matches!(small(format!("${}", ".a".repeat(9_999))), Err(Error::Path(_))));
 }

@@ -12,7 +12,7 @@ pub enum Rules {
     /// The deltas that Larder 0.1 can read.
     #[default]
     First = 1,
-    /// Adds the roles of shares, and the expiry time that a write carries along.
+    /// Adds the roles of shares, the expiry time that a write carries along, and JSON documents.
     Second = 2,
 }
 

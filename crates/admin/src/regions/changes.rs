@@ -4,11 +4,13 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant, SystemTime};
 
+use larder_base::modules::VALUE_TYPES;
 use larder_regions::{Member, Mode, RegionId, Settings};
 
 use super::{NamedRegion, Primary, Servers, Status, addresses_of, group_at, scan, servers};
 use crate::operation::{Failure, Operator, Options, Outcome, Remedy};
-use crate::{Address, Pool};
+use crate::restore::values::shown;
+use crate::{Address, Pool, module_types};
 
 const POLL: Duration = Duration::from_millis(100);
 /// A link that is down for this long at the end of a command will not come up by itself.
@@ -141,6 +143,7 @@ impl Operation<'_> {
                 group.members.iter_mut().for_each(|member| member.joined = group.epoch);
             }
         }
+        self.check_documents(&found, &group)?;
         let has_keys = |region: &&Found| region.primaries.iter().any(|it| it.info.keys() > 0);
         let mut warnings = Vec::new();
         if found.iter().filter(has_keys).count() > 1 && !group.patterns(Mode::Shared).is_empty() {
@@ -265,6 +268,28 @@ impl Operation<'_> {
             };
             group = Settings { own_name: group.own_name.clone(), ..newer.clone() };
         }
+    }
+
+    /// Refuses to share JSON documents with a server that cannot read them.
+    fn check_documents(&mut self, found: &[Found], group: &Settings) -> Result<(), Failure> {
+        let [documents, ..] = &VALUE_TYPES;
+        let primaries = || found.iter().flat_map(|region| &region.primaries);
+        let Some(old) = primaries().find(|it| !module_types::reads(&it.info, documents)) else {
+            return Ok(());
+        };
+        let is_shared = |key: &[u8]| group.mode_of(key) == Some(Mode::Shared);
+        for holder in primaries().filter(|it| module_types::may_hold(&it.info, documents)) {
+            let connection = self.pool.connection(&holder.address)?;
+            if let Some(key) = module_types::scan(connection, documents, &is_shared)? {
+                let (address, key) = (&old.address, shown(&key));
+                let problem =
+                    format!("{address} cannot read JSON documents, and would get the key '{key}'.");
+                return Err(
+                    Failure::new(problem).advise("Upgrade Larder there, or rename such keys.")
+                );
+            }
+        }
+        Ok(())
     }
 
     fn check_empty(&mut self, primary: &Primary, group: &Settings) -> Result<(), Failure> {

@@ -129,7 +129,7 @@ fn the_log_warns_of_a_replica_that_may_lack_the_module() {
         larder_testing::Server::plain(&redis, &["--replicaof", "127.0.0.1", &port]).unwrap();
     until("the replica is online", || primary.ask("INFO replication")[0].contains("state=online"));
     assert!(!in_log(&folder, "may be sent"));
-    expect(&primary, &[("JSON.SET document $ 1", "OK")]);
+    expect(&primary, &[("JSON.MSET document $ 1", "OK")]);
     until("the warning", || in_log(&folder, "may be sent JSON documents"));
 }
 

@@ -2,11 +2,14 @@
 //! tested by `tests/conformance/modules/json.resp`.
 
 use std::io::Write;
+use std::path::Path;
 
 use larder_persist::crc64::Crc64;
 use larder_protocol::encode::encode_command;
+use larder_testing::free_port;
 
-use crate::harness::{Client, Folder, Server, until};
+use crate::harness::{Client, Folder, Server, run, until};
+use crate::released::copy;
 
 const OPTIONS: [&str; 6] =
     ["--enable-debug-command", "yes", "--appendonly", "yes", "--repl-diskless-sync-delay", "0"];
@@ -57,6 +60,10 @@ fn every_form_reaches_files_and_replicas() {
         assert!(client.ask(&format!("APPEND {key} x"))[0].starts_with("WRONGTYPE"));
     }
     assert_eq!(client.ask("JSON.DEL shrinks $.items[?(@.id>9)]"), ["2990"]);
+    // Replicas and the AOF run this without RESP3, which its option needs.
+    let mut modern = server.connect();
+    modern.ask("HELLO 3");
+    assert_eq!(modern.ask("JSON.ARRPOP small FORMAT STRING $.items"), [document(100)]);
     assert_eq!(client.ask("JSON.GET copy"), [document(9000)]);
     assert_eq!(client.ask("JSON.GET large $.items[8000].id"), ["[8000]"]);
     assert!(
@@ -103,6 +110,55 @@ fn payloads_of_both_versions_load_unless_they_are_damaged() {
         assert_eq!(call(client, &words), reply);
         assert_eq!(client.ask("JSON.GET k"), [r#"{"a":[1.5]}"#]);
     }
+}
+
+#[test]
+fn the_stored_files_of_the_first_release_with_these_types_load() {
+    let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/modules/larder-0.2");
+    for appendonly in ["no", "yes"] {
+        let folder = Folder::new(&format!("json-stored-{appendonly}"));
+        copy(&stored, &folder.0);
+        let server = Server::in_folder(&folder, &["--appendonly", appendonly]);
+        for (line, reply) in [
+            ("JSON.GET small", r#"{"name":"Köln","n":2.5,"tags":["a",null]}"#),
+            ("PEXPIRETIME small", "4102444800000"),
+            ("JSON.GET large $[-2:]", "[true,7]"),
+            ("JSON.ARRLEN large", "15001"),
+            ("BF.MEXISTS redis a f z", "1 1 0"),
+            ("BF.MEXISTS valkey a f z", "1 1 0"),
+            ("BF.MEXISTS later a z", "1 0"),
+        ] {
+            assert_eq!(server.ask(line).join(" "), reply, "{line} with appendonly {appendonly}");
+        }
+    }
+}
+
+#[test]
+fn tools_and_the_memcached_port_know_both_types() {
+    let folders = [Folder::new("json-tools"), Folder::new("json-restored")];
+    let (port, backup) = (free_port(), folders[0].path("backup"));
+    let own = ["--memcached-port", &port.to_string(), "--value-compression", "lz4"];
+    let source = Server::in_folder(&folders[0], &[&OPTIONS[..], &own].concat());
+    let target = Server::in_folder(&folders[1], &OPTIONS);
+    for (key, items) in [("doc:small", 20), ("doc:large", 2000)] {
+        assert_eq!(call(&mut source.connect(), &["JSON.SET", key, "$", &document(items)]), "OK");
+    }
+    assert_eq!(source.ask("BF.ADD seen:all a"), ["1"]);
+    for key in ["doc:small", "doc:large", "seen:all"] {
+        assert_eq!(Client::to(port).ask(&format!("mg {key} v")), ["N"], "EN is a miss");
+    }
+    let tool = |words: &[&str]| {
+        let output = run(words);
+        assert!(output.status.success(), "{words:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let [from, to] = [&source, &target].map(|it| format!("127.0.0.1:{}", it.port));
+    let report = tool(&["keys", &from, "--json"]);
+    assert!(report.contains("ReJSON-RL") && report.contains("MBbloom--"), "{report}");
+    for (command, address) in [("backup", &from), ("restore", &to), ("restore", &to)] {
+        tool(&["cluster", command, address, backup.to_str().unwrap(), "--yes"]);
+    }
+    assert_eq!(target.ask("DEBUG DIGEST"), source.ask("DEBUG DIGEST"));
 }
 
 #[test]

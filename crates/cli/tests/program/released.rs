@@ -81,7 +81,7 @@ fn groups(client: &mut Client, key: &str) -> Vec<Vec<u8>> {
 }
 
 /// The test may change the files: it gets a copy of them.
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let (path, name) = entry.map(|entry| (entry.path(), entry.file_name())).unwrap();

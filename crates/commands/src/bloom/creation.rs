@@ -41,7 +41,7 @@ impl Limits {
     /// The reply for a filter that has `held` bytes.
     pub(super) fn error(&self, held: u64, refusal: Refusal) -> CommandError {
         let (limit, more) = match refusal {
-            Refusal::Full => return CommandError::data("ERR non scaling filter is full"),
+            Refusal::Full => return CommandError::data(super::FULL),
             Refusal::RateExhausted => {
                 return CommandError::data("ERR problem inserting into filter");
             }
@@ -200,24 +200,17 @@ impl<'a> Insertion<'a> {
         let (text, arity) = (CommandError::text, || CommandError::arity("bf.insert"));
         let mut recipe = Recipe::of_options(ctx);
         let (mut creates, mut is_fixed, mut seed, mut tightening) = (true, false, None, None);
+        // Redis checks the ranges last, so another error comes first.
+        let (mut capacity, mut expansion) = (None, None);
         let mut words = args.from(2).iter();
         while let Some(word) = words.next().filter(|word| !word.eq_ignore_ascii_case(b"ITEMS")) {
             let mut value = || words.next().copied().ok_or_else(arity);
             match word.to_ascii_uppercase().as_slice() {
                 b"NOCREATE" => creates = false,
                 b"NONSCALING" => is_fixed = true,
-                b"CAPACITY" => {
-                    let capacity = parse_i64(value()?).ok_or(text("Bad capacity"))?;
-                    recipe.capacity = positive(capacity).ok_or(BAD_ARGUMENT)?;
-                }
-                b"ERROR" => {
-                    let error = parse_f64(value()?).ok_or(text("Bad error rate"))?;
-                    recipe.error = Some(error).filter(|it| is_rate(*it)).ok_or(BAD_ARGUMENT)?;
-                }
-                b"EXPANSION" => {
-                    let factor = parse_i64(value()?).ok_or(text("Bad expansion"))?;
-                    recipe.expand_by(ctx, factor).ok_or(BAD_ARGUMENT)?;
-                }
+                b"CAPACITY" => capacity = Some(parse_i64(value()?).ok_or(text("Bad capacity"))?),
+                b"ERROR" => recipe.error = parse_f64(value()?).ok_or(text("Bad error rate"))?,
+                b"EXPANSION" => expansion = Some(parse_i64(value()?).ok_or(text("Bad expansion"))?),
                 b"SEED" => {
                     let wrong = text("ERR invalid seed: it must have 32 bytes");
                     seed = Some(Seed::try_from(value()?).map_err(|_| wrong)?);
@@ -235,11 +228,21 @@ impl<'a> Insertion<'a> {
                 _ => return Err(text("Unknown argument received")),
             }
         }
+        // Only Valkey knows a BF.INSERT without items.
+        let (items, is_of_valkey) = (words.as_slice(), seed.is_some() || tightening.is_some());
+        if items.is_empty() && !is_of_valkey && recipe.scale_to.is_none() {
+            return Err(arity());
+        }
+        recipe.capacity = capacity.map_or(Some(recipe.capacity), positive).ok_or(BAD_ARGUMENT)?;
+        expansion.map_or(Some(()), |factor| recipe.expand_by(ctx, factor)).ok_or(BAD_ARGUMENT)?;
+        if !is_rate(recipe.error) {
+            return Err(BAD_ARGUMENT);
+        }
         recipe.scales &= !is_fixed;
         if recipe.scale_to.is_some() && !recipe.scales {
             return Err(text("ERR cannot use NONSCALING and VALIDATESCALETO options together"));
         }
-        if seed.is_some() || tightening.is_some() {
+        if is_of_valkey {
             let seed = seed.unwrap_or_else(|| {
                 std::array::from_fn(|_| {
                     let [byte, ..] = ctx.rng.next_u64().to_le_bytes();
@@ -248,11 +251,6 @@ impl<'a> Insertion<'a> {
             });
             let tightening = tightening.unwrap_or(TIGHTENING);
             recipe.family = Family::Valkey { seed, is_seed_random: true, tightening };
-        }
-        // Only Valkey knows a BF.INSERT without items.
-        let items = words.as_slice();
-        if items.is_empty() && recipe.family == Family::Redis && recipe.scale_to.is_none() {
-            return Err(arity());
         }
         Ok(Insertion { recipe: creates.then_some(recipe), items })
     }

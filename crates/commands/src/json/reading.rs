@@ -93,12 +93,13 @@ fn by_path(root: Node<'_>, paths: &[&[u8]], budget: &mut Budget) -> Result<Vec<u
 /// JSON.MGET. An invalid path matches nothing.
 pub(super) fn mget(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let (keys, path) = (args.span(1, args.len() - 2), Path::parse(args.at(args.len() - 1)));
-    let start = ctx.reply.len();
+    let (start, mut budget) = (ctx.reply.len(), Budget::BASE);
     ctx.reply.array(keys.len());
     for key in keys {
         let text = match (ctx.keys.read_json(key), &path) {
             (Ok(Some(root)), Ok(path)) if ctx.reply.len() <= ctx.reply_max => {
-                text_of(root, path, path.is_legacy(), &mut Budget::of(root))
+                budget.grant(root);
+                text_of(root, path, path.is_legacy(), &mut budget)
             }
             _ => Ok(None),
         };

@@ -2,6 +2,7 @@
 
 use super::{reading, updating, writing};
 use crate::rules::{Merge, Route, Rules};
+use crate::sharing::Shared;
 use crate::support::{Family, READ_ONE};
 use crate::table::{Command, Flags, Group, KeySpec};
 
@@ -11,8 +12,10 @@ const WRITE: Flags = Flags::WRITE.or(Flags::MODULE);
 const GROW: Flags = WRITE.or(Flags::DENYOOM);
 /// The filters of a path read the document, so every write needs the right to read as well.
 const CHANGE: &[KeySpec] = &[KeySpec::one(1, "RW access update")];
-/// Changes a document that exists. Other regions get the whole document.
-const EDIT: Rules = Rules::REPLACE.if_present();
+/// Other regions get the whole document.
+const STORE: Rules = Rules::write(Shared::Document);
+/// Changes a document that exists.
+const EDIT: Rules = STORE.if_present();
 const SIZE: &str = "O(N) with N = size of the document, or of the visited parts of a large one";
 
 /// The rows of this family.
@@ -133,7 +136,7 @@ pub const COMMANDS: &[Command] = &[
         ),
         reading::get,
     ),
-    JSON.with(Rules::REPLACE).row(
+    JSON.with(STORE).row(
         "json.merge",
         -4,
         GROW,
@@ -153,7 +156,7 @@ pub const COMMANDS: &[Command] = &[
         ("key [key ...] path", "Returns the values that match in several documents."),
         reading::mget,
     ),
-    JSON.with(Rules::REPLACE.route(Route::Split(Merge::AllSucceeded))).row(
+    JSON.with(STORE.route(Route::Split(Merge::AllSucceeded))).row(
         "json.mset",
         -4,
         GROW,
@@ -223,7 +226,7 @@ pub const COMMANDS: &[Command] = &[
         ("key [path]", "Returns the values that match, as nested replies."),
         reading::resp,
     ),
-    JSON.with(Rules::REPLACE.uses_values(|args| !matches!(args.at(2), b"$" | b"."))).row(
+    JSON.with(STORE.uses_values(|args| !matches!(args.at(2), b"$" | b"."))).row(
         "json.set",
         -4,
         GROW,

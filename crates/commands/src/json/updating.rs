@@ -55,7 +55,7 @@ impl<'b> Target<'b> {
         let mut slots: Vec<_> = matches.into_iter().zip(&mut answers).collect();
         slots.sort_by(|(left, _), (right, _)| left.location.cmp(&right.location));
         for same in slots.chunk_by_mut(|(left, _), (right, _)| left.location == right.location) {
-            // A value that a union names again is updated again, starting from its text so far.
+            // A value that is matched again is updated again. Its answer needs the text so far.
             let (is_repeated, mut text) = (same.len() > 1, None::<Vec<u8>>);
             for (found, slot) in same.iter_mut() {
                 let value = text.as_deref().map_or(found.value, Node::of);
@@ -63,18 +63,11 @@ impl<'b> Target<'b> {
                 **slot = Some(answer);
                 let Some(change) = change else { continue };
                 if is_repeated {
-                    let changed = change.applied_to(value);
+                    let changed = change.clone().applied_to(value);
                     budget.spend(changed.len()).map_err(refusal)?;
                     text = Some(changed);
-                } else {
-                    edits.push(&found.location, change, self.depth).map_err(refusal)?;
                 }
-            }
-            if let (Some(text), Some((found, _))) = (text, same.first()) {
-                let depth = self.depth + usize::from(self.depth > 0);
-                edits
-                    .push(&found.location, Change::Replace(text.into()), depth)
-                    .map_err(refusal)?;
+                edits.push(&found.location, change, self.depth).map_err(refusal)?;
             }
         }
         drop(slots);
@@ -296,7 +289,8 @@ pub(super) fn arrtrim(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, 
 /// JSON.ARRPOP. As in RedisJSON, an index that is no integer means the last element.
 pub(super) fn arrpop(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let has_format = args.is(2, "FORMAT") && args.len() > 3;
-    if has_format {
+    // A replay has no client whose protocol could matter.
+    if has_format && !ctx.keys.repeats() {
         check_reply_format(&ctx.reply, args.at(3))?;
     }
     let at = if has_format { 4 } else { 2 };
@@ -312,5 +306,26 @@ pub(super) fn arrpop(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
             None => Update { change: None, answer: Answer::Null },
         })
     })?;
+    // A replica of Redis would refuse the option.
+    if has_format && answers.iter().any(|it| matches!(it, Some(Answer::Text(_)))) {
+        ctx.effects.replicate_as(&[args.span(0, 2), args.from(4)].concat());
+    }
     target.reply(&mut ctx.reply, answers, NOT_AN_ARRAY)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::CommandHarness;
+
+    #[test]
+    fn repeated_matches_within_each_other_all_change() {
+        CommandHarness::new().script(&[
+            ("JSON.SET k $ [[[]]]", "+OK"),
+            ("JSON.ARRAPPEND k $..[0,0] 1", "*4 :2 :3 :1 :2"),
+            ("JSON.GET k", "$13 [[[1,1],1,1]]"),
+            ("JSON.NUMINCRBY k $[0][1,1] 2", "$5 [3,5]"),
+            ("JSON.ARRPOP k $[0,0]", "*2 $1 1 $1 5"),
+            ("JSON.GET k", "$9 [[[1,1]]]"),
+        ]);
+    }
 }

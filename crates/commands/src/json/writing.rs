@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use larder_store::json::{Change, Edits, Match, Node, Parsed, Path, Type};
+use larder_store::json::{Budget, Change, Edits, Match, Node, Parsed, Path, Type};
 use larder_store::value::module::json::Document;
 use larder_store::{Deadline, EventClass, Typed, WrongType};
 
@@ -83,7 +83,8 @@ fn write(
         }
         (true, ..) => {
             let root = ctx.keys.peek_json(key).map_err(wrong_key)?.ok_or(NO_KEY)?;
-            let edits = plan(root, &parse_path(path)?, &value, mode, limits)?;
+            let edits =
+                plan(root, &parse_path(path)?, &value, mode, limits, &mut limits.base_budget())?;
             let is_written = edits.is_some();
             // A patch that changes nothing is reported like any other write.
             if let Some(edits) = edits {
@@ -108,8 +109,10 @@ fn plan<'v>(
     value: &'v Parsed<'_>,
     mode: Mode,
     limits: Limits,
+    budget: &mut Budget,
 ) -> Result<Option<Edits<'v>>, CommandError> {
-    let (mut edits, budget) = (limits.edits(root), &mut limits.budget(root));
+    budget.grant(root);
+    let mut edits = limits.edits(root);
     let matches = path.find(root, budget).map_err(refusal)?;
     let is_found = !matches.is_empty();
     match mode {
@@ -141,6 +144,7 @@ pub(super) fn mset(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Com
         return Err(CommandError::arity("json.mset"));
     };
     let limits = Limits::of(ctx);
+    let budget = &mut limits.base_budget();
     let mut copies = BTreeMap::<&[u8], Document>::new();
     let mut written = Vec::new();
     for [key, path, value] in triples.iter().copied() {
@@ -153,13 +157,13 @@ pub(super) fn mset(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Com
         let record = ctx.keys.record(key).filter(|_| is_present).ok_or(NOT_AT_ROOT)?;
         let root = record.json().ok_or_else(|| wrong_key(WrongType))?;
         let (path, value) = (parse_path(path)?, limits.parse(value).map_err(refusal)?);
-        if plan(root, &path, &value, Mode::Set, limits)?.is_none() {
+        if plan(root, &path, &value, Mode::Set, limits, budget)?.is_none() {
             continue;
         }
         let copy = copies.entry(key).or_insert_with(|| {
             record.get::<Document>().cloned().unwrap_or_else(|| Document::new(&root.text()))
         });
-        match plan(copy.root(), &path, &value, Mode::Set, limits) {
+        match plan(copy.root(), &path, &value, Mode::Set, limits, budget) {
             Ok(Some(edits)) => {
                 copy.apply(edits);
                 written.push(key);

@@ -1,11 +1,11 @@
 //! Applies the rule across regions in a command's row to a request, and refuses what regions cannot merge.
 
-use larder_commands::CommandError;
 use larder_commands::rules::Touches;
 pub use larder_commands::sharing::Rule;
 use larder_commands::sharing::{FIELD_TTLS, LISTS_AND_STREAMS, Shared};
-use larder_regions::{Mode, Settings};
-use larder_store::{DbIndex, Kind, View};
+use larder_commands::{Args, CommandError, json};
+use larder_regions::{Mode, Rules, Settings};
+use larder_store::{DbIndex, Kind, RecordRef, View};
 
 use crate::regions::values;
 use crate::request::Request;
@@ -16,10 +16,21 @@ const MODULE_VALUES: &str = "values of module types";
 ///
 /// # Errors
 /// The result could not be merged.
-pub fn rule_of(keys: &mut View<'_>, request: &Request<'_>) -> Result<Rule, CommandError> {
-    let args = request.args;
-    let rule = match request.entry.command.rules.shared {
+pub fn rule_of(
+    settings: &Settings,
+    keys: &mut View<'_>,
+    request: &Request<'_>,
+) -> Result<Rule, CommandError> {
+    let (args, shared) = (request.args, request.entry.command.rules.shared);
+    if settings.rules < Rules::Second && writes_document(shared, keys, args) {
+        return Err(CommandError::new(format!(
+            "ERR JSON documents cannot be shared until every node of every region runs Larder {} or later: see `larder geo status`",
+            Rules::SECOND_SINCE
+        )));
+    }
+    let rule = match shared {
         Shared::Always(rule) => Ok(rule),
+        Shared::Document => Ok(Rule::Replace),
         Shared::ByOptions(rule_of) => rule_of(args),
         Shared::Copy => unmergeable_key(keys, args.at(1)).map_or(Ok(Rule::Replace), Err),
         Shared::Payload => unmergeable_payload(args.at(3)).map_or(Ok(Rule::Replace), Err),
@@ -27,6 +38,15 @@ pub fn rule_of(keys: &mut View<'_>, request: &Request<'_>) -> Result<Rule, Comma
         Shared::NoWrite => Err("the writes of this command"),
     };
     rule.map_err(refusal)
+}
+
+fn writes_document(shared: Shared, keys: &mut View<'_>, args: Args<'_>) -> bool {
+    match shared {
+        Shared::Document => true,
+        Shared::Copy => keys.stored_record(args.at(1)).is_some_and(RecordRef::is_json),
+        Shared::Payload => json::is_payload(args.at(3)),
+        Shared::Always(_) | Shared::ByOptions(_) | Shared::Refused(_) | Shared::NoWrite => false,
+    }
 }
 
 /// Refuses to move or copy a shared key between databases.
@@ -66,7 +86,7 @@ fn unmergeable_payload(payload: &[u8]) -> Option<&'static str> {
     match payload.first()? {
         1 | 10 | 14 | 15 | 18 | 19 | 21 | 26 | 27 => Some(LISTS_AND_STREAMS),
         22..=25 => Some(FIELD_TTLS),
-        7 if larder_commands::json::is_payload(payload) => None,
+        7 if json::is_payload(payload) => None,
         7 => Some(MODULE_VALUES),
         _ => None,
     }

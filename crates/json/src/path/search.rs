@@ -12,6 +12,8 @@ const VISIT_COST: usize = 8;
 const COMPILE_COST: usize = 16 << 10;
 /// Bounds the memory of a list of matches.
 const MATCHES_MAX: usize = 8 << 20;
+/// Bounds the stack. A filter's path from `$` descends again, on top of the levels of its candidate.
+const LEVELS_MAX: usize = 2 * (crate::DEPTH_MAX + 1);
 
 pub(super) fn find<'a>(
     steps: &[Step],
@@ -93,6 +95,9 @@ impl<'a> Search<'a, '_> {
 
     fn enter(&mut self, steps: &[Step], position: usize, child: Node<'a>) -> Result<(), Error> {
         self.budget.spend(VISIT_COST)?;
+        if self.location.len() == LEVELS_MAX {
+            return Err(Error::TooMuchWork);
+        }
         self.location.push(u32::try_from(position).map_err(|_| Error::TooLarge)?);
         self.follow(steps, child)?;
         self.location.pop();
@@ -154,7 +159,7 @@ impl<'a> Search<'a, '_> {
                     Comparison::AtLeast => order.is_some_and(Ordering::is_ge),
                     Comparison::Matches => {
                         let Some(source) = right.as_str() else { return Ok(false) };
-                        self.budget.spend(COMPILE_COST)?;
+                        self.budget.spend(COMPILE_COST + 256 * source.len())?;
                         self.matches(left, Pattern::new(&source).as_ref())?
                     }
                 })

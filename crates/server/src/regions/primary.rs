@@ -14,7 +14,7 @@ use larder_engine::reporting;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::encode::encode_command;
 use larder_regions::link::{Arrival, Ledger, LinkError, Node};
-use larder_regions::{Malformed, Mark, Marks, Mode, Received, SlotMap, Slots, Stamp, State};
+use larder_regions::{Kind, Malformed, Mark, Marks, Mode, Received, SlotMap, Slots, Stamp, State};
 use larder_store::{DbIndex, ExpiryMode, View};
 use parking_lot::MutexGuard;
 
@@ -31,6 +31,8 @@ pub struct Primary<'s> {
     situation: Situation,
     /// A key whose state could not be read. Nothing that was concluded since may be sent.
     damaged: Option<LinkError>,
+    /// Whether a state that was read is that of a JSON document, which Larder 0.1 cannot decode.
+    pub has_read_document: bool,
     rng: Rng,
     effects: Vec<u8>,
 }
@@ -79,7 +81,14 @@ fn owned_slots(server: &dyn RegionHost) -> Slots {
 impl<'s> Primary<'s> {
     pub fn new(server: &'s dyn RegionHost) -> Primary<'s> {
         let (situation, rng) = (refresh(server), Rng::new(now().0.cast_unsigned()));
-        Primary { server, situation, damaged: None, rng, effects: Vec::new() }
+        Primary {
+            server,
+            situation,
+            damaged: None,
+            has_read_document: false,
+            rng,
+            effects: Vec::new(),
+        }
     }
 
     /// Fails if a state that was read was damaged.
@@ -259,6 +268,7 @@ impl Node for Primary<'_> {
         if let Some(reason) = keys.take_unreadable() {
             self.damaged = Some(unreadable(reason));
         }
+        self.has_read_document |= state.as_ref().is_ok_and(|it| it.head.kind == Kind::Json);
         state.unwrap_or_else(|_| {
             self.damaged = Some(damaged(key));
             State::default()

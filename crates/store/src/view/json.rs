@@ -83,7 +83,8 @@ fn json_record(key: &[u8], text: &[u8], when: Option<Millis>) -> Record {
 
 /// The record for a value that is no short string. A small document moves into it.
 pub(super) fn record_of(key: &[u8], value: Value, when: Option<Millis>) -> Record {
-    match Document::of(value.as_ref()).map(Document::root) {
+    let root = Document::of(value.as_ref()).map(Document::root);
+    match root.inspect(|_| larder_base::modules::note_use(NAME)) {
         Some(root) if root.size() <= INLINE_TEXT_MAX => Record::json(key, &root.text(), when),
         _ => Record::boxed(key, value, when),
     }

@@ -1,6 +1,7 @@
 //! A shared JSON document travels whole, and the later write wins.
 
 use super::{Site, create, set_cut};
+use crate::harness::until;
 use crate::json::{call, document};
 
 #[test]
@@ -9,6 +10,7 @@ fn documents_travel_whole() {
     assert_eq!(a.ask("JSON.SET s:old $ [1]"), "OK");
     create("--shared s:", &[&a, &b]);
     b.until("JSON.GET s:old", "[1]");
+    until("documents may be shared", || b.field("region_rules") == "2");
     assert_eq!(call(&mut a.server.connect(), &["JSON.SET", "s:large", "$", &document(3000)]), "OK");
     a.ask("PEXPIREAT s:large 4000000000000");
     b.until("PEXPIRETIME s:large", "4000000000000");
@@ -25,7 +27,7 @@ fn documents_travel_whole() {
     set_cut(&[&a, &b], false);
     b.until("JSON.MGET s:renamed s:text .", "true 1");
     b.until("EXISTS s:large", "0");
-    crate::harness::until("both agree", || a.ask("JSON.GET s:old") == b.ask("JSON.GET s:old"));
+    until("both agree", || a.ask("JSON.GET s:old") == b.ask("JSON.GET s:old"));
     assert_eq!(a.ask("JSON.ARRLEN s:old"), "2");
     b.ask("SET s:text 1");
     a.until("TYPE s:text", "string");

@@ -288,8 +288,16 @@ fn new_rules_wait_for_an_old_replica_and_then_refuse_it() {
             && status.contains("upgrade it to Larder 0.2.0")
     });
     assert_eq!([&a[0], &a[1], &b].map(|site| site.field("region_rules")), ["1"; 3]);
+    // Larder 0.1 cannot read a document.
+    b.ask("JSON.SET local $ 1");
+    let restore =
+        "EVAL \"return redis.call('RESTORE', 's:k', 0, redis.call('DUMP', 'local'))\" 2 local s:k";
+    for line in ["JSON.SET s:k $ 1", "JSON.MSET s:k $ 1", "COPY local s:k", restore] {
+        assert!(b.ask(line).contains("JSON documents cannot be shared until"), "{line}");
+    }
     drop(link);
     [&a[0], &a[1], &b].into_iter().for_each(|site| until_rules(site, "2"));
+    assert_eq!(b.ask("RENAME local s:k"), "OK");
     assert!(old_replica(&b).1.contains("lacks merge rules 2"));
     assert!(geo(&format!("status {}", b.address())).1.contains("Merge rules: 2 in r0, 2 in r1"));
 }
