@@ -127,11 +127,18 @@ pub fn run(args: &[String]) -> Result<Tally> {
     if args.iter().any(|word| word == "--record") {
         return recorded::record(&of_modules).map(|()| tally);
     }
-    recorded::compare(&subject, &of_modules, &mut tally)?;
+    recorded::compare(&Server::start(&subject)?, &of_modules, &mut tally)?;
     for (folder, oracle, options) in FOLDERS {
         play_all(&subject, oracle, &scripts_in(folder, &families)?, options, &mut tally)?;
     }
     Ok(tally)
+}
+
+/// Plays the scripts of JSON and Bloom filters among these families on a server that runs already.
+pub fn play_value_types(ours: &Server, families: &[String], tally: &mut Tally) -> Result<()> {
+    let mut scripts = scripts_in(recorded::FOLDER, families)?;
+    scripts.retain(|(family, _)| ["json", "bloom"].contains(&family.as_str()));
+    recorded::compare(ours, &scripts, tally)
 }
 
 /// Plays scripts on servers with these options.

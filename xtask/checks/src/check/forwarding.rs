@@ -56,6 +56,7 @@ pub fn run(args: &[String]) -> Result<()> {
     let others = cluster.nodes.iter().map(Server::connect).collect::<Result<_>>()?;
     let mut operator = Operator { others, oracle: oracle.connect()? };
     let (folder, mut tally) = (Folder::new("forwarding"), Tally::default());
+    conformance::play_value_types(&entry, &families, &mut tally)?;
     for (family, path) in conformance::scripts(&families)? {
         if OF_ONE_NODE.contains(&family.as_str()) {
             continue;

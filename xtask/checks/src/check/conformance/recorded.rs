@@ -38,11 +38,10 @@ pub fn record(scripts: &[(String, PathBuf)]) -> Result<()> {
 }
 
 /// Plays these scripts on Larder, and counts the differences from the oracle.
-pub fn compare(subject: &str, scripts: &[(String, PathBuf)], tally: &mut Tally) -> Result<()> {
+pub fn compare(ours: &Server, scripts: &[(String, PathBuf)], tally: &mut Tally) -> Result<()> {
     if scripts.is_empty() {
         return Ok(());
     }
-    let ours = Server::start(subject)?;
     let oracle = reference::program().map(|_| reference::start(&[])).transpose()?;
     for (family, script) in scripts {
         let stale = || format!("run `cargo xtask conformance --record {family}` with a reference");
@@ -51,7 +50,7 @@ pub fn compare(subject: &str, scripts: &[(String, PathBuf)], tally: &mut Tally) 
             None => fs::read_to_string(script.with_extension("replies")).with_context(stale)?,
         };
         let (mut lines, before) = (recorded.lines(), (tally.passed, tally.failed));
-        for answer in answers(script, &ours, true)? {
+        for answer in answers(script, ours, true)? {
             let wanted = answer.expected.as_deref();
             let wanted = wanted.or_else(|| lines.next()?.strip_prefix(&answer.label));
             let wanted = wanted.with_context(|| format!("{} is new: {}", answer.place, stale()))?;

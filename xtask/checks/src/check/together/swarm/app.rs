@@ -97,8 +97,19 @@ impl<'s> App<'s> {
     /// Runs a command without keys on a random node of the home site. An error with one of the `excuses` counts as a refusal.
     pub fn run_anywhere(&mut self, command: &str, excuses: &[&'static str]) -> Outcome {
         self.routes.remove(&(HOME, Slot::of_key(b"").get()));
+        self.run_excused(HOME, "", command, excuses)
+    }
+
+    /// Like [`App::run`], but an error with one of the `excuses` counts as a refusal.
+    pub fn run_excused(
+        &mut self,
+        site: usize,
+        key: &str,
+        command: &str,
+        excuses: &[&'static str],
+    ) -> Outcome {
         self.excuses = excuses.to_vec();
-        let outcome = self.route(HOME, "", &[command]);
+        let outcome = self.route(site, key, &[command]);
         self.excuses.clear();
         outcome
     }

@@ -237,6 +237,7 @@ impl Launcher {
         ))?;
         for node in &layout.nodes {
             node.wait_for("INFO regions", "state=up")?;
+            node.wait_for("INFO regions", "region_rules:2")?;
         }
         Ok(layout)
     }

@@ -72,7 +72,9 @@ impl Client for Json {
         self.log.record(&app.transact(HOME, LOG, &[format!("JSON.SET {LOG} $ [] NX"), entry]));
         let (site, number) = (app.site(), self.shared.count());
         let key = shared_key(number);
-        self.shared.record(&app.run(site, &key, &format!("JSON.SET {key} $ {}", document(number))));
+        let command = format!("JSON.SET {key} $ {}", document(number));
+        // A new group takes documents once it has found that all its nodes can read them.
+        self.shared.record(&app.run_excused(site, &key, &command, &["cannot be shared until"]));
     }
 
     fn audit(&mut self, app: &mut App<'_>, promise: &Promise) -> Result<()> {
