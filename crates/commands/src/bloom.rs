@@ -21,8 +21,6 @@ use creation::{Insertion, Limits, Recipe};
 
 pub use rows::COMMANDS;
 
-/// The error for a new item in a full filter that does not scale. Redis propagates a command that got it.
-pub const FULL: &str = "ERR non scaling filter is full";
 const NOT_FOUND: CommandError = CommandError::data("ERR not found");
 
 fn reserve(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
@@ -46,11 +44,16 @@ fn store(ctx: &mut Context<'_>, key: &[u8], filter: Filter, event: &'static str)
 
 fn add(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let (key, limits) = (args.at(1), Limits::of(ctx));
+    let is_replay = ctx.keys.repeats();
     let is_new = match ctx.keys.write::<Filter>(key)? {
         Some(mut filter) => {
             let added = filter.add(args.at(2), &|held, more| limits.admit(held, more));
             filter.unchanged_if(added != Ok(true));
-            added.map_err(|refusal| limits.error(filter.bytes(), refusal))?
+            match added {
+                // Redis propagates the command even if it has failed in this way.
+                Err(Refusal::Full) if is_replay => false,
+                added => added.map_err(|refusal| limits.error(filter.bytes(), refusal))?,
+            }
         }
         None => {
             create(ctx, key, &Recipe::of_options(ctx), args.from(2), false)?;
@@ -80,6 +83,7 @@ fn add_all(
     insertion: &Insertion<'_>,
 ) -> Result<Outcome, CommandError> {
     let (items, limits) = (insertion.items, Limits::of(ctx));
+    let (is_replay, start) = (ctx.keys.repeats(), ctx.reply.len());
     let Some(mut filter) = ctx.keys.write::<Filter>(key)? else {
         create(ctx, key, insertion.recipe.as_ref().ok_or(NOT_FOUND)?, items, true)?;
         return Ok(Outcome::Done);
@@ -87,12 +91,18 @@ fn add_all(
     let before = filter.items();
     let accepted = fill(&mut filter, items, limits, &mut ctx.reply);
     let is_changed = filter.items() != before;
+    let has_failed_to_grow = accepted.len() < items.len() && filter.scales();
     filter.unchanged_if(!is_changed);
     if is_changed {
         ctx.keys.signal(key, EventClass::Generic, "bloom.add");
         if accepted.len() < items.len() {
             ctx.effects.replicate_as(&[&[&b"BF.MADD"[..], key], accepted].concat());
         }
+    }
+    // Nobody reads the reply of a replay, so an error within it would lose items in silence.
+    if is_replay && has_failed_to_grow {
+        ctx.reply.truncate(start);
+        return Err(CommandError::text("ERR the Bloom filter cannot grow as its primary's has"));
     }
     Ok(Outcome::Done)
 }

@@ -35,7 +35,11 @@ fn refusal(error: Error) -> CommandError {
         Error::Encoding | Error::Syntax { .. } | Error::Path(_) => {
             CommandError::new(error.to_string())
         }
-        Error::TooMuchWork | Error::TooDeep | Error::TooLarge | Error::Cbor => coded(error),
+        Error::TooMuchWork
+        | Error::TooDeep
+        | Error::TooLarge
+        | Error::TooMuchSpace
+        | Error::Cbor => coded(error),
     }
 }
 
@@ -76,13 +80,15 @@ fn position_of(index: i64, len: usize) -> usize {
 }
 
 /// Checks the value of the option FORMAT of a reply, for which only the default is offered.
-fn check_reply_format(reply: &Reply<'_>, format: &[u8]) -> Result<(), CommandError> {
+fn check_reply_format(reply: &Reply<'_>, format: &[u8], default: &str) -> Result<(), CommandError> {
     if !reply.is_resp3() {
         return Err(CommandError::text("ERR FORMAT argument is not supported on RESP2"));
     }
-    match format.eq_ignore_ascii_case(b"STRING") {
+    match format.eq_ignore_ascii_case(default.as_bytes()) {
         true => Ok(()),
-        false => Err(CommandError::text("ERR wrong reply format: only FORMAT STRING is supported")),
+        false => Err(CommandError::new(format!(
+            "ERR wrong reply format: only FORMAT {default} is supported"
+        ))),
     }
 }
 

@@ -104,8 +104,9 @@ impl CommandTable {
         )
     }
 
+    /// Some modules spell their commands in capitals.
     pub(crate) fn find(&self, name: &str) -> Option<&'static Command> {
-        self.0.get(name.as_bytes()).map(|row| row.command)
+        self.0.get(name.to_ascii_lowercase().as_bytes()).map(|row| row.command)
     }
 
     /// Whether a command may change a consumer group, which neither tracking nor every keyspace event reports.

@@ -294,7 +294,7 @@ impl Follower<'_> {
             self.ledger.confirm(
                 &step,
                 offset,
-                !reply.is_error() && asked.iter().all(|ttl| outlives(ttl, margin)),
+                !is_refusal(reply) && asked.iter().all(|ttl| outlives(ttl, margin)),
             );
             rest = later;
         }
@@ -317,6 +317,11 @@ impl Follower<'_> {
         self.copier.writer.settle()?;
         if self.ledger.passed(self.link.offset) { Ok(()) } else { Err(behind()) }
     }
+}
+
+/// BF.MADD and BF.INSERT put a refusal into their array.
+fn is_refusal(reply: &Value) -> bool {
+    reply.is_error() || replies::items(reply).iter().any(Value::is_error)
 }
 
 /// Whether the reply of PTTL or HPTTL shows that the key, or every field, was there for `margin` more milliseconds.

@@ -259,7 +259,6 @@ impl<'a> Writer<'a> {
             }
             self.traffic.sent.fetch_add(1, Ordering::SeqCst);
             let reply = connection.call(words);
-            let reply = judged(connection, reply);
             self.traffic.answered.fetch_add(1, Ordering::SeqCst);
             match reply {
                 Err(error) if error.reply().is_some() => refusal = Some(error),
@@ -316,7 +315,7 @@ impl Lane {
                 Ok(())
             } else {
                 let reply = connection.receive()?;
-                judged(connection, Ok(reply)).map(drop)
+                connection.checked(reply).map(drop)
             };
             if item.is_select || (reply.is_ok() && refused_keys.is_empty()) {
                 reply?;
@@ -350,22 +349,6 @@ impl Lane {
         self.sent.bytes.clear();
         // With many lanes, the room for one full batch in each would add up.
         self.sent.bytes.shrink_to(64 << 10);
-    }
-}
-
-/// Finds the refusal in a reply. BF.MADD and BF.INSERT end their array with it. A full Bloom filter is no refusal, because the
-/// source's filter was full too.
-fn judged(
-    connection: &Connection,
-    reply: std::result::Result<Value, Error>,
-) -> std::result::Result<Value, Error> {
-    let checked = reply.and_then(|reply| match reply.as_array().and_then(<[_]>::last) {
-        Some(last) if last.is_error() => connection.checked(last.clone()),
-        _ => connection.checked(reply),
-    });
-    match checked {
-        Err(error) if error.reply() == Some(larder_commands::bloom::FULL) => Ok(Value::Null),
-        other => other,
     }
 }
 

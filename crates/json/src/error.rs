@@ -20,8 +20,10 @@ pub enum Error {
     TooMuchWork,
     /// An edit would nest the document too deeply.
     TooDeep,
-    /// A document or a reply would be too long.
+    /// A document would be too long.
     TooLarge,
+    /// A layout would add too much white space to a reply.
+    TooMuchSpace,
     /// Bytes are not the CBOR form of a document.
     Cbor,
 }
@@ -42,6 +44,9 @@ impl std::fmt::Display for Error {
             }
             Error::TooLarge => {
                 f.write_str("the JSON text would exceed the maximum size (proto-max-bulk-len)")
+            }
+            Error::TooMuchSpace => {
+                f.write_str("INDENT, NEWLINE and SPACE would add too much: use shorter strings")
             }
             Error::Cbor => f.write_str("invalid CBOR"),
         }

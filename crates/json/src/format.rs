@@ -26,7 +26,7 @@ impl Format<'_> {
     /// The white space exceeds the budget.
     pub fn apply(&self, text: &[u8], budget: &mut Budget) -> Result<Vec<u8>, Error> {
         let mut out = Vec::with_capacity(text.len());
-        self.write(text, 0, &mut out, budget).map_err(|_| Error::TooLarge)?;
+        self.write(text, 0, &mut out, budget).map_err(|_| Error::TooMuchSpace)?;
         Ok(out)
     }
 

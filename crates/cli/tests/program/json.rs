@@ -63,7 +63,7 @@ fn every_form_reaches_files_and_replicas() {
     // Replicas and the AOF run this without RESP3, which its option needs.
     let mut modern = server.connect();
     modern.ask("HELLO 3");
-    assert_eq!(modern.ask("JSON.ARRPOP small FORMAT STRING $.items"), [document(100)]);
+    assert_eq!(modern.ask("JSON.ARRPOP small FORMAT STRINGS $.items"), [document(100)]);
     assert_eq!(client.ask("JSON.GET copy"), [document(9000)]);
     assert_eq!(client.ask("JSON.GET large $.items[8000].id"), ["[8000]"]);
     assert!(
@@ -153,8 +153,8 @@ fn tools_and_the_memcached_port_know_both_types() {
         String::from_utf8(output.stdout).unwrap()
     };
     let [from, to] = [&source, &target].map(|it| format!("127.0.0.1:{}", it.port));
-    let report = tool(&["keys", &from, "--json"]);
-    assert!(report.contains("ReJSON-RL") && report.contains("MBbloom--"), "{report}");
+    let report = tool(&["keys", &from]);
+    assert!(report.starts_with("3 keys take") && report.contains("seen:all"), "{report}");
     for (command, address) in [("backup", &from), ("restore", &to), ("restore", &to)] {
         tool(&["cluster", command, address, backup.to_str().unwrap(), "--yes"]);
     }

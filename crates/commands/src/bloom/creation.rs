@@ -41,7 +41,7 @@ impl Limits {
     /// The reply for a filter that has `held` bytes.
     pub(super) fn error(&self, held: u64, refusal: Refusal) -> CommandError {
         let (limit, more) = match refusal {
-            Refusal::Full => return CommandError::data(super::FULL),
+            Refusal::Full => return CommandError::data("ERR non scaling filter is full"),
             Refusal::RateExhausted => {
                 return CommandError::data("ERR problem inserting into filter");
             }

@@ -24,7 +24,7 @@ pub(super) fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Comm
             () if is("INDENT") => format.indent = value()?,
             () if is("NEWLINE") => format.newline = value()?,
             () if is("SPACE") => format.space = value()?,
-            () if is("FORMAT") => check_reply_format(&ctx.reply, value()?)?,
+            () if is("FORMAT") => check_reply_format(&ctx.reply, value()?, "STRING")?,
             // Old clients send it. Characters beyond ASCII are never escaped.
             () if is("NOESCAPE") => {}
             () => paths.push(word),

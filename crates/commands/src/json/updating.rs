@@ -291,7 +291,7 @@ pub(super) fn arrpop(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
     let has_format = args.is(2, "FORMAT") && args.len() > 3;
     // A replay has no client whose protocol could matter.
     if has_format && !ctx.keys.repeats() {
-        check_reply_format(&ctx.reply, args.at(3))?;
+        check_reply_format(&ctx.reply, args.at(3), "STRINGS")?;
     }
     let at = if has_format { 4 } else { 2 };
     let target = Target { path: path_at(args, at), ..Target::of(args, "json.arrpop") };

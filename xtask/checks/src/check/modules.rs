@@ -163,6 +163,9 @@ fn by_replication(source: &Server, target: &Server) -> Result<()> {
     await_equal(source, target).context("the full sync")?;
     let mut from = source.connect()?;
     write(&mut from, AFTER)?;
+    // Redis propagates this command although it fails.
+    ensure!(from.call(&["BF.ADD", "fixed", "z"])?.is_error(), "the filter is not full");
+    write(&mut from, &["BF.ADD new last"])?;
     await_equal(source, target).context("the stream")?;
     ensure!(from.text(&["INFO", "stats"])?.contains("sync_full:1\r"), "a second full sync");
     Ok(())
