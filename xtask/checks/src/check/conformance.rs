@@ -14,7 +14,7 @@
 //! `@unordered COMMAND` compares a reply as a set; `@shape COMMAND` compares only its type;
 //! `@expect TEXT` the reply of the next command on Larder alone, for commands newer than the oracle.
 
-pub mod recorded;
+mod recorded;
 
 use std::collections::HashMap;
 use std::fs;
@@ -127,11 +127,18 @@ pub fn run(args: &[String]) -> Result<Tally> {
     if args.iter().any(|word| word == "--record") {
         return recorded::record(&of_modules).map(|()| tally);
     }
-    recorded::compare(&subject, &of_modules, &mut tally)?;
+    recorded::compare(&Server::start(&subject)?, &of_modules, &mut tally)?;
     for (folder, oracle, options) in FOLDERS {
         play_all(&subject, oracle, &scripts_in(folder, &families)?, options, &mut tally)?;
     }
     Ok(tally)
+}
+
+/// Plays the scripts of JSON, Bloom filters and search among these families on a server that runs already.
+pub fn play_modules(ours: &Server, families: &[String], tally: &mut Tally) -> Result<()> {
+    let mut scripts = scripts_in(recorded::FOLDER, families)?;
+    scripts.retain(|(family, _)| ["json", "bloom", "search"].contains(&family.as_str()));
+    recorded::compare(ours, &scripts, tally)
 }
 
 /// Plays scripts on servers with these options.

@@ -38,20 +38,10 @@ pub fn record(scripts: &[(String, PathBuf)]) -> Result<()> {
 }
 
 /// Plays these scripts on Larder, and counts the differences from the oracle.
-pub fn compare(subject: &str, scripts: &[(String, PathBuf)], tally: &mut Tally) -> Result<()> {
+pub fn compare(ours: &Server, scripts: &[(String, PathBuf)], tally: &mut Tally) -> Result<()> {
     if scripts.is_empty() {
         return Ok(());
     }
-    compare_on(&Server::start(subject)?, scripts, tally, |_, _| false)
-}
-
-/// The same on a running server. `is_excused` gets a family and a line, whose reply may then differ.
-pub fn compare_on(
-    ours: &Server,
-    scripts: &[(String, PathBuf)],
-    tally: &mut Tally,
-    is_excused: fn(&str, &str) -> bool,
-) -> Result<()> {
     let oracle = reference::program().map(|_| reference::start(&[])).transpose()?;
     for (family, script) in scripts {
         let stale = || format!("run `cargo xtask conformance --record {family}` with a reference");
@@ -64,9 +54,7 @@ pub fn compare_on(
             let wanted = answer.expected.as_deref();
             let wanted = wanted.or_else(|| lines.next()?.strip_prefix(&answer.label));
             let wanted = wanted.with_context(|| format!("{} is new: {}", answer.place, stale()))?;
-            if !is_excused(family, answer.label.split('\t').nth(1).unwrap_or_default()) {
-                tally.count(&answer.place, &answer.reply, wanted);
-            }
+            tally.count(&answer.place, &answer.reply, wanted);
         }
         ensure!(lines.next().is_none(), "the script has become shorter: {}", stale());
         let (equal, different) = (tally.passed - before.0, tally.failed - before.1);
@@ -122,7 +110,7 @@ fn empty(client: &mut Client) -> Result<()> {
     client.call(&["FLUSHALL"])?;
     let indexes = client.call(&["FT._LIST"])?;
     for name in indexes.as_array().unwrap_or_default().iter().filter_map(|it| it.as_bytes()) {
-        client.call(&[b"FT.DROPINDEX", name])?;
+        client.call(&[b"FT.DROPINDEX".as_slice(), name])?;
     }
     Ok(())
 }

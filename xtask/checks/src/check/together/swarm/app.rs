@@ -97,8 +97,29 @@ impl<'s> App<'s> {
     /// Runs commands without keys on a random node of the home site. An error with one of the `excuses` counts as a refusal.
     pub fn run_anywhere(&mut self, commands: &[&str], excuses: &[&'static str]) -> Outcome {
         self.routes.remove(&(HOME, Slot::of_key(b"").get()));
+        self.route_excused(HOME, "", commands, excuses)
+    }
+
+    /// Like [`App::run`], but an error with one of the `excuses` counts as a refusal.
+    pub fn run_excused(
+        &mut self,
+        site: usize,
+        key: &str,
+        command: &str,
+        excuses: &[&'static str],
+    ) -> Outcome {
+        self.route_excused(site, key, &[command], excuses)
+    }
+
+    fn route_excused(
+        &mut self,
+        site: usize,
+        key: &str,
+        commands: &[&str],
+        excuses: &[&'static str],
+    ) -> Outcome {
         self.excuses = excuses.to_vec();
-        let outcome = self.route(HOME, "", commands);
+        let outcome = self.route(site, key, commands);
         self.excuses.clear();
         outcome
     }
