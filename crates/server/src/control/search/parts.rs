@@ -3,6 +3,10 @@
 //! A part is `step slots task index version word...`. `larder_forward::gather` defines the step and the slots. The version is that of
 //! the index on the entry node, and the words are the client's arguments. `forwarding::search` sends the parts.
 
+use std::any::Any;
+
+use larder_base::Slot;
+use larder_base::limits::MIB;
 use larder_cluster::SlotSet;
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Flags};
@@ -10,13 +14,14 @@ use larder_forward::gather::{Answer, Step};
 use larder_search::Kind;
 
 use super::definitions::delete_keys;
-use super::queries::{no_such_index, run_local};
+use super::queries::{no_such_index, result_bytes_max, run_local};
 use super::{SEARCH, visible_summary};
 use crate::client::codec;
 use crate::client::session::Via;
 use crate::cluster::coverage::Coverage;
 use crate::cluster::judge::TRY_AGAIN;
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::server::Server;
 use crate::server::held_settings::indexes;
 
 /// The command for a part that reads.
@@ -26,6 +31,8 @@ pub const PURGE: &[u8] = b"FT._PURGE";
 
 /// The length of the run ID with which a node's summary begins.
 const RUN_ID_BYTES: usize = 40;
+/// The result of a part may take this much, however few slots it covers.
+const RESULT_BYTES_MIN: usize = 8 * MIB;
 
 const PART_ROW: Command = Command {
     name: "ft._part",
@@ -78,6 +85,13 @@ impl Task {
     }
 }
 
+/// A part between two of its turns.
+struct Unfinished {
+    slots: SlotSet,
+    /// The state of its task.
+    work: Option<Box<dyn Any + Send + Sync>>,
+}
+
 /// The node and the encoded figures in the result of [`Task::Summary`].
 pub fn split_summary(result: &[u8]) -> (&[u8], &[u8]) {
     result.split_at(RUN_ID_BYTES.min(result.len()))
@@ -107,11 +121,9 @@ fn answer(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
     // The count means nothing on another node, or after a restart.
     let stamp = |count: u64| format!("{}:{count}", server.run_id).into_bytes();
     let result = match coverage {
-        Ok(Coverage::Slots(slots)) => compute(call, task, args, &slots).and_then(|result| {
-            result.map_or(Ok(()), |result| reply(call, &Answer::Covers(slots, &result)))
-        }),
-        Ok(Coverage::Migrating(slots, to, count)) => {
-            reply(call, &Answer::Migrating(slots, to, &stamp(count)))
+        Ok(Coverage::Slots(slots)) => resume(call, (step, task), args, slots),
+        Ok(Coverage::Migrating(transfer, count)) => {
+            reply(call, &Answer::Migrating(transfer, &stamp(count)))
         }
         Ok(Coverage::Stamp(count)) => reply(call, &Answer::Stamp(&stamp(count))),
         Ok(Coverage::Outdated) => reply(call, &Answer::Outdated),
@@ -128,7 +140,56 @@ fn reply(call: &mut Call<'_, '_, '_>, answer: &Answer<'_>) -> Result<(), Command
     Ok(())
 }
 
-/// `None` if the work has not finished, and the part is dispatched again.
+/// Goes on with a part for some of the slots that it may cover, and replies if it has finished.
+fn resume(
+    call: &mut Call<'_, '_, '_>,
+    (step, task): (Step, Task),
+    args: Args<'_>,
+    mut slots: SlotSet,
+) -> Result<(), CommandError> {
+    if let Some(earlier) = call.session.running.take_unfinished::<Unfinished>() {
+        call.session.running.unfinished = earlier.work;
+        if step == Step::Owned && task != Task::Purge {
+            slots = remaining(&earlier.slots, slots);
+        }
+    }
+    if let Some(result) = compute(call, task, args, &slots)? {
+        return reply(call, &Answer::Covers(slots, &result));
+    }
+    let work = call.session.running.unfinished.take();
+    call.session.running.unfinished = Some(Box::new(Unfinished { slots, work }));
+    Ok(())
+}
+
+/// The slots that a query goes on with, if it began with `begun` and this node now serves `served`.
+///
+/// A query starts over when one of its slots leaves, and a tool that moves keys takes the next slot a few milliseconds later. So the
+/// query also gives up the neighbours of a lost slot, for which the entry node asks again. Otherwise it could not end before the
+/// resharding does.
+fn remaining(begun: &SlotSet, served: SlotSet) -> SlotSet {
+    let Some(lost) = begun.difference(&served).iter().next() else { return begun.clone() };
+    let mut left: Vec<Slot> = begun.intersection(&served).iter().collect();
+    left.sort_by_key(|slot| slot.get().abs_diff(lost.get()));
+    let given_up = left.len() / 8;
+    if left.is_empty() { served } else { left.into_iter().skip(given_up).collect() }
+}
+
+/// The entry node holds the results of all shards at once, so each gets its slots' share of one node's limit.
+fn within_share(
+    server: &Server,
+    slots: &SlotSet,
+    result: Vec<u8>,
+) -> Result<Vec<u8>, CommandError> {
+    let limit = (result_bytes_max(server) / Slot::COUNT * slots.len()).max(RESULT_BYTES_MIN);
+    if result.len() <= limit {
+        return Ok(result);
+    }
+    Err(CommandError::new(format!(
+        "ERR The result of one shard takes more than {limit} bytes. Narrow the query, or ask for fewer results or fields"
+    )))
+}
+
+/// Works for one turn. `None` if that was not enough.
 fn compute(
     call: &mut Call<'_, '_, '_>,
     task: Task,
@@ -139,7 +200,8 @@ fn compute(
     let index = || server.search.find(name).ok_or_else(|| no_such_index(args.at(6)));
     Ok(match task {
         Task::Query(kind) => {
-            run_local(call, kind, name, words, Some(slots))?.map(|(_, partial)| partial.encode())
+            let done = run_local(call, kind, name, words, Some(slots))?;
+            done.map(|(_, partial)| within_share(server, slots, partial.encode())).transpose()?
         }
         Task::Summary => {
             let summary = visible_summary(call, &*index()?, args.at(6));
@@ -153,4 +215,19 @@ fn compute(
         }
         Task::Purge => delete_keys(call, &index()?)?.then(Vec::new),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_gives_up_the_neighbours_of_a_lost_slot_and_takes_no_new_one() {
+        let range = SlotSet::of_range;
+        assert_eq!(remaining(&range(0..=80), range(0..=99)), range(0..=80));
+        assert_eq!(remaining(&range(0..=80), range(1..=80)), range(11..=80));
+        assert_eq!(remaining(&range(0..=80), range(0..=79)), range(0..=69));
+        assert_eq!(remaining(&range(0..=1), range(1..=9)), range(1..=1));
+        assert_eq!(remaining(&range(0..=1), range(5..=9)), range(5..=9));
+    }
 }
