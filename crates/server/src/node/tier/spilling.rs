@@ -42,6 +42,7 @@ enum Choice {
 /// What one attempt has done.
 struct Attempt {
     spilled: Result<usize, WriteError>,
+    bytes: usize,
     /// It has ended a round through all keys in which no value could go.
     found_none: bool,
     ended_round: bool,
@@ -53,6 +54,8 @@ struct Spiller {
     eager_until: Instant,
     /// When the round began, and whether it has been eager and memory full all the while.
     round: (Instant, bool),
+    /// The bytes that the round has written.
+    round_bytes: usize,
     /// Since when memory has been full of what cannot be moved.
     empty_since: Option<Instant>,
     exhausted_at: Option<Instant>,
@@ -75,6 +78,7 @@ impl Runtime {
             sweep: Sweep::default(),
             eager_until: now,
             round: (now, false),
+            round_bytes: 0,
             empty_since: None,
             exhausted_at: None,
         };
@@ -134,21 +138,29 @@ impl Runtime {
         if attempt.found_none && is_short {
             spiller.eager_until = Instant::now() + EAGER_FOR + begun.elapsed() * (IDLE_REST + 2);
         }
+        spiller.round_bytes += attempt.bytes;
         if attempt.ended_round {
-            if attempt.found_none || choice == Choice::All {
+            // If little can move, one round after another would take a whole core.
+            let is_meagre = std::mem::take(&mut spiller.round_bytes) < self.margin() / 10;
+            if attempt.found_none || (is_meagre && !is_short) || choice == Choice::All {
                 self.rest_after(node, begun.elapsed(), choice);
             }
             spiller.round = (Instant::now(), true);
         }
     }
 
-    /// Rests after a round that found nothing, unless writers begin to wait.
+    /// Rests after a round that found little or nothing, unless writers begin to wait.
     fn rest_after(&self, node: &Node, round: Duration, choice: Choice) {
-        let least = Duration::from_millis(if choice == Choice::All { 2 } else { 50 });
-        let until = Instant::now() + least.max(round * IDLE_REST);
-        std::thread::sleep(least / 25);
+        const NAP: Duration = Duration::from_millis(5);
+        let until = Instant::now()
+            + match choice {
+                // Tests run many such servers on few cores.
+                Choice::All => NAP.max(round * 3 * IDLE_REST),
+                Choice::Usual | Choice::Eager => (10 * NAP).max(round * IDLE_REST),
+            };
+        std::thread::sleep(NAP / 2);
         while Instant::now() < until && !self.holds_writes(node) && self.is_rest_useful(node) {
-            std::thread::sleep(least.min(Duration::from_millis(5)));
+            std::thread::sleep(NAP);
         }
     }
 
@@ -218,8 +230,9 @@ impl Runtime {
         };
         let (mut batch, bytes) = (Batch::default(), bytes.min(self.storage.batch_bytes()));
         let round = sweep.gather(keyspace, &node.settings, now, admission, &mut batch, bytes);
+        let bytes = batch.len();
         let spilled = if batch.is_empty() { Ok(0) } else { self.write(keyspace, batch) };
-        Attempt { spilled, found_none: round == Some(0), ended_round: round.is_some() }
+        Attempt { spilled, bytes, found_none: round == Some(0), ended_round: round.is_some() }
     }
 
     fn write(&self, keyspace: &Keyspace, mut batch: Batch) -> Result<usize, WriteError> {

@@ -205,10 +205,10 @@ fn without_times(value: &Value, field: &[u8]) -> Value {
     }
 }
 
-/// HELLO's fields without the version and the connection's number.
+/// HELLO's fields without the version, the connection's number and the modules, which Redis 7.4 lacks.
 fn hello<'v>(fields: impl Iterator<Item = (&'v Value, &'v Value)>) -> String {
     let shown = fields.map(|(key, value)| match key.as_bytes() {
-        Some(b"version" | b"id") => render(key),
+        Some(b"version" | b"id" | b"modules") => render(key),
         _ => format!("{}={}", render(key), render(value)),
     });
     shown.collect::<Vec<_>>().join(" ")

@@ -239,7 +239,24 @@ impl<'s> Stage<'s> {
             return self.read(event.lane, at, &[&ping, &event.words]);
         }
         self.lanes[event.lane].waiting = Some(event.words.clone());
-        self.read(event.lane, at, &[&ping])
+        self.read(event.lane, at, &[&ping])?;
+        if self.servers.spills { self.await_start(event.lane) } else { Ok(()) }
+    }
+
+    /// Waits until Larder has begun a connection's request. Others would overtake it while it waits for the storage tier.
+    fn await_start(&mut self, lane: usize) -> Result<()> {
+        let list = encoded(&[b"CLIENT", b"LIST", b"ID", &self.lanes[lane].ids[0]]);
+        let (wire, began) = (&mut self.control[0], Instant::now());
+        loop {
+            wire.forget();
+            wire.send(&list)?;
+            let reply = wire.frame()?;
+            let line = String::from_utf8_lossy(wire.bytes(&reply));
+            if !line.contains(" qbuf=") || line.contains(" qbuf=0 ") {
+                return Ok(());
+            }
+            ensure!(began.elapsed() < larder_testing::PATIENCE, "a request stays parked: {line}");
+        }
     }
 
     /// Releases the connection, if it is blocked, and takes the messages sent to it. What others did up to here may be
