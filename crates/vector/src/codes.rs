@@ -115,18 +115,18 @@ impl OwnedCode {
 
 /// Writes the code of `numbers * factor` into `bytes`, and returns its scale, error and squares.
 fn round(numbers: &[f64], factor: f64, bytes: &mut [u8]) -> (f32, f32, u32) {
-    let largest =
-        numbers.iter().fold(0.0, |most, it| if it.abs() > most { it.abs() } else { most });
-    let scale = ((largest * factor / 127.0) as f32).max(f32::MIN_POSITIVE);
+    // Adding this leaves no bits for a fraction, so the sum's lowest byte is the rounded number. Unlike a cast, it vectorizes.
+    const SHIFT: f64 = (3u64 << 51) as f64;
+    let scale = ((kernels::largest(numbers) * factor / 127.0) as f32).max(f32::MIN_POSITIVE);
     let steps = factor / f64::from(scale);
-    let mut missed = 0.0;
     for (byte, number) in bytes.iter_mut().zip(numbers) {
-        let exact = number * steps;
-        // The scale keeps `exact` within 127.0001, so the result is never -128.
-        let rounded = (exact + 0.5f64.copysign(exact)) as i8;
-        *byte = rounded.cast_unsigned();
-        missed += (exact - f64::from(rounded)) * (exact - f64::from(rounded));
+        // The scale keeps the product within 127.0001, so the result is never -128.
+        *byte = (number * steps + SHIFT).to_bits() as u8;
     }
+    let missed = kernels::sum(numbers, numbers, |number, _| {
+        let rest = number * steps - (number * steps + SHIFT - SHIFT);
+        rest * rest
+    });
     let error = ((missed.sqrt() * f64::from(scale)) as f32).next_up().max(f32::MIN_POSITIVE);
     (scale, error, kernels::dot(bytes, bytes).cast_unsigned())
 }

@@ -96,6 +96,19 @@ fn prefetch_line(address: *const i8) {
     let _ = address;
 }
 
+/// The largest magnitude among finite numbers.
+pub(crate) fn largest(numbers: &[f64]) -> f64 {
+    let larger = |most: f64, it: &f64| if it.abs() > most { it.abs() } else { most };
+    let (blocks, tail) = numbers.as_chunks::<LANES>();
+    let mut lanes = [0.0; LANES];
+    for block in blocks {
+        for (most, number) in lanes.iter_mut().zip(block) {
+            *most = larger(*most, number);
+        }
+    }
+    lanes.iter().chain(tail).fold(0.0, larger)
+}
+
 /// The dot product of two originals.
 pub(crate) fn exact_dot(a: &[f64], b: &[f64]) -> f64 {
     sum(a, b, |a, b| a * b)
@@ -108,7 +121,7 @@ pub(crate) fn exact_l2(a: &[f64], b: &[f64]) -> f64 {
 
 /// Adds in the same order on every processor, so all nodes of a cluster report equal distances.
 #[inline]
-fn sum(a: &[f64], b: &[f64], term: impl Fn(f64, f64) -> f64) -> f64 {
+pub(crate) fn sum(a: &[f64], b: &[f64], term: impl Fn(f64, f64) -> f64) -> f64 {
     let ((a_blocks, a_tail), (b_blocks, b_tail)) = (a.as_chunks::<LANES>(), b.as_chunks::<LANES>());
     let mut sums = [0.0; LANES];
     for (a, b) in a_blocks.iter().zip(b_blocks) {
