@@ -100,8 +100,8 @@ impl Info {
 /// The bytes of a value that can leave the memory. `kind` is its type, as TYPE names it.
 pub(crate) fn movable_bytes(kind: &str, value_bytes: u64) -> u64 {
     let is_movable = match kind {
-        "string" => true,
-        "hash" | "list" | "set" | "zset" | "ReJSON-RL" => value_bytes <= PACKED_BYTES_MAX,
+        "string" | "ReJSON-RL" | "MBbloom--" | "bloomfltr" => true,
+        "hash" | "list" | "set" | "zset" => value_bytes <= PACKED_BYTES_MAX,
         _ => false,
     };
     if is_movable && MOVABLE_BYTES.contains(&value_bytes) { value_bytes } else { 0 }
