@@ -101,8 +101,7 @@ impl Recipe {
                 is_fixed = true;
             } else if args.is(at, "EXPANSION") {
                 at += 1;
-                let word = args.get(at).ok_or(text("ERR no expansion"))?;
-                expansion = Some(parse_i64(word).ok_or(text("ERR bad expansion"))?);
+                expansion = Some(args.get(at).ok_or(text("ERR no expansion"))?);
             } else if !ctx.keys.repeats() {
                 // Redis ignores unknown words, so its stream may hold some.
                 return Err(CommandError::SYNTAX);
@@ -115,10 +114,13 @@ impl Recipe {
             (true, Some(_)) if !ctx.keys.repeats() => {
                 return Err(text("Nonscaling filters cannot expand"));
             }
-            (_, Some(factor)) => recipe.expand_by(ctx, factor).ok_or(match factor > 0 {
-                true => text("ERR bad expansion"),
-                false => text("ERR expansion should be greater or equal to 1"),
-            })?,
+            (_, Some(word)) => {
+                let factor = parse_i64(word).ok_or(text("ERR bad expansion"))?;
+                recipe.expand_by(ctx, factor).ok_or(match factor > 0 {
+                    true => text("ERR bad expansion"),
+                    false => text("ERR expansion should be greater or equal to 1"),
+                })?;
+            }
         }
         recipe.scales &= !is_fixed;
         Ok(recipe)

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use larder_base::rng::Rng;
 use larder_protocol::response::Value;
 use larder_store::json::{self, Budget, Node, Path};
@@ -32,6 +32,9 @@ const TEMPLATES: &[&str] = &[
     "!CLEAR K P", "!NUMINCRBY K P N", "!NUMMULTBY K P N", "!NUMPOWBY K P 2", "!TOGGLE K P", "!STRAPPEND K P S", "!ARRAPPEND K P V V",
     "!ARRINSERT K P I V", "!ARRTRIM K P I I", "!ARRPOP K P", "!ARRPOP K P I",
 ];
+/// The writes for which matches within each other give another result.
+const REPLACING: &[&str] =
+    &["JSON.SET", "JSON.MSET", "JSON.MERGE", "JSON.DEL", "JSON.FORGET", "JSON.CLEAR"];
 const KEYS: [&str; 2] = ["one", "two"];
 const COMMANDS_PER_ROUND: usize = 8;
 const SHOWN_MAX: usize = 20;
@@ -55,11 +58,11 @@ pub fn run(args: &[String]) -> Result<()> {
         let (is_write, before) = (template.starts_with('!'), documents(&mut pair.ours)?);
         let words = loop {
             let words = dice.command(template.trim_start_matches('!'));
-            if !is_write || !may_filter_members(&words, &before) {
+            if !is_write || !may_filter_members(&words, &before) && !may_outdate(&words, &before) {
                 break words;
             }
         };
-        let replies = pair.ask(&words)?;
+        let replies = pair.ask(&words).with_context(|| shown(&words, &before))?;
         let is_equal = !is_write || pair.align()?;
         if is_equal && replies[0] == replies[1] {
             continue;
@@ -71,8 +74,7 @@ pub fn run(args: &[String]) -> Result<()> {
         failures += 1;
         if failures <= SHOWN_MAX {
             let [ours, theirs] = replies.map(text_of);
-            let (line, before) = (words.join(" "), before.into_iter().map(text_of));
-            println!("{line}\n  on {}", before.collect::<Vec<_>>().join(" and "));
+            println!("{}", shown(&words, &before));
             println!("  Larder: {ours}\n  reference: {theirs}\n  equal afterwards: {is_equal}");
         }
     }
@@ -80,6 +82,11 @@ pub fn run(args: &[String]) -> Result<()> {
     println!("{commands} commands, {failures} other differences");
     ensure!(failures == 0, "Larder and the reference differ");
     Ok(())
+}
+
+fn shown(words: &[String], documents: &[Value]) -> String {
+    let texts: Vec<String> = documents.iter().cloned().map(text_of).collect();
+    format!("{}\n  on {}", words.join(" "), texts.join(" and "))
 }
 
 fn documents(client: &mut Client) -> Result<Vec<Value>> {
@@ -97,6 +104,24 @@ fn may_filter_members(words: &[String], documents: &[Value]) -> bool {
         Some(rest) => !are_arrays || rest.contains('?') || words[0] == "JSON.MSET",
         None => word.contains('?'),
     })
+}
+
+/// Whether a write may replace or move a value in which it has a further match. RedisJSON 2.8.3 then follows the outdated path,
+/// and may crash.
+fn may_outdate(words: &[String], documents: &[Value]) -> bool {
+    let brings_array = words.iter().any(|word| word.starts_with(['[', '{']) && word.contains('['));
+    match words[0].as_str() {
+        "JSON.MSET" if words[1] == words[4] => brings_array,
+        "JSON.SET" | "JSON.MSET" | "JSON.MERGE" => brings_array && has_overlap(words, documents),
+        "JSON.ARRINSERT" | "JSON.ARRPOP" | "JSON.ARRTRIM" => has_overlap(words, documents),
+        _ => false,
+    }
+}
+
+/// Whether a path of a command [`overlaps`] in the document of the key before it.
+fn has_overlap(words: &[String], documents: &[Value]) -> bool {
+    let document = |key: &String| KEYS.iter().position(|it| it == key).map(|at| &documents[at]);
+    words.windows(2).any(|it| document(&it[0]).is_some_and(|text| overlaps(&it[1], text)))
 }
 
 /// Whether two replies are the same JSON, apart from the order of members.
@@ -148,9 +173,6 @@ impl Pair {
         [ours, theirs]: &[Value; 2],
     ) -> Option<&'static str> {
         let (name, our_text) = (words[0].as_str(), text_of(ours.clone()));
-        let document = |key: &String| KEYS.iter().position(|it| it == key).map(|at| &before[at]);
-        let has_overlap =
-            words.windows(2).any(|it| document(&it[0]).is_some_and(|text| overlaps(&it[1], text)));
         let has_several_paths = name == "JSON.GET" && words.len() == 4;
         let is_error = |reply: &Value| matches!(reply, Value::Error(_));
         Some(match () {
@@ -161,7 +183,9 @@ impl Pair {
             () if !is_write => return None,
             () if is_error(ours) && ours == theirs => "a write that fails changes nothing",
             () if our_text.contains("would overflow") => "integer overflow is an error",
-            () if has_overlap => "matches within each other are found before the write",
+            () if REPLACING.contains(&name) && has_overlap(words, before) => {
+                "matches within each other are found before the write"
+            }
             () if name == "JSON.MSET" && words[1] == words[4] => "JSON.MSET of one key twice",
             () => return None,
         })

@@ -30,6 +30,7 @@ const TEMPLATES: &[&str] = &[
     "DEL %k",
 ];
 const BATCH: usize = 200;
+const SHOWN_MAX: usize = 20;
 
 fn pick(rng: &mut Rng, words: &[&str]) -> String {
     words[rng.below_usize(words.len())].to_owned()
@@ -67,7 +68,7 @@ fn command(rng: &mut Rng) -> Vec<Vec<u8>> {
 /// Compares so many replies, half of them in each version of the protocol.
 pub fn run(subject: &str, commands: usize, seed: u64) -> Result<()> {
     let (servers, mut rng) = ([Server::start(subject)?, reference::start(&[])?], Rng::new(seed));
-    let mut errors = 0;
+    let (mut errors, mut differences) = (0, 0);
     for version in ["2", "3"] {
         let mut clients = [servers[0].connect()?, servers[1].connect()?];
         for client in &mut clients {
@@ -79,18 +80,18 @@ pub fn run(subject: &str, commands: usize, seed: u64) -> Result<()> {
             clients.iter_mut().try_for_each(|client| client.send_all(&batch))?;
             for words in &batch {
                 let (ours, theirs) = (clients[0].read(PATIENCE)?, clients[1].read(PATIENCE)?);
-                ensure!(
-                    ours == theirs,
-                    "RESP{version}: {}\n   Larder {}\n   Redis  {}",
-                    words.join(&b' ').escape_ascii(),
-                    render(&ours),
-                    render(&theirs)
-                );
+                if ours != theirs {
+                    println!("RESP{version}: {}", words.join(&b' ').escape_ascii());
+                    println!("   Larder {}\n   Redis  {}", render(&ours), render(&theirs));
+                    differences += 1;
+                    ensure!(differences < SHOWN_MAX, "Larder and the reference differ");
+                }
                 errors += usize::from(ours.is_error());
             }
             clients.iter_mut().try_for_each(|it| it.expect(&["SET", "string", "x"]).map(drop))?;
         }
     }
+    ensure!(differences == 0, "Larder and the reference differ");
     println!("{commands} replies are equal, {errors} of them errors");
     Ok(())
 }
