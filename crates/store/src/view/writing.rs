@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use larder_base::number;
 use larder_base::time::Millis;
+use larder_base::{modules, number};
 
 use super::{
     Deadline, Edit, EventClass, Gone, INLINE_TEXT_MAX, Impact, Spot, View, WrongType, locked, wake,
@@ -15,7 +15,7 @@ use crate::expiry;
 use crate::keyspace::subscribers::KeyChange;
 use crate::note::Note;
 use crate::record::{Record, RecordRef};
-use crate::value::module::json::Document;
+use crate::value::module::json::{self, Document};
 use crate::value::{Kind, Text, Typed, Value, ValueMut};
 
 impl View<'_> {
@@ -453,7 +453,8 @@ impl View<'_> {
 
 /// The record for a value that is no short string. A small document moves into it.
 fn record_of(key: &[u8], value: Value, when: Option<Millis>) -> Record {
-    match Document::of(value.as_ref()).map(Document::root) {
+    let root = Document::of(value.as_ref()).map(Document::root);
+    match root.inspect(|_| modules::note_use(json::NAME)) {
         Some(root) if root.size() <= INLINE_TEXT_MAX => Record::json(key, &root.text(), when),
         _ => Record::boxed(key, value, when),
     }
