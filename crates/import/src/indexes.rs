@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use larder_admin::indexes::{Definition, Indexes};
+use larder_admin::indexes::{Definition, Indexes, leave_out_temporary};
 use larder_admin::operation::Failure;
 
 use crate::selection::Selection;
@@ -44,7 +44,7 @@ impl Outlook {
             }
             found => found?,
         };
-        let Some(Indexes { definitions: wanted, left_out, are_foreign }) = found else {
+        let Some(Indexes { definitions: mut wanted, left_out, are_foreign }) = found else {
             return Ok(None);
         };
         warnings.extend(left_out);
@@ -52,7 +52,9 @@ impl Outlook {
             Err(Stop::Failed(_)) if wanted.is_empty() => None,
             held => held?,
         };
-        let obstacle = match held {
+        // A cluster refuses every index while one of its nodes cannot search.
+        let can_search = target.1.shards.iter().all(|shard| shard.info.has_module("search"));
+        let obstacle = match held.filter(|held| held.are_foreign || can_search) {
             // An index covers database 0 only.
             Some(held) if selection.has_db(0) && selection.target_db(0) == 0 => {
                 warnings.extend((are_foreign && !wanted.is_empty()).then(|| {
@@ -60,10 +62,13 @@ impl Outlook {
                      EF_RUNTIME. If you use them, set them on the target."
                         .to_owned()
                 }));
+                if target.1.is_cluster && !held.are_foreign {
+                    warnings.extend(leave_out_temporary(&mut wanted));
+                }
                 return Ok(Some(Outlook { wanted, held }));
             }
             Some(_) => "database 0 is not copied to database 0",
-            None => "the target cannot search",
+            None => "a node of the target cannot search",
         };
         warnings.extend(
             (!wanted.is_empty()).then(|| format!("No search index is copied, because {obstacle}.")),
@@ -81,7 +86,7 @@ pub struct Indexer {
 impl Indexer {
     pub fn copy(
         &mut self,
-        wanted: &[Definition],
+        mut wanted: Vec<Definition>,
         target: &mut Side,
         shape: &Shape,
         traffic: &Traffic,
@@ -91,7 +96,11 @@ impl Indexer {
             return Ok(());
         };
         let held = of(target, shape)?.unwrap_or_default();
-        for words in held.changes(wanted, |name| self.owned.contains(name)) {
+        if shape.is_cluster && !held.are_foreign {
+            // The plan has warned of them.
+            leave_out_temporary(&mut wanted);
+        }
+        for words in held.changes(&wanted, |name| self.owned.contains(name)) {
             traffic.sent.fetch_add(1, Ordering::SeqCst);
             let reply = target.connection(shard)?.call(&words);
             traffic.answered.fetch_add(1, Ordering::SeqCst);

@@ -104,9 +104,11 @@ impl CommandTable {
         )
     }
 
-    /// Some modules spell their commands in capitals.
+    /// The command with this name in INFO commandstats. Modules report theirs in capitals, and the shards of a Redis cluster
+    /// put an underscore before the FT commands that they send each other.
     pub(crate) fn find(&self, name: &str) -> Option<&'static Command> {
-        self.0.get(name.to_ascii_lowercase().as_bytes()).map(|row| row.command)
+        let name = name.trim_start_matches('_').to_ascii_lowercase();
+        self.0.get(name.as_bytes()).map(|row| row.command)
     }
 
     /// Whether a command may change a consumer group, which neither tracking nor every keyspace event reports.

@@ -134,10 +134,10 @@ pub fn run(args: &[String]) -> Result<Tally> {
     Ok(tally)
 }
 
-/// Plays the scripts of JSON and Bloom filters among these families on a server that runs already.
-pub fn play_value_types(ours: &Server, families: &[String], tally: &mut Tally) -> Result<()> {
+/// Plays the scripts of JSON, Bloom filters and search among these families on a server that runs already.
+pub fn play_modules(ours: &Server, families: &[String], tally: &mut Tally) -> Result<()> {
     let mut scripts = scripts_in(recorded::FOLDER, families)?;
-    scripts.retain(|(family, _)| ["json", "bloom"].contains(&family.as_str()));
+    scripts.retain(|(family, _)| ["json", "bloom", "search"].contains(&family.as_str()));
     recorded::compare(ours, &scripts, tally)
 }
 

@@ -72,7 +72,7 @@ fn recording(script: &Path, oracle: &Server) -> Result<String> {
 fn answers(path: &Path, server: &Server, is_larder: bool) -> Result<Vec<Answer>> {
     let (text, mut answers) = (fs::read_to_string(path)?, Vec::new());
     for version in ["2", "3"] {
-        server.connect()?.call(&["FLUSHALL"])?;
+        empty(&mut server.connect()?)?;
         let mut clients: HashMap<&str, Client> = HashMap::new();
         let (mut current, mut expected) = ("main", None);
         for (number, line) in text.lines().map(str::trim).enumerate() {
@@ -103,6 +103,16 @@ fn answers(path: &Path, server: &Server, is_larder: bool) -> Result<Vec<Answer>>
         }
     }
     Ok(answers)
+}
+
+/// Deletes all keys, and also the search indexes, which outlive a flush in a cluster.
+fn empty(client: &mut Client) -> Result<()> {
+    client.call(&["FLUSHALL"])?;
+    let indexes = client.call(&["FT._LIST"])?;
+    for name in indexes.as_array().unwrap_or_default().iter().filter_map(|it| it.as_bytes()) {
+        client.call(&[b"FT.DROPINDEX".as_slice(), name])?;
+    }
+    Ok(())
 }
 
 /// Plays one line, and returns its reply if that is to be compared.
