@@ -20,6 +20,8 @@ use super::Client;
 const GROUPS: usize = 240;
 const DIMENSIONS: usize = 12;
 const WRITES_PER_STEP: usize = 12;
+/// The first steps also write each group once.
+const FILLED_PER_STEP: usize = 30;
 const TTL_MS: u64 = 300;
 const NEIGHBOURS: usize = 10;
 /// The most keys that are looked up after one query, because its result lacks them.
@@ -43,6 +45,8 @@ pub struct Searches {
     writes: u64,
     /// The state of each key. Its number modulo [`GROUPS`] is its group.
     keys: Vec<State>,
+    /// The groups before this one have been written.
+    filled: usize,
     phase: Observations,
 }
 
@@ -287,8 +291,10 @@ impl Client for Searches {
         }
         if self.keys.is_empty() {
             self.keys = vec![State::Absent; app.stage.vectors.next_multiple_of(GROUPS).max(GROUPS)];
-            (0..GROUPS).for_each(|group| self.write(app, group));
         }
+        let filled = self.filled..(self.filled + FILLED_PER_STEP).min(GROUPS);
+        self.filled = filled.end;
+        filled.for_each(|group| self.write(app, group));
         for _ in 0..WRITES_PER_STEP {
             // The last groups are seldom written, so a full cache evicts them.
             let group = app.rng.below_usize(GROUPS).min(app.rng.below_usize(GROUPS));
