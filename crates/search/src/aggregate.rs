@@ -17,6 +17,10 @@ use crate::words::{Words, bad};
 
 /// Rows that SORTBY keeps if neither MAX nor LIMIT says how many.
 const SORTED_BY_DEFAULT: usize = 10;
+/// The longest result of SORTBY or LIMIT for which a node drops the other rows early.
+const PRUNED_ROWS_MAX: usize = 10_000;
+/// The steps on the merged rows cannot pause, so their [`Step::cost`] times the bytes of their rows has a limit.
+const FINISH_WORK_MAX: usize = 8 * RESULT_BYTES_MAX;
 
 /// The options of FT.AGGREGATE that FT.SEARCH lacks.
 #[derive(Debug, Default)]
@@ -160,10 +164,23 @@ impl Pipeline {
         None
     }
 
+    /// Drops rows that a following SORTBY or LIMIT cannot keep, once there are many of them. Returns whether it has dropped any.
+    pub fn prune<R>(&self, rows: &mut Vec<R>, fields: fn(&R) -> &Fields) -> bool {
+        let (_, None, [Step::Arrange(step), ..]) = self.split() else { return false };
+        // Longer lists would take too long to sort in one step.
+        let is_due = step.end() <= PRUNED_ROWS_MAX && rows.len() >= 2 * step.end().max(16);
+        if is_due {
+            rows.sort_by(|a, b| step.order(fields(a), fields(b)));
+            rows.truncate(step.end());
+        }
+        is_due
+    }
+
     /// Runs the other steps on what [`Pipeline::begin`] left on all nodes. Also returns the number of rows before the last LIMIT.
     pub fn finish(
         &self,
         mut rows: Vec<Fields>,
+        mut pruned: usize,
         parts: Vec<Groups>,
     ) -> Result<(usize, Vec<Fields>), Error> {
         let (_, grouping, rest) = self.split();
@@ -173,7 +190,15 @@ impl Pipeline {
             rows = grouping.rows(groups);
         }
         let mut total = rows.len();
+        let mut work = 0;
         for step in rest {
+            work += step.cost() * rows.iter().map(size_of_fields).sum::<usize>();
+            if work > FINISH_WORK_MAX {
+                return Err(Error::new(
+                    "ERR The pipeline has too much work after its first GROUPBY, SORTBY or LIMIT. Narrow the query, or move \
+                     APPLY and FILTER before those steps",
+                ));
+            }
             match step {
                 Step::Apply(..) | Step::Filter(_) => {
                     let mut bytes = 0;
@@ -189,12 +214,17 @@ impl Pipeline {
                 }
                 Step::Group(grouping) => {
                     let mut groups = Groups::default();
-                    rows.iter().for_each(|row| grouping.fold(row, &mut groups));
+                    for row in &rows {
+                        grouping.fold(row, &mut groups);
+                        if groups.bytes > RESULT_BYTES_MAX {
+                            return Err(too_large(RESULT_BYTES_MAX));
+                        }
+                    }
                     rows = grouping.rows(groups);
                     total = rows.len();
                 }
                 Step::Arrange(arrangement) => {
-                    total = rows.len();
+                    total = rows.len().saturating_add(std::mem::take(&mut pruned));
                     arrangement.run(&mut rows);
                 }
             }
@@ -204,6 +234,15 @@ impl Pipeline {
 }
 
 impl Step {
+    /// About how often it reads a field of a row.
+    fn cost(&self) -> usize {
+        match self {
+            Step::Apply(expression, _) | Step::Filter(expression) => expression.size(),
+            Step::Group(grouping) => grouping.outputs().count(),
+            Step::Arrange(arrangement) => arrangement.keys.len(),
+        }
+    }
+
     /// Runs an APPLY or a FILTER on one row.
     fn keeps(&self, row: &mut Fields) -> bool {
         match self {
@@ -222,13 +261,20 @@ impl Step {
 }
 
 impl Arrangement {
+    /// The number of rows up to the last that it keeps.
+    fn end(&self) -> usize {
+        self.offset + self.count.unwrap_or(SORTED_BY_DEFAULT)
+    }
+
+    fn order(&self, a: &Fields, b: &Fields) -> std::cmp::Ordering {
+        let mut orders =
+            self.keys.iter().map(|(it, descends)| get(a, it).sort_order(get(b, it), *descends));
+        orders.find(|order| order.is_ne()).unwrap_or(std::cmp::Ordering::Equal)
+    }
+
     fn run(&self, rows: &mut Vec<Fields>) {
-        rows.sort_by(|a, b| {
-            let mut orders =
-                self.keys.iter().map(|(it, descends)| get(a, it).sort_order(get(b, it), *descends));
-            orders.find(|order| order.is_ne()).unwrap_or(std::cmp::Ordering::Equal)
-        });
-        rows.truncate(self.offset + self.count.unwrap_or(SORTED_BY_DEFAULT));
+        rows.sort_by(|a, b| self.order(a, b));
+        rows.truncate(self.end());
         rows.drain(..self.offset.min(rows.len()));
     }
 }

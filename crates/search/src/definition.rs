@@ -243,6 +243,7 @@ impl Change {
             Change::Create(definition) => find(&definition.name).is_some(),
             Change::Alter { name, fields } => find(name).is_some_and(|it| {
                 it.schema.words().windows(fields.len().max(1)).any(|words| words == fields)
+                    && it.schema.with_fields(fields).is_err()
             }),
             Change::Drop { name, .. } | Change::DeleteAlias { alias: name } => find(name).is_none(),
             Change::AddAlias { alias, name } | Change::UpdateAlias { alias, name } => {

@@ -116,6 +116,11 @@ impl Index {
         std::mem::replace(self, empty)
     }
 
+    /// Whether a key has a document.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.number_of(key).is_some()
+    }
+
     pub(crate) fn number_of(&self, key: &[u8]) -> Option<u32> {
         let is_it = |doc: &u32| self.entry(*doc).is_some_and(|entry| *entry.key == *key);
         self.numbers.find(self.hasher.hash(key), is_it).copied()

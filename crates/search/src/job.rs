@@ -17,6 +17,7 @@ use roaring::RoaringBitmap;
 
 use self::selection::Neighbours;
 use crate::error::Error;
+use crate::fields::too_large;
 use crate::index::Index;
 use crate::matching::{Candidates, Condition};
 use crate::partial::{Partial, Row};
@@ -70,6 +71,10 @@ struct Rank {
 }
 
 impl Rank {
+    fn size(&self) -> usize {
+        size_of::<Rank>() + self.key.len() + self.value.size()
+    }
+
     fn compare(&self, value: &Value, key: &[u8]) -> Ordering {
         self.value.sort_order(value, self.descends).then_with(|| self.key.as_slice().cmp(key))
     }
@@ -130,6 +135,7 @@ struct Round {
     near: Vec<RoaringBitmap>,
     /// The candidates to read.
     queue: BTreeSet<Rank>,
+    queue_bytes: usize,
     /// There were more ranked candidates than the queue holds.
     is_truncated: bool,
     /// Candidates that had gone or no longer matched when they were read.
@@ -192,6 +198,9 @@ impl Job {
             }
             None if !is_selected => {
                 self.select(&mut round, index, scope);
+                if round.queue_bytes > self.bytes_max {
+                    return Err(too_large(self.bytes_max));
+                }
                 Next::Step
             }
             None if self.must_repeat(&round, index) => return Ok(Next::Step),

@@ -9,7 +9,7 @@ use crate::wire::{Reader, Writer};
 /// One node's part of an answer.
 #[derive(Debug, Default)]
 pub struct Partial {
-    /// The number of documents that match.
+    /// The number of documents that match. In a pipeline without KNN, the number of rows before any was pruned.
     pub(crate) total: u64,
     pub(crate) rows: Vec<Row>,
     pub(crate) groups: Groups,

@@ -36,7 +36,9 @@ impl Request {
         }
         match &self.output {
             Output::Page(page) => self.write_page(page, total, rows, reply),
-            Output::Pipeline(pipeline) => self.write_pipeline(pipeline, rows, groups, reply)?,
+            Output::Pipeline(pipeline) => {
+                self.write_pipeline(pipeline, total, rows, groups, reply)?
+            }
         }
         Ok(())
     }
@@ -79,10 +81,12 @@ impl Request {
     fn write_pipeline(
         &self,
         pipeline: &Pipeline,
+        total: u64,
         rows: Vec<Row>,
         mut groups: Vec<Groups>,
         reply: &mut Reply<'_>,
     ) -> Result<(), Error> {
+        let pruned = usize::try_from(total).unwrap_or(usize::MAX).saturating_sub(rows.len());
         let rows = rows.into_iter().map(|row| row.fields);
         let rows = if self.query.knn.is_some() {
             // Only now is it known which rows are the nearest.
@@ -93,7 +97,7 @@ impl Request {
         } else {
             rows.collect()
         };
-        let (total, rows) = pipeline.finish(rows, groups)?;
+        let (total, rows) = pipeline.finish(rows, pruned, groups)?;
         write_results(reply, total as u64, rows.len(), 1, &mut |reply| {
             for row in &rows {
                 begin_result(reply, 1);

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use larder_base::number::{exact_i64, parse_f64};
+use larder_base::number::parse_f64;
 use larder_protocol::Reply;
 
 use crate::wire::{Reader, Writer};
@@ -130,8 +130,8 @@ impl Eq for Value {}
 
 /// A whole number in full, and any other with 12 significant digits, like `%.12g`.
 pub(crate) fn number_text(number: f64) -> String {
-    if let Some(whole) = exact_i64(number + 0.0) {
-        return whole.to_string();
+    if number.fract() == 0.0 && number.abs() < 2f64.powi(63) {
+        return format!("{:.0}", number + 0.0);
     }
     let scientific = format!("{number:.11e}");
     let parts = scientific.split_once('e');
@@ -157,6 +157,7 @@ mod tests {
         for (number, text) in [
             (0.0, "0"),
             (1000.0, "1000"),
+            (6_373_878_785_249_699_840.0, "6373878785249699840"),
             (-1.5, "-1.5"),
             (f64::from(0.18_f32), "0.180000007153"),
             (1.192_092_895_507_812_5e-7, "1.19209289551e-07"),

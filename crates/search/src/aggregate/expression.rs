@@ -89,6 +89,17 @@ impl Expression {
         }
     }
 
+    /// The number of its operands and calls.
+    pub fn size(&self) -> usize {
+        match self {
+            Expression::Constant(_) | Expression::Property(_) => 1,
+            Expression::Call(_, args) => 1 + args.iter().map(Expression::size).sum::<usize>(),
+            Expression::Chain(first, rest) => {
+                first.size() + rest.iter().map(|(_, operand)| operand.size()).sum::<usize>()
+            }
+        }
+    }
+
     pub fn holds(&self, row: &Fields) -> bool {
         is_true(&self.evaluate(row))
     }

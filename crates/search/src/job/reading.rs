@@ -34,22 +34,26 @@ impl Job {
         scope: &Scope<'_>,
         document: Option<&dyn Document>,
     ) -> Result<(), Error> {
-        let Some(Rank { key, .. }) = round.queue.pop_first() else { unreachable!("a key is due") };
-        let Some((mut row, distances)) = self.check(round, index, scope, key, document) else {
+        let Some(first) = round.queue.pop_first() else { unreachable!("a key is due") };
+        round.queue_bytes -= first.size();
+        let Some((mut row, distances)) = self.check(round, index, scope, first.key, document)
+        else {
             round.dropped += 1;
             return Ok(());
         };
-        if self.mode != Mode::Ranked {
-            round.result.total += 1;
-        }
         if let (Mode::Every, Output::Pipeline(pipeline)) = (self.mode, &self.request.output) {
             self.load_fields(&mut row, &distances, document)?;
             if let Some(fields) = pipeline.begin(row.fields, &mut round.result.groups) {
                 let row = Row { fields, ..row };
                 round.bytes += row.size();
                 round.result.rows.push(row);
+                round.result.total += 1;
+                if pipeline.prune(&mut round.result.rows, |row| &row.fields) {
+                    round.bytes = round.result.rows.iter().map(Row::size).sum();
+                }
             }
         } else {
+            round.result.total += u64::from(self.mode != Mode::Ranked);
             let value = match (self.mode, self.sort()) {
                 (Mode::Nearest, _) => Value::Number(row.distance),
                 (_, Some(_)) => row.sort.clone(),

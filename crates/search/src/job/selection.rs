@@ -67,6 +67,7 @@ impl Job {
             candidates: self.plan(index).condition.candidates(index, &[]),
             near: Vec::new(),
             queue: BTreeSet::new(),
+            queue_bytes: 0,
             is_truncated: false,
             dropped: 0,
             best: BTreeMap::new(),
@@ -178,9 +179,11 @@ impl Job {
             if round.queue.last().is_some_and(|last| last.compare(&value, key).is_le()) {
                 return;
             }
-            round.queue.pop_last();
+            round.queue_bytes -= round.queue.pop_last().map_or(0, |last| last.size());
         }
-        round.queue.insert(Rank { value, descends: self.descends(), key: key.to_vec() });
+        let rank = Rank { value, descends: self.descends(), key: key.to_vec() };
+        round.queue_bytes += rank.size();
+        round.queue.insert(rank);
     }
 
     /// The entry of a candidate that the query may see, and that matches as far as the index can tell.

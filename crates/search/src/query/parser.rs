@@ -211,6 +211,10 @@ impl<'a> Parser<'a> {
             let fields = self.searchable(&named, "TEXT")?;
             return match self.is_old() {
                 true => self.expression_from_left(&fields, true),
+                false if self.input.eat("''") => {
+                    self.check_empty(&fields)?;
+                    Ok(Some(Node::Term { fields, pattern: Pattern::Exact(Vec::new()) }))
+                }
                 false => self.clause(&fields),
             };
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use larder_base::time::Millis;
+use larder_protocol::{Reply, Version};
 
 use super::{Hash, NOW, Store, flat_reply, words};
 use crate::{Change, Definition, Kind, Prepared, Verb};
@@ -55,6 +56,25 @@ fn a_pipeline_groups_filters_and_sorts() {
 }
 
 #[test]
+fn a_pipeline_holds_only_the_rows_that_it_can_return() {
+    let mut store = Store::new("SCHEMA n NUMERIC");
+    let padding = "x".repeat(10_000);
+    for number in (0..300).map(|at| (at * 7 % 300).to_string()) {
+        store.set(&number, &[("n", &number), ("padding", &padding)]);
+    }
+    // All rows together exceed the limit of the tests' jobs.
+    let options = "LOAD * FILTER @n<200 SORTBY 2 @n DESC LIMIT 1 2 APPLY 0 AS padding";
+    let expected = "200 n 198 padding 0 n 197 padding 0";
+    assert_eq!(answer(&mut store, Kind::Aggregate, "*", options), expected);
+    let options = format!("LOAD * LIMIT 0 30 APPLY 1{} AS sum", "+1".repeat(10_000));
+    let request = store.parse(Kind::Aggregate, "*", &options, &[]).unwrap();
+    let mut out = Vec::new();
+    let refusal =
+        request.reply(vec![store.run(&request)], &mut Reply::new(&mut out, Version::Resp2));
+    assert!(refusal.unwrap_err().to_string().contains("too much work"));
+}
+
+#[test]
 fn requests_beyond_a_limit_are_refused() {
     let mut store =
         Store::new("SCHEMA t TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2");
@@ -66,6 +86,7 @@ fn requests_beyond_a_limit_are_refused() {
         ("*=>[KNN 10001 @v $v]".into(), "DIALECT 2", "The limit is 10000"),
         ("*=>[KNN 1 @v $v]".into(), "DIALECT 2", "vector is invalid"),
         ("*".into(), "LIMIT 999999 2", "LIMIT exceeds"),
+        ("@t:''".into(), "DIALECT 2", "Use `INDEXEMPTY`"),
         ("%word%".into(), "", "fuzzy"),
     ] {
         let error = answer(&mut store, Kind::Search, &query, options);

@@ -308,8 +308,10 @@ pub(super) fn is_web_request(args: Args<'_>) -> bool {
 fn unknown_command(args: Args<'_>) -> CommandError {
     let name = cut(args.at(0), limits::ERROR_ECHO_BYTES_MAX);
     // Clients that probe for a module look for the words "unknown command".
-    if let Some(missing) = larder_base::modules::missing_command(name) {
-        let reason = format!("': Larder does not support {}", missing.feature);
+    let is_of_search = name.get(..3).is_some_and(|start| start.eq_ignore_ascii_case(b"ft."));
+    let missing = larder_base::modules::missing_command(name).map(|it| it.feature);
+    if let Some(feature) = missing.or(is_of_search.then_some("this search command")) {
+        let reason = format!("': Larder does not support {feature}");
         return CommandError::quoting([b"ERR unknown command '", name, reason.as_bytes()].concat());
     }
     let mut echoed = Vec::new();

@@ -14,6 +14,7 @@ use memchr::memmem;
 use parking_lot::Mutex;
 
 use crate::durability::journal::{Journal, Reader};
+use crate::node::search;
 use crate::system::log::warning;
 
 /// Bytes that are taken from the journal, and given to the socket, at a time.
@@ -131,7 +132,7 @@ impl Flow {
     }
 }
 
-/// Warns once before JSON documents or Bloom filters go to a replica that may be unable to read them.
+/// Warns once before JSON documents, Bloom filters or search indexes go to a replica that may be unable to read them.
 #[derive(Clone, Copy, Default)]
 pub struct ModuleTypeWarning {
     /// What is known about the replica. `None` if the warning is not needed, or has been logged.
@@ -151,8 +152,12 @@ impl ModuleTypeWarning {
 
     /// Logs the warning if it is pending and this node has had such a value.
     pub fn log_if_due(&mut self, stream: &Stream) {
-        if let Some(doubt) = self.doubt.take_if(|_| modules::used().next().is_some()) {
-            let types = modules::used().map(|it| it.plural).collect::<Vec<_>>().join(" and ");
+        let used = || {
+            let indexes = search::stored::has_had_any().then_some("search indexes");
+            modules::used().map(|it| it.plural).chain(indexes)
+        };
+        if let Some(doubt) = self.doubt.take_if(|_| used().next().is_some()) {
+            let types = used().collect::<Vec<_>>().join(" and ");
             warning(&format!("Replica {} may be sent {types}. {doubt}", stream.peer()));
         }
     }

@@ -1,7 +1,11 @@
 //! Definitions reach snapshots, the AOF and replicas, which then answer like their primary.
 
+use std::path::Path;
+
+use larder_testing::Peer;
+
 use super::{CREATE, DEBUG, fill, info, nearest, ok, total};
-use crate::harness::{Client, Folder, Server, until};
+use crate::harness::{Client, Folder, Server, in_log, until};
 
 /// The names of the indexes, and what they answer by their names and aliases.
 fn answers(client: &mut Client) -> Vec<Vec<String>> {
@@ -87,8 +91,39 @@ fn replicas_answer_like_their_primary() {
         assert!(!nearest(reader, 3).contains(&"d:0".to_owned()));
         assert!(reader.ask("FT.DROPINDEX i")[0].starts_with("READONLY"));
     }
+    let [promoted, reader] = &mut readers;
+    ok(promoted, "REPLICAOF NO ONE");
+    fill(promoted, 0..1, 0);
+    assert_eq!((total(promoted), nearest(promoted, 1)), ("200".to_owned(), vec!["d:0".to_owned()]));
     ok(client, "FLUSHALL");
-    for reader in &mut readers {
-        until("the indexes are gone", || reader.ask("FT._LIST").is_empty());
+    until("the indexes are gone", || reader.ask("FT._LIST").is_empty());
+}
+
+#[test]
+fn the_log_warns_of_a_replica_that_may_lack_search() {
+    let Some(redis) = Peer::Redis70.program() else { return };
+    let folder = Folder::new("search-warning");
+    let primary = Server::in_folder(&folder, &["--repl-diskless-sync-delay", "0"]);
+    let port = primary.port.to_string();
+    let _replica =
+        larder_testing::Server::plain(&redis, &["--replicaof", "127.0.0.1", &port]).unwrap();
+    until("the replica is online", || primary.ask("INFO replication")[0].contains("state=online"));
+    ok(&mut primary.connect(), CREATE);
+    until("the warning", || in_log(&folder, "may be sent search indexes"));
+}
+
+/// Both files have an index with an alias and an added field. The AOF also creates and drops another.
+#[test]
+fn the_definitions_in_files_of_release_0_2_are_loaded() {
+    let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/indexes");
+    for (file, appendonly) in [("dump.rdb", "no"), ("appendonly.aof", "yes")] {
+        let folder = Folder::new("search-stored");
+        std::fs::copy(stored.join(file), folder.0.join(file)).unwrap();
+        let server = Server::in_folder(&folder, &["--appendonly", appendonly]);
+        let client = &mut server.connect();
+        until("it has loaded", || client.ask("DBSIZE") == ["2"]);
+        assert_eq!(client.ask("FT._LIST"), ["i"], "{file}");
+        assert_eq!(client.ask("FT.SEARCH alias @other:{y} NOCONTENT"), ["1", "d:2"], "{file}");
+        assert_eq!(nearest(client, 1), ["d:1"], "{file}");
     }
 }

@@ -243,7 +243,7 @@ fn read(
 }
 
 /// A large result must not evict much of a cache.
-fn result_bytes_max(server: &Server) -> usize {
+pub(super) fn result_bytes_max(server: &Server) -> usize {
     match server.maxmemory.load(Ordering::Relaxed) {
         0 => RESULT_BYTES_MAX,
         limit => (limit / 8).clamp(8 * MIB, RESULT_BYTES_MAX),

@@ -36,6 +36,8 @@ pub struct LiveIndex {
     slots_left: AtomicUsize,
     slots_to_scan: AtomicUsize,
     uses: AtomicU64,
+    /// Counts the writes that have asked for the lock of the data.
+    writes: AtomicU64,
     /// When it was last queried or written, in milliseconds.
     used: AtomicI64,
 }
@@ -74,6 +76,7 @@ impl LiveIndex {
             slots_to_scan: AtomicUsize::new(left.len()),
             scan: Mutex::new(Scan { left, position: None, cold: Vec::new() }),
             uses: AtomicU64::new(0),
+            writes: AtomicU64::new(0),
             used: AtomicI64::new(now().0),
         }
     }
@@ -84,6 +87,11 @@ impl LiveIndex {
             let deadline = record.and_then(documents::deadline);
             document.map(|document| Prepared::new(&self.schema, document, deadline))
         });
+        // An index without a prefix hears of every string. Those writes must not wait for links and queries.
+        if prepared.is_none() && !self.data.read().contains(key) {
+            return;
+        }
+        self.writes.fetch_add(1, Relaxed);
         match prepared {
             Some(prepared) => {
                 self.note_use(now);
@@ -120,6 +128,11 @@ impl LiveIndex {
     /// A number that changes whenever the data is thrown away.
     pub fn generation(&self) -> u64 {
         self.generation.load(Acquire)
+    }
+
+    /// A number that grows with every write, even one that still waits for the lock.
+    pub(super) fn writes(&self) -> u64 {
+        self.writes.load(Relaxed)
     }
 
     /// Counts a query.

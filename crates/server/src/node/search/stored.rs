@@ -1,6 +1,8 @@
 //! Definitions as a part of the data: in the journal, in snapshots and in the AOF. That holds outside a cluster only, because
 //! a cluster keeps them in its settings.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use larder_commands::rules::IndexChange;
 use larder_commands::{Args, CommandError};
 use larder_engine::record;
@@ -9,6 +11,18 @@ use larder_search::{Change, Definition, Verb, shown};
 use super::{INDEXED, documents, fault};
 use crate::node::Node;
 use crate::system::log::warning;
+
+static HAS_HAD_ANY: AtomicBool = AtomicBool::new(false);
+
+/// Whether the data of this process has included a definition, which a replica must then be able to read.
+pub fn has_had_any() -> bool {
+    HAS_HAD_ANY.load(Ordering::Acquire)
+}
+
+fn install(node: &Node, definitions: Vec<Definition>) {
+    HAS_HAD_ANY.fetch_or(!definitions.is_empty(), Ordering::Release);
+    node.search.set_all(&node.keyspace, definitions);
+}
 
 /// The definitions that a snapshot holds.
 pub fn definitions(node: &Node) -> Vec<Definition> {
@@ -33,7 +47,7 @@ pub fn decode(node: &Node, bytes: &[u8]) -> Result<Vec<Definition>, String> {
 /// Takes over the definitions of a snapshot, or none after a flush.
 pub fn load(node: &Node, definitions: &[Definition]) {
     if !node.settings.in_cluster {
-        node.search.set_all(&node.keyspace, definitions.to_vec());
+        install(node, definitions.to_vec());
     }
 }
 
@@ -79,7 +93,7 @@ pub fn plan(node: &Node, change: &Change) -> Result<Vec<Definition>, CommandErro
 /// # Errors
 /// As [`plan`].
 pub fn commit(node: &Node, change: &Change) -> Result<(), CommandError> {
-    node.search.set_all(&node.keyspace, plan(node, change)?);
+    install(node, plan(node, change)?);
     record::record_request(node.effect_log(), INDEXED, Args::new(&change.effect()));
     Ok(())
 }
@@ -96,7 +110,7 @@ pub fn replay(node: &Node, kind: IndexChange, args: Args<'_>) {
             ));
         }
         if !change.is_done(&node.search.definitions()) {
-            node.search.set_all(&node.keyspace, plan(node, &change)?);
+            install(node, plan(node, &change)?);
         }
         Ok(())
     });

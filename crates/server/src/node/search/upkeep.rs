@@ -20,6 +20,9 @@ const TURN: Duration = Duration::from_millis(10);
 const IDLE: Duration = Duration::from_millis(20);
 /// The pause while there is no index.
 const UNUSED: Duration = Duration::from_secs(1);
+/// The pause after which a burst of writes counts as over, and how many such pauses may precede one link.
+const LULL: Duration = Duration::from_micros(100);
+const LULLS_MAX: usize = 8;
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
 /// Starts the thread, which ends with the server. It calls `drop_abandoned` while a TEMPORARY index is due.
@@ -58,13 +61,28 @@ pub fn start<S: Owner>(server: &Arc<S>, drop_abandoned: fn(&S)) -> io::Result<()
 fn tend(node: &Node, index: &LiveIndex) -> bool {
     let begun = Instant::now();
     while begun.elapsed() < TURN {
-        if index.scan_step(node, now(), true) != Progress::Partial && !link(index) {
-            return false;
+        if index.scan_step(node, now(), true) != Progress::Partial {
+            let writes = index.writes();
+            if !link(index) {
+                return false;
+            }
+            await_lull(index, writes);
         }
         // A worker that shares this core must not wait for the end of a time slice.
         std::thread::yield_now();
     }
     true
+}
+
+/// Pauses while keys are being written. A write waits for the link in progress, and so do the other clients of its worker.
+/// Without the pause, a pipeline would wait for one link per write.
+fn await_lull(index: &LiveIndex, mut writes: u64) {
+    for _ in 0..LULLS_MAX {
+        if std::mem::replace(&mut writes, index.writes()) == writes {
+            return;
+        }
+        std::thread::sleep(LULL);
+    }
 }
 
 /// Links one vector, if one waits.
