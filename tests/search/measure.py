@@ -18,7 +18,7 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 from pathlib import Path
 
@@ -90,22 +90,31 @@ def faiss_index(data: Data) -> faiss.IndexHNSWFlat:
     return index
 
 
-def curve(
-    name: str, data: Data, ask: Callable[[int], list[list[int]]], cpu: Callable[[], float]
-) -> list[float]:
-    """Returns the microseconds of CPU per query at each of RECALLS, or NaN if it is not reached."""
-    recalls: list[float] = []
-    costs: list[float] = []
-    ask(EFS[0])
-    for ef in EFS:
-        before = cpu()
-        answers = ask(ef)
-        costs.append((cpu() - before) * 1e6 / len(answers))
-        recalls.append(data.recall(answers, list(range(data.count))))
-        print(f"  {name}, EF {ef}: recall {recalls[-1]:.4f}, {costs[-1]:.0f} us", flush=True)
-        if recalls[-1] >= RECALLS[-1]:
-            break
-    return list(np.interp(RECALLS, np.maximum.accumulate(recalls), costs, right=np.nan))
+@dataclass
+class Contender:
+    """Something that answers all queries at an EF, and its results so far."""
+
+    name: str
+    ask: Callable[[int], list[list[int]]]
+    cpu_seconds: Callable[[], float]
+    recalls: list[float] = field(default_factory=list)
+    micros: list[float] = field(default_factory=list)
+
+    def measure(self, data: Data, ef: int) -> None:
+        """Keeps the cheapest of three runs, since other work on the machine only adds time."""
+        runs = []
+        for _ in range(3):
+            before = self.cpu_seconds()
+            answers = self.ask(ef)
+            runs.append((self.cpu_seconds() - before) * 1e6 / len(answers))
+        self.micros.append(min(runs))
+        self.recalls.append(data.recall(answers, list(range(data.count))))
+        text = f"recall {self.recalls[-1]:.4f}, {self.micros[-1]:.0f} us"
+        print(f"  {self.name}, EF {ef}: {text}", flush=True)
+
+    def costs(self) -> np.ndarray:
+        """The microseconds of CPU per query at each of RECALLS, or NaN if it is not reached."""
+        return np.interp(RECALLS, np.maximum.accumulate(self.recalls), self.micros, right=np.nan)
 
 
 def speed(servers: list[Server], index: faiss.IndexHNSWFlat, data: Data) -> None:
@@ -113,15 +122,20 @@ def speed(servers: list[Server], index: faiss.IndexHNSWFlat, data: Data) -> None
         index.hnsw.efSearch = ef
         return index.search(data.queries, K)[1].tolist()
 
-    def of_server(server: Server) -> list[float]:
+    def of_server(server: Server) -> Contender:
         def ask(ef: int) -> list[list[int]]:
             return [server.nearest(query, ef) for query in data.queries]
 
-        return curve(server.name, data, ask, server.cpu_seconds)
+        return Contender(server.name, ask, server.cpu_seconds)
 
     faiss.omp_set_num_threads(1)
-    own, *peers = [of_server(server) for server in servers]
-    library = curve("faiss", data, ask_faiss, time.thread_time)
+    contenders = [*map(of_server, servers), Contender("faiss", ask_faiss, time.thread_time)]
+    # Taking turns exposes all of them to the same changes in the machine's speed.
+    for ef in EFS:
+        for contender in contenders:
+            if max(contender.recalls, default=0) < RECALLS[-1]:
+                contender.measure(data, ef)
+    own, *peers, library = [contender.costs() for contender in contenders]
     for at, recall in enumerate(RECALLS):
         text = f"recall {recall}: Larder {own[at]:.0f} us, {own[at] / library[at]:.2f} of faiss"
         ratios = [own[at] / peer[at] for peer in peers]

@@ -11,6 +11,7 @@ mod members;
 mod merges;
 #[cfg(debug_assertions)]
 mod module_types;
+mod search;
 mod shared;
 
 use std::time::Duration;
