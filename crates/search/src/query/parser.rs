@@ -111,8 +111,8 @@ impl<'a> Parser<'a> {
             if !has_bar && !self.is_at_clause() {
                 break;
             }
-            let next = self.input.rest().iter().find(|byte| !b" -~(".contains(byte));
-            if is_of_field && next == Some(&b'@') {
+            let mut ahead = self.input.rest().iter().filter(|byte| !b" -~(".contains(byte));
+            if is_of_field && ahead.next() == Some(&b'@') {
                 self.input.at = before;
                 break;
             }
