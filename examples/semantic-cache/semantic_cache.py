@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import redis
+import torch
 from redisvl.extensions.cache.llm import SemanticCache
 from redisvl.utils.vectorize import HFTextVectorizer
 
@@ -99,6 +100,8 @@ def main() -> None:
     except redis.ConnectionError as error:
         sys.exit(f"{error} Start a server with: larder --port {args.port}")
     print(f"Loading {MODEL}.", flush=True)
+    # For one short text, further threads gain little, and on a busy machine they wait for each other.
+    torch.set_num_threads(1)
     model = HFTextVectorizer(MODEL)
     cache = SemanticCache(
         # A name of its own keeps the run away from other data on the server.
