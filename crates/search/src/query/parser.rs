@@ -111,8 +111,8 @@ impl<'a> Parser<'a> {
             if !has_bar && !self.is_at_clause() {
                 break;
             }
-            let next = self.input.rest().iter().find(|byte| !b" -~(".contains(byte));
-            if is_of_field && next == Some(&b'@') {
+            let mut ahead = self.input.rest().iter().filter(|byte| !b" -~(".contains(byte));
+            if is_of_field && ahead.next() == Some(&b'@') {
                 self.input.at = before;
                 break;
             }
@@ -211,6 +211,10 @@ impl<'a> Parser<'a> {
             let fields = self.searchable(&named, "TEXT")?;
             return match self.is_old() {
                 true => self.expression_from_left(&fields, true),
+                false if self.input.eat("''") => {
+                    self.check_empty(&fields)?;
+                    Ok(Some(Node::Term { fields, pattern: Pattern::Exact(Vec::new()) }))
+                }
                 false => self.clause(&fields),
             };
         }
