@@ -478,8 +478,8 @@ fn packed_elements_are_looked_at_as_they_are_read() {
 
 #[test]
 fn what_we_lack_is_refused_by_name_and_place() {
-    let json = b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00";
-    assert_eq!(read_one(7, json).unwrap_err(), "a value of a module is not supported at byte 9");
+    let other = b"\x81\x45\xe3\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00";
+    assert_eq!(read_one(7, other).unwrap_err(), "a value of a module is not supported at byte 9");
     assert_eq!(read_one(6, b"").unwrap_err(), "a value of a module is not supported at byte 9");
     assert_eq!(read_one(99, b"").unwrap_err(), "unknown type or opcode 99 at byte 9");
     let newer = read_all(b"REDIS0018".as_slice()).unwrap_err();

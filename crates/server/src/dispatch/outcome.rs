@@ -16,7 +16,7 @@ pub enum Outcome {
     Refused(CommandError),
     /// It belongs to another node. That is counted as an error, but nothing is written yet.
     Elsewhere(Redirect),
-    /// It has not begun, and is to be dispatched again.
+    /// It has not finished, and is to be dispatched again.
     Retry(Retry),
 }
 
