@@ -28,8 +28,10 @@ DIMENSIONS = 64
 
 
 def connect(**options: Any) -> Any:
-    kind = redis.RedisCluster if IS_CLUSTER else redis.Redis
-    return kind(host="127.0.0.1", port=PORT, **options)
+    if IS_CLUSTER:
+        # RedisVL's code for cluster clients cannot parse FT.INFO in RESP3.
+        return redis.RedisCluster(host="127.0.0.1", port=PORT, **(options | {"protocol": 2}))
+    return redis.Redis(host="127.0.0.1", port=PORT, **options)
 
 
 def embed(text: str, **_: Any) -> list[float]:
@@ -172,7 +174,10 @@ def object_mapper() -> None:
 
 
 def main() -> int:
-    checks: list[Callable[[], None]] = [semantic_cache, semantic_router, checkpointer, store, chat_history, object_mapper]
+    checks: list[Callable[[], None]] = [semantic_cache, semantic_router, checkpointer, store, chat_history]
+    # Redis OM does not accept a cluster client, so it meets a cluster only on the forwarding port.
+    if not IS_CLUSTER:
+        checks.append(object_mapper)
     failed = []
     for check in checks:
         try:

@@ -261,7 +261,8 @@ impl Link {
             "a shared key holds a JSON document, which needs Larder {} or later on every node of every region: upgrade them",
             Rules::SECOND_SINCE
         );
-        while self.server.regions.settings.rules < Rules::Second {
+        let rules_in_force = || self.server.regions.settings.rules;
+        while rules_in_force() < Rules::Second {
             session.check(&*self.server)?;
             if self.must_stop() || begun.elapsed() > longest {
                 return Err(LinkError(reason));
