@@ -182,7 +182,7 @@ def main() -> int:
     for check in checks:
         try:
             check()
-        except Exception:
+        except Exception:  # noqa: BLE001 - one framework must not hide the results of the others
             traceback.print_exc(limit=-4)
             failed.append(check.__name__)
     print(f"failed: {', '.join(failed)}" if failed else f"{len(checks)} frameworks work")
