@@ -99,7 +99,7 @@ fn add_all(
             ctx.effects.replicate_as(&[&[&b"BF.MADD"[..], key], accepted].concat());
         }
     }
-    // Nobody reads the reply of a replay, so an error within it would lose items in silence.
+    // Replies are discarded during replay, so an error inside the array would silently lose items.
     if is_replay && has_failed_to_grow {
         ctx.reply.truncate(start);
         return Err(CommandError::text("ERR the Bloom filter cannot grow as its primary's has"));
