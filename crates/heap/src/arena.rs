@@ -7,8 +7,8 @@
 
 use std::cell::Cell;
 use std::ptr::NonNull;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -46,6 +46,7 @@ static ALL: [Arena; ARENAS] = [const {
 }; ARENAS];
 /// The highest number of an arena that was ever used.
 static LAST: AtomicUsize = AtomicUsize::new(0);
+static WAITS_FOR_ROOM: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
     static MINE: Cell<usize> = const { Cell::new(0) };
@@ -68,6 +69,14 @@ pub fn held() -> usize {
 /// The calling thread allocates in this arena from now on.
 pub fn prefer(arena: usize) {
     MINE.set(arena);
+}
+
+/// From now on, a thread waits for a locked arena that has room, rather than let another one grow.
+///
+/// This is for a process in which one thread frees as fast as the others allocate. It would drive them out of their arenas
+/// again and again, and the space that it frees there would stay unused.
+pub fn wait_for_room() {
+    WAITS_FOR_ROOM.store(true, Relaxed);
 }
 
 impl Arena {
@@ -111,6 +120,12 @@ fn allocate_slowly(size: usize) -> Option<NonNull<u8>> {
     if let Some(object) = arena.allocate(&mut space, size) {
         return Some(object);
     }
+    // No thread waits for one arena while it holds another.
+    if WAITS_FOR_ROOM.load(Relaxed)
+        && let Some(object) = MutexGuard::unlocked(&mut space, || allocate_in_any(size))
+    {
+        return Some(object);
+    }
     for (number, other) in in_use().iter().enumerate() {
         if other.spare() >= SPARE_MIN
             && let Some(mut space) = other.space.try_lock()
@@ -129,6 +144,14 @@ fn allocate_slowly(size: usize) -> Option<NonNull<u8>> {
     }
     arena.chunks.fetch_add(1, Relaxed);
     arena.allocate(&mut space, size)
+}
+
+/// Allocates without growing, in the first arena that has room. It waits for their locks.
+fn allocate_in_any(size: usize) -> Option<NonNull<u8>> {
+    let mut roomy = in_use().iter().enumerate().filter(|(_, arena)| arena.spare() >= CHUNK / 4);
+    roomy.find_map(|(number, arena)| {
+        arena.allocate(&mut arena.space.lock(), size).inspect(|_| MINE.set(number))
+    })
 }
 
 /// Locks the thread's own arena, or else the first that is free. A holder that the system has preempted so delays no allocation.

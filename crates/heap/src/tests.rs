@@ -154,3 +154,18 @@ fn a_vector_is_aligned_to_a_cache_line_at_every_size() {
     }
     assert!(lines.iter().copied().eq((0..1100).map(Line)));
 }
+
+#[test]
+fn waiting_for_room_reuses_what_another_thread_frees() {
+    let _alone = alone();
+    crate::wait_for_room();
+    let before = usage().held;
+    // Four chunks' worth of objects are under way.
+    let (sender, receiver) = std::sync::mpsc::sync_channel(4 * CHUNK / 1024);
+    let peak = std::thread::scope(|scope| {
+        scope.spawn(move || receiver.into_iter().for_each(drop::<Object>));
+        let store = move |_| sender.send(Object::new(1024, 1)).map(|()| usage().held).unwrap();
+        (0..200_000).map(store).max().unwrap()
+    });
+    assert!(peak <= before + 7 * CHUNK, "{peak} bytes are held, and {before} were before");
+}

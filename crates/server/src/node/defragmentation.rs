@@ -64,11 +64,15 @@ fn effort(config: &Config, usage: Usage, maxmemory: usize) -> Option<usize> {
     let (lower, upper) =
         (config.active_defrag_threshold_lower, config.active_defrag_threshold_upper);
     let (min, max) = (config.active_defrag_cycle_min, config.active_defrag_cycle_max);
-    if !config.activedefrag || waste(usage) < config.active_defrag_ignore_bytes || percent < lower {
+    // The stubs of cold values are small objects, which cannot use the holes that those values leave. So with the storage
+    // tier, waste grows with every new key, even while `used_memory` stands still.
+    let is_tiered = config.storage_provider.folder.is_some();
+    let ignored = config.active_defrag_ignore_bytes / if is_tiered { 2 } else { 1 };
+    if !config.activedefrag || waste(usage) < ignored || percent < lower {
         return None;
     }
     // Beyond `maxmemory` the process may be killed, however small the share of waste is.
-    if percent >= upper || (maxmemory > 0 && usage.held > maxmemory) {
+    if is_tiered || percent >= upper || (maxmemory > 0 && usage.held > maxmemory) {
         return Some(max.max(min));
     }
     Some(min + max.saturating_sub(min) * (percent - lower) / (upper - lower))
@@ -184,5 +188,13 @@ mod tests {
         assert_eq!([at(0, 15, 0), at(20, 35, 0), at(1000, 1099, 1000)], [None; 3]);
         assert_eq!([at(1000, 1100, 0), at(1000, 1550, 0), at(0, 16, 0)], [1, 13, 25].map(Some));
         assert_eq!(at(1000, 1100, 1000), Some(25));
+    }
+
+    #[test]
+    fn the_storage_tier_makes_less_waste_urgent() {
+        let mut config = Config::default();
+        config.storage_provider.folder = Some("tier".to_owned());
+        let at = |held: usize| effort(&config, Usage { used: 60 << 20, held: held << 20 }, 0);
+        assert_eq!([at(67), at(68)], [None, Some(25)]);
     }
 }

@@ -209,6 +209,8 @@ pub fn start<S: Owner>(server: &Arc<S>) -> Result<(), String> {
     let is_first = cold::install(Arc::clone(&runtime) as _);
     assert!(is_first && server.tier.0.set(Arc::clone(&runtime)).is_ok(), "a process has one tier");
     server.restrictions.set(Restriction::Tiered, true);
+    // The `spill` thread frees values as fast as the workers store them.
+    larder_heap::wait_for_room();
     server.configure_tier(&config);
     runtime.review_limit();
     let spawn = |name: String, work: fn(&Runtime, &Node)| {
