@@ -9,7 +9,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use crate::scan::{self, Entries};
-use crate::{DEPTH_MAX, Error, Location, Node};
+use crate::{DEPTH_MAX, Error, Location, Match, Node};
 
 /// What happens to one value. All texts are canonical.
 #[derive(Clone, Debug)]
@@ -71,12 +71,14 @@ pub struct Edits<'a> {
     list: SmallVec<[Edit<'a>; 1]>,
     /// The bytes that may still be added.
     room: usize,
+    /// The text of the value that the last [`Edits::push_at`] concerned.
+    span: Option<Range<usize>>,
 }
 
 impl<'a> Edits<'a> {
     /// No edits yet. They may add up to `room` bytes.
     pub fn new(room: usize) -> Edits<'a> {
-        Edits { list: SmallVec::new(), room }
+        Edits { list: SmallVec::new(), room, span: None }
     }
 
     /// Whether there are none.
@@ -107,10 +109,38 @@ impl<'a> Edits<'a> {
         Ok(())
     }
 
+    /// Adds an edit of a match. If it stays the only one, applying it takes no second scan for that value.
+    ///
+    /// # Errors
+    /// As [`Edits::push`].
+    pub fn push_at(
+        &mut self,
+        at: &Match<'_>,
+        change: Change<'a>,
+        depth: usize,
+    ) -> Result<(), Error> {
+        self.push(&at.location, change, depth)?;
+        self.span = at.start.map(|start| start..start + at.value.size());
+        Ok(())
+    }
+
     /// The text of the document for which the edits were collected, after them.
     pub fn applied_to(self, text: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(text.len() + 64);
-        rewrite(text, &self.sorted(), 0, &mut out);
+        match (self.list.as_slice(), &self.span) {
+            // A removal also takes a name and a comma.
+            (edits @ [only], Some(span)) if !matches!(only.change, Change::Remove) => {
+                out.extend_from_slice(scan::part(text, 0, span.start));
+                rewrite(
+                    scan::part(text, span.start, span.end),
+                    edits,
+                    only.location.len(),
+                    &mut out,
+                );
+                out.extend_from_slice(scan::part(text, span.end, text.len()));
+            }
+            _ => rewrite(text, &self.sorted(), 0, &mut out),
+        }
         out
     }
 

@@ -21,6 +21,8 @@ pub struct Match<'a> {
     pub location: Location,
     /// The value.
     pub value: Node<'a>,
+    /// Where its text begins, unless the document has several pieces.
+    pub(crate) start: Option<usize>,
 }
 
 /// The work that one request may do on a document, in about the time that scanning a byte takes.

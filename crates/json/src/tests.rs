@@ -113,6 +113,23 @@ proptest! {
     }
 
     #[test]
+    fn a_lone_edit_of_a_match_equals_that_of_its_location(model in values(), new in values()) {
+        let (text, new) = (canonical(&model), canonical(&new));
+        for found in find("$..*", Node::of(&text)).unwrap() {
+            let mut changes = vec![Change::Remove, Change::Replace(Cow::Borrowed(&new))];
+            if found.value.kind() == Type::Array {
+                changes.extend([Change::append(Cow::Borrowed(&new)), Change::Keep(1..2)]);
+            }
+            for change in changes {
+                let (mut quick, mut usual) = (Edits::new(usize::MAX), Edits::new(usize::MAX));
+                quick.push_at(&found, change.clone(), 0).unwrap();
+                usual.push(&found.location, change, 0).unwrap();
+                prop_assert_eq!(quick.applied_to(&text), usual.applied_to(&text));
+            }
+        }
+    }
+
+    #[test]
     fn both_forms_are_edited_like_a_tree(
         mut model in values(),
         new in values(),

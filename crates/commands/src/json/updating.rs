@@ -67,7 +67,7 @@ impl<'b> Target<'b> {
                     budget.spend(changed.len()).map_err(refusal)?;
                     text = Some(changed);
                 }
-                edits.push(&found.location, change, self.depth).map_err(refusal)?;
+                edits.push_at(found, change, self.depth).map_err(refusal)?;
             }
         }
         drop(slots);

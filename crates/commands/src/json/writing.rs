@@ -118,9 +118,9 @@ fn plan<'v>(
     match mode {
         Mode::Merge if is_found => edits.merge(matches, value, budget).map_err(refusal)?,
         Mode::Set | Mode::IfPresent if is_found => {
-            for Match { location, .. } in matches {
+            for found in &matches {
                 let change = Change::Replace(Cow::Borrowed(&value.text));
-                edits.push(&location, change, value.depth).map_err(refusal)?;
+                edits.push_at(found, change, value.depth).map_err(refusal)?;
             }
         }
         Mode::IfPresent => return Ok(None),
@@ -224,7 +224,7 @@ fn change_outermost(
     matches.sort_by(|left, right| left.location.cmp(&right.location));
     // These changes only shrink a document, so they are allowed at any size.
     let (mut edits, mut count, mut outer) = (Edits::new(usize::MAX), 0, None);
-    for Match { location, value } in &matches {
+    for Match { location, value, .. } in &matches {
         if outer.is_none_or(|outer: &[u32]| !location.starts_with(outer))
             && let Some(change) = change_of(*value)
             // A filter can match a root that is a scalar, which has no parent to leave.

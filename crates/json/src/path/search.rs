@@ -53,7 +53,13 @@ impl<'a> Search<'a, '_> {
             if self.found.len() == MATCHES_MAX {
                 return Err(Error::TooMuchWork);
             }
-            self.found.push(Match { location: self.location.clone(), value: node });
+            let start = match (self.root.0, node.0) {
+                (Form::Text(all), Form::Text(own)) => {
+                    Some(own.as_ptr().addr() - all.as_ptr().addr())
+                }
+                _ => None,
+            };
+            self.found.push(Match { location: self.location.clone(), value: node, start });
             return Ok(());
         };
         match step {
