@@ -14,7 +14,6 @@ use larder_tier::{Address, Claim, Location, Read, ReadError, Waiter};
 use super::{PATIENCE_MICROS, Runtime, Tier, micros, wake};
 use crate::node::slot_wait::PATIENCE;
 use crate::system::log::warning;
-use crate::system::thread_priority::{self, Share};
 
 /// Damaged values that wait for the deletion of their keys. Any further one is found again later.
 const DAMAGE_MAX: usize = 4096;
@@ -182,8 +181,6 @@ impl Runtime {
 
     /// The loop of a reader thread.
     pub(super) fn serve_reads(&self) {
-        // Requests for hot keys must not queue for a core behind these threads.
-        thread_priority::give_way(Share::Quarter);
         loop {
             let read = self.reads.next(micros);
             let result = self.check(&read.location, &read.key, read.location.read(&read.key));
