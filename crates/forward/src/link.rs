@@ -55,6 +55,9 @@ pub enum LinkError {
     /// The node refused the handshake. The text is an error for clients.
     #[error("{0}")]
     Refused(String),
+    /// The node is starting and takes no login yet, so it counts as unreachable.
+    #[error("{0}")]
+    Loading(String),
     /// The node does not make the connection a trunk. A plain link may work, or finds out what is wrong.
     #[error("the node accepts no trunk")]
     NoTrunk,
@@ -456,6 +459,9 @@ impl Link {
             }
             // As on a lone server, the client learns of the script and can kill it.
             _ if reply.starts_with(b"-BUSY ") => return Err(LinkError::Refused(text_of(reply))),
+            Step::Auth | Step::Hello if reply.starts_with(b"-LOADING ") => {
+                return Err(LinkError::Loading(text_of(reply)));
+            }
             Step::Streams => return Err(LinkError::NoTrunk),
             // Redis, Valkey and older versions lack the command. The link then keeps its own user.
             Step::Forwarding { .. } if reply.starts_with(b"-ERR ") => return Ok(()),

@@ -335,6 +335,15 @@ fn keys_of_several_slots_are_split_if_the_only_shard_has_just_given_a_slot_away(
 }
 
 #[test]
+fn a_node_that_is_loading_has_not_refused_the_login() {
+    let login = Login { user: b"link".to_vec(), password: b"secret".to_vec() };
+    let mut link = Link::new(node(0), &login, &Profile::default(), Millis(0));
+    let ended = link.receive(b"-LOADING It waits\r\n", Millis(0), &mut |_| unreachable!());
+    assert!(matches!(ended, Err(LinkError::Loading(text)) if text == "LOADING It waits"));
+    assert!(!link.is_ready());
+}
+
+#[test]
 fn a_refused_login_names_its_cure_and_not_the_password() {
     let login = Login { user: b"link".to_vec(), password: b"secret".to_vec() };
     let mut link = Link::new(node(0), &login, &Profile::default(), Millis(0));
