@@ -274,7 +274,7 @@ impl<'e, 'a> Execution<'e, 'a> {
 
     /// Journals what is left, counts the work, notifies the clients that watch, cache or wait for the changed keys, and
     /// unlocks the slots.
-    #[inline]
+    #[inline(always)]
     pub fn commit(&mut self, counts: &mut (impl Counts + ?Sized), ready: &mut Vec<Ready>) {
         let keys = &mut self.context.keys;
         if self.unit.is_some()

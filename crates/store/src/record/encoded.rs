@@ -55,9 +55,12 @@ impl<'a> Encoded<'a> {
 impl<'a> RecordRef<'a> {
     #[inline]
     pub(crate) fn encoded(self) -> Option<Encoded<'a>> {
-        if self.raw.meta() & FORM_MASK != FORM_ENCODED {
-            return None;
-        }
+        if self.raw.meta() & FORM_MASK == FORM_ENCODED { self.encoded_string() } else { None }
+    }
+
+    /// Stubs and plain documents share the form. This is apart, so that the test of every GET stays small enough to inline.
+    #[inline(never)]
+    fn encoded_string(self) -> Option<Encoded<'a>> {
         let encoded = Encoded::of(self.raw.payload_bytes());
         let is_ordinary = self.is_inline_json() && encoded.code == PLAIN && encoded.len == 0;
         (!is_ordinary && encoded.code != COLD).then_some(encoded)
