@@ -233,6 +233,13 @@ fn view<'s>(call: &Call<'s, '_, '_>) -> View<'s> {
     server.keyspace.view_all(&server.settings, call.session.db, call.runner.now)
 }
 
+/// The same for looking up keys. It leaves those that are due, because replicas and the AOF would not learn of their deletion.
+fn reading_view<'s>(call: &Call<'s, '_, '_>) -> View<'s> {
+    let mut view = view(call);
+    view.set_expiry_mode(ExpiryMode::Hide);
+    view
+}
+
 fn digest(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     let keyspace = &call.runner.server.keyspace;
     let mut digest = Digest::default();
@@ -255,7 +262,7 @@ fn digest(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> 
 
 fn digest_values(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let now = call.runner.now;
-    let mut view = view(call);
+    let mut view = reading_view(call);
     let digests: Vec<Digest> = args
         .from(2)
         .iter()
@@ -307,7 +314,7 @@ fn object(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
 }
 
 fn listpack(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let mut view = view(call);
+    let mut view = reading_view(call);
     let _lent = view.lend([args.at(2)].into_iter())?;
     let record = view.record(args.at(2)).ok_or(CommandError::NO_SUCH_KEY)?;
     if record.encoding_name() != "listpack" {
