@@ -161,6 +161,21 @@ fn writable_replica(folders: &[Folder; 2]) -> (Server, Server) {
 }
 
 #[test]
+fn debug_deletes_no_due_key_behind_the_back_of_a_replica() {
+    let folders = [Folder::new("debugged-replica"), Folder::new("debugged-primary")];
+    let (replica, primary) = writable_replica(&folders);
+    let mut client = primary.connect();
+    for (key, subcommand) in [("a", "DIGEST-VALUE"), ("b", "LISTPACK")] {
+        assert_eq!(client.ask(&format!("HSET {key} old 1")), ["1"]);
+        assert_eq!(client.ask(&format!("PEXPIRE {key} 20")), ["1"]);
+        std::thread::sleep(Duration::from_millis(40));
+        client.ask(&format!("DEBUG {subcommand} {key}"));
+        assert_eq!(client.ask(&format!("HSET {key} new 1")), ["1"]);
+        until("the replica has it", || replica.ask(&format!("HKEYS {key}")) == ["new"]);
+    }
+}
+
+#[test]
 fn what_a_primary_sends_counts_as_commands_and_bytes() {
     let folders = [Folder::new("busy-replica"), Folder::new("busy-primary")];
     let (replica, primary) = writable_replica(&folders);
