@@ -8,7 +8,7 @@ mod reading;
 mod selection;
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use larder_base::slot::Slot;
@@ -133,8 +133,8 @@ struct Round {
     candidates: Candidates,
     /// For each range, the documents that may be within it.
     near: Vec<RoaringBitmap>,
-    /// The candidates to read.
-    queue: BTreeSet<Rank>,
+    /// The candidates to read, each with the number that it had when it was selected.
+    queue: BTreeMap<Rank, u32>,
     queue_bytes: usize,
     /// There were more ranked candidates than the queue holds.
     is_truncated: bool,
@@ -190,7 +190,7 @@ impl Job {
         };
         let is_selected = matches!(round.stage, Stage::Done);
         let reads = self.mode != Mode::Ranked || is_selected && round.best.len() < self.wanted;
-        let next = match round.queue.first().filter(|_| reads) {
+        let next = match round.queue.keys().next().filter(|_| reads) {
             Some(first) if self.needs_records => Next::Read(first.key.clone()),
             Some(_) => {
                 self.read_first(&mut round, index, scope, None)?;
@@ -239,7 +239,7 @@ impl Job {
         self.round.iter().flat_map(move |round| {
             let missing = self.wanted.saturating_sub(round.best.len());
             let likely = if self.mode == Mode::Ranked { missing.clamp(1, BATCH) } else { BATCH };
-            round.queue.iter().take(likely).map(|rank| &*rank.key)
+            round.queue.keys().take(likely).map(|rank| &*rank.key)
         })
     }
 

@@ -196,7 +196,7 @@ impl Graph {
         self.layers[layer].row_mut(row)
     }
 
-    #[inline]
+    #[inline(always)]
     fn links(&self, layer: usize, place: u32) -> &[u32] {
         let row = self.layers[layer].row(self.row_number(layer, place));
         &row[LINKS..][..row[DEGREE] as usize]

@@ -34,9 +34,10 @@ impl Job {
         scope: &Scope<'_>,
         document: Option<&dyn Document>,
     ) -> Result<(), Error> {
-        let Some(first) = round.queue.pop_first() else { unreachable!("a key is due") };
+        let Some((first, doc)) = round.queue.pop_first() else { unreachable!("a key is due") };
         round.queue_bytes -= first.size();
-        let Some((mut row, distances)) = self.check(round, index, scope, first.key, document)
+        let Some((mut row, distances)) =
+            self.check(round, index, scope, (doc, first.key), document)
         else {
             round.dropped += 1;
             return Ok(());
@@ -82,10 +83,13 @@ impl Job {
         round: &mut Round,
         index: &Index,
         scope: &Scope<'_>,
-        key: Vec<u8>,
+        (selected, key): (u32, Vec<u8>),
         document: Option<&dyn Document>,
     ) -> Option<(Row, Vec<Option<f64>>)> {
-        let doc = index.number_of(&key).filter(|_| document.is_some() || !self.needs_records)?;
+        // The key seldom has another number by now, and a lookup would miss the cache.
+        let kept = index.entry(selected).filter(|entry| *entry.key == *key).map(|_| selected);
+        let doc = kept.or_else(|| index.number_of(&key));
+        let doc = doc.filter(|_| document.is_some() || !self.needs_records)?;
         let entry = index.entry(doc).filter(|entry| self.may_see(entry, scope))?;
         let plan = self.plan(index);
         let query = &self.request.query;

@@ -1,6 +1,6 @@
 //! The part of a job that needs only the index: finding the candidates, and ranking them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use larder_vector::{Filter, Goal, Search, Step};
@@ -66,7 +66,7 @@ impl Job {
             stage: Stage::Done,
             candidates: self.plan(index).condition.candidates(index, &[]),
             near: Vec::new(),
-            queue: BTreeSet::new(),
+            queue: BTreeMap::new(),
             queue_bytes: 0,
             is_truncated: false,
             dropped: 0,
@@ -126,7 +126,7 @@ impl Job {
                         let Some(entry) = self.admit(round, &plan, index, scope, doc) else {
                             continue;
                         };
-                        self.enqueue(round, Value::Number(place.into()), &entry.key);
+                        self.enqueue(round, Value::Number(place.into()), doc, &entry.key);
                     }
                 }
                 Step::Done => round.stage = Stage::Done,
@@ -155,15 +155,12 @@ impl Job {
             match (self.admit(round, &plan, index, scope, doc), self.mode) {
                 (None, Mode::Nearest) => rejected.push(doc),
                 (None, _) | (_, Mode::Nearest) => {}
-                (Some(entry), Mode::Every) => self.enqueue(round, Value::Null, &entry.key),
+                (Some(entry), Mode::Every) => self.enqueue(round, Value::Null, doc, &entry.key),
                 (Some(entry), Mode::Ranked) => {
                     round.result.total += 1;
                     if self.wanted > 0 {
-                        self.enqueue(
-                            round,
-                            self.ranking_value(&plan, index, doc, entry),
-                            &entry.key,
-                        );
+                        let value = self.ranking_value(&plan, index, doc, entry);
+                        self.enqueue(round, value, doc, &entry.key);
                     }
                 }
             }
@@ -173,17 +170,18 @@ impl Job {
         next.unwrap_or_else(|| self.after_scan(round, index))
     }
 
-    fn enqueue(&self, round: &mut Round, value: Value, key: &[u8]) {
+    fn enqueue(&self, round: &mut Round, value: Value, doc: u32, key: &[u8]) {
         if self.mode == Mode::Ranked && round.queue.len() >= self.width {
             round.is_truncated = true;
-            if round.queue.last().is_some_and(|last| last.compare(&value, key).is_le()) {
+            if round.queue.keys().next_back().is_some_and(|last| last.compare(&value, key).is_le())
+            {
                 return;
             }
-            round.queue_bytes -= round.queue.pop_last().map_or(0, |last| last.size());
+            round.queue_bytes -= round.queue.pop_last().map_or(0, |(last, _)| last.size());
         }
         let rank = Rank { value, descends: self.descends(), key: key.to_vec() };
         round.queue_bytes += rank.size();
-        round.queue.insert(rank);
+        round.queue.insert(rank, doc);
     }
 
     /// The entry of a candidate that the query may see, and that matches as far as the index can tell.

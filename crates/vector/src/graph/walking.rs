@@ -99,7 +99,7 @@ impl Walk<'_> {
         Found { is_complete: budget > 0 && nearest.room() == 0, places: nearest.into_sorted() }
     }
 
-    #[inline]
+    #[inline(always)]
     fn rank(&self, place: u32) -> Ranked {
         Ranked::new(self.target.rank(self.codes.code(place), self.metric), place)
     }

@@ -16,7 +16,9 @@ use larder_commands::{Args, CommandError};
 use larder_engine::request::{self, OwnedArgs};
 use larder_search::limits::RESULT_BYTES_MAX;
 use larder_search::{Job, Kind, Next, Partial, Request, Scope, shown};
-use larder_store::{ExpiryMode, RecordRef};
+use larder_store::keyspace::{Ahead, Located};
+use larder_store::{ExpiryMode, Keyspace, RecordRef};
+use smallvec::SmallVec;
 
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
@@ -143,6 +145,7 @@ impl Query {
         if std::mem::replace(&mut self.generation, self.index.generation()) != self.generation {
             self.job = None;
         }
+        let mut prefetched: usize = 0;
         while begun.elapsed() < TURN {
             let Some((job, now)) = &mut self.job else {
                 match self.index.catch_up(server, call.runner.now, !may_pause(call)) {
@@ -158,8 +161,12 @@ impl Query {
             let scope = Scope { now: *now, allows };
             let next = job.advance(&self.index.data.read(), &scope).map_err(fault)?;
             match next {
-                Next::Step => {}
+                Next::Step => prefetched = 0,
                 Next::Read(key) => {
+                    if prefetched == 0 {
+                        prefetched = prefetch(&server.keyspace, job);
+                    }
+                    prefetched -= 1;
                     if let Some(retry) =
                         read(call, &self.index, job, &scope, &key, &mut self.fetched)?
                     {
@@ -196,6 +203,17 @@ impl Query {
 /// A transaction or a script cannot be left and resumed.
 fn may_pause(call: &Call<'_, '_, '_>) -> bool {
     call.others.is_none() && !call.in_exec
+}
+
+/// Prefetches the records that a job reads next, so that their cache misses overlap. Returns their number.
+fn prefetch(keyspace: &Keyspace, job: &Job) -> usize {
+    const GROUP: usize = 16;
+    let places: SmallVec<[Located; GROUP]> =
+        job.upcoming().take(GROUP).map(|key| keyspace.locate(key)).collect();
+    for stage in [Ahead::slot, Ahead::bucket, Ahead::record, Ahead::value] {
+        places.iter().for_each(|at| stage(keyspace.ahead(INDEXED), *at));
+    }
+    places.len()
 }
 
 /// Gives a job the document that it asked for, or says when to try again.
