@@ -83,7 +83,15 @@ pub fn require(requirements: &[Requirement]) -> Result<()> {
 /// Fetches what is not here yet. In CI a need that stays unmet is an error.
 pub fn provide(needs: &BTreeSet<Need>) -> Result<Unmet> {
     let failure = |need: &Need| Some((*need, format!("{:#}", need.provide().err()?)));
-    let unmet: Unmet = needs.iter().filter_map(failure).collect();
+    // pip takes as long as all other installers together, and shares no cache with them.
+    let (python, others): (Vec<&Need>, Vec<&Need>) =
+        needs.iter().partition(|need| **need == Need::PythonPackages);
+    let (mut unmet, mut unmet_python) = (Unmet::new(), Unmet::new());
+    std::thread::scope(|scope| {
+        scope.spawn(|| unmet_python.extend(python.into_iter().filter_map(failure)));
+        unmet.extend(others.into_iter().filter_map(failure));
+    });
+    unmet.append(&mut unmet_python);
     if is_ci() && !unmet.is_empty() {
         let lines: Vec<String> = unmet.iter().map(|(need, why)| format!("{need}: {why}")).collect();
         bail!("CI skips nothing, and these are missing:\n  {}", lines.join("\n  "));

@@ -44,10 +44,11 @@ pub const CHECK: Tier = Tier {
     keeps_going: false,
 };
 
-/// The gate. No step depends on the machine's speed, and each random test plays a fixed number of cases.
+/// The gate. No step depends on the machine's speed, and each random test plays a fixed number of cases. After the
+/// build, the longest steps begin first.
 pub const CI: Tier = Tier {
     subject: Some("debug/larder"),
-    lanes: 2,
+    lanes: 3,
     keeps_going: false,
     steps: &[
         FORMAT,
@@ -57,17 +58,15 @@ pub const CI: Tier = Tier {
         CLIPPY,
         step("fuzz-targets", &[], &[Call(check_fuzz_targets)]),
         step(BUILD, &[], &[BUILD_PROGRAMS, BUILD_TESTS, Call(build_redis_rs)]),
-        step("doc-tests", &[], &[Cargo("test --workspace --doc")]),
-        UNIT_TESTS,
         PROGRAM_TESTS,
         step(
             "together",
             &[Need::Libfaketime],
             &[Check("together sweep"), Check("together swarm --seed 1 --rounds 6")],
         ),
-        step("conformance", &[REDIS_74, REDIS_88, VALKEY_91], &[Check("conformance")]),
-        step("forwarding", &[REDIS_74], &[Check("forwarding")]),
-        step("propagation", &[REDIS_74], &[Check("propagation")]),
+        UNIT_TESTS,
+        step("bad-input", &[REDIS_74], &[Check("bad-input")]),
+        step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
         step(
             "differential",
             &[REDIS_74, REDIS_88],
@@ -78,6 +77,25 @@ pub const CI: Tier = Tier {
                 Check("differential --seed 1 --commands 8000 --storage"),
             ],
         ),
+        step(
+            "client-crate",
+            &[REDIS_70],
+            &[
+                Cargo("test --workspace --test servers"),
+                Cargo("SERVER=SUBJECT test --workspace --test servers"),
+            ],
+        ),
+        step("doc-tests", &[], &[Cargo("test --workspace --doc")]),
+        step("operate", &[], &[Check("operate --kills --keys 2000")]),
+        step(
+            "crashes",
+            &[],
+            &[Check("crash-points 20000 1"), Check("crash --rounds 5"), Check("faults --count 25")],
+        ),
+        step("caching", &[PythonPackages, Node], &[Check("caching --expiries 10")]),
+        step("conformance", &[REDIS_74, REDIS_88, VALKEY_91], &[Check("conformance")]),
+        step("forwarding", &[REDIS_74], &[Check("forwarding")]),
+        step("propagation", &[REDIS_74], &[Check("propagation")]),
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --replies 200000")]),
         step("field-ttl", &[REDIS_88, VALKEY_91], &[Check("field-ttl")]),
         step("slot-moves", &[VALKEY_91], &[Check("slot-moves")]),
@@ -90,23 +108,6 @@ pub const CI: Tier = Tier {
         ),
         step("sentinel", &[REDIS_70, PythonPackages], &[Check("sentinel --rounds 1")]),
         step("restarts", &[], &[Check("restarts --rounds 3")]),
-        step("operate", &[], &[Check("operate --kills --keys 2000")]),
-        step(
-            "crashes",
-            &[],
-            &[Check("crash-points 20000 1"), Check("crash --rounds 5"), Check("faults --count 25")],
-        ),
-        step("bad-input", &[REDIS_74], &[Check("bad-input")]),
-        step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
-        step(
-            "client-crate",
-            &[REDIS_70],
-            &[
-                Cargo("test --workspace --test servers"),
-                Cargo("SERVER=SUBJECT test --workspace --test servers"),
-            ],
-        ),
-        step("caching", &[PythonPackages, Node], &[Check("caching --expiries 10")]),
         step("cities", &[PythonPackages], &[Check("cities --seconds 3")]),
     ],
 };
