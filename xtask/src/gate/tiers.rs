@@ -48,7 +48,7 @@ pub const CHECK: Tier = Tier {
 /// build, the longest steps begin first.
 pub const CI: Tier = Tier {
     subject: Some("debug/larder"),
-    lanes: 3,
+    lanes: 2,
     keeps_going: false,
     steps: &[
         FORMAT,
