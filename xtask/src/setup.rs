@@ -83,7 +83,7 @@ pub fn require(requirements: &[Requirement]) -> Result<()> {
 /// Fetches what is not here yet. In CI a need that stays unmet is an error.
 pub fn provide(needs: &BTreeSet<Need>) -> Result<Unmet> {
     let failure = |need: &Need| Some((*need, format!("{:#}", need.provide().err()?)));
-    // pip takes as long as all other installers together, and shares no cache with them.
+    // pip is slow, and shares no cache with the other installers.
     let (python, others): (Vec<&Need>, Vec<&Need>) =
         needs.iter().partition(|need| **need == Need::PythonPackages);
     let (mut unmet, mut unmet_python) = (Unmet::new(), Unmet::new());

@@ -69,7 +69,8 @@ const SHARED: Role = Role { refusals: &[IN_REGION, NOT_MERGEABLE], ..REGION };
 /// The keys of each batch are on disk when its requests arrive. Nothing ends that role.
 const COLD: Role = Role {
     layout: Launcher::tiered,
-    switches: Some(["DEBUG STORAGE SPILL", "PING"]),
+    // Nothing needs undoing. Unlike PING, CLIENT ID is also answered while a node loads after REPLICAOF.
+    switches: Some(["DEBUG STORAGE SPILL", "CLIENT ID"]),
     estimates: &["memory|usage"],
     ..LONE
 };
