@@ -108,7 +108,9 @@ pub fn python(environment: Environment) -> Result<PathBuf> {
     run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&folder))?;
     fetch(
         Command::new(&python)
-            .args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r"])
+            .args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
+            // Python compiles the few modules that the checks import on first use.
+            .args(["--no-compile", "-r"])
             .arg(requirements),
     )?;
     std::fs::write(marker, wanted)?;

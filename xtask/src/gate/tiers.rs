@@ -1,6 +1,7 @@
 //! The steps of `cargo xtask check`, `ci` and `long`. Cheap steps come first, and everything is compiled before the
 //! first server starts, because a compiler beside a test takes away its cores.
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -19,8 +20,7 @@ const VALKEY_91: Need = Need::Peer(Peer::Valkey91);
 
 const FORMAT: Step = step("format", &[], &[Cargo("fmt --all --check")]);
 const TIDY: Step = step("tidy", &[], &[Call(tidy::run)]);
-const CLIPPY: Step =
-    step("clippy", &[], &[Cargo("clippy --workspace --all-targets -- -D warnings")]);
+const CLIPPY: Step = step("clippy", &[], &[Call(clippy)]);
 // Every cargo command names the whole workspace. With fewer packages, cargo would choose other features of the
 // dependencies and compile them again.
 const UNIT_TESTS: Step =
@@ -48,7 +48,7 @@ pub const CHECK: Tier = Tier {
 /// build, the longest steps begin first.
 pub const CI: Tier = Tier {
     subject: Some("debug/larder"),
-    lanes: 2,
+    lanes: 3,
     keeps_going: false,
     steps: &[
         FORMAT,
@@ -273,6 +273,16 @@ const fn step(name: &'static str, needs: &'static [Need], actions: &'static [Act
 
 const fn timed(step: Step) -> Step {
     Step { is_timed: true, ..step }
+}
+
+fn clippy() -> Result<()> {
+    let wrapper = std::env::var_os("RUSTC_WORKSPACE_WRAPPER");
+    if wrapper.is_some_and(|wrapper| Path::new(&wrapper).ends_with(".ci/rustc")) {
+        println!("the build step compiles every target with clippy, and fails on a warning");
+        return Ok(());
+    }
+    let line = "clippy --workspace --all-targets -- -D warnings";
+    foreign::run(Command::new("cargo").current_dir(root()).args(line.split(' ')))
 }
 
 fn build_redis_rs() -> Result<()> {
