@@ -172,9 +172,11 @@ fn death_in_the_middle(scene: &mut Scene) -> Result<()> {
         "HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n",
         "MONITOR\r\n",
     ];
+    let mut connections = scene.info("total_connections_received")?;
     for _ in 0..10 {
         for text in ends {
             let mut stream = scene.raw()?;
+            connections += 1;
             stream.write_all(text.as_bytes())?;
             if text.len() < 1000 {
                 std::thread::sleep(Duration::from_millis(2));
@@ -183,6 +185,8 @@ fn death_in_the_middle(scene: &mut Scene) -> Result<()> {
         scene.call(&["PING"])?;
     }
     for (field, wanted) in [
+        // A connection that the server has not accepted yet is in none of the other counts.
+        ("total_connections_received", connections),
         ("connected_clients", 1),
         ("blocked_clients", 0),
         ("pubsub_channels", 0),
