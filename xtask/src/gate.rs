@@ -48,7 +48,8 @@ enum Action {
 
 enum Outcome {
     Passed,
-    Failed(anyhow::Error),
+    /// With the lines of its output that show the cause, if the output was collected.
+    Failed(anyhow::Error, String),
     Skipped(Vec<Need>),
 }
 
@@ -121,12 +122,15 @@ impl Run<'_> {
         let log = is_beside_others.then(|| built(&format!("steps/{name}.log")));
         let hint = log.as_ref().map_or(String::new(), |log| format!(" (output in {log})"));
         println!("== {} {name}{hint}", clock(self.begun.elapsed()));
-        let outcome = self.run_step(step, log.as_deref());
+        let mut outcome = self.run_step(step, log.as_deref());
         if let Some(Ok(output)) = log.map(fs::read) {
             let (now, output) = (clock(self.begun.elapsed()), String::from_utf8_lossy(&output));
             println!("== {now} {name} has ended\n{}", output.trim_end());
+            if let Outcome::Failed(_, cause) = &mut outcome {
+                *cause = cause_in(&output);
+            }
         }
-        if let Outcome::Failed(error) = &outcome {
+        if let Outcome::Failed(error, _) = &outcome {
             println!("{name}: {error:#}");
             self.has_stopped.fetch_or(!self.keeps_going || name == BUILD, Ordering::AcqRel);
         }
@@ -143,7 +147,8 @@ impl Run<'_> {
             let log = log.map(File::create).transpose()?;
             step.actions.iter().try_for_each(|action| self.perform(step, action, log.as_ref()))
         };
-        perform_all().map_or_else(Outcome::Failed, |()| Outcome::Passed)
+        perform_all()
+            .map_or_else(|error| Outcome::Failed(error, String::new()), |()| Outcome::Passed)
     }
 
     fn perform(&self, step: &Step, action: &Action, log: Option<&File>) -> Result<()> {
@@ -210,7 +215,7 @@ fn summarize(results: &[StepResult], unmet: &Unmet, total: Duration) -> Result<(
     for (name, outcome, took) in results {
         let word = match outcome {
             Outcome::Passed => "passed".to_owned(),
-            Outcome::Failed(_) => "FAILED".to_owned(),
+            Outcome::Failed(..) => "FAILED".to_owned(),
             Outcome::Skipped(needs) => {
                 let needs: Vec<String> = needs.iter().map(Need::to_string).collect();
                 format!("skipped (needs {})", needs.join(", "))
@@ -226,10 +231,33 @@ fn summarize(results: &[StepResult], unmet: &Unmet, total: Duration) -> Result<(
     for (need, reason) in unmet {
         println!("to get {need}: {reason}");
     }
-    let failed = results.iter().filter(|(_, outcome, _)| matches!(outcome, Outcome::Failed(_)));
-    let failed: Vec<&str> = failed.map(|(name, _, _)| *name).collect();
+    // The causes come last, because a CI service often shows only the end of the output.
+    let mut failed = Vec::new();
+    for (name, outcome, _) in results {
+        if let Outcome::Failed(error, cause) = outcome {
+            print!("\n== {name}: {error:#}\n{cause}");
+            failed.push(*name);
+        }
+    }
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(())
+}
+
+/// The lines of a failed step's output that report a failure, each with the next one, or else its last lines.
+fn cause_in(output: &str) -> String {
+    const LINES_MAX: usize = 12;
+    let lines: Vec<&str> = output.lines().filter(|line| !line.is_empty()).collect();
+    let is_report = |line: &str| {
+        line.contains("FAILED:") || line.contains(" panicked at ") || line.starts_with("Error: ")
+    };
+    let previous = std::iter::once(&"").chain(&lines);
+    let reports =
+        lines.iter().zip(previous).filter(|(line, last)| is_report(line) || is_report(last));
+    let mut shown: Vec<&str> = reports.map(|(line, _)| *line).take(LINES_MAX).collect();
+    if shown.is_empty() {
+        shown.extend(lines.iter().skip(lines.len().saturating_sub(LINES_MAX)));
+    }
+    shown.into_iter().flat_map(|line| [line, "\n"]).collect()
 }
 
 fn clock(time: Duration) -> String {
@@ -251,6 +279,15 @@ mod tests {
         assert_eq!(chosen(&["format"]).unwrap(), ["format"]);
         assert_eq!(chosen(&["--keep-going"]).unwrap().len(), CI.steps.len());
         assert!(chosen(&["nonsense"]).unwrap_err().to_string().contains("sentinel"));
+    }
+
+    #[test]
+    fn the_summary_repeats_the_lines_that_report_a_failure() {
+        let output =
+            "test a ... ok\nthread 'b' panicked at b.rs:1:1:\n1 is not 2\n\ntest c ... ok\n";
+        assert_eq!(cause_in(output), "thread 'b' panicked at b.rs:1:1:\n1 is not 2\n");
+        let without_report = format!("first\n{}", "last\n".repeat(12));
+        assert_eq!(cause_in(&without_report), "last\n".repeat(12));
     }
 
     #[test]
