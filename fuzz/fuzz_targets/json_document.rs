@@ -8,7 +8,8 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|bytes: &[u8]| {
     let (path, input) = bytes.split_at(memchr::memchr(b'\n', bytes).map_or(0, |at| at + 1));
     let path = Path::parse(path.trim_ascii_end());
-    let text = json::parse(input).map(|it| it.text.into_owned()).or_else(|_| json::from_cbor(input));
+    let text =
+        json::parse(input).map(|it| it.text.into_owned()).or_else(|_| json::from_cbor(input));
     let Ok(text) = text else { return };
     let parsed = json::parse_saved(&text).expect("canonical text is valid");
     assert_eq!(parsed.text, text);
@@ -17,7 +18,11 @@ fuzz_target!(|bytes: &[u8]| {
     let Ok(matches) = path.and_then(|path| path.find(root, &mut budget)) else { return };
     let collected = match input.len() % 2 {
         0 => edits.merge(matches, &parsed, &mut budget),
-        _ => matches.iter().try_for_each(|it| edits.push(&it.location, Change::Remove, 0)),
+        _ => {
+            // The root cannot be removed. JSON.DEL deletes the key instead.
+            let mut removable = matches.iter().filter(|it| !it.location.is_empty());
+            removable.try_for_each(|it| edits.push(&it.location, Change::Remove, 0))
+        }
     };
     if collected.is_ok() {
         let (mut tree, edited) = (Tree::split(&text), edits.clone().applied_to(&text));
