@@ -205,9 +205,8 @@ fn an_endless_request(scene: &mut Scene) -> Result<()> {
 
 /// At the limit writes are refused, in Redis's words, and everything else goes on; then room is made, and they are not.
 fn full_memory(scene: &mut Scene) -> Result<()> {
-    const ACCEPTED_LATER_MAX: usize = 20;
     let value = "x".repeat(10_000);
-    let (mut refused, mut accepted_later) = (0, 0);
+    let mut refused = 0;
     for n in 0..8000 {
         match scene.call(&["SET", &format!("fill:{n}"), &value])? {
             Value::Error(text)
@@ -215,10 +214,9 @@ fn full_memory(scene: &mut Scene) -> Result<()> {
             {
                 refused += 1;
             }
-            Value::Simple(_) if refused == 0 => {}
-            // Background work allocates and frees a little, so a server that is just above its limit can
-            // drop below it and accept another write.
-            Value::Simple(_) if accepted_later < ACCEPTED_LATER_MAX => accepted_later += 1,
+            // A refusal is not final: the hit ratio estimator frees up to a megabyte when it narrows its
+            // sample. What must hold is that memory stays at the limit.
+            Value::Simple(_) => {}
             other => bail!("SET {n} after {refused} refusals: {other:?}"),
         }
         if refused > 100 {
@@ -228,8 +226,8 @@ fn full_memory(scene: &mut Scene) -> Result<()> {
     if refused == 0 {
         bail!("80 MB fitted into 40");
     }
-    let (used, limit) = (scene.info("used_memory")?, 40 << 20);
-    if used > limit + limit / 20 {
+    let (used, limit) = (scene.info("used_memory")?, 40_i64 << 20);
+    if (used - limit).abs() > limit / 20 {
         bail!("used_memory is {used}");
     }
     if scene.call(&["GET", "fill:0"])? != Value::Bulk(value.clone().into_bytes()) {
