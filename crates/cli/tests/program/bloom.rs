@@ -96,9 +96,15 @@ fn replicas_and_the_aof_get_the_same_bits_whatever_their_options() {
         &primary,
         &[
             ("BF.ADD default a", "1"),
-            // The seed is random, and a layer of a few bytes has false positives at any error rate.
-            // So only the first item is certain to be new.
-            ("BF.INSERT drawn TIGHTENING 0.9 CAPACITY 1 ERROR 1e-9 ITEMS a b c d e", "1 "),
+            // A tiny layer has false positives, so only a fixed seed makes its answers certain.
+            (
+                &format!(
+                    "BF.INSERT grown SEED {SEED} TIGHTENING 0.9 CAPACITY 1 ERROR 1e-9 ITEMS a b c"
+                ),
+                "1 1 1",
+            ),
+            ("BF.INFO grown FILTERS", "2"),
+            ("BF.INSERT drawn TIGHTENING 0.9 ITEMS a", "1"),
             ("BF.RESERVE fixed 0.01 1 NONSCALING", "OK"),
             ("BF.MADD fixed a b", "1 ERR non scaling"),
             ("COPY wide copy", "1"),
