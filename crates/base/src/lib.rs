@@ -4,16 +4,20 @@
 //! random generator and the bounds of requests and replies. Nothing here may know a socket, a clock,
 //! a file, a keyspace or the wire format.
 
+pub mod address;
 pub mod glob;
 pub mod hash;
 pub mod limits;
 pub mod modules;
 pub mod number;
+pub mod replication;
 pub mod rng;
 pub mod slot;
+pub mod slot_set;
 pub mod time;
 
 pub use hash::KeyHasher;
 pub use rng::Rng;
 pub use slot::Slot;
+pub use slot_set::SlotSet;
 pub use time::Millis;

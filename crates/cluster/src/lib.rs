@@ -22,8 +22,7 @@ pub mod routing;
 #[cfg(test)]
 mod sim;
 pub mod slot_import;
-pub mod slot_set;
 
+pub use larder_base::SlotSet;
 pub use node_id::NodeId;
 pub use slot_import::SlotImport;
-pub use slot_set::SlotSet;

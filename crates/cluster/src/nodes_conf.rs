@@ -26,12 +26,12 @@ use std::fmt::Write as _;
 use larder_base::{Slot, number};
 use thiserror::Error;
 
+use crate::SlotSet;
 use crate::bus::{flags, is_address, is_name};
 use crate::node_id::NodeId;
 use crate::replication::ReplicationId;
 use crate::roster::Saved;
 use crate::slot_import::{SlotImport, parse_slots, render_slots};
-use crate::slot_set::SlotSet;
 
 /// Longest file that is read: 10,000 nodes that share all slots in the worst order.
 pub const FILE_BYTES_MAX: usize = 64 * larder_base::limits::MIB;

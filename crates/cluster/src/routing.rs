@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use larder_base::Slot;
 
+use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::slot_import::{SlotImport, parse_slots, render_slots};
-use crate::slot_set::SlotSet;
 
 /// Marks a slot without an owner in [`RoutingTable::owners`].
 pub(crate) const NOBODY: u16 = u16::MAX;

@@ -5,8 +5,8 @@ use std::fmt;
 
 use larder_base::Slot;
 
+use crate::SlotSet;
 use crate::node_id::NodeId;
-use crate::slot_set::SlotSet;
 
 /// So many may be under way at once.
 pub const IMPORTS_MAX: usize = 64;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use larder_base::hash::KeyHasher;
+use larder_base::replication::Offset;
 use larder_base::slot::Slot;
-use larder_cluster::replication::Offset;
 use parking_lot::Mutex;
 
 /// Bits of a tag that are not the slot's.

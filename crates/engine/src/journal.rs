@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence};
 use std::time::Duration;
 
-use larder_cluster::replication::{Offset, ReplicationId};
+use larder_base::replication::{Offset, ReplicationId};
 use larder_protocol::encode::encode_command;
 use larder_store::DbIndex;
 use parking_lot::{Condvar, Mutex, MutexGuard};

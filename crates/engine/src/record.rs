@@ -2,7 +2,7 @@
 //! Called while the slots are still locked, so that the journal's order is the data's. It knows no types
 //! and no command by name.
 
-use larder_cluster::replication::Offset;
+use larder_base::replication::Offset;
 use larder_commands::{Args, Command, Context, Effects, Flags, deletion};
 use larder_protocol::encode::encode_command;
 use larder_store::{DbIndex, Gone, View};

@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use larder_base::hash::KeyHasher;
+use larder_base::replication::Offset;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
-use larder_cluster::replication::Offset;
 use larder_commands::{Args, Outcome};
 use larder_protocol::reply::{Reply, Version};
 use larder_store::view::Tally;

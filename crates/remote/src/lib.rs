@@ -7,7 +7,7 @@ use std::io;
 use std::net::ToSocketAddrs;
 use std::time::{Duration, Instant};
 
-use larder_cluster::layout::Address;
+use larder_base::address::Address;
 use larder_net::{ReadOutcome, Stream, TlsConfig, Until, WriteOutcome};
 use larder_protocol::encode::encode_command;
 use larder_protocol::response::{self, Value};

@@ -8,9 +8,9 @@ use super::{
     Address, Body, Decoded, GOSSIP_BYTES, Gossip, Header, Kind, LIGHT, LIGHT_HEADER_BYTES, Message,
     ROSTER, SETTINGS, SIGNATURE, VERSION,
 };
+use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::roster::Stamp;
-use crate::slot_set::SlotSet;
 
 /// The frame is not what its header says. It is dropped; the link may stay.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]

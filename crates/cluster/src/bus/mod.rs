@@ -25,9 +25,9 @@ use std::fmt;
 
 use larder_base::limits::MIB;
 
+use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::roster::Stamp;
-use crate::slot_set::SlotSet;
 
 /// Length of the full header.
 pub const HEADER_BYTES: usize = 2256;

@@ -2,7 +2,6 @@
 //! survive. The tools, the status page, the metrics and the balancer all get their findings here. It must never know where
 //! the description comes from.
 
-mod address;
 mod differences;
 mod findings;
 mod losses;
@@ -11,9 +10,9 @@ mod tests;
 
 use std::net::IpAddr;
 
-pub use address::{Address, BadAddress};
 pub use differences::{Definitions, Difference, Topic, differences};
 pub use findings::{Finding, Verdict};
+pub use larder_base::address::{Address, BadAddress};
 pub use losses::{Domain, Loss, Share};
 
 use crate::roster::{Candidate, place_keepers};

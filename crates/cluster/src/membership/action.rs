@@ -5,11 +5,11 @@ use std::sync::Arc;
 use larder_base::time::Millis;
 
 use super::event::LinkId;
+use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::roster::Orders;
 use crate::routing::RoutingTable;
 use crate::slot_import::SlotImport;
-use crate::slot_set::SlotSet;
 
 /// One thing to do.
 #[derive(Clone, Debug)]

@@ -8,8 +8,8 @@ use super::action::{Action, CommandError, LogLevel};
 use super::core::Core;
 use super::event::Command;
 use super::node::{Node, NodeRole};
+use crate::SlotSet;
 use crate::node_id::NodeId;
-use crate::slot_set::SlotSet;
 
 pub(super) type Reply = Result<String, CommandError>;
 

@@ -22,10 +22,10 @@ use super::settings::Settings;
 use super::state::Availability;
 use super::stats::Stats;
 use super::upkeep_state::Upkeep;
+use crate::SlotSet;
 use crate::bus::Address;
 use crate::node_id::NodeId;
 use crate::nodes_conf::{ConfError, NodesConf};
-use crate::slot_set::SlotSet;
 
 /// What a node begins with.
 #[derive(Clone, Debug, Default)]

@@ -2,7 +2,7 @@
 
 use larder_base::time::Millis;
 
-use crate::slot_set::SlotSet;
+use crate::SlotSet;
 
 /// Slots that another shard took over while their keys may still be here.
 #[derive(Clone, Debug, Default)]

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use larder_base::time::Millis;
 
 use super::settings::Settings;
+use crate::SlotSet;
 use crate::bus::SettingsSummary;
 use crate::node_id::NodeId;
 use crate::replication::{Position, ReplicationId, Source};
 use crate::roster::Report;
 use crate::slot_import::SlotImport;
-use crate::slot_set::SlotSet;
 
 /// A connection on the cluster bus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -6,9 +6,9 @@ use larder_base::time::Millis;
 
 use super::action::CommandError;
 use super::event::Command;
+use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::roster::{Agent, Facts, Orders, Request, Roster};
-use crate::slot_set::SlotSet;
 
 #[derive(Clone, Debug)]
 pub(super) struct Keeping {

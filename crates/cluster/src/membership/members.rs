@@ -15,10 +15,10 @@ use larder_base::time::Millis;
 use super::node::{Node, NodeKey, NodeRole};
 use super::overview::{Overview, Shares};
 use super::settings::Settings;
+use crate::SlotSet;
 use crate::bus::Header;
 use crate::node_id::NodeId;
 use crate::routing::RoutingNode;
-use crate::slot_set::SlotSet;
 
 /// Most nodes that are known at once. Clusters of Redis end at 1,000 and those of Valkey at 2,000 nodes.
 pub(super) const NODES_MAX: usize = 10_000;

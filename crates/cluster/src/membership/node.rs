@@ -6,11 +6,11 @@ use larder_base::time::Millis;
 
 use super::event::LinkId;
 use super::settings::{EndpointType, Settings};
+use crate::SlotSet;
 use crate::bus::{Address, ExtensionSet, Extensions, SettingsSummary, UpkeepNotice, flags, status};
 use crate::node_id::NodeId;
 use crate::roster::Stamp;
 use crate::routing::{Ports, RoutingNode};
-use crate::slot_set::SlotSet;
 
 /// A node's number in this process. Unlike the id it never changes, and it is never given to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -8,8 +8,8 @@ use super::commands::{Reply, fail, ok};
 use super::core::Core;
 use super::event::SlotChange;
 use super::node::NodeKey;
+use crate::SlotSet;
 use crate::node_id::NodeId;
-use crate::slot_set::SlotSet;
 
 impl Core {
     /// Whether SETSLOT would do this now. A runtime that tells the replicas first asks before.

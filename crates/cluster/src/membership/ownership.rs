@@ -8,9 +8,9 @@ use super::action::LogLevel;
 use super::core::Core;
 use super::event::LinkId;
 use super::node::{Node, NodeKey, NodeRole};
+use crate::SlotSet;
 use crate::bus::{Body, ExtensionSet, Header, Kind};
 use crate::node_id::NodeId;
-use crate::slot_set::SlotSet;
 
 /// A slot that its owner has released stays free for at least this long, so that the node that got it can claim it.
 const ABANDONED_MS: i64 = 300;

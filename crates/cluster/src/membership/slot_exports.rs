@@ -16,9 +16,9 @@ use super::commands::{Reply, fail, ok};
 use super::core::Core;
 use super::event::LinkId;
 use super::node::NodeKey;
+use crate::SlotSet;
 use crate::bus::{Header, Kind, status};
 use crate::node_id::NodeId;
-use crate::slot_set::SlotSet;
 
 /// A slot without keys stays recorded for this long: reports of the data and the replication stream lag behind the bus.
 const SETTLE_MS: i64 = 2000;

@@ -14,10 +14,10 @@ use super::arriving::{Import, Ping, Stage};
 use super::commands::{Reply, fail, ok};
 use super::core::Core;
 use super::node::{Node, NodeKey};
+use crate::SlotSet;
 use crate::bus::{self, Kind, Message};
 use crate::node_id::NodeId;
 use crate::slot_import::{IMPORTS_MAX, SlotImport};
-use crate::slot_set::SlotSet;
 
 /// A node that inherits a complete import waits this long before it believes that the source keeps the slots: the request of
 /// the former primary may still be on its way.

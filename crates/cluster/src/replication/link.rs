@@ -9,10 +9,11 @@
 use std::collections::VecDeque;
 
 use larder_base::number;
+use larder_base::replication::{Offset, ReplicationId};
 use larder_base::time::Millis;
 use thiserror::Error;
 
-use super::history::{Offset, Position, ReplicationId};
+use super::history::Position;
 use super::snapshot_feed::{Fed, SnapshotFeed};
 use super::source::{PrimaryDescription, Source};
 use crate::node_id::NodeId;

@@ -10,7 +10,8 @@ mod replica_state;
 mod snapshot_feed;
 mod source;
 
-pub use history::{Offset, Position, ReplicationHistory, ReplicationId};
+pub use history::{Position, ReplicationHistory};
+pub use larder_base::replication::{Offset, ReplicationId};
 pub use link::{ACK_GAP_MS, Link, LinkConfig, LinkError, Output, Phase};
 pub use replica_state::{Answer, Capabilities, Decision, ReplicaState, Stage, SyncRequest};
 pub use snapshot_feed::{Fed, SnapshotFeed};

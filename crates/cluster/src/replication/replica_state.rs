@@ -2,9 +2,10 @@
 //! decides between continuing and a full resynchronisation; it moves no data.
 
 use larder_base::number;
+use larder_base::replication::{Offset, ReplicationId};
 use larder_base::time::Millis;
 
-use super::history::{Offset, Position, ReplicationHistory, ReplicationId};
+use super::history::{Position, ReplicationHistory};
 
 /// What a replica can do (`REPLCONF capa`). Unknown words are ignored, as Redis does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

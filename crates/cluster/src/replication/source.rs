@@ -3,7 +3,8 @@
 
 use std::fmt;
 
-use super::history::{Offset, ReplicationId};
+use larder_base::replication::{Offset, ReplicationId};
+
 use crate::node_id::NodeId;
 
 /// The server at the other end of a replication link.

@@ -31,9 +31,9 @@ use super::message::Message;
 use super::paxos::Acceptor;
 use super::record::{Entry, Member, Mode, Roster, Stamp};
 use super::saved::{Life, Saved};
+use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::replication::Position;
-use crate::slot_set::SlotSet;
 
 /// A longer gap between two calls is a pause of this process, and does not count as the others' silence.
 const STEP_MS_MAX: i64 = 200;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::words::{Reader, Writer};
+use crate::SlotSet;
 use crate::node_id::NodeId;
-use crate::slot_set::SlotSet;
 
 /// What a roster is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

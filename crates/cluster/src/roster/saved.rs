@@ -8,9 +8,9 @@ use super::flaws::{self, Flaw};
 use super::paxos::{Acceptor, Ballot, Proposal};
 use super::record::{Entry, Mode, Roster};
 use super::words::{Reader, Writer};
+use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::replication::{Offset, Position, ReplicationId};
-use crate::slot_set::SlotSet;
 
 /// The first word of the text.
 const FORMAT: u64 = 1;

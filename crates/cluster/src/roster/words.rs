@@ -6,9 +6,9 @@ use std::str::Split;
 
 use larder_base::{Slot, number};
 
+use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::slot_import::render_slots;
-use crate::slot_set::SlotSet;
 
 /// A text that is being written.
 #[derive(Default)]

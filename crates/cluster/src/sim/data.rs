@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use larder_base::{Rng, Slot};
 
+use crate::SlotSet;
 use crate::replication::{Offset, Position, ReplicationId};
-use crate::slot_set::SlotSet;
 
 /// A write that a client was told of, and its place in the history of the node that took it.
 #[derive(Clone, Copy, Debug)]

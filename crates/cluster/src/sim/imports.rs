@@ -6,11 +6,11 @@ use larder_base::Slot;
 use super::node::SimNode;
 use super::scenarios::{for_each_seed, form, settings, variable};
 use super::world::World;
+use crate::SlotSet;
 use crate::membership::{Command, Event, FailoverKind, SlotChange};
 use crate::node_id::NodeId;
 use crate::routing::RoutingTable;
 use crate::slot_import::SlotImport;
-use crate::slot_set::SlotSet;
 
 const SOURCE: usize = 0;
 const TARGET: usize = 1;

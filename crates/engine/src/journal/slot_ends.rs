@@ -4,8 +4,8 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use larder_base::replication::Offset;
 use larder_base::slot::Slot;
-use larder_cluster::replication::Offset;
 use larder_commands::Flags;
 use smallvec::SmallVec;
 

@@ -54,11 +54,11 @@ use std::time::Duration;
 
 use larder_base::Slot;
 use larder_base::time::Millis;
+use larder_cluster::SlotSet;
 use larder_cluster::membership::{
     Command, CommandError, Core, Event, LinkId, Query, SlotChange, SyncRefusal, Value,
 };
 use larder_cluster::routing::{ClusterState, Role, RoutingTable};
-use larder_cluster::slot_set::SlotSet;
 use larder_cluster::{SlotImport, fence};
 use larder_config::Config;
 use larder_net::Mailbox;

@@ -1,6 +1,6 @@
 //! What a move of whole slots carries between the nodes of a region: the settings before the keys, and the marks after them.
 
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster::SlotSet;
 use larder_commands::Args;
 use larder_regions::{MarksUpdate, Slots};
 

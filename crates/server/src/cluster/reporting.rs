@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
+use larder_cluster::SlotSet;
 use larder_cluster::membership::{
     Command, CommandError, Core, DataReport, Event, NotReady, SlotChange, SyncRefusal,
 };
 use larder_cluster::replication::{PrimaryDescription, Source};
-use larder_cluster::slot_set::SlotSet;
 
 use super::host::ClusterHost;
 use super::settings::syncs_every_write;

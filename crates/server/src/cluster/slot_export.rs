@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use larder_cluster::SlotSet;
 use larder_cluster::membership::Command;
 use larder_cluster::replication::Offset;
 use larder_cluster::routing::Role;
-use larder_cluster::slot_set::SlotSet;
 use larder_cluster::{NodeId, SlotImport};
 use larder_commands::CommandError;
 use larder_net::{ReadOutcome, Stream, Until, WriteOutcome};

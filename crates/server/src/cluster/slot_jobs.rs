@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use larder_base::Slot;
 use larder_base::time::Millis;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster::SlotSet;
 use larder_cluster::{NodeId, SlotImport};
 use larder_commands::CommandError;
 use larder_protocol::reply::Reply;

@@ -2,7 +2,7 @@
 //! sockets nor how far a move is.
 
 use larder_base::Slot;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster::SlotSet;
 use larder_commands::Args;
 use larder_protocol::encode::encode_command;
 use larder_protocol::request::{RequestLimits, RequestParser, Step, ordinary};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use larder_base::Slot;
+use larder_cluster::SlotSet;
 use larder_cluster::membership::{Event, SlotChange};
-use larder_cluster::slot_set::SlotSet;
 use larder_cluster::{NodeId, SlotImport};
 use larder_commands::{Args, CommandError};
 use larder_protocol::encode::encode_command;

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::sync::atomic::AtomicUsize;
 
 use larder_base::{Millis, Slot, number};
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster::SlotSet;
 use larder_commands::with_item_restore;
 use larder_persist::rdb::{self, Version};
 use larder_protocol::encode::encode_command;

@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use larder_cluster::SlotSet;
 use larder_cluster::membership::{CommandError, SyncRefusal};
 use larder_cluster::replication::{Offset, ReplicationId, Source};
 use larder_cluster::roster::Credentials;
 use larder_cluster::routing::RoutingTable;
-use larder_cluster::slot_set::SlotSet;
 use larder_commands::Args;
 use larder_engine::journal::Mode;
 use larder_engine::reporting::Ready;

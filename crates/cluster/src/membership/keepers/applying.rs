@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::SlotSet;
 use crate::membership::action::LogLevel;
 use crate::membership::core::Core;
 use crate::membership::log_phrases::ELECTION_WON;
@@ -9,7 +10,6 @@ use crate::membership::node::{Node, NodeKey, NodeRole};
 use crate::node_id::NodeId;
 use crate::roster::{Mode, Roster};
 use crate::routing::DownReason;
-use crate::slot_set::SlotSet;
 
 impl Core {
     /// Whether a roster is about this node's cluster. A stray node from another one must not take the slots of a whole cluster

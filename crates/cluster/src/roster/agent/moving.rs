@@ -6,12 +6,12 @@
 //! in two shards for each key.
 
 use super::Agent;
+use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::roster::flaws::{self, Flaw};
 use crate::roster::message::Message;
 use crate::roster::record::{Entry, Roster};
 use crate::slot_import::SlotImport;
-use crate::slot_set::SlotSet;
 
 /// Time between two reports of a target that is ready.
 const REPEAT_MS: i64 = 100;

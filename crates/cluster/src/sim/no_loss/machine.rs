@@ -2,11 +2,11 @@
 
 use larder_base::time::Millis;
 
+use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::replication::{Link, Offset, Position, ReplicaState, ReplicationHistory, ReplicationId};
 use crate::roster::{Agent, Credentials, Facts, Ledger, Request, Saved};
 use crate::slot_import::SlotImport;
-use crate::slot_set::SlotSet;
 
 pub const TIMEOUT_MS: i64 = 600;
 /// The slots that are used. Each holds one value.

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use larder_base::Rng;
 
 use super::machine::{Disk, Machine, Process, SLOTS, TIMEOUT_MS};
+use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::replication::{Offset, Position, ReplicationHistory, ReplicationId};
 use crate::roster::{Agent, Message, Mode, Objection, Output, Roster, Stamp};
 use crate::slot_import::SlotImport;
-use crate::slot_set::SlotSet;
 
 const TICK_MS: i64 = 100;
 /// The usual time between two requests of clients.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use larder_base::Slot;
 use larder_cluster::NodeId;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster::SlotSet;
 use larder_commands::{Args, CommandError};
 use larder_protocol::reply::Reply;
 

@@ -11,7 +11,7 @@ use larder_acl::{CommandId, Databases, KeyUse, User};
 use larder_base::limits::MIB;
 use larder_base::slot::Slot;
 use larder_base::time::Millis;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster::SlotSet;
 use larder_commands::{Args, CommandError};
 use larder_engine::request::{self, OwnedArgs};
 use larder_search::limits::RESULT_BYTES_MAX;

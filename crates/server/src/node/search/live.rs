@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
 
 use larder_base::slot::Slot;
 use larder_base::time::Millis;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster::SlotSet;
 use larder_search::{Definition, Index, Prepared, Schema, Summary};
 use larder_store::cold::Unreadable;
 use larder_store::{ExpiryMode, Keyspace, Readable, RecordRef, View};

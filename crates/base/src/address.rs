@@ -4,8 +4,6 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
 
-use thiserror::Error;
-
 /// A host name or IP address, and a port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address {
@@ -16,9 +14,16 @@ pub struct Address {
 }
 
 /// Text that is not an address.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[error("'{0}' is not an address; write HOST:PORT, such as 10.0.0.1:6379")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadAddress(String);
+
+impl fmt::Display for BadAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "'{}' is not an address; write HOST:PORT, such as 10.0.0.1:6379", self.0)
+    }
+}
+
+impl std::error::Error for BadAddress {}
 
 impl Address {
     /// The address of this host and port.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use larder_base::Slot;
+use crate::slot::Slot;
 
 /// Words of the bitmap of all slots.
 const WORDS: usize = Slot::COUNT / 64;
