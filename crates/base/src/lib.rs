@@ -14,10 +14,12 @@ pub mod replication;
 pub mod rng;
 pub mod slot;
 pub mod slot_set;
+mod slot_table;
 pub mod time;
 
 pub use hash::KeyHasher;
 pub use rng::Rng;
 pub use slot::Slot;
-pub use slot_set::SlotSet;
+pub use slot_set::{AtomicSlotSet, SlotSet};
+pub use slot_table::SlotTable;
 pub use time::Millis;

@@ -1,9 +1,12 @@
 //! A set of hash slots, which the cluster bus carries as a bitmap.
 
+mod atomic;
+
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+pub use self::atomic::AtomicSlotSet;
 use crate::slot::Slot;
 
 /// Words of the bitmap of all slots.

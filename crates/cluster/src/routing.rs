@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use larder_base::Slot;
+use larder_base::{Slot, SlotTable};
 
 use crate::SlotSet;
 use crate::node_id::NodeId;
@@ -127,7 +127,7 @@ pub struct RoutingTable {
     pub frozen: SlotSet,
     /// This node was reset, as a removal does, and has not joined a cluster since.
     pub has_left: bool,
-    pub(crate) owners: Box<[u16; Slot::COUNT]>,
+    pub(crate) owners: SlotTable<u16>,
     pub(crate) myself: u16,
 }
 
@@ -147,7 +147,7 @@ impl RoutingTable {
             departed: SlotSet::new(),
             frozen: SlotSet::new(),
             has_left: false,
-            owners: Box::new([NOBODY; Slot::COUNT]),
+            owners: SlotTable::filled(NOBODY),
             myself: 0,
         }
     }
@@ -168,13 +168,13 @@ impl RoutingTable {
     #[must_use]
     pub fn owner(&self, slot: Slot) -> Option<&RoutingNode> {
         // `NOBODY` is beyond the last node.
-        self.node_at(*self.owners.get(slot.index())?)
+        self.node_at(self.owners[slot])
     }
 
     /// The last slot of those that follow `slot` without a gap and have the same owner.
     #[must_use]
     pub fn end_of_run(&self, slot: Slot) -> Slot {
-        let rest = self.owners.get(slot.index()..).unwrap_or_default();
+        let (_, rest) = self.owners.entries().split_at(slot.index());
         let run = rest.iter().take_while(|owner| Some(*owner) == rest.first()).count();
         let end = slot.index() + run.saturating_sub(1);
         u16::try_from(end).ok().and_then(Slot::new).unwrap_or(slot)

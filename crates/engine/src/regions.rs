@@ -2,7 +2,6 @@
 //! shadow database. The merge rules are in the crate `regions`, and the links are in the server.
 
 mod effect;
-mod kept_slots;
 mod shadow;
 pub mod values;
 
@@ -10,8 +9,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
-use larder_base::Slot;
 use larder_base::time::Millis;
+use larder_base::{AtomicSlotSet, Slot};
 use larder_protocol::encode::encode_command;
 use larder_regions::{
     Clock, Head, Mark, Marks, MarksUpdate, Mode, Reading, Settings, Slots, Stamp, State,
@@ -21,7 +20,6 @@ use larder_store::{DbIndex, View};
 use parking_lot::RwLock;
 
 pub use self::effect::{APPLY, Effect};
-pub use self::kept_slots::KeptSlots;
 pub use self::shadow::KeyState;
 use crate::versions::Versions;
 
@@ -37,8 +35,9 @@ pub struct Regions {
     pub uptime: OnceLock<fn() -> Millis>,
     /// Memory is full and tombstones cannot be collected, so no more may be added for absent keys.
     pub refuses_tombstones: AtomicBool,
-    /// Where expired keys are kept for an extension that may be on its way.
-    pub kept_slots: KeptSlots,
+    /// The slots in which expired shared keys wait for another region, so that a full server finds them without a search. A
+    /// slot is added and removed only under its lock, and may stay in the set after its keys are gone.
+    pub kept_slots: AtomicSlotSet,
     marks: RwLock<Marks>,
     resets: AtomicU64,
     /// The [`Writer::run`], and the stamp at which it began.
@@ -54,7 +53,7 @@ impl Default for Regions {
             time: SteadyTime::default(),
             uptime: OnceLock::new(),
             refuses_tombstones: AtomicBool::new(false),
-            kept_slots: KeptSlots::default(),
+            kept_slots: AtomicSlotSet::default(),
             marks: RwLock::default(),
             resets: AtomicU64::new(0),
             run: AtomicU32::new(0),

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use larder_base::Slot;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use larder_base::{Slot, SlotSet};
 use larder_cluster::replication::Offset;
 use larder_commands::digest::Digest;
 use larder_engine::changed::KeyFingerprint;
@@ -54,7 +54,7 @@ fn contents(keyspace: &Keyspace) -> Contents {
 #[derive(Default)]
 struct Mirror {
     keys: Mutex<Contents>,
-    hidden: Mutex<Vec<u64>>,
+    hidden: Mutex<SlotSet>,
 }
 
 impl Subscriber for Mirror {
@@ -93,7 +93,7 @@ impl Subscriber for Mirror {
             BulkChange::Filled(records) => records(&mut |db, record| {
                 keys.insert((db, record.key().to_vec()), Some(value_of(record)));
             }),
-            BulkChange::Hidden(slots) => *self.hidden.lock() = slots.to_vec(),
+            BulkChange::Hidden(slots) => *self.hidden.lock() = slots.clone(),
         }
     }
 }
@@ -258,8 +258,7 @@ impl Scene {
     }
 
     fn hide(&self, slot: Option<Slot>) {
-        let mut hidden = [0; Slot::COUNT / 64];
-        slot.iter().for_each(|slot| hidden[slot.index() / 64] = 1 << (slot.index() % 64));
+        let hidden: SlotSet = slot.into_iter().collect();
         self.server.keyspace.hide(&hidden);
         assert_eq!(*self.mirror.hidden.lock(), hidden);
     }

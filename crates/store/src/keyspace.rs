@@ -7,7 +7,7 @@
 
 pub mod subscribers;
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use larder_base::hash::KeyHasher;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 use larder_base::time::Millis;
+use larder_base::{AtomicSlotSet, SlotSet};
 use parking_lot::{Mutex, RwLock};
 
 use self::subscribers::{BulkChange, Subscriber};
@@ -106,8 +107,8 @@ struct Counter {
 #[derive(Default)]
 struct Database {
     slots: OnceLock<Box<[Brief<SlotData>]>>,
-    /// Bit per slot: it has at least one key.
-    occupied: OnceLock<Box<[AtomicU64]>>,
+    /// The slots that have keys.
+    occupied: OnceLock<Box<AtomicSlotSet>>,
     counters: [Counter; COUNTERS],
     /// Number of hashes that have fields with a deadline.
     expiring_hashes: AtomicI64,
@@ -120,20 +121,7 @@ struct Database {
 impl Database {
     /// The first slot at or after `from` that has keys.
     fn occupied_from(&self, from: u16) -> Option<u16> {
-        let words = self.occupied.get()?;
-        let first = usize::from(from) / 64;
-        for (at, word) in words.iter().enumerate().skip(first) {
-            let mut bits = word.load(Ordering::Relaxed);
-            if at == first {
-                bits &= u64::MAX << (from % 64);
-            }
-            if bits != 0 {
-                return u16::try_from(at * 64)
-                    .ok()?
-                    .checked_add(u16::try_from(bits.trailing_zeros()).ok()?);
-            }
-        }
-        None
+        self.occupied.get()?.first_from(from)
     }
 }
 
@@ -168,7 +156,7 @@ pub struct Keyspace {
     /// Held by whoever locks slots as it comes to them, and keeps them.
     explorer: Mutex<()>,
     /// Bit per slot: see [`Keyspace::hide`].
-    hidden: [AtomicU64; Slot::COUNT / 64],
+    hidden: AtomicSlotSet,
     snapshots: Snapshots,
     s3fifo: S3Fifo,
     sampler: Sampler,
@@ -197,7 +185,7 @@ impl Keyspace {
             passive: AtomicBool::new(false),
             expiry_guard: OnceLock::new(),
             explorer: Mutex::default(),
-            hidden: [const { AtomicU64::new(0) }; Slot::COUNT / 64],
+            hidden: AtomicSlotSet::default(),
             snapshots: Snapshots::default(),
             s3fifo: S3Fifo::default(),
             sampler: Sampler::default(),
@@ -520,15 +508,11 @@ impl Keyspace {
                 counter.volatile.fetch_add(volatile, Ordering::Relaxed);
             }
         }
-        let words = database.occupied.get_or_init(|| (0..256).map(|_| AtomicU64::new(0)).collect());
-        let Some(word) = words.get(usize::from(slot) / 64) else {
-            unreachable!("slot out of range")
-        };
-        let bit = 1u64 << (slot % 64);
+        let occupied = database.occupied.get_or_init(Box::default);
         if empty {
-            word.fetch_and(!bit, Ordering::Relaxed);
-        } else if word.load(Ordering::Relaxed) & bit == 0 {
-            word.fetch_or(bit, Ordering::Relaxed);
+            occupied.remove(slot);
+        } else {
+            occupied.insert(slot);
         }
     }
 
@@ -597,25 +581,22 @@ impl Keyspace {
         self.database(db)?.occupied_from(from)
     }
 
-    /// Says which slots, a bit each, hold keys that are not this server's yet: no list, count or random choice of keys shows them,
+    /// Says which slots hold keys that are not this server's yet: no list, count or random choice of keys shows them,
     /// and none of them expires by itself or is evicted.
-    pub fn hide(&self, slots: &[u64; Slot::COUNT / 64]) {
+    pub fn hide(&self, slots: &SlotSet) {
         if self.hidden_slots() != *slots {
-            for (word, bits) in self.hidden.iter().zip(slots) {
-                word.store(*bits, Ordering::Relaxed);
-            }
+            self.hidden.store(slots);
             self.raise(BulkChange::Hidden(slots));
         }
     }
 
-    pub(crate) fn hidden_slots(&self) -> [u64; Slot::COUNT / 64] {
-        self.hidden.each_ref().map(|word| word.load(Ordering::Relaxed))
+    pub(crate) fn hidden_slots(&self) -> SlotSet {
+        self.hidden.load()
     }
 
     /// Whether the keys of a slot are hidden.
     pub fn is_hidden(&self, slot: u16) -> bool {
-        let word = self.hidden.get(usize::from(slot) / 64);
-        word.is_some_and(|word| word.load(Ordering::Relaxed) & (1 << (slot % 64)) != 0)
+        self.hidden.contains(slot)
     }
 
     /// As [`Keyspace::occupied_from`], without hidden slots.
@@ -630,47 +611,32 @@ impl Keyspace {
     /// Number of keys that are shown, and how many of them have a deadline.
     pub fn visible_len(&self, db: DbIndex) -> (usize, usize) {
         let (mut keys, mut volatile) = (self.len(db), self.volatile_len(db));
-        let words = self.hidden.iter().zip(0u16..);
-        for (_, at) in words.filter(|(word, _)| word.load(Ordering::Relaxed) != 0) {
-            for slot in (at * 64..(at + 1) * 64).filter(|slot| self.is_hidden(*slot)) {
-                let Some(data) = self.lock(db, slot) else { continue };
-                keys = keys.saturating_sub(data.table.len());
-                volatile = volatile.saturating_sub(usize::try_from(data.volatile).unwrap_or(0));
-            }
+        for slot in self.hidden.iter() {
+            let Some(data) = self.lock(db, slot) else { continue };
+            keys = keys.saturating_sub(data.table.len());
+            volatile = volatile.saturating_sub(usize::try_from(data.volatile).unwrap_or(0));
         }
         (keys, volatile)
     }
 
     /// All slots that have keys, ascending.
     pub fn occupied_slots(&self, db: DbIndex) -> Vec<u16> {
-        let mut slots = Vec::new();
-        let mut from = 0;
-        while let Some(slot) = self.occupied_from(db, from) {
-            slots.push(slot);
-            from = slot + 1;
-            if usize::from(from) >= Slot::COUNT {
-                break;
-            }
-        }
-        slots
+        self.occupied(db).into_iter().flat_map(AtomicSlotSet::iter).collect()
     }
 
     /// How many slots have keys.
     pub(crate) fn occupied_count(&self, db: DbIndex) -> usize {
-        let words = self.database(db).and_then(|database| database.occupied.get());
-        let words = words.into_iter().flatten().map(|word| word.load(Ordering::Relaxed));
-        words.map(|word| word.count_ones() as usize).sum()
+        self.occupied(db).map_or(0, AtomicSlotSet::count)
     }
 
-    /// The slots that have keys in any database, a bit each, 64 slots a word.
-    pub fn occupied_anywhere(&self) -> [u64; Slot::COUNT / 64] {
+    fn occupied(&self, db: DbIndex) -> Option<&AtomicSlotSet> {
+        self.database(db)?.occupied.get().map(Box::as_ref)
+    }
+
+    /// The slots that have keys in any database.
+    pub fn occupied_anywhere(&self) -> SlotSet {
         let all = self.databases.iter().filter_map(|database| database.occupied.get());
-        all.fold([0; Slot::COUNT / 64], |mut sum, words| {
-            for (sum, word) in sum.iter_mut().zip(words) {
-                *sum |= word.load(Ordering::Relaxed);
-            }
-            sum
-        })
+        all.fold(SlotSet::new(), |sum, slots| sum.union(&slots.load()))
     }
 
     /// How many keys a slot has in a database.
@@ -686,16 +652,15 @@ impl Keyspace {
 
     /// A random slot that has keys.
     pub fn random_occupied(&self, db: DbIndex, rng: &mut Rng) -> Option<u16> {
-        let words = self.database(db)?.occupied.get()?;
+        let occupied = self.occupied(db)?;
+        let mut draw = || u16::try_from(rng.below_usize(Slot::COUNT)).ok();
         for _ in 0..64 {
-            let slot = rng.below_usize(Slot::COUNT);
-            let word = words.get(slot / 64).map_or(0, |word| word.load(Ordering::Relaxed));
-            if word & 1 << (slot % 64) != 0 {
-                return u16::try_from(slot).ok();
+            let slot = draw()?;
+            if occupied.contains(slot) {
+                return Some(slot);
             }
         }
-        let from = u16::try_from(rng.below_usize(Slot::COUNT)).unwrap_or(0);
-        self.occupied_from(db, from).or_else(|| self.occupied_from(db, 0))
+        occupied.first_from(draw()?).or_else(|| occupied.first_from(0))
     }
 
     fn sum(&self, db: DbIndex, field: impl Fn(&Counter) -> &AtomicI64) -> usize {

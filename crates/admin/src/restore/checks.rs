@@ -44,7 +44,7 @@ fn require_room(
     let address = &owner.address;
     let Some(info) = session.survey().info(owner.id).cloned() else { return Ok(None) };
     let Some(room) = Room::of(&info, session.pool.connection(address)?)? else { return Ok(None) };
-    let sizes = owner.slots.iter().filter_map(|slot| source.slot_bytes.get(slot.index()));
+    let sizes = owner.slots.iter().map(|slot| &source.slot_bytes[slot]);
     let incoming = sizes.copied().fold(Amount::default(), Amount::plus);
     let (size, limit) = (mib(incoming.all), mib(room.limit));
     let tier = match room.disk {

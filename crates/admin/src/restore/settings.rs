@@ -171,7 +171,7 @@ fn limits_in(options: &Map) -> Result<LimitsByUser, Failure> {
 fn about_memory(session: &Session, source: &Source, saved: &Map) -> Option<String> {
     let limit: u64 = saved.get("maxmemory")?.parse().ok().filter(|limit| *limit > 0)?;
     let sizes = session.layout().owners().map(|owner| {
-        let slots = owner.slots.iter().filter_map(|slot| source.slot_bytes.get(slot.index()));
+        let slots = owner.slots.iter().map(|slot| &source.slot_bytes[slot]);
         let data = slots.copied().fold(Amount::default(), Amount::plus);
         let tier = session.survey().info(owner.id).and_then(|info| info.storage());
         let maxstorage =

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 
-use larder_base::{Millis, Slot};
+use larder_base::{Millis, Slot, SlotTable};
 use larder_cluster::SlotSet;
 use larder_persist::rdb::Entry;
 
@@ -34,7 +34,7 @@ pub struct Source {
     pub keys: u64,
     pub expired: u64,
     /// For each slot, about the memory that its keys take.
-    pub slot_bytes: Vec<Amount>,
+    pub slot_bytes: SlotTable<Amount>,
     pub databases: BTreeSet<u64>,
     pub has_field_ttl: bool,
     /// The length of the longest argument that cannot be split, and its key.
@@ -123,7 +123,7 @@ impl Source {
             backups: Vec::new(),
             keys: 0,
             expired: 0,
-            slot_bytes: vec![Amount::default(); Slot::COUNT],
+            slot_bytes: SlotTable::default(),
             databases: BTreeSet::new(),
             has_field_ttl: false,
             longest: (0, Vec::new()),
@@ -248,12 +248,11 @@ impl Source {
             return Ok(());
         }
         let size = values::Size::of(&entry)?;
-        if let Some(bytes) = self.slot_bytes.get_mut(Slot::of_key(&entry.key).index()) {
-            let all = (entry.key.len() + size.bytes + KEY_OVERHEAD) as u64;
-            let without_ttl = if entry.deadline.is_none() { all } else { 0 };
-            let movable = movable_bytes(entry.value.as_ref().type_name(), size.bytes as u64);
-            *bytes = bytes.plus(Amount { all, without_ttl, movable });
-        }
+        let bytes = &mut self.slot_bytes[Slot::of_key(&entry.key)];
+        let all = (entry.key.len() + size.bytes + KEY_OVERHEAD) as u64;
+        let without_ttl = if entry.deadline.is_none() { all } else { 0 };
+        let movable = movable_bytes(entry.value.as_ref().type_name(), size.bytes as u64);
+        *bytes = bytes.plus(Amount { all, without_ttl, movable });
         self.databases.insert(entry.db);
         self.has_field_ttl |= values::has_field_ttl(&entry.value);
         if size.longest > self.longest.0 {

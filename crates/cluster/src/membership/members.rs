@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use larder_base::Slot;
 use larder_base::time::Millis;
+use larder_base::{Slot, SlotTable};
 
 use super::node::{Node, NodeKey, NodeRole};
 use super::overview::{Overview, Shares};
@@ -47,7 +47,7 @@ pub(super) struct Members {
     /// All nodes, ascending by id.
     by_id: Vec<NodeKey>,
     next_key: NonZeroU32,
-    owners: Vec<Option<NodeKey>>,
+    owners: SlotTable<Option<NodeKey>>,
     /// Of the other nodes, until one of them changes.
     overview: OnceCell<Overview>,
     shares: RefCell<Shares>,
@@ -74,7 +74,7 @@ impl Members {
             ids: HashMap::from([(my_id, key)]),
             by_id: vec![key],
             next_key: NonZeroU32::MIN.saturating_add(1),
-            owners: vec![None; Slot::COUNT],
+            owners: SlotTable::filled(None),
             overview: OnceCell::new(),
             shares: RefCell::default(),
             orphans: OnceCell::new(),
@@ -113,7 +113,7 @@ impl Members {
         self.shown.remove(index);
         self.ids.remove(&node.id);
         self.by_id.retain(|other| *other != key);
-        for owner in self.owners.iter_mut().filter(|owner| **owner == Some(key)) {
+        for owner in self.owners.entries_mut().iter_mut().filter(|owner| **owner == Some(key)) {
             *owner = None;
         }
         for slot in node.slots.iter() {
@@ -446,12 +446,12 @@ impl Members {
     }
 
     pub fn owner(&self, slot: Slot) -> Option<NodeKey> {
-        self.owners.get(slot.index()).copied().flatten()
+        self.owners[slot]
     }
 
     /// The owner of each slot.
     pub fn owners(&self) -> &[Option<NodeKey>] {
-        &self.owners
+        self.owners.entries()
     }
 
     /// Makes `new` the owner of `slot`, or leaves it without one.
@@ -462,9 +462,7 @@ impl Members {
             node.slots.remove(slot);
         }
         let new = new.filter(|key| self.get(*key).is_some());
-        if let Some(owner) = self.owners.get_mut(slot.index()) {
-            *owner = new;
-        }
+        self.owners[slot] = new;
         if let Some(node) = new.and_then(|key| self.get_mut(key)) {
             node.slots.insert(slot);
         }

@@ -261,7 +261,7 @@ impl Core {
             }
         }
         table.nodes = shown.into_iter().map(|(_, node)| node).collect();
-        let mut rest = table.owners.as_mut_slice();
+        let mut rest = table.owners.entries_mut();
         for run in self.members.owners().chunk_by(|one, next| one == next) {
             let index = run.first().and_then(|key| index_of(&indexes, (*key)?));
             rest.split_off_mut(..run.len()).unwrap_or_default().fill(index.unwrap_or(NOBODY));

@@ -55,7 +55,7 @@ impl Cluster {
             }
             Step::Owned => {
                 // The slots at rest come first. Waiting at a migrating one would follow a resharding from slot to slot.
-                let at_rest = asked.intersection(&self.open_slots());
+                let at_rest = asked.intersection(&self.open.load());
                 if !at_rest.is_empty() {
                     return Ok(Coverage::Slots(at_rest));
                 }
@@ -74,17 +74,5 @@ impl Cluster {
                 }
             }
         }
-    }
-
-    /// The slots whose requests are served without a closer look.
-    fn open_slots(&self) -> SlotSet {
-        let mut bitmap = [0; SlotSet::BYTES];
-        for (bytes, word) in bitmap.as_chunks_mut::<8>().0.iter_mut().zip(&self.open) {
-            *bytes = word.load(Ordering::Relaxed).to_le_bytes();
-        }
-        let Some(slots) = SlotSet::from_bitmap(&bitmap) else {
-            unreachable!("the bitmap has the right length")
-        };
-        slots
     }
 }

@@ -52,8 +52,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use larder_base::Slot;
 use larder_base::time::Millis;
+use larder_base::{AtomicSlotSet, Slot};
 use larder_cluster::SlotSet;
 use larder_cluster::membership::{
     Command, CommandError, Core, Event, LinkId, Query, SlotChange, SyncRefusal, Value,
@@ -90,8 +90,8 @@ pub enum Request {
 /// See the head of this file.
 pub struct Cluster {
     on: bool,
-    /// A bit for each slot whose requests are served without a closer look: all of them outside of a cluster.
-    open: [AtomicU64; Slot::COUNT / 64],
+    /// The slots whose requests are served without a closer look: all of them outside of a cluster.
+    open: AtomicSlotSet,
     table: RwLock<Arc<RoutingTable>>,
     /// The core's latest table. It becomes `table` once nodes.conf is written.
     newest: RwLock<Arc<RoutingTable>>,
@@ -128,10 +128,10 @@ pub struct Cluster {
 impl Cluster {
     /// The state of a server that has not started yet.
     pub fn new(on: bool) -> Cluster {
-        let bits = if on { 0 } else { u64::MAX };
+        let open = if on { SlotSet::new() } else { SlotSet::all() };
         Cluster {
             on,
-            open: [const { AtomicU64::new(0) }; Slot::COUNT / 64].map(|_| AtomicU64::new(bits)),
+            open: AtomicSlotSet::new(&open),
             table: RwLock::new(Arc::new(RoutingTable::empty())),
             newest: RwLock::new(Arc::new(RoutingTable::empty())),
             core: Mutex::default(),
@@ -161,13 +161,12 @@ impl Cluster {
     /// Whether requests for a slot are served without a closer look.
     #[inline]
     pub fn is_open(&self, slot: u16) -> bool {
-        let word = self.open.get(usize::from(slot) / 64);
-        word.is_some_and(|word| word.load(Ordering::Relaxed) & (1 << (slot % 64)) != 0)
+        self.open.contains(slot)
     }
 
     /// Whether that holds for all slots.
     pub fn are_all_open(&self) -> bool {
-        self.open.iter().all(|word| word.load(Ordering::Relaxed) == u64::MAX)
+        self.open.is_full()
     }
 
     /// Whether reads and writes may be answered at this moment of the system's clock. After a process pause or a partition
@@ -191,11 +190,9 @@ impl Cluster {
     fn fence(&self, core: &Core) {
         let newest = core.routing();
         if !Arc::ptr_eq(&newest, &self.newest.read()) {
-            let own = bits_of(&newest.own_slots.difference(&newest.frozen));
+            let own = newest.own_slots.difference(&newest.frozen);
             *self.newest.write() = Arc::clone(&newest);
-            for (open, own) in self.open.iter().zip(own) {
-                open.fetch_and(own, Ordering::Relaxed);
-            }
+            self.open.retain(&own);
         }
         // Writes that ran just before a demotion are lost, and must not be acknowledged.
         let is_demoted = newest.role != Role::Primary && self.table.read().role == Role::Primary;
@@ -383,34 +380,18 @@ impl Cluster {
 
     /// Takes a new routing table over. Only in the exclusive section: no request is between its judgement and its end then.
     fn install(&self, table: Arc<RoutingTable>) {
-        let mut open = [0u64; Slot::COUNT / 64];
+        let mut open = SlotSet::new();
         if table.state == ClusterState::Ok && table.role == Role::Primary {
-            let still_own = bits_of(&self.newest.read().own_slots);
-            for ((open, own), still) in open
-                .iter_mut()
-                .zip(bits_of(&table.own_slots.difference(&table.frozen)))
-                .zip(still_own)
-            {
-                *open = own & still;
-            }
-            for slot in table.migrating.keys().chain(table.importing.keys()) {
-                if let Some(open) = open.get_mut(usize::from(*slot) / 64) {
-                    *open &= !(1 << (slot % 64));
-                }
+            open = table
+                .own_slots
+                .difference(&table.frozen)
+                .intersection(&self.newest.read().own_slots);
+            let moving = table.migrating.keys().chain(table.importing.keys());
+            for slot in moving.copied().filter_map(Slot::new) {
+                open.remove(slot);
             }
         }
-        for (word, bits) in self.open.iter().zip(open) {
-            word.store(bits, Ordering::Relaxed);
-        }
+        self.open.store(&open);
         *self.table.write() = table;
     }
-}
-
-/// A set of slots in the layout of [`Cluster::open`].
-fn bits_of(slots: &SlotSet) -> [u64; Slot::COUNT / 64] {
-    let mut words = [0; Slot::COUNT / 64];
-    for (word, bytes) in words.iter_mut().zip(slots.to_bitmap().as_chunks::<8>().0) {
-        *word = u64::from_le_bytes(*bytes);
-    }
-    words
 }

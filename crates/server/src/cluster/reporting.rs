@@ -83,11 +83,7 @@ impl Cluster {
 /// What the core must know of the data.
 pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
     let cluster = server.cluster();
-    let mut bitmap = [0u8; SlotSet::BYTES];
-    let (chunks, _) = bitmap.as_chunks_mut::<8>();
-    for (bytes, word) in chunks.iter_mut().zip(server.keyspace.occupied_anywhere()) {
-        *bytes = word.to_le_bytes();
-    }
+    let slots_with_keys = server.keyspace.occupied_anywhere();
     let (source, synced, link_up, history, loaded) = {
         let state = server.replication().state();
         let source = state.primary.as_ref().map(|primary| (primary.host.clone(), primary.port));
@@ -100,12 +96,8 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
     let offset = match (is_replica, synced) {
         (true, false) => 0,
         // Other kinds of primaries send their first full sync at offset 0, which would mean that there is no data.
-        (true, true) => server.journal.end().0.max(bitmap.iter().any(|byte| *byte != 0).into()),
+        (true, true) => server.journal.end().0.max(u64::from(!slots_with_keys.is_empty())),
         (false, _) => server.journal.end().0,
-    };
-    // An empty set in its place would tell the cluster that this node has lost its data.
-    let Some(slots_with_keys) = SlotSet::from_bitmap(&bitmap) else {
-        unreachable!("the bitmap has the size of a slot set")
     };
     DataReport {
         slots_with_keys,

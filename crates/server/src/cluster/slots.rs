@@ -147,13 +147,8 @@ pub fn pause_clients(server: &dyn ClusterHost, job: &SlotJob, until: Millis) {
 
 /// Takes a new routing table over, and tells clients which it concerns. In the exclusive section.
 pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<RoutingTable>) {
-    let mut hidden = [0u64; Slot::COUNT / 64];
-    let arriving = table.imports.iter().flat_map(|import| import.slots.iter());
-    for slot in arriving.chain(table.departed.iter()) {
-        if let Some(word) = hidden.get_mut(slot.index() / 64) {
-            *word |= 1 << (slot.index() % 64);
-        }
-    }
+    let arriving = table.imports.iter().map(|import| &import.slots);
+    let hidden = arriving.fold(table.departed.clone(), |sum, slots| sum.union(slots));
     server.keyspace.hide(&hidden);
     if server.key_stats.slots.is_on() {
         let before = server.cluster().table();

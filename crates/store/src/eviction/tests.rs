@@ -279,8 +279,7 @@ fn no_policy_takes_keys_of_hidden_slots() {
             let mut cache = Cache::new(policy, volatile_only);
             (0..100).for_each(|number| cache.set(&format!("{{arriving}}{number}"), Some(1000)));
             cache.set("own", Some(9000));
-            let (mut hidden, slot) = ([0; Slot::COUNT / 64], Slot::of_key(b"arriving").index());
-            hidden[slot / 64] = 1 << (slot % 64);
+            let hidden = [Slot::of_key(b"arriving")].into_iter().collect();
             cache.keyspace.hide(&hidden);
             assert_eq!(cache.evict().as_deref(), Some("own"), "{policy:?}");
             assert_eq!(cache.evict(), None, "{policy:?}");

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use larder_base::slot::Slot;
+use larder_base::SlotSet;
 
 use super::{DbIndex, Interest, Keyspace};
 use crate::record::{Readable, RecordRef};
@@ -35,7 +35,7 @@ pub enum BulkChange<'a> {
     /// All databases were empty, and get the records that this function visits.
     Filled(&'a dyn Fn(&mut Visitor<'_>)),
     /// Exactly these slots, a bit each, are hidden from clients. Their keys stay, and their changes are reported.
-    Hidden(&'a [u64; Slot::COUNT / 64]),
+    Hidden(&'a SlotSet),
 }
 
 /// A reader of the stream of changes. The stream includes [`DbIndex::SHADOW`].

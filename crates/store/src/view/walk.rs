@@ -179,9 +179,8 @@ mod tests {
         for key in &keys {
             assert!(view.put_new(key, Value::Text(Arc::new(b"x".to_vec())), None));
         }
-        let mut hidden = [0u64; Slot::COUNT / 64];
         let is_even = |key: &[u8]| Slot::of_key(key).get().is_multiple_of(2);
-        hidden.fill(0x5555_5555_5555_5555);
+        let hidden = (0..).step_by(2).map_while(Slot::new).collect();
         keyspace.hide(&hidden);
         let odd = keys.iter().filter(|key| !is_even(key)).count();
         drop(view);
@@ -198,7 +197,7 @@ mod tests {
         assert_eq!((seen, listed), (odd, odd));
         let mut rng = Rng::new(1);
         assert!((0..500).all(|_| view.random_key(&mut rng).is_some_and(|key| !is_even(&key))));
-        keyspace.hide(&[u64::MAX; Slot::COUNT / 64]);
+        keyspace.hide(&larder_base::SlotSet::all());
         assert_eq!(view.random_key(&mut rng), None);
         assert_eq!(view.scan(0, 10, |_| true, |_| unreachable!("all are hidden")), 0);
     }
