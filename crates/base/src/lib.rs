@@ -5,6 +5,7 @@
 //! a file, a keyspace or the wire format.
 
 pub mod address;
+pub mod bytes;
 pub mod glob;
 pub mod hash;
 pub mod limits;

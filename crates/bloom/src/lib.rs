@@ -12,6 +12,8 @@ pub mod redis;
 mod tests;
 pub mod valkey;
 
+use larder_base::bytes::{Malformed, Reader};
+
 pub use bitmap::Bitmap;
 pub use family::{Family, Seed, Shape};
 pub use filter::{Filter, Layer, Refusal};
@@ -25,36 +27,12 @@ pub fn is_rate(number: f64) -> bool {
     number > 0.0 && number < 1.0
 }
 
-/// Reads little-endian fields from the front of a slice.
-struct Cursor<'a>(&'a [u8]);
-
-impl<'a> Cursor<'a> {
-    const SHORT: Damaged = Damaged("a Bloom filter that ends too early");
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Damaged> {
-        let (head, rest) = self.0.split_first_chunk().ok_or(Cursor::SHORT)?;
-        self.0 = rest;
-        Ok(*head)
+impl From<Malformed> for Damaged {
+    fn from(_: Malformed) -> Damaged {
+        Damaged("a Bloom filter that ends too early")
     }
+}
 
-    fn bytes(&mut self, len: u64) -> Result<&'a [u8], Damaged> {
-        let len = usize::try_from(len).map_err(|_| Cursor::SHORT)?;
-        self.0.split_off(..len).ok_or(Cursor::SHORT)
-    }
-
-    fn u32(&mut self) -> Result<u32, Damaged> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Result<u64, Damaged> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn f64(&mut self) -> Result<f64, Damaged> {
-        self.array().map(f64::from_le_bytes)
-    }
-
-    fn end(self) -> Result<(), Damaged> {
-        if self.0.is_empty() { Ok(()) } else { Err(Damaged("bytes behind a Bloom filter")) }
-    }
+fn expect_end(input: Reader<'_>) -> Result<(), Damaged> {
+    input.finish(()).map_err(|_| Damaged("bytes behind a Bloom filter"))
 }

@@ -1,8 +1,10 @@
 //! The form in which BF.SCANDUMP and BF.LOADCHUNK copy a filter of Redis's family: a header, and then the bytes of all bitmaps in
 //! chunks. The header holds the same numbers as an RDB file, in little-endian fields.
 
+use larder_base::bytes::Reader;
+
 use crate::filter::check_layer;
-use crate::{Bitmap, Cursor, Damaged, Family, Filter, Layer, Shape};
+use crate::{Bitmap, Damaged, Family, Filter, Layer, Shape, expect_end};
 
 /// The options of a filter that scales: its size is not rounded to a power of two, and its hashes have 64 bits.
 const SCALING: u32 = 5;
@@ -61,14 +63,14 @@ impl Header {
     /// # Errors
     /// It is cut short, or contradicts itself.
     pub fn decode(bytes: &[u8]) -> Result<Header, Damaged> {
-        let mut input = Cursor(bytes);
-        let (total, count) = (input.u64()?, input.u32()?);
-        let (scales, expansion) = (scales(input.u32()?.into())?, input.u32()?);
+        let mut input = Reader(bytes);
+        let (total, count) = (input.u64_le()?, input.u32_le()?);
+        let (scales, expansion) = (scales(input.u32_le()?.into())?, input.u32_le()?);
         let mut layers = Vec::new();
         for _ in 0..count {
-            let (bytes, bits, items) = (input.u64()?, input.u64()?, input.u64()?);
-            let (error, bits_per_item) = (input.f64()?, input.f64()?);
-            let (hashes, capacity) = (input.u32()?, input.u64()?);
+            let (bytes, bits, items) = (input.u64_le()?, input.u64_le()?, input.u64_le()?);
+            let (error, bits_per_item) = (input.f64_le()?, input.f64_le()?);
+            let (hashes, capacity) = (input.u32_le()?, input.u64_le()?);
             if input.array()? != [0] {
                 return Err(OBSOLETE);
             }
@@ -76,7 +78,7 @@ impl Header {
             check_layer(&shape, items, bytes)?;
             layers.push((shape, items));
         }
-        input.end()?;
+        expect_end(input)?;
         if layers.iter().map(|(_, items)| *items).fold(0, u64::saturating_add) != total {
             return Err(MISCOUNTED);
         }

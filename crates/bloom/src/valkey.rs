@@ -1,6 +1,8 @@
 //! The forms of Valkey's family: a bitmap with its header, as files hold it, and the argument of BF.LOAD.
 
-use crate::{Bitmap, Cursor, Damaged, Family, Filter, Layer, Seed, Shape};
+use larder_base::bytes::Reader;
+
+use crate::{Bitmap, Damaged, Family, Filter, Layer, Seed, Shape, expect_end};
 
 /// The version of both forms.
 const VERSION: u8 = 1;
@@ -33,13 +35,13 @@ impl Builder {
     /// # Errors
     /// The header does not fit the bitmap or the other layers.
     pub fn push(&mut self, stored: &[u8], capacity: u64, items: u64) -> Result<(), Damaged> {
-        let mut input = Cursor(stored);
+        let mut input = Reader(stored);
         if input.array()? != [VERSION] {
             return Err(OTHER_VERSION);
         }
-        let (len, hashes, seed) = (input.u64()?, input.u32()?, input.array()?);
-        let bytes = input.bytes(len)?;
-        input.end()?;
+        let (len, hashes, seed) = (input.u64_le()?, input.u32_le()?, input.array()?);
+        let bytes = input.take(len)?;
+        expect_end(input)?;
         if *self.seed.get_or_insert(seed) != seed {
             return Err(Damaged("a Bloom filter whose layers have different seeds"));
         }
@@ -70,16 +72,17 @@ impl Builder {
 /// # Errors
 /// It is cut short, or contradicts itself.
 pub fn decode(bytes: &[u8]) -> Result<Filter, Damaged> {
-    let mut input = Cursor(bytes);
+    let mut input = Reader(bytes);
     if input.array()? != [VERSION] {
         return Err(OTHER_VERSION);
     }
-    let mut builder = Builder::new(input.u32()?, input.f64()?, input.f64()?, input.array()? != [0]);
-    for _ in 0..input.u64()? {
-        let len = input.u64()?;
-        let (stored, items, capacity) = (input.bytes(len)?, input.u64()?, input.u64()?);
+    let mut builder =
+        Builder::new(input.u32_le()?, input.f64_le()?, input.f64_le()?, input.array()? != [0]);
+    for _ in 0..input.u64_le()? {
+        let len = input.u64_le()?;
+        let (stored, items, capacity) = (input.take(len)?, input.u64_le()?, input.u64_le()?);
         builder.push(stored, capacity, items)?;
     }
-    input.end()?;
+    expect_end(input)?;
     builder.finish()
 }

@@ -205,6 +205,6 @@ fn invalidate(
     Ok(())
 }
 
-fn damaged(error: Malformed) -> CommandError {
-    CommandError::new(format!("ERR {error} for this key"))
+fn damaged(_: Malformed) -> CommandError {
+    CommandError::text("ERR malformed region data for this key")
 }

@@ -4,7 +4,7 @@
 //! `have` says up to which stamp a slot holds every region's writes, and `settled` up to which stamp every region does. Both
 //! are reset before data is dropped, because they would make other regions drop it too.
 
-use crate::bytes::{Input, Malformed, put_word, require};
+use crate::bytes::{Malformed, Reader, put_word, require};
 use crate::slot_map::{SlotMap, Slots};
 use crate::stamp::Stamp;
 
@@ -64,11 +64,11 @@ impl MarksUpdate {
 
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<MarksUpdate, Malformed> {
-        let mut input = Input(bytes);
+        let mut input = Reader(bytes);
         require(input.byte()? == VERSION)?;
-        let (identity, slots) = (input.word()?, Slots::read(&mut input)?);
+        let (identity, slots) = (input.u64_le()?, Slots::read(&mut input)?);
         let marks = Marks::decode(&mut input, |input| {
-            let mark = Mark { have: Stamp(input.word()?), settled: Stamp(input.word()?) };
+            let mark = Mark { have: Stamp(input.u64_le()?), settled: Stamp(input.u64_le()?) };
             require(mark.settled <= mark.have).map(|()| mark)
         })?;
         input.finish(MarksUpdate { identity, slots, marks })

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::bytes::{Input, Malformed, put_list, put_number, require};
+use crate::bytes::{Malformed, Reader, put_list, put_varint, read_slot, require};
 
 const LAST: u16 = 16_383;
 
@@ -82,16 +82,16 @@ impl<T: Copy + PartialEq + Default> SlotMap<T> {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>, put: impl Fn(&mut Vec<u8>, T)) {
         put_list(out, &self.runs, |out, (last, value)| {
-            put_number(out, u64::from(*last));
+            put_varint(out, u64::from(*last));
             put(out, *value);
         });
     }
 
     pub(crate) fn decode<'a>(
-        input: &mut Input<'a>,
-        value: impl Fn(&mut Input<'a>) -> Result<T, Malformed>,
+        input: &mut Reader<'a>,
+        value: impl Fn(&mut Reader<'a>) -> Result<T, Malformed>,
     ) -> Result<Self, Malformed> {
-        let runs = input.list(|input| Ok((input.slot()?, value(input)?)))?;
+        let runs = input.list(|input| Ok((read_slot(input)?, value(input)?)))?;
         require(runs.is_sorted_by(|a, b| a.0 < b.0 && a.1 != b.1))?;
         require(runs.last().is_some_and(|run| run.0 == LAST))?;
         Ok(SlotMap { runs })
@@ -152,7 +152,7 @@ impl Slots {
         self.encode(out, |out, chosen| out.push(u8::from(chosen)));
     }
 
-    pub(crate) fn read(input: &mut Input<'_>) -> Result<Slots, Malformed> {
+    pub(crate) fn read(input: &mut Reader<'_>) -> Result<Slots, Malformed> {
         SlotMap::decode(input, |input| Ok(input.byte()? != 0))
     }
 }

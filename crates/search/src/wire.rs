@@ -1,5 +1,7 @@
 //! The encoding of definitions, partial results and summaries: a version byte, then varints and strings with a length.
 
+use larder_base::bytes::{self, put_bytes, put_varint};
+
 use crate::error::Error;
 
 const VERSION: u8 = 1;
@@ -11,15 +13,8 @@ impl Writer {
         Writer(vec![VERSION])
     }
 
-    pub fn number(&mut self, mut number: u64) {
-        loop {
-            let [low, ..] = number.to_le_bytes();
-            number >>= 7;
-            if number == 0 {
-                return self.0.push(low);
-            }
-            self.0.push(low | 0x80);
-        }
+    pub fn number(&mut self, number: u64) {
+        put_varint(&mut self.0, number);
     }
 
     pub fn float(&mut self, number: f64) {
@@ -27,8 +22,7 @@ impl Writer {
     }
 
     pub fn bytes(&mut self, bytes: &[u8]) {
-        self.number(bytes.len() as u64);
-        self.0.extend_from_slice(bytes);
+        put_bytes(&mut self.0, bytes);
     }
 
     pub fn list<T>(
@@ -42,7 +36,7 @@ impl Writer {
     }
 }
 
-pub(crate) struct Reader<'a>(&'a [u8]);
+pub(crate) struct Reader<'a>(bytes::Reader<'a>);
 
 impl<'a> Reader<'a> {
     /// Decodes all of `bytes` with `read`. `what` names them in the error.
@@ -52,31 +46,22 @@ impl<'a> Reader<'a> {
         read: impl FnOnce(&mut Reader<'a>) -> Option<T>,
     ) -> Result<T, Error> {
         let decoded = bytes.strip_prefix(&[VERSION]).and_then(|rest| {
-            let mut reader = Reader(rest);
-            read(&mut reader).filter(|_| reader.0.is_empty())
+            let mut reader = Reader(bytes::Reader(rest));
+            read(&mut reader).and_then(|value| reader.0.finish(value).ok())
         });
         decoded.ok_or_else(|| Error::new(format!("ERR {what} is damaged, or of a later release")))
     }
 
     pub fn number(&mut self) -> Option<u64> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.0.split_off_first()?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte & 0x80 == 0 {
-                return Some(number);
-            }
-        }
-        None
+        self.0.varint().ok()
     }
 
     pub fn float(&mut self) -> Option<f64> {
-        Some(f64::from_le_bytes(self.0.split_off(..8)?.try_into().ok()?))
+        self.0.f64_le().ok()
     }
 
     pub fn bytes(&mut self) -> Option<Vec<u8>> {
-        let len = usize::try_from(self.number()?).ok()?;
-        self.0.split_off(..len).map(<[u8]>::to_vec)
+        self.0.bytes().ok().map(<[u8]>::to_vec)
     }
 
     /// Every item takes at least one byte, so a false count ends with the input.

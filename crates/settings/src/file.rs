@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::bytes::{Reader, put_string};
+use crate::bytes::{Reader, put_string, read_string};
 use crate::exchange::Secret;
 use crate::map::Map;
 
@@ -57,7 +57,10 @@ impl Stored {
         }
         let read = || {
             let mut reader = Reader(content.strip_prefix(SIGNATURE)?.strip_prefix(VERSION)?);
-            Some(Stored { secret: Secret::new(reader.string()?), map: Map::decode(reader.0)? })
+            Some(Stored {
+                secret: Secret::new(read_string(&mut reader)?),
+                map: Map::decode(reader.0)?,
+            })
         };
         read().ok_or(FileError::Format)
     }

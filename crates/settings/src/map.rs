@@ -8,7 +8,7 @@ use std::num::NonZeroU32;
 use larder_base::limits::MIB;
 use sha2::{Digest as _, Sha256};
 
-use crate::bytes::{Reader, put_string};
+use crate::bytes::{Reader, put_string, read_string};
 
 /// The largest encoded map that a change may produce. A frame of the bus holds the merge of several such maps.
 pub const MAP_BYTES_MAX: usize = 2 * MIB;
@@ -240,19 +240,23 @@ impl Map {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Map> {
         let mut reader = Reader(bytes);
-        let id = ClusterId::new(u32::from_be_bytes(reader.array()?));
+        let id = ClusterId::new(reader.u32_be().ok()?);
         let mut entries = BTreeMap::new();
         while !reader.0.is_empty() {
-            let kind = Kind(str::from_utf8(reader.string()?).ok()?.to_owned().into());
-            let key = kind.key(reader.string()?);
+            let kind = Kind(str::from_utf8(read_string(&mut reader)?).ok()?.to_owned().into());
+            let key = kind.key(read_string(&mut reader)?);
             if entries.last_key_value().is_some_and(|(last, _)| *last >= key) {
                 return None;
             }
             let entry = Entry {
-                counter: u64::from_be_bytes(reader.array()?),
-                written_ms: i64::from_be_bytes(reader.array()?),
-                writer: reader.array()?,
-                value: if reader.flag()? { Some(reader.string()?.to_vec()) } else { None },
+                counter: reader.u64_be().ok()?,
+                written_ms: i64::from_be_bytes(reader.array().ok()?),
+                writer: reader.array().ok()?,
+                value: if reader.flag().ok()? {
+                    Some(read_string(&mut reader)?.to_vec())
+                } else {
+                    None
+                },
             };
             entries.insert(key, entry);
         }

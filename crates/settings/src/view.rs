@@ -48,13 +48,13 @@ impl Summary {
     #[must_use]
     pub fn decode(bytes: &[u8; Summary::BYTES]) -> Option<Summary> {
         let mut reader = Reader(bytes);
-        let word = u16::from_be_bytes(reader.array()?);
+        let word = reader.u16_be().ok()?;
         Some(Summary {
             voters: (word & !(BEHIND | PUBLIC)).checked_sub(1)?,
             is_behind: word & BEHIND != 0,
             is_public: word & PUBLIC != 0,
-            id: ClusterId::new(u32::from_be_bytes(reader.array()?)),
-            digest: reader.array()?,
+            id: ClusterId::new(reader.u32_be().ok()?),
+            digest: reader.array().ok()?,
         })
     }
 }

@@ -2,6 +2,8 @@
 
 use thiserror::Error;
 
+use larder_base::bytes::Reader;
+
 use super::extensions::Extensions;
 use super::introduction::{INTRODUCTION_VERSION, Introduction};
 use super::{
@@ -23,22 +25,22 @@ pub fn decode(frame: &[u8]) -> Result<Decoded, Malformed> {
 }
 
 fn read(frame: &[u8]) -> Option<Decoded> {
-    let mut bytes = Bytes(frame);
-    let signature = bytes.take(4)?;
-    let len = usize::try_from(bytes.u32()?).ok()?;
+    let mut bytes = Reader(frame);
+    let signature = bytes.take(4).ok()?;
+    let len = usize::try_from(bytes.u32_be().ok()?).ok()?;
     if signature != SIGNATURE || len != frame.len() {
         return None;
     }
-    match bytes.u16()? {
+    match bytes.u16_be().ok()? {
         VERSION => {}
         INTRODUCTION_VERSION => return Introduction::decode(frame).map(Decoded::Introduction),
         _ => return Some(Decoded::OtherVersion),
     }
-    let port = bytes.u16()?;
-    let kind = bytes.u16()?;
-    let count = bytes.u16()?;
+    let port = bytes.u16_be().ok()?;
+    let kind = bytes.u16_be().ok()?;
+    let count = bytes.u16_be().ok()?;
     if kind & LIGHT != 0 {
-        let body = Bytes(frame.get(LIGHT_HEADER_BYTES..)?);
+        let body = Reader(frame.get(LIGHT_HEADER_BYTES..)?);
         return Some(Decoded::Light(read_light_body(kind & !LIGHT, body)?));
     }
     let (header, extensions) = read_header(port, &mut bytes)?;
@@ -47,25 +49,28 @@ fn read(frame: &[u8]) -> Option<Decoded> {
 }
 
 /// Reads the header from the epochs on. Also returns the number of extensions.
-fn read_header(port: u16, bytes: &mut Bytes<'_>) -> Option<(Header, u16)> {
-    let current_epoch = bytes.u64()?;
-    let config_epoch = bytes.u64()?;
-    let offset = bytes.u64()?;
-    let sender = bytes.id()?;
-    let slots = SlotSet::from_bitmap(bytes.take(SlotSet::BYTES)?)?;
-    let replica_of = match bytes.take(NodeId::LEN)? {
+fn read_header(port: u16, bytes: &mut Reader<'_>) -> Option<(Header, u16)> {
+    let current_epoch = bytes.u64_be().ok()?;
+    let config_epoch = bytes.u64_be().ok()?;
+    let offset = bytes.u64_be().ok()?;
+    let sender = read_id(bytes)?;
+    let slots = SlotSet::from_bitmap(bytes.take(SlotSet::BYTES).ok()?)?;
+    let replica_of = match bytes.take(NodeId::LEN).ok()? {
         zeros if zeros.iter().all(|b| *b == 0) => None,
         id => Some(NodeId::parse(id)?),
     };
-    let ip = Address::from_field(bytes.array()?)?.as_str().to_owned();
-    let extensions = bytes.u16()?;
-    let roster =
-        Stamp { founding: bytes.u64()?, number: bytes.u64()?, is_active: bytes.array()? == [1] };
-    let settings = bytes.array()?;
-    let other_port = bytes.u16()?;
-    let bus_port = bytes.u16()?;
-    let flags = bytes.u16()?;
-    let &[state, marks, _, status] = bytes.take(4)? else { return None };
+    let ip = Address::from_field(bytes.array().ok()?)?.as_str().to_owned();
+    let extensions = bytes.u16_be().ok()?;
+    let roster = Stamp {
+        founding: bytes.u64_be().ok()?,
+        number: bytes.u64_be().ok()?,
+        is_active: bytes.array().ok()? == [1],
+    };
+    let settings = bytes.array().ok()?;
+    let other_port = bytes.u16_be().ok()?;
+    let bus_port = bytes.u16_be().ok()?;
+    let flags = bytes.u16_be().ok()?;
+    let &[state, marks, _, status] = bytes.take(4).ok()? else { return None };
     let header = Header {
         current_epoch,
         config_epoch,
@@ -91,7 +96,7 @@ fn read_header(port: u16, bytes: &mut Bytes<'_>) -> Option<(Header, u16)> {
     Some((header, extensions))
 }
 
-fn read_body(kind: u16, count: u16, extensions: u16, mut bytes: Bytes<'_>) -> Option<Body> {
+fn read_body(kind: u16, count: u16, extensions: u16, mut bytes: Reader<'_>) -> Option<Body> {
     if kind == ROSTER {
         return Some(Body::Roster(bytes.0.to_vec()));
     }
@@ -101,7 +106,7 @@ fn read_body(kind: u16, count: u16, extensions: u16, mut bytes: Bytes<'_>) -> Op
     let Some(known) = Kind::from_number(kind) else { return Some(Body::Other(kind)) };
     let body = match known {
         Kind::Ping | Kind::Pong | Kind::Meet => {
-            let mut entries = Bytes(bytes.take(usize::from(count) * GOSSIP_BYTES)?);
+            let mut entries = Reader(bytes.take(usize::from(count) * GOSSIP_BYTES).ok()?);
             let mut gossip = Vec::with_capacity(count.into());
             for _ in 0..count {
                 gossip.push(read_gossip(&mut entries)?);
@@ -112,21 +117,21 @@ fn read_body(kind: u16, count: u16, extensions: u16, mut bytes: Bytes<'_>) -> Op
         Kind::Publish => return read_publish(false, bytes),
         Kind::PublishShard => return read_publish(true, bytes),
         Kind::Module | Kind::VoteRefused => return Some(Body::Other(kind)),
-        Kind::Fail => Body::Fail(bytes.id()?),
+        Kind::Fail => Body::Fail(read_id(&mut bytes)?),
         Kind::VoteRequest => Body::VoteRequest,
         Kind::Vote => Body::Vote,
         Kind::ManualFailover => Body::ManualFailover,
         Kind::Update => {
-            let config_epoch = bytes.u64()?;
-            let owner = bytes.id()?;
-            let slots = SlotSet::from_bitmap(bytes.take(SlotSet::BYTES)?)?;
+            let config_epoch = bytes.u64_be().ok()?;
+            let owner = read_id(&mut bytes)?;
+            let slots = SlotSet::from_bitmap(bytes.take(SlotSet::BYTES).ok()?)?;
             Body::Update { owner, config_epoch, slots }
         }
     };
     bytes.0.is_empty().then_some(body)
 }
 
-fn read_light_body(kind: u16, bytes: Bytes<'_>) -> Option<Body> {
+fn read_light_body(kind: u16, bytes: Reader<'_>) -> Option<Body> {
     match Kind::from_number(kind)? {
         Kind::Publish => read_publish(false, bytes),
         Kind::PublishShard => read_publish(true, bytes),
@@ -143,58 +148,29 @@ fn read_light_body(kind: u16, bytes: Bytes<'_>) -> Option<Body> {
     }
 }
 
-fn read_publish(sharded: bool, mut bytes: Bytes<'_>) -> Option<Body> {
-    let channel_len = usize::try_from(bytes.u32()?).ok()?;
-    let message_len = usize::try_from(bytes.u32()?).ok()?;
-    let channel = bytes.take(channel_len)?.to_vec();
-    let message = bytes.take(message_len)?.to_vec();
+fn read_publish(sharded: bool, mut bytes: Reader<'_>) -> Option<Body> {
+    let channel_len = bytes.u32_be().ok()?;
+    let message_len = bytes.u32_be().ok()?;
+    let channel = bytes.take(channel_len).ok()?.to_vec();
+    let message = bytes.take(message_len).ok()?.to_vec();
     bytes.0.is_empty().then_some(Body::Publish { channel, message, sharded })
 }
 
-fn read_gossip(bytes: &mut Bytes<'_>) -> Option<Gossip> {
+fn read_gossip(bytes: &mut Reader<'_>) -> Option<Gossip> {
     let entry = Gossip {
-        id: bytes.id()?,
-        ping_sent_secs: bytes.u32()?,
-        pong_received_secs: bytes.u32()?,
-        ip: Address::from_field(bytes.array()?)?,
-        port: bytes.u16()?,
-        bus_port: bytes.u16()?,
-        flags: bytes.u16()?,
-        other_port: bytes.u16()?,
+        id: read_id(bytes)?,
+        ping_sent_secs: bytes.u32_be().ok()?,
+        pong_received_secs: bytes.u32_be().ok()?,
+        ip: Address::from_field(bytes.array().ok()?)?,
+        port: bytes.u16_be().ok()?,
+        bus_port: bytes.u16_be().ok()?,
+        flags: bytes.u16_be().ok()?,
+        other_port: bytes.u16_be().ok()?,
     };
-    bytes.take(2)?;
+    bytes.take(2).ok()?;
     Some(entry)
 }
 
-/// What is left to read.
-struct Bytes<'a>(&'a [u8]);
-
-impl<'a> Bytes<'a> {
-    fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(len)?;
-        self.0 = rest;
-        Some(taken)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (taken, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(*taken)
-    }
-
-    fn u16(&mut self) -> Option<u16> {
-        self.array().map(u16::from_be_bytes)
-    }
-
-    fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_be_bytes)
-    }
-
-    fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_be_bytes)
-    }
-
-    fn id(&mut self) -> Option<NodeId> {
-        NodeId::parse(self.take(NodeId::LEN)?)
-    }
+fn read_id(bytes: &mut Reader<'_>) -> Option<NodeId> {
+    NodeId::parse(bytes.take(NodeId::LEN).ok()?)
 }

@@ -65,7 +65,7 @@ impl Effect<'_> {
 }
 
 fn replay(context: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
-    let malformed = |error: Malformed| CommandError::new(format!("ERR {error}"));
+    let malformed = |_: Malformed| CommandError::text("ERR malformed region data");
     if !context.keys.keyspace().has_shadow() {
         return Err(CommandError::text("ERR regions need 'databases' below 256"));
     }

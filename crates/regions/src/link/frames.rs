@@ -1,6 +1,6 @@
 //! The framing of a link. A frame is its length, one byte that says whether it is compressed, and whole messages.
 
-use crate::bytes::{Input, Malformed, put_number, put_word, require};
+use crate::bytes::{Malformed, Reader, put_varint, put_word, require};
 
 const PLAIN: u8 = 0;
 const LZ4: u8 = 1;
@@ -17,7 +17,7 @@ const KEPT_BYTES: usize = 1 << 20;
 pub fn put_frame(out: &mut Vec<u8>, messages: &[u8]) {
     if messages.len() >= COMPRESSED_BYTES_MIN {
         let (mut head, packed) = (vec![LZ4], lz4_flex::block::compress(messages));
-        put_number(&mut head, messages.len() as u64);
+        put_varint(&mut head, messages.len() as u64);
         if head.len() + packed.len() < messages.len() {
             put_word(out, (head.len() + packed.len()) as u64);
             out.extend_from_slice(&head);
@@ -49,16 +49,16 @@ impl Frames {
 
     /// The encoded messages of the next frame, if all of it has arrived.
     pub fn take(&mut self) -> Result<Option<Vec<u8>>, Malformed> {
-        let mut input = Input(self.input.get(self.used..).unwrap_or_default());
-        let Ok(len) = input.word() else { return Ok(None) };
+        let mut input = Reader(self.input.get(self.used..).unwrap_or_default());
+        let Ok(len) = input.u64_le() else { return Ok(None) };
         let len = usize::try_from(len).map_err(|_| Malformed)?;
         require(len <= FRAME_BYTES_MAX)?;
-        let Some(mut frame) = input.0.get(..len).map(Input) else { return Ok(None) };
+        let Some(mut frame) = input.0.get(..len).map(Reader) else { return Ok(None) };
         self.used += size_of::<u64>() + len;
         match frame.byte()? {
             PLAIN => Ok(Some(frame.0.to_vec())),
             LZ4 => {
-                let unpacked = usize::try_from(frame.number()?).map_err(|_| Malformed)?;
+                let unpacked = usize::try_from(frame.varint()?).map_err(|_| Malformed)?;
                 require(unpacked <= FRAME_BYTES_MAX.min(len.saturating_mul(EXPANSION_MAX)))?;
                 lz4_flex::block::decompress(frame.0, unpacked).map(Some).map_err(|_| Malformed)
             }

@@ -3,7 +3,7 @@
 use larder_base::time::Millis;
 
 use super::{CLOCK_OFFSET_MS_MAX, LinkError};
-use crate::bytes::{Input, Malformed, put_bytes, put_list, put_word, require};
+use crate::bytes::{Malformed, Reader, put_bytes, put_list, put_word, require};
 use crate::rules::Rules;
 use crate::settings::{Member, Settings, is_address};
 use crate::slot_map::Slots;
@@ -108,12 +108,12 @@ impl Hello {
         put_word(out, self.incarnation);
     }
 
-    pub(super) fn read(input: &mut Input<'_>) -> Result<Hello, Malformed> {
+    pub(super) fn read(input: &mut Reader<'_>) -> Result<Hello, Malformed> {
         Ok(Hello {
             settings: input.text()?.parse().map_err(|_| Malformed)?,
             to: input.text()?.to_owned(),
-            time: Millis(input.word()?.cast_signed()),
-            incarnation: input.word()?,
+            time: Millis(input.u64_le()?.cast_signed()),
+            incarnation: input.u64_le()?,
         })
     }
 }
@@ -131,10 +131,10 @@ impl Welcome {
         });
     }
 
-    pub(super) fn read(input: &mut Input<'_>) -> Result<Welcome, Malformed> {
+    pub(super) fn read(input: &mut Reader<'_>) -> Result<Welcome, Malformed> {
         Ok(Welcome {
-            time: Millis(input.word()?.cast_signed()),
-            incarnation: input.word()?,
+            time: Millis(input.u64_le()?.cast_signed()),
+            incarnation: input.u64_le()?,
             owned: Slots::read(input)?,
             known: Slots::read(input)?,
             nodes: input.list(|input| {

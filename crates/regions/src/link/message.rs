@@ -1,7 +1,9 @@
 //! The messages of a link and their binary form. The sender speaks first, and the receiver only answers.
 
 use super::handshake::{Hello, Welcome};
-use crate::bytes::{Input, Malformed, put_bytes, put_list, put_number, put_word, require};
+use crate::bytes::{
+    Malformed, Reader, put_bytes, put_list, put_varint, put_word, read_slot, require,
+};
 use crate::slot_map::{SlotMap, Slots};
 use crate::stamp::Stamp;
 
@@ -79,14 +81,14 @@ impl<'a> Message<'a> {
                 slots.put(out);
                 settled.encode(out, put_stamp);
                 put_list(out, digests, |out, (slot, digest)| {
-                    put_number(out, u64::from(*slot));
+                    put_varint(out, u64::from(*slot));
                     put_word(out, *digest);
                 });
             }
             Message::Lists { slots, lists } => {
                 slots.put(out);
                 put_list(out, lists, |out, (slot, list)| {
-                    put_number(out, u64::from(*slot));
+                    put_varint(out, u64::from(*slot));
                     put_list(out, list, |out, (fingerprint, digest)| {
                         put_word(out, *fingerprint);
                         put_word(out, *digest);
@@ -94,14 +96,14 @@ impl<'a> Message<'a> {
                 });
             }
             Message::Prune(slot, keys) => {
-                put_number(out, u64::from(*slot));
+                put_varint(out, u64::from(*slot));
                 put_list(out, keys, |out, (fingerprint, parts)| {
                     put_word(out, *fingerprint);
                     put_list(out, parts, |out, part| put_word(out, *part));
                 });
             }
             Message::Done | Message::Finished => {}
-            Message::Ping(offset) | Message::Ack(offset) => put_number(out, *offset),
+            Message::Ping(offset) | Message::Ack(offset) => put_varint(out, *offset),
             Message::Mark(clock, have) => {
                 put_word(out, clock.0);
                 have.encode(out, put_stamp);
@@ -111,8 +113,8 @@ impl<'a> Message<'a> {
 
     /// Reads the first message of these bytes, and leaves the rest in them.
     pub fn decode(bytes: &mut &'a [u8]) -> Result<Message<'a>, Malformed> {
-        let input = &mut Input(bytes);
-        let stamp = |input: &mut Input<'a>| input.word().map(Stamp);
+        let input = &mut Reader(bytes);
+        let stamp = |input: &mut Reader<'a>| input.u64_le().map(Stamp);
         let message = match input.byte()? {
             1 => Message::Hello(Box::new(Hello::read(input)?)),
             2 => Message::Welcome(Box::new(Welcome::read(input)?)),
@@ -122,26 +124,29 @@ impl<'a> Message<'a> {
             6 => Message::Compare {
                 slots: Slots::read(input)?,
                 settled: SlotMap::decode(input, stamp)?,
-                digests: input.list(|input| Ok((input.slot()?, input.word()?)))?,
+                digests: input.list(|input| Ok((read_slot(input)?, input.u64_le()?)))?,
             },
             7 => Message::Lists {
                 slots: Slots::read(input)?,
                 lists: input.list(|input| {
-                    Ok((input.slot()?, input.list(|input| Ok((input.word()?, input.word()?)))?))
+                    Ok((
+                        read_slot(input)?,
+                        input.list(|input| Ok((input.u64_le()?, input.u64_le()?)))?,
+                    ))
                 })?,
             },
             8 => Message::Repair(input.bytes()?, input.bytes()?),
             9 => Message::Prune(
-                input.slot()?,
+                read_slot(input)?,
                 input.list(|input| {
-                    let (fingerprint, parts) = (input.word()?, input.list(Input::word)?);
+                    let (fingerprint, parts) = (input.u64_le()?, input.list(Reader::u64_le)?);
                     require(parts.is_sorted()).map(|()| (fingerprint, parts))
                 })?,
             ),
             10 => Message::Done,
             11 => Message::Finished,
-            12 => Message::Ping(input.number()?),
-            13 => Message::Ack(input.number()?),
+            12 => Message::Ping(input.varint()?),
+            13 => Message::Ack(input.varint()?),
             14 => Message::Mark(stamp(input)?, SlotMap::decode(input, stamp)?),
             _ => return Err(Malformed),
         };

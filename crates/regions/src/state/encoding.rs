@@ -3,7 +3,7 @@
 use larder_base::time::Millis;
 
 use super::{Cell, Cells, Head, Kind, Role, Share, State};
-use crate::bytes::{Input, Malformed, put_bytes, put_list, put_number, put_word, require};
+use crate::bytes::{Malformed, Reader, put_bytes, put_list, put_varint, put_word, require};
 use crate::stamp::Stamp;
 
 /// The upper four bits of a head's first byte.
@@ -81,7 +81,7 @@ impl State {
 
     /// Reads the binary form, and checks all that the merge relies on.
     pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
-        let mut input = Input(bytes);
+        let mut input = Reader(bytes);
         let (head, mut cells) = (Head::read(&mut input)?, Cells::new());
         while !input.0.is_empty() {
             let (name, cell) = (input.bytes()?, Cell::read(&mut input, head.top)?);
@@ -104,27 +104,27 @@ impl Head {
         for stamp in [self.floor, self.top, self.dated] {
             // Most stamps equal `made`, and the floor can exceed it by one.
             let distance = self.made.0.wrapping_add(2).wrapping_sub(stamp.0);
-            put_number(out, if stamp == Stamp::NONE { 0 } else { distance });
+            put_varint(out, if stamp == Stamp::NONE { 0 } else { distance });
         }
         if let Some(deadline) = self.deadline {
-            put_number(out, deadline.0.cast_unsigned());
+            put_varint(out, deadline.0.cast_unsigned());
         }
         if let Some((stamp, deadline)) = self.carried {
-            put_number(out, self.top.0.wrapping_sub(stamp.0));
-            put_number(out, deadline.0.cast_unsigned());
+            put_varint(out, self.top.0.wrapping_sub(stamp.0));
+            put_varint(out, deadline.0.cast_unsigned());
         }
     }
 
     /// Reads the head at the start of a state's binary form.
     pub fn decode(bytes: &[u8]) -> Result<Head, Malformed> {
-        Head::read(&mut Input(bytes))
+        Head::read(&mut Reader(bytes))
     }
 
-    fn read(input: &mut Input<'_>) -> Result<Head, Malformed> {
-        let (first, made) = (input.byte()?, Stamp(input.word()?));
+    fn read(input: &mut Reader<'_>) -> Result<Head, Malformed> {
+        let (first, made) = (input.byte()?, Stamp(input.u64_le()?));
         require(matches!(first & 0xf0, VERSION | VERSION_CARRYING))?;
         let kind = *KINDS.get(usize::from(first & 7)).ok_or(Malformed)?;
-        let mut stamp = || match input.number()? {
+        let mut stamp = || match input.varint()? {
             0 => Ok(Stamp::NONE),
             distance => {
                 let stamp = made.0.checked_add(2).and_then(|end| end.checked_sub(distance));
@@ -132,14 +132,14 @@ impl Head {
             }
         };
         let (floor, top, dated) = (stamp()?, stamp()?, stamp()?);
-        let deadline = (first & HAS_DEADLINE != 0).then(|| input.number()).transpose()?;
+        let deadline = (first & HAS_DEADLINE != 0).then(|| input.varint()).transpose()?;
         let deadline = deadline.map(|time| Millis(time.cast_signed()));
         require(top <= made && dated <= made && (kind == Kind::None) == (top == Stamp::NONE))?;
         require(deadline.is_none() || dated != Stamp::NONE)?;
         let mut carried = None;
         if first & 0xf0 == VERSION_CARRYING {
-            let stamp = Stamp(top.0.checked_sub(input.number()?).ok_or(Malformed)?);
-            carried = Some((stamp, Millis(input.number()?.cast_signed())));
+            let stamp = Stamp(top.0.checked_sub(input.varint()?).ok_or(Malformed)?);
+            carried = Some((stamp, Millis(input.varint()?.cast_signed())));
         }
         Ok(Head { floor, top, kind, dated, deadline, carried, made })
     }
@@ -187,10 +187,10 @@ impl Cell {
         if !self.shares.is_empty() {
             put_list(out, &self.shares, |out, share| {
                 put_word(out, share.first.0);
-                put_number(out, share.last.0.wrapping_sub(share.first.0));
+                put_varint(out, share.last.0.wrapping_sub(share.first.0));
                 put_bytes(out, &share.amount);
                 if has_roles {
-                    put_number(out, share.role.code());
+                    put_varint(out, share.role.code());
                 }
             });
         }
@@ -198,21 +198,21 @@ impl Cell {
 
     /// Reads what [`Cell::encode`] wrote with the same `usual` stamp.
     pub fn decode(bytes: &[u8], usual: Stamp) -> Result<Cell, Malformed> {
-        let mut input = Input(bytes);
+        let mut input = Reader(bytes);
         let cell = Cell::read(&mut input, usual)?;
         input.finish(cell)
     }
 
-    fn read(input: &mut Input<'_>, usual: Stamp) -> Result<Cell, Malformed> {
+    fn read(input: &mut Reader<'_>, usual: Stamp) -> Result<Cell, Malformed> {
         let flags = input.byte()?;
-        let stamp = if flags & HAS_USUAL_STAMP != 0 { usual } else { Stamp(input.word()?) };
+        let stamp = if flags & HAS_USUAL_STAMP != 0 { usual } else { Stamp(input.u64_le()?) };
         let value = (flags & HAS_VALUE != 0).then(|| input.bytes()).transpose()?;
-        let share = |input: &mut Input<'_>| {
-            let first = input.word()?;
-            let last = first.checked_add(input.number()?).ok_or(Malformed)?;
+        let share = |input: &mut Reader<'_>| {
+            let first = input.u64_le()?;
+            let last = first.checked_add(input.varint()?).ok_or(Malformed)?;
             let amount = input.bytes()?.to_vec();
             let role =
-                if flags & HAS_ROLES != 0 { Role::of_code(input.number()?)? } else { Role::Total };
+                if flags & HAS_ROLES != 0 { Role::of_code(input.varint()?)? } else { Role::Total };
             Ok(Share { first: Stamp(first), last: Stamp(last), amount, role })
         };
         let shares = if flags & HAS_SHARES != 0 { input.list(share)? } else { Vec::new() };
