@@ -8,53 +8,7 @@ use larder_store::{Kind, Text};
 use crate::args::Args;
 use crate::context::{Context, Outcome, Wait};
 use crate::error::CommandError;
-use crate::rules::Rules;
-use crate::table::{Command, Flags, Group, Handler, KeySpec};
-
-/// The rows of one family: what all of them share is said once.
-pub(crate) struct Family(pub Group);
-
-impl Family {
-    /// Begins the row of a command with these rules.
-    pub(crate) const fn with(self, rules: Rules) -> Member {
-        Member { group: self.0, rules }
-    }
-}
-
-/// A command of a family whose other columns are still to come.
-pub(crate) struct Member {
-    group: Group,
-    rules: Rules,
-}
-
-impl Member {
-    /// A row of the table; `words` are the arguments in the usual notation and what the command is for.
-    #[expect(clippy::too_many_arguments, reason = "the columns of a table")]
-    pub(crate) const fn row(
-        self,
-        name: &'static str,
-        arity: i32,
-        flags: Flags,
-        keys: &'static [KeySpec],
-        since: &'static str,
-        complexity: &'static str,
-        words: (&'static str, &'static str),
-        handler: Handler,
-    ) -> Command {
-        let (usage, summary) = words;
-        Command {
-            name,
-            arity,
-            flags,
-            keys,
-            since,
-            complexity,
-            usage,
-            summary,
-            ..Command::data(self.group, handler, self.rules)
-        }
-    }
-}
+use crate::table::KeySpec;
 
 /// A tip: the same data may be answered in another order.
 pub(crate) const UNORDERED: &[&str] = &["nondeterministic_output_order"];

@@ -493,11 +493,6 @@ impl Command {
         Command { run: Run::Data(handler), ..Command::control(group).with(rules) }
     }
 
-    /// The same with tips for proxies.
-    pub const fn with_tips(self, tips: &'static [&'static str]) -> Command {
-        Command { tips, ..self }
-    }
-
     /// The row of HELP, which every command with subcommands has.
     pub const fn help(group: Group, since: &'static str) -> Command {
         Command {

@@ -5,10 +5,9 @@ use super::reports::{card, debug, info};
 use super::{add, exists, insert, madd, mexists, reserve};
 use crate::rules::Rules;
 use crate::sharing::Shared;
-use crate::support::{Family, READ_ONE};
+use crate::support::READ_ONE;
 use crate::table::{Command, Flags, Group, KeySpec};
 
-const BLOOM: Family = Family(Group::Bloom);
 /// A filter that another region replaced would forget items.
 const CHANGE: Rules = Rules::write(Shared::Refused("Bloom filters"));
 const WRITE: Flags = Flags::WRITE.or(Flags::DENYOOM).or(Flags::MODULE);
@@ -19,33 +18,125 @@ const MANY: &str = "O(K*N) for N items, where K is the number of hash functions 
 const BYTES: &str = "O(N) where N is the number of bytes";
 
 /// The rows.
-#[rustfmt::skip]
 pub const COMMANDS: &[Command] = &[
-    BLOOM.with(CHANGE).row("bf.add", 3, WRITE, UPDATE, "1.0.0", ONE,
-        ("key item", "Adds an item to a Bloom filter, which is created if it is missing."), add),
-    BLOOM.with(Rules::READ).row("bf.card", 2, READ, READ_ONE, "2.4.4", "O(1)",
-        ("key", "The number of items that were added to a Bloom filter."), card),
-    BLOOM.with(Rules::READ).row("bf.debug", 2, READ, READ_ONE, "1.0.0", "O(N) where N is the number of layers",
-        ("key", "Describes each layer of a Bloom filter."), debug),
-    BLOOM.with(Rules::READ).row("bf.exists", 3, READ, READ_ONE, "1.0.0", ONE,
-        ("key item", "Whether an item was probably added to a Bloom filter."), exists),
-    BLOOM.with(Rules::READ).row("bf.info", -2, READ, READ_ONE, "1.0.0", "O(1)",
-        ("key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION | ERROR | TIGHTENING | MAXSCALEDCAPACITY]",
-         "The capacity, size and other figures of a Bloom filter."), info),
-    BLOOM.with(CHANGE).row("bf.insert", -4, WRITE, UPDATE, "1.0.0", MANY,
-        ("key [CAPACITY capacity] [ERROR error] [EXPANSION expansion] [NOCREATE] [NONSCALING] [SEED seed] [TIGHTENING ratio] \
+    Command {
+        name: "bf.add",
+        arity: 3,
+        flags: WRITE,
+        keys: UPDATE,
+        complexity: ONE,
+        summary: "Adds an item to a Bloom filter, which is created if it is missing.",
+        usage: "key item",
+        ..Command::data(Group::Bloom, add, CHANGE)
+    },
+    Command {
+        name: "bf.card",
+        arity: 2,
+        flags: READ,
+        keys: READ_ONE,
+        since: "2.4.4",
+        summary: "The number of items that were added to a Bloom filter.",
+        usage: "key",
+        ..Command::data(Group::Bloom, card, Rules::READ)
+    },
+    Command {
+        name: "bf.debug",
+        arity: 2,
+        flags: READ,
+        keys: READ_ONE,
+        complexity: "O(N) where N is the number of layers",
+        summary: "Describes each layer of a Bloom filter.",
+        usage: "key",
+        ..Command::data(Group::Bloom, debug, Rules::READ)
+    },
+    Command {
+        name: "bf.exists",
+        arity: 3,
+        flags: READ,
+        keys: READ_ONE,
+        complexity: ONE,
+        summary: "Whether an item was probably added to a Bloom filter.",
+        usage: "key item",
+        ..Command::data(Group::Bloom, exists, Rules::READ)
+    },
+    Command {
+        name: "bf.info",
+        arity: -2,
+        flags: READ,
+        keys: READ_ONE,
+        summary: "The capacity, size and other figures of a Bloom filter.",
+        usage: "key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION | ERROR | TIGHTENING | MAXSCALEDCAPACITY]",
+        ..Command::data(Group::Bloom, info, Rules::READ)
+    },
+    Command {
+        name: "bf.insert",
+        arity: -4,
+        flags: WRITE,
+        keys: UPDATE,
+        complexity: MANY,
+        summary: "Adds items to a Bloom filter, which is created with these options if it is missing.",
+        usage: "key [CAPACITY capacity] [ERROR error] [EXPANSION expansion] [NOCREATE] [NONSCALING] [SEED seed] [TIGHTENING ratio] \
           [VALIDATESCALETO capacity] ITEMS item [item ...]",
-         "Adds items to a Bloom filter, which is created with these options if it is missing."), insert),
-    BLOOM.with(CHANGE).row("bf.load", 3, WRITE, UPDATE, "1.0.0", BYTES,
-        ("key dump", "Creates a Bloom filter from the form that Valkey writes into its AOF."), load),
-    BLOOM.with(CHANGE).row("bf.loadchunk", 4, WRITE, UPDATE, "1.0.0", BYTES,
-        ("key iterator data", "Restores a part of a Bloom filter that BF.SCANDUMP returned."), loadchunk),
-    BLOOM.with(CHANGE).row("bf.madd", -3, WRITE, UPDATE, "1.0.0", MANY,
-        ("key item [item ...]", "Adds items to a Bloom filter, which is created if it is missing."), madd),
-    BLOOM.with(Rules::READ).row("bf.mexists", -3, READ, READ_ONE, "1.0.0", MANY,
-        ("key item [item ...]", "Whether each item was probably added to a Bloom filter."), mexists),
-    BLOOM.with(CHANGE).row("bf.reserve", -4, WRITE, UPDATE, "1.0.0", BYTES,
-        ("key error_rate capacity [EXPANSION expansion] [NONSCALING]", "Creates an empty Bloom filter."), reserve),
-    BLOOM.with(Rules::READ).row("bf.scandump", 3, READ, READ_ONE, "1.0.0", BYTES,
-        ("key iterator", "The next part of a Bloom filter, for BF.LOADCHUNK."), scandump),
+        ..Command::data(Group::Bloom, insert, CHANGE)
+    },
+    Command {
+        name: "bf.load",
+        arity: 3,
+        flags: WRITE,
+        keys: UPDATE,
+        complexity: BYTES,
+        summary: "Creates a Bloom filter from the form that Valkey writes into its AOF.",
+        usage: "key dump",
+        ..Command::data(Group::Bloom, load, CHANGE)
+    },
+    Command {
+        name: "bf.loadchunk",
+        arity: 4,
+        flags: WRITE,
+        keys: UPDATE,
+        complexity: BYTES,
+        summary: "Restores a part of a Bloom filter that BF.SCANDUMP returned.",
+        usage: "key iterator data",
+        ..Command::data(Group::Bloom, loadchunk, CHANGE)
+    },
+    Command {
+        name: "bf.madd",
+        arity: -3,
+        flags: WRITE,
+        keys: UPDATE,
+        complexity: MANY,
+        summary: "Adds items to a Bloom filter, which is created if it is missing.",
+        usage: "key item [item ...]",
+        ..Command::data(Group::Bloom, madd, CHANGE)
+    },
+    Command {
+        name: "bf.mexists",
+        arity: -3,
+        flags: READ,
+        keys: READ_ONE,
+        complexity: MANY,
+        summary: "Whether each item was probably added to a Bloom filter.",
+        usage: "key item [item ...]",
+        ..Command::data(Group::Bloom, mexists, Rules::READ)
+    },
+    Command {
+        name: "bf.reserve",
+        arity: -4,
+        flags: WRITE,
+        keys: UPDATE,
+        complexity: BYTES,
+        summary: "Creates an empty Bloom filter.",
+        usage: "key error_rate capacity [EXPANSION expansion] [NONSCALING]",
+        ..Command::data(Group::Bloom, reserve, CHANGE)
+    },
+    Command {
+        name: "bf.scandump",
+        arity: 3,
+        flags: READ,
+        keys: READ_ONE,
+        complexity: BYTES,
+        summary: "The next part of a Bloom filter, for BF.LOADCHUNK.",
+        usage: "key iterator",
+        ..Command::data(Group::Bloom, scandump, Rules::READ)
+    },
 ];

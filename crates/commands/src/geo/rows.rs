@@ -1,143 +1,130 @@
 //! The rows of the commands on places.
 
 use crate::rules::Rules;
-use crate::support::{Family, READ_ONE};
+use crate::support::READ_ONE;
 use crate::table::{Command, Flags, Group, KeySpec};
 
-const GEO: Family = Family(Group::Geo);
 const READ: Flags = Flags::READONLY;
 const GROW: Flags = Flags::WRITE.or(Flags::DENYOOM);
 const AROUND: &str = "O(N+log(M)) with N = places near the shape and M = size of the set";
 
 /// The rows of this family.
 pub const COMMANDS: &[Command] = &[
-    GEO.with(Rules::scores::<3>()).row(
-        "geoadd",
-        -5,
-        GROW,
-        &[KeySpec::one(1, "RW update")],
-        "3.2.0",
-        "O(log(N)) for each member",
-        (
-            "key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]",
-            "Adds places or moves them.",
-        ),
-        super::geoadd,
-    ),
-    GEO.with(Rules::READ).row(
-        "geodist",
-        -4,
-        READ,
-        READ_ONE,
-        "3.2.0",
-        "O(1)",
-        ("key member1 member2 [M | KM | FT | MI]", "Returns the distance of two places."),
-        super::geodist,
-    ),
-    GEO.with(Rules::READ).row(
-        "geohash",
-        -2,
-        READ,
-        READ_ONE,
-        "3.2.0",
-        "O(1) for each member",
-        ("key [member [member ...]]", "Returns places as geohash texts."),
-        super::geohash,
-    ),
-    GEO.with(Rules::READ).row(
-        "geopos",
-        -2,
-        READ,
-        READ_ONE,
-        "3.2.0",
-        "O(1) for each member",
-        ("key [member [member ...]]", "Returns the coordinates of places."),
-        super::geopos,
-    ),
-    GEO.with(Rules::REPLACE).row(
-        "georadius",
-        -6,
-        GROW.or(Flags::MOVABLE_KEYS),
-        &[
+    Command {
+        name: "geoadd",
+        arity: -5,
+        flags: GROW,
+        keys: &[KeySpec::one(1, "RW update")],
+        since: "3.2.0",
+        complexity: "O(log(N)) for each member",
+        summary: "Adds places or moves them.",
+        usage: "key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]",
+        ..Command::data(Group::Geo, super::geoadd, Rules::scores::<3>())
+    },
+    Command {
+        name: "geodist",
+        arity: -4,
+        flags: READ,
+        keys: READ_ONE,
+        since: "3.2.0",
+        summary: "Returns the distance of two places.",
+        usage: "key member1 member2 [M | KM | FT | MI]",
+        ..Command::data(Group::Geo, super::geodist, Rules::READ)
+    },
+    Command {
+        name: "geohash",
+        arity: -2,
+        flags: READ,
+        keys: READ_ONE,
+        since: "3.2.0",
+        complexity: "O(1) for each member",
+        summary: "Returns places as geohash texts.",
+        usage: "key [member [member ...]]",
+        ..Command::data(Group::Geo, super::geohash, Rules::READ)
+    },
+    Command {
+        name: "geopos",
+        arity: -2,
+        flags: READ,
+        keys: READ_ONE,
+        since: "3.2.0",
+        complexity: "O(1) for each member",
+        summary: "Returns the coordinates of places.",
+        usage: "key [member [member ...]]",
+        ..Command::data(Group::Geo, super::geopos, Rules::READ)
+    },
+    Command {
+        name: "georadius",
+        arity: -6,
+        flags: GROW.or(Flags::MOVABLE_KEYS),
+        keys: &[
             KeySpec::one(1, "RO access"),
             KeySpec::keyword("STORE", 6, "OW update"),
             KeySpec::keyword("STOREDIST", 6, "OW update"),
         ],
-        "3.2.0",
-        AROUND,
-        (
-            "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
-            "Finds the places within a distance of a point.",
-        ),
-        super::georadius,
-    ),
-    GEO.with(Rules::READ).row(
-        "georadius_ro",
-        -6,
-        READ,
-        READ_ONE,
-        "3.2.10",
-        AROUND,
-        (
-            "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
-            "Finds the places within a distance of a point.",
-        ),
-        super::georadius_ro,
-    ),
-    GEO.with(Rules::REPLACE).row(
-        "georadiusbymember",
-        -5,
-        GROW.or(Flags::MOVABLE_KEYS),
-        &[
+        since: "3.2.0",
+        complexity: AROUND,
+        summary: "Finds the places within a distance of a point.",
+        usage: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
+        ..Command::data(Group::Geo, super::georadius, Rules::REPLACE)
+    },
+    Command {
+        name: "georadius_ro",
+        arity: -6,
+        flags: READ,
+        keys: READ_ONE,
+        since: "3.2.10",
+        complexity: AROUND,
+        summary: "Finds the places within a distance of a point.",
+        usage: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
+        ..Command::data(Group::Geo, super::georadius_ro, Rules::READ)
+    },
+    Command {
+        name: "georadiusbymember",
+        arity: -5,
+        flags: GROW.or(Flags::MOVABLE_KEYS),
+        keys: &[
             KeySpec::one(1, "RO access"),
             KeySpec::keyword("STORE", 5, "OW update"),
             KeySpec::keyword("STOREDIST", 5, "OW update"),
         ],
-        "3.2.0",
-        AROUND,
-        (
-            "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
-            "Finds the places within a distance of another.",
-        ),
-        super::georadiusbymember,
-    ),
-    GEO.with(Rules::READ).row(
-        "georadiusbymember_ro",
-        -5,
-        READ,
-        READ_ONE,
-        "3.2.10",
-        AROUND,
-        (
-            "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
-            "Finds the places within a distance of another.",
-        ),
-        super::georadiusbymember_ro,
-    ),
-    GEO.with(Rules::READ).row(
-        "geosearch",
-        -7,
-        READ,
-        READ_ONE,
-        "6.2.0",
-        AROUND,
-        (
-            "key [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
-            "Finds the places within a circle or box.",
-        ),
-        super::geosearch,
-    ),
-    GEO.with(Rules::REPLACE).row(
-        "geosearchstore",
-        -8,
-        GROW,
-        &[KeySpec::one(1, "OW update"), KeySpec::one(2, "RO access")],
-        "6.2.0",
-        AROUND,
-        (
-            "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
-            "Stores what GEOSEARCH finds.",
-        ),
-        super::geosearchstore,
-    ),
+        since: "3.2.0",
+        complexity: AROUND,
+        summary: "Finds the places within a distance of another.",
+        usage: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
+        ..Command::data(Group::Geo, super::georadiusbymember, Rules::REPLACE)
+    },
+    Command {
+        name: "georadiusbymember_ro",
+        arity: -5,
+        flags: READ,
+        keys: READ_ONE,
+        since: "3.2.10",
+        complexity: AROUND,
+        summary: "Finds the places within a distance of another.",
+        usage: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
+        ..Command::data(Group::Geo, super::georadiusbymember_ro, Rules::READ)
+    },
+    Command {
+        name: "geosearch",
+        arity: -7,
+        flags: READ,
+        keys: READ_ONE,
+        since: "6.2.0",
+        complexity: AROUND,
+        summary: "Finds the places within a circle or box.",
+        usage: "key [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+        ..Command::data(Group::Geo, super::geosearch, Rules::READ)
+    },
+    Command {
+        name: "geosearchstore",
+        arity: -8,
+        flags: GROW,
+        keys: &[KeySpec::one(1, "OW update"), KeySpec::one(2, "RO access")],
+        since: "6.2.0",
+        complexity: AROUND,
+        summary: "Stores what GEOSEARCH finds.",
+        usage: "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
+        ..Command::data(Group::Geo, super::geosearchstore, Rules::REPLACE)
+    },
 ];

@@ -3,10 +3,9 @@
 use super::combine;
 use crate::rules::{Algebra, How, Operation, Rules};
 use crate::sharing::Kind;
-use crate::support::{Family, READ_ONE, UNORDERED, UNSTEADY};
+use crate::support::{READ_ONE, UNORDERED, UNSTEADY};
 use crate::table::{Command, Flags, Group, KeySpec};
 
-const SET: Family = Family(Group::Set);
 const READ: Flags = Flags::READONLY;
 const FAST_READ: Flags = READ.or(Flags::FAST);
 const FAST_WRITE: Flags = Flags::WRITE.or(Flags::FAST);
@@ -18,191 +17,197 @@ const MEET: &str = "O(N*M) with N = members of the smallest set and M = number o
 
 /// The rows of this family.
 pub const COMMANDS: &[Command] = &[
-    SET.with(Rules::members(Kind::Set, 2, 1)).row(
-        "sadd",
-        -3,
-        GROW.or(Flags::FAST),
-        &[KeySpec::one(1, "RW insert")],
-        "1.0.0",
-        "O(1) for each member",
-        ("key member [member ...]", "Adds members; creates the set if need be."),
-        super::sadd,
-    ),
-    SET.with(Rules::READ).row(
-        "scard",
-        2,
-        FAST_READ,
-        &[KeySpec::one(1, "RO")],
-        "1.0.0",
-        "O(1)",
-        ("key", "Returns the number of members."),
-        super::scard,
-    ),
-    SET.with(Rules::combine(Algebra::Sets(Operation::List(How::Diff))))
-        .row(
-            "sdiff",
-            -2,
-            READ,
-            READ_ALL,
-            "1.0.0",
-            ALL,
-            (
-                "key [key ...]",
-                "Returns the members of the first set that are in none of the others.",
-            ),
+    Command {
+        name: "sadd",
+        arity: -3,
+        flags: GROW.or(Flags::FAST),
+        keys: &[KeySpec::one(1, "RW insert")],
+        complexity: "O(1) for each member",
+        summary: "Adds members; creates the set if need be.",
+        usage: "key member [member ...]",
+        ..Command::data(Group::Set, super::sadd, Rules::members(Kind::Set, 2, 1))
+    },
+    Command {
+        name: "scard",
+        arity: 2,
+        flags: FAST_READ,
+        keys: &[KeySpec::one(1, "RO")],
+        summary: "Returns the number of members.",
+        usage: "key",
+        ..Command::data(Group::Set, super::scard, Rules::READ)
+    },
+    Command {
+        name: "sdiff",
+        arity: -2,
+        flags: READ,
+        keys: READ_ALL,
+        complexity: ALL,
+        summary: "Returns the members of the first set that are in none of the others.",
+        usage: "key [key ...]",
+        tips: UNORDERED,
+        ..Command::data(
+            Group::Set,
             combine::sdiff,
+            Rules::combine(Algebra::Sets(Operation::List(How::Diff))),
         )
-        .with_tips(UNORDERED),
-    SET.with(Rules::REPLACE).row(
-        "sdiffstore",
-        -3,
-        GROW,
-        STORE,
-        "1.0.0",
-        ALL,
-        ("destination key [key ...]", "Stores what SDIFF returns."),
-        combine::sdiffstore,
-    ),
-    SET.with(Rules::combine(Algebra::Sets(Operation::List(How::Inter))))
-        .row(
-            "sinter",
-            -2,
-            READ,
-            READ_ALL,
-            "1.0.0",
-            MEET,
-            ("key [key ...]", "Returns the members that are in all of the sets."),
+    },
+    Command {
+        name: "sdiffstore",
+        arity: -3,
+        flags: GROW,
+        keys: STORE,
+        complexity: ALL,
+        summary: "Stores what SDIFF returns.",
+        usage: "destination key [key ...]",
+        ..Command::data(Group::Set, combine::sdiffstore, Rules::REPLACE)
+    },
+    Command {
+        name: "sinter",
+        arity: -2,
+        flags: READ,
+        keys: READ_ALL,
+        complexity: MEET,
+        summary: "Returns the members that are in all of the sets.",
+        usage: "key [key ...]",
+        tips: UNORDERED,
+        ..Command::data(
+            Group::Set,
             combine::sinter,
+            Rules::combine(Algebra::Sets(Operation::List(How::Inter))),
         )
-        .with_tips(UNORDERED),
-    SET.with(Rules::combine(Algebra::Sets(Operation::Count))).row(
-        "sintercard",
-        -3,
-        READ.or(Flags::MOVABLE_KEYS),
-        &[KeySpec::numkeys(1, "RO access")],
-        "7.0.0",
-        MEET,
-        ("numkeys key [key ...] [LIMIT limit]", "Counts the members that are in all of the sets."),
-        combine::sintercard,
-    ),
-    SET.with(Rules::REPLACE).row(
-        "sinterstore",
-        -3,
-        GROW,
-        STORE,
-        "1.0.0",
-        MEET,
-        ("destination key [key ...]", "Stores what SINTER returns."),
-        combine::sinterstore,
-    ),
-    SET.with(Rules::READ).row(
-        "sismember",
-        3,
-        FAST_READ,
-        &[KeySpec::one(1, "RO")],
-        "1.0.0",
-        "O(1)",
-        ("key member", "Tells whether a member is in the set."),
-        super::sismember,
-    ),
-    SET.with(Rules::READ)
-        .row(
-            "smembers",
-            2,
-            READ,
-            READ_ONE,
-            "1.0.0",
-            "O(N) with N = size of the set",
-            ("key", "Returns all members."),
-            super::smembers,
+    },
+    Command {
+        name: "sintercard",
+        arity: -3,
+        flags: READ.or(Flags::MOVABLE_KEYS),
+        keys: &[KeySpec::numkeys(1, "RO access")],
+        since: "7.0.0",
+        complexity: MEET,
+        summary: "Counts the members that are in all of the sets.",
+        usage: "numkeys key [key ...] [LIMIT limit]",
+        ..Command::data(
+            Group::Set,
+            combine::sintercard,
+            Rules::combine(Algebra::Sets(Operation::Count)),
         )
-        .with_tips(UNORDERED),
-    SET.with(Rules::READ).row(
-        "smismember",
-        -3,
-        FAST_READ,
-        &[KeySpec::one(1, "RO access")],
-        "6.2.0",
-        "O(N) with N = members asked for",
-        ("key member [member ...]", "Tells for each member whether it is in the set."),
-        super::smismember,
-    ),
-    SET.with(Rules::changed_members(Kind::Set, 3, 1)).row(
-        "smove",
-        4,
-        FAST_WRITE,
-        &[KeySpec::one(1, "RW access delete"), KeySpec::one(2, "RW insert")],
-        "1.0.0",
-        "O(1)",
-        ("source destination member", "Moves a member from one set to another."),
-        super::smove,
-    ),
-    SET.with(Rules::pop(Kind::Set))
-        .row(
-            "spop",
-            -2,
-            FAST_WRITE,
-            &[KeySpec::one(1, "RW access delete")],
-            "1.0.0",
-            "O(N) with N = members returned",
-            ("key [count]", "Takes random members out and returns them."),
-            super::spop,
-        )
-        .with_tips(UNSTEADY),
-    SET.with(Rules::READ)
-        .row(
-            "srandmember",
-            -2,
-            READ,
-            READ_ONE,
-            "1.0.0",
-            "O(N) with N = members returned",
-            ("key [count]", "Returns members drawn at random."),
-            super::srandmember,
-        )
-        .with_tips(UNSTEADY),
-    SET.with(Rules::members(Kind::Set, 2, 1)).row(
-        "srem",
-        -3,
-        FAST_WRITE,
-        &[KeySpec::one(1, "RW delete")],
-        "1.0.0",
-        "O(N) with N = members named",
-        ("key member [member ...]", "Removes members, and the set if none is left."),
-        super::srem,
-    ),
-    SET.with(Rules::READ)
-        .row(
-            "sscan",
-            -3,
-            READ,
-            READ_ONE,
-            "2.8.0",
-            "O(1) a call, O(N) for the whole iteration",
-            ("key cursor [MATCH pattern] [COUNT count]", "Walks over members step by step."),
-            super::sscan,
-        )
-        .with_tips(UNSTEADY),
-    SET.with(Rules::combine(Algebra::Sets(Operation::List(How::Union))))
-        .row(
-            "sunion",
-            -2,
-            READ,
-            READ_ALL,
-            "1.0.0",
-            ALL,
-            ("key [key ...]", "Returns the members that are in any of the sets."),
+    },
+    Command {
+        name: "sinterstore",
+        arity: -3,
+        flags: GROW,
+        keys: STORE,
+        complexity: MEET,
+        summary: "Stores what SINTER returns.",
+        usage: "destination key [key ...]",
+        ..Command::data(Group::Set, combine::sinterstore, Rules::REPLACE)
+    },
+    Command {
+        name: "sismember",
+        arity: 3,
+        flags: FAST_READ,
+        keys: &[KeySpec::one(1, "RO")],
+        summary: "Tells whether a member is in the set.",
+        usage: "key member",
+        ..Command::data(Group::Set, super::sismember, Rules::READ)
+    },
+    Command {
+        name: "smembers",
+        arity: 2,
+        flags: READ,
+        keys: READ_ONE,
+        complexity: "O(N) with N = size of the set",
+        summary: "Returns all members.",
+        usage: "key",
+        tips: UNORDERED,
+        ..Command::data(Group::Set, super::smembers, Rules::READ)
+    },
+    Command {
+        name: "smismember",
+        arity: -3,
+        flags: FAST_READ,
+        keys: &[KeySpec::one(1, "RO access")],
+        since: "6.2.0",
+        complexity: "O(N) with N = members asked for",
+        summary: "Tells for each member whether it is in the set.",
+        usage: "key member [member ...]",
+        ..Command::data(Group::Set, super::smismember, Rules::READ)
+    },
+    Command {
+        name: "smove",
+        arity: 4,
+        flags: FAST_WRITE,
+        keys: &[KeySpec::one(1, "RW access delete"), KeySpec::one(2, "RW insert")],
+        summary: "Moves a member from one set to another.",
+        usage: "source destination member",
+        ..Command::data(Group::Set, super::smove, Rules::changed_members(Kind::Set, 3, 1))
+    },
+    Command {
+        name: "spop",
+        arity: -2,
+        flags: FAST_WRITE,
+        keys: &[KeySpec::one(1, "RW access delete")],
+        complexity: "O(N) with N = members returned",
+        summary: "Takes random members out and returns them.",
+        usage: "key [count]",
+        tips: UNSTEADY,
+        ..Command::data(Group::Set, super::spop, Rules::pop(Kind::Set))
+    },
+    Command {
+        name: "srandmember",
+        arity: -2,
+        flags: READ,
+        keys: READ_ONE,
+        complexity: "O(N) with N = members returned",
+        summary: "Returns members drawn at random.",
+        usage: "key [count]",
+        tips: UNSTEADY,
+        ..Command::data(Group::Set, super::srandmember, Rules::READ)
+    },
+    Command {
+        name: "srem",
+        arity: -3,
+        flags: FAST_WRITE,
+        keys: &[KeySpec::one(1, "RW delete")],
+        complexity: "O(N) with N = members named",
+        summary: "Removes members, and the set if none is left.",
+        usage: "key member [member ...]",
+        ..Command::data(Group::Set, super::srem, Rules::members(Kind::Set, 2, 1))
+    },
+    Command {
+        name: "sscan",
+        arity: -3,
+        flags: READ,
+        keys: READ_ONE,
+        since: "2.8.0",
+        complexity: "O(1) a call, O(N) for the whole iteration",
+        summary: "Walks over members step by step.",
+        usage: "key cursor [MATCH pattern] [COUNT count]",
+        tips: UNSTEADY,
+        ..Command::data(Group::Set, super::sscan, Rules::READ)
+    },
+    Command {
+        name: "sunion",
+        arity: -2,
+        flags: READ,
+        keys: READ_ALL,
+        complexity: ALL,
+        summary: "Returns the members that are in any of the sets.",
+        usage: "key [key ...]",
+        tips: UNORDERED,
+        ..Command::data(
+            Group::Set,
             combine::sunion,
+            Rules::combine(Algebra::Sets(Operation::List(How::Union))),
         )
-        .with_tips(UNORDERED),
-    SET.with(Rules::REPLACE).row(
-        "sunionstore",
-        -3,
-        GROW,
-        STORE,
-        "1.0.0",
-        ALL,
-        ("destination key [key ...]", "Stores what SUNION returns."),
-        combine::sunionstore,
-    ),
+    },
+    Command {
+        name: "sunionstore",
+        arity: -3,
+        flags: GROW,
+        keys: STORE,
+        complexity: ALL,
+        summary: "Stores what SUNION returns.",
+        usage: "destination key [key ...]",
+        ..Command::data(Group::Set, combine::sunionstore, Rules::REPLACE)
+    },
 ];
