@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use larder_config::folder::sync_folder;
+use larder_config::folder::{Draft, PRIVATE, sync_parent};
 use larder_s3::{Bucket, Upload};
 
 use crate::operation::Failure;
@@ -157,12 +157,9 @@ impl Place {
         };
         let mut draft = path.clone().into_os_string();
         draft.push(DRAFT_ENDING);
-        let mut file = create_private(Path::new(&draft))?;
-        file.write_all(content)?;
-        file.sync_all()?;
+        let draft = Draft::write(Path::new(&draft), PRIVATE, content)?;
         sync_parent(path)?;
-        fs::rename(draft, path)?;
-        sync_parent(path)
+        draft.commit(path)
     }
 
     /// Deletes a file, if it exists.
@@ -317,12 +314,7 @@ fn prefix(key: &str) -> String {
 }
 
 fn create_private(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    sync_folder(parent.unwrap_or(Path::new(".")))
+    OpenOptions::new().write(true).create(true).truncate(true).mode(PRIVATE).open(path)
 }
 
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use larder_cluster::membership::Lasting;
 use larder_persist::crc64::Crc64;
 
-use crate::config::folder::sync_folder;
+use crate::config::folder::{Draft, SHARED, sync_parent};
 
 /// See the head of this file.
 pub struct ConfFile {
@@ -68,12 +68,7 @@ impl ConfFile {
             return self.write_newest(text);
         }
         let beside = self.beside(&format!(".tmp-{}", std::process::id()));
-        let written = self.write(&beside, text, lasting == Lasting::PowerCut);
-        if written.is_err() {
-            // What is left of it is of no use.
-            let _ = std::fs::remove_file(&beside);
-        }
-        written
+        self.write(&beside, text, lasting == Lasting::PowerCut)
     }
 
     /// Removes the second file. The caller has just replaced nodes.conf, so the second file is out of date.
@@ -106,26 +101,20 @@ impl ConfFile {
         file.write_all_at(format!("{before:016x} {own:016x} {length}\n{text}").as_bytes(), 0)
     }
 
-    fn write(&mut self, beside: &PathBuf, text: &str, synced: bool) -> io::Result<()> {
-        let mut file = File::create(beside)?;
-        file.write_all(text.as_bytes())?;
+    fn write(&mut self, beside: &Path, text: &str, synced: bool) -> io::Result<()> {
+        let draft = Draft::write(beside, SHARED, text.as_bytes())?;
         if synced {
-            file.sync_all()?;
+            draft.file().sync_all()?;
         }
-        // Before it has its name: nobody finds it unlocked.
-        file.lock()?;
-        std::fs::rename(beside, &self.path)?;
-        self.locked = file;
+        // It is locked before it gets its name, so that no other process finds it unlocked.
+        draft.file().lock()?;
+        self.locked = draft.rename(&self.path)?;
         self.sum = sum_of(text);
         if let Some(newest) = &self.newest {
             // Should the file ever say again what it said before, this is not behind it.
             newest.write_all_at(b"-", 0)?;
         }
-        if !synced {
-            return Ok(());
-        }
-        let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        sync_folder(folder.unwrap_or(Path::new(".")))
+        if synced { sync_parent(&self.path) } else { Ok(()) }
     }
 }
 

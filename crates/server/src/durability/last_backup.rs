@@ -8,6 +8,7 @@ use std::{fs, io};
 use larder_base::number;
 use parking_lot::Mutex;
 
+use crate::config::folder::{Draft, SHARED};
 use crate::system::log::warning;
 
 /// The time of the last backup.
@@ -49,8 +50,9 @@ impl LastBackup {
         self.at_s.store(at_s, Ordering::Relaxed);
         let name = file_name(dbfilename);
         let draft = Path::new(&name).with_added_extension("new");
-        fs::write(&draft, format!("{at_s}\n"))?;
-        fs::rename(draft, name)
+        Draft::write(&draft, SHARED, format!("{at_s}\n").as_bytes())?
+            .rename(Path::new(&name))
+            .map(drop)
     }
 
     /// Forgets the time, because the node leaves the cluster that was backed up.

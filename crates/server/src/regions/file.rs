@@ -11,6 +11,7 @@ use larder_regions::link::NodeAddress;
 use larder_regions::{Settings, Slots};
 
 use super::host::RegionHost;
+use crate::config::folder::{Draft, SHARED};
 use crate::durability::region_state::check_room;
 use crate::system::log::warning;
 
@@ -99,10 +100,5 @@ pub fn write(server: &dyn RegionHost, coming: Option<&Settings>) -> Result<(), S
 
 fn replace(path: &str, text: &str) -> io::Result<()> {
     let temporary = format!("{path}.tmp");
-    let mut file = File::create(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    let folder = Path::new(path).parent().filter(|folder| !folder.as_os_str().is_empty());
-    crate::config::folder::sync_folder(folder.unwrap_or(Path::new(".")))
+    Draft::write(Path::new(&temporary), SHARED, text.as_bytes())?.commit(Path::new(path))
 }
