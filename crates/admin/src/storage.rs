@@ -1,5 +1,6 @@
 //! A node's storage tier as INFO shows it, and estimates of what fits into one. It must never know connections.
 
+use larder_base::modules;
 use larder_cluster::layout::StorageFault;
 use serde::Serialize;
 
@@ -100,9 +101,10 @@ impl Info {
 /// The bytes of a value that can leave the memory. `kind` is its type, as TYPE names it.
 pub(crate) fn movable_bytes(kind: &str, value_bytes: u64) -> u64 {
     let is_movable = match kind {
-        "string" | "ReJSON-RL" | "MBbloom--" | "bloomfltr" => true,
+        "string" => true,
         "hash" | "list" | "set" | "zset" => value_bytes <= PACKED_BYTES_MAX,
-        _ => false,
+        // The tier stores every module type in its saved form.
+        other => modules::value_type(other).is_some(),
     };
     if is_movable && MOVABLE_BYTES.contains(&value_bytes) { value_bytes } else { 0 }
 }

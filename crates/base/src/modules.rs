@@ -92,28 +92,48 @@ pub struct ValueType {
     is_used: AtomicBool,
 }
 
-impl ValueType {
-    const fn new(
-        name: &'static str,
-        plural: &'static str,
-        in_redis: Option<&'static str>,
-        in_valkey: Option<&'static str>,
-    ) -> ValueType {
-        ValueType { name, plural, in_redis, in_valkey, is_used: AtomicBool::new(false) }
-    }
-}
+/// The type name of JSON documents.
+pub const JSON: &str = "ReJSON-RL";
+/// The type name of Bloom filters in Redis's format.
+pub const REDIS_BLOOM: &str = "MBbloom--";
+/// The type name of Bloom filters in Valkey's format.
+pub const VALKEY_BLOOM: &str = "bloomfltr";
 
-/// All such types.
+/// All such types, with what the server and the tools need to know about each without reading its values.
 pub static VALUE_TYPES: [ValueType; 3] = [
-    ValueType::new("ReJSON-RL", "JSON documents", Some("ReJSON"), Some("json")),
-    ValueType::new("MBbloom--", "Bloom filters", Some("bf"), None),
-    ValueType::new("bloomfltr", "Bloom filters in Valkey's format", None, Some("bf")),
+    ValueType {
+        name: JSON,
+        plural: "JSON documents",
+        in_redis: Some("ReJSON"),
+        in_valkey: Some("json"),
+        is_used: AtomicBool::new(false),
+    },
+    ValueType {
+        name: REDIS_BLOOM,
+        plural: "Bloom filters",
+        in_redis: Some("bf"),
+        in_valkey: None,
+        is_used: AtomicBool::new(false),
+    },
+    ValueType {
+        name: VALKEY_BLOOM,
+        plural: "Bloom filters in Valkey's format",
+        in_redis: None,
+        in_valkey: Some("bf"),
+        is_used: AtomicBool::new(false),
+    },
 ];
+
+/// The type for which TYPE gives this name.
+#[inline]
+pub fn value_type(name: &str) -> Option<&'static ValueType> {
+    VALUE_TYPES.iter().find(|it| it.name == name)
+}
 
 /// Records that this process has created or loaded a value of a type. Call it before the value can be propagated.
 #[inline]
 pub fn note_use(type_name: &str) {
-    let found = VALUE_TYPES.iter().find(|it| it.name == type_name);
+    let found = value_type(type_name);
     // Reading first keeps the cache line shared between the workers.
     if let Some(unused) = found.filter(|it| !it.is_used.load(Ordering::Relaxed)) {
         unused.is_used.store(true, Ordering::Release);

@@ -195,3 +195,19 @@ impl<T: ModuleValue + Default> Typed for T {
         false
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use larder_base::modules::VALUE_TYPES;
+
+    use super::*;
+
+    #[test]
+    fn every_type_has_a_row_in_the_table_that_the_tools_read() {
+        let loaded: BTreeSet<_> =
+            TYPES.iter().map(|it| it.name).filter(|name| *name != test_type::NAME).collect();
+        assert_eq!(loaded, VALUE_TYPES.iter().map(|it| it.name).collect());
+    }
+}

@@ -1,14 +1,15 @@
 //! Bloom filters as a module type: their saved forms, which are those of Redis and of Valkey, and the options that bound their
 //! size. The crate `larder_bloom` knows their bits.
 
+use larder_base::modules::{REDIS_BLOOM, VALKEY_BLOOM};
 use larder_bloom::{Bitmap, Damaged, Family, Filter, Layer, Shape, redis, valkey};
 
 use super::{Field, Fields, Invalid, ModuleId, ModuleValue};
 
 /// The label of a filter with Redis's bits.
-pub const REDIS: ModuleId = ModuleId { name: "MBbloom--", version: 4 };
+pub const REDIS: ModuleId = ModuleId { name: REDIS_BLOOM, version: 4 };
 /// The label of a filter with Valkey's bits.
-pub const VALKEY: ModuleId = ModuleId { name: "bloomfltr", version: 1 };
+pub const VALKEY: ModuleId = ModuleId { name: VALKEY_BLOOM, version: 1 };
 
 /// The options for Bloom filters.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -7,7 +7,7 @@ use super::{Field, Fields, Invalid, ModuleId, ModuleValue};
 use crate::view::INLINE_TEXT_MAX;
 
 /// Its name in TYPE and in files.
-pub const NAME: &str = "ReJSON-RL";
+pub const NAME: &str = larder_base::modules::JSON;
 /// The form that is written: one string with the text. Every server with JSON reads it.
 pub const ID: ModuleId = ModuleId { name: NAME, version: 3 };
 /// The version in which Redis 8.8 and later write one string of CBOR.
