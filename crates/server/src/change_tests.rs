@@ -190,7 +190,11 @@ impl Scene {
     }
 
     fn check(&self, after: &str) {
-        assert_eq!(*self.mirror.keys.lock(), contents(&self.server.keyspace), "after {after}");
+        assert_eq!(
+            *self.mirror.keys.lock(),
+            contents(&self.server.node.engine.keyspace),
+            "after {after}"
+        );
     }
 
     fn run(&self, line: &str) {
@@ -202,7 +206,7 @@ impl Scene {
     fn run_watched(&self, key: &str, line: &str) {
         let (server, mut watcher) = (&self.server, new_session(now()));
         answer(server, &mut watcher, &format!("WATCH {key}"));
-        let value = || contents(&server.keyspace).remove(&(DbIndex(0), key.into()));
+        let value = || contents(&server.node.engine.keyspace).remove(&(DbIndex(0), key.into()));
         let before = value();
         self.run(line);
         assert!(is_aborted(server, &mut watcher) || value() == before, "{line}");
@@ -246,7 +250,12 @@ impl Scene {
     /// Works on a locked key without a command, as the server's own jobs do.
     fn with_view(&self, key: &str, moment: Millis, work: impl FnOnce(&mut View<'_>)) {
         let (server, slot) = (&self.server, Slot::of_key(key.as_bytes()).get());
-        let mut view = server.keyspace.view_slots(&server.settings, DbIndex(0), &[slot], moment);
+        let mut view = server.node.engine.keyspace.view_slots(
+            &server.node.engine.settings,
+            DbIndex(0),
+            &[slot],
+            moment,
+        );
         work(&mut view);
         reporting::publish_changes(server, &mut view, 0, &mut Vec::new());
     }
@@ -259,7 +268,7 @@ impl Scene {
 
     fn hide(&self, slot: Option<Slot>) {
         let hidden: SlotSet = slot.into_iter().collect();
-        self.server.keyspace.hide(&hidden);
+        self.server.node.engine.keyspace.hide(&hidden);
         assert_eq!(*self.mirror.hidden.lock(), hidden);
     }
 
@@ -298,7 +307,8 @@ impl Scene {
                 rdb_file::load(&self.server, &file[..], rdb_file::Due::Keep).unwrap();
             }
             Cause::Adoption => {
-                let (file, beside) = (self.snapshot(None), self.server.keyspace.beside());
+                let (file, beside) =
+                    (self.snapshot(None), self.server.node.engine.keyspace.beside());
                 rdb_file::load_beside(&self.server, &beside, &file[..]).unwrap();
                 self.check("a load beside");
                 databases::replace(&self.server, &beside, now(), true);
@@ -333,13 +343,13 @@ fn a_subscriber_rebuilds_the_keys_from_the_stream_alone() {
             rng: Rng::new(seed),
         };
         answer(&scene.server, &mut new_session(now()), "SET earlier 1");
-        scene.server.keyspace.observe_all(seed % 2 == 1);
-        scene.server.keyspace.subscribe(scene.mirror.clone());
+        scene.server.node.engine.keyspace.observe_all(seed % 2 == 1);
+        scene.server.node.engine.keyspace.subscribe(scene.mirror.clone());
         for step in 0..300 {
             let any = CAUSES[scene.rng.below_usize(CAUSES.len())];
             let (cause, key) = (if step % 3 == 0 { any } else { Cause::Command }, scene.key());
             scene.prepare(cause, &key);
-            let before = contents(&scene.server.keyspace);
+            let before = contents(&scene.server.node.engine.keyspace);
             scene.apply(cause, &key);
             scene.check(&format!("{cause:?} in step {step} of seed {seed}"));
             if before != *scene.mirror.keys.lock() {
@@ -373,7 +383,7 @@ impl Subscriber for Counter {
 fn assert_noticed(cases: &[&str], expected: &Noticed) {
     let (server, counter) = (server(), Arc::new(Counter::default()));
     server.set_journal(Mode::Own, Some(Offset(0)));
-    server.keyspace.subscribe(counter.clone());
+    server.node.engine.keyspace.subscribe(counter.clone());
     let (mut session, mut watcher) = (new_session(now()), new_session(now()));
     for case in cases {
         let (setup, line) = case.rsplit_once("; ").unwrap();
@@ -381,10 +391,10 @@ fn assert_noticed(cases: &[&str], expected: &Noticed) {
             assert!(!answer(&server, &mut session, line).starts_with('-'), "{line}");
         }
         answer(&server, &mut watcher, "WATCH k");
-        let (end, delivered) = (server.journal.end(), *counter.0.lock());
+        let (end, delivered) = (server.node.engine.journal.end(), *counter.0.lock());
         answer(&server, &mut session, line);
         let noticed = Noticed {
-            is_propagated: server.journal.end() != end,
+            is_propagated: server.node.engine.journal.end() != end,
             is_delivered: *counter.0.lock() != delivered,
             aborts: is_aborted(&server, &mut watcher),
         };

@@ -51,8 +51,13 @@ fn stage() -> (Server, Session) {
 }
 
 fn holds(server: &Server, key: &str) -> bool {
-    let at = server.keyspace.locate(key.as_bytes());
-    server.keyspace.view(&server.settings, DbIndex(0), &[at], now()).contains(key.as_bytes())
+    let at = server.node.engine.keyspace.locate(key.as_bytes());
+    server
+        .node
+        .engine
+        .keyspace
+        .view(&server.node.engine.settings, DbIndex(0), &[at], now())
+        .contains(key.as_bytes())
 }
 
 fn answers(session: &mut Session, server: &Server, lines: &[&str]) -> String {
@@ -93,14 +98,15 @@ fn a_client_that_waited_is_refused() {
     assert_eq!(answers(&mut session, &server, &["STRAY a b WAIT"]), "");
     let waiter = session.waiting.clone().unwrap();
     let mut ready = vec![Ready { db: DbIndex(0), key: b"a".to_vec() }];
-    let at = server.keyspace.locate(b"a");
-    server.keyspace.view(&server.settings, DbIndex(0), &[at], now()).set_string(
-        b"a",
-        b"1",
-        Deadline::None,
-    );
+    let at = server.node.engine.keyspace.locate(b"a");
+    server
+        .node
+        .engine
+        .keyspace
+        .view(&server.node.engine.settings, DbIndex(0), &[at], now())
+        .set_string(b"a", b"1", Deadline::None);
     let mut rng = larder_base::rng::Rng::new(1);
-    server.serve_ready(&mut ready, now(), &mut Stats::default(), &mut rng);
+    server.node.serve_ready(&mut ready, now(), &mut Stats::default(), &mut rng);
     assert!(waiter.ended.load(std::sync::atomic::Ordering::Relaxed), "it was answered");
     assert!(!holds(&server, "b"));
 }

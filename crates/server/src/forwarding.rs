@@ -20,6 +20,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder_base::time::Millis;
+use larder_engine::Engine;
 use larder_forward::link::Event as LinkEvent;
 use larder_forward::part::{Lane, LinkId};
 use larder_forward::queue::Answered;
@@ -161,8 +162,9 @@ impl Forwarder {
             }
         }
         for (id, push) in pushes {
-            if let Some(token) =
-                links.get(id).and_then(|channel| relay(turn.server, state, channel, push))
+            if let Some(token) = links
+                .get(id)
+                .and_then(|channel| relay(&turn.server.node.engine, state, channel, push))
             {
                 touch(touched, token);
             }
@@ -232,14 +234,15 @@ impl Forwarder {
     /// Lets the owners send more replies if the client has room for them. Replies that must wait behind a pending one take room
     /// from the same pool as those that the client has yet to read.
     fn grant_credit(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) {
-        if !client.takes_replies(&turn.server.unread) {
+        if !client.takes_replies(&turn.server.buffers.unread) {
             return;
         }
         let Connection { replies, forwarding, .. } = &mut client.connection;
         let links = self.links.of_client(token).into_iter();
         let partial: usize =
             links.filter_map(|id| Some(self.links.get(id)?.link.partial_bytes())).sum();
-        let has_room = forwarding.held.has_room(&turn.server.unread, replies.memory() + partial);
+        let has_room =
+            forwarding.held.has_room(&turn.server.buffers.unread, replies.memory() + partial);
         for id in forwarding.owed.extract_if(.., |id| has_room || replies.awaits(*id)) {
             self.links.grant(id, turn.now);
         }
@@ -314,7 +317,7 @@ impl Channel {
     /// The other node no longer reports changes of the keys that were read or watched over this link.
     fn report_loss(&self, server: &Server) {
         if let Some(tracker) = self.tracker.as_ref().filter(|_| self.link.is_ready()) {
-            tracker.invalidate(server, None);
+            tracker.invalidate(&server.node.engine, None);
         }
         if let Some(changed) = self.watch.upgrade() {
             changed.store(true, Ordering::Release);
@@ -329,13 +332,13 @@ fn touch(touched: &mut Vec<u64>, token: u64) {
 }
 
 /// Passes a push on. Returns the client if it has new output.
-fn relay(server: &Server, state: &mut WorkerState, channel: &Channel, push: Push) -> Option<u64> {
+fn relay(engine: &Engine, state: &mut WorkerState, channel: &Channel, push: Push) -> Option<u64> {
     let message = match push {
         Push::Event(None, name, payload) => Message::Channel(name, payload),
         Push::Event(Some(pattern), name, payload) => Message::Pattern(pattern, name, payload),
         Push::Shard(name, payload) => Message::Shard(name, payload),
         Push::Invalidate(keys) => {
-            channel.tracker.as_ref()?.invalidate(server, keys);
+            channel.tracker.as_ref()?.invalidate(engine, keys);
             return None;
         }
     };

@@ -30,7 +30,7 @@ use crate::system::log::{notice, warning};
 /// # Errors
 /// The port cannot be opened.
 pub fn start(server: &Arc<Server>) -> Result<(), String> {
-    if server.config().http_port == 0 {
+    if server.node.config().http_port == 0 {
         return Ok(());
     }
     larder_http::start(Arc::new(HttpHost(Arc::clone(server))))
@@ -40,11 +40,11 @@ struct HttpHost(Arc<Server>);
 
 impl Host for HttpHost {
     fn bind(&self) -> Vec<String> {
-        self.0.config().bind.clone()
+        self.0.node.config().bind.clone()
     }
 
     fn listen(&self) -> Result<Vec<TcpListener>, String> {
-        let config = self.0.config();
+        let config = self.0.node.config();
         let mut sockets = Vec::new();
         for (place, listener) in listening::bind_port(&config, config.http_port)? {
             let socket = listener.as_fd().try_clone_to_owned();
@@ -57,8 +57,8 @@ impl Host for HttpHost {
     }
 
     fn policy(&self) -> Policy {
-        let config = self.0.config();
-        let certificates = self.0.certificates.current().filter(|_| config.tls_port != 0);
+        let config = self.0.node.config();
+        let certificates = self.0.node.certificates.current().filter(|_| config.tls_port != 0);
         Policy {
             tls: certificates.and_then(|certificates| certificates.clients().ok()),
             allows_plain: config.port != 0 || config.tls_port == 0,
@@ -68,7 +68,7 @@ impl Host for HttpHost {
     }
 
     fn is_named(&self, name: &str) -> bool {
-        let config = self.0.config();
+        let config = self.0.node.config();
         let machine = rustix::system::uname();
         let announced = [
             config.cluster_announce_ip.as_str(),
@@ -112,25 +112,25 @@ impl Host for HttpHost {
     }
 
     fn client_port(&self) -> u16 {
-        let config = self.0.config();
+        let config = self.0.node.config();
         if config.port == 0 { config.tls_port } else { config.port }
     }
 
     fn peer_port(&self) -> Option<(u16, Option<TlsConfig>)> {
-        let config = self.0.config();
+        let config = self.0.node.config();
         let uses_tls =
             if config.cluster_enabled { config.tls_cluster } else { config.tls_replication };
         let (port, tls) = match uses_tls {
-            true => (config.tls_port, Some(self.0.certificates.current()?)),
+            true => (config.tls_port, Some(self.0.node.certificates.current()?)),
             false => (config.port, None),
         };
         (port != 0).then_some((port, tls))
     }
 
     fn is_replicated(&self, command: &str) -> bool {
-        let row = self.0.registry.find_row(command.as_bytes());
+        let row = self.0.node.engine.registry.find_row(command.as_bytes());
         row.is_some_and(|(_, row)| row.flags.has(Flags::WRITE))
-            || self.0.registry.find_recorded(command.as_bytes()).is_some_and(|entry| {
+            || self.0.node.engine.registry.find_recorded(command.as_bytes()).is_some_and(|entry| {
                 use Replay::{Begin, Commit, Heartbeat, Publish, PublishToShard, Select};
                 matches!(
                     entry.command.rules.replay,

@@ -12,10 +12,12 @@ pub mod node;
 pub mod observe;
 pub mod regions;
 pub mod replication;
+pub mod search;
 pub mod server;
 pub mod startup;
 pub mod system;
 pub mod telemetry;
+pub mod tier;
 pub mod worker;
 
 pub use crate::node::memory::{AllocatorFigures, MemoryProbe};

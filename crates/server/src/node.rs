@@ -1,5 +1,6 @@
 //! What every part of the server shares: the engine, the configuration, the workers' states and the exclusive section. It
-//! knows nothing of durability, replication or the cluster. ARCHITECTURE.md gives the order of the locks.
+//! knows nothing of the storage tier, search, durability, replication or the cluster. ARCHITECTURE.md gives the
+//! order of the locks.
 
 pub mod background;
 pub mod budget;
@@ -8,6 +9,7 @@ pub mod chores;
 pub mod client_slots;
 pub mod compression;
 pub mod defragmentation;
+pub mod disk_wait;
 pub mod evictions;
 pub mod functions;
 pub mod handed_over;
@@ -15,15 +17,12 @@ pub mod listening;
 pub mod memcached;
 pub mod memory;
 pub mod script_flags;
-pub mod search;
 pub mod settings;
 pub mod slot_wait;
 pub mod slow_scripts;
 pub mod spread;
-pub mod tier;
 pub mod worker_messages;
 
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -48,7 +47,6 @@ use self::evictions::Evictions;
 use self::functions::FunctionRegistry;
 use self::handed_over::HandedOverList;
 use self::memory::MemoryProbe;
-use self::search::Indexes;
 use self::settings::settings_of;
 use self::slow_scripts::AllScripts;
 use self::worker_messages::{WorkerHandle, WorkerMessage};
@@ -79,8 +77,6 @@ pub struct Node {
     pub key_stats: KeyStats,
     /// Libraries of functions.
     pub functions: FunctionRegistry,
-    /// Search indexes.
-    pub search: Indexes,
     /// Scripts: those that it knows, and those that run for long.
     pub scripts: AllScripts,
     /// The bound on the memory that snapshots add.
@@ -110,20 +106,20 @@ pub struct Node {
     pub maxmemory: AtomicUsize,
     /// How many are connected.
     pub connected: ConnectionCounts,
-    /// The storage tier for cold values.
-    pub tier: tier::Tier,
     /// What DEBUG turns off for tests.
     pub switches: Switches,
     /// The server is to end.
     pub stopping: AtomicBool,
 }
 
-impl Deref for Node {
-    type Target = Engine;
-    /// Nearly everything here works on the data, so the engine's fields are named as if they were the node's own.
-    #[inline]
-    fn deref(&self) -> &Engine {
-        &self.engine
+/// The server as its lowest layers see it. The host trait of each runtime builds on this one.
+pub trait NodeHost: Send + Sync + 'static {
+    /// What every part of the server shares.
+    fn node(&self) -> &Node;
+
+    /// The data plane.
+    fn engine(&self) -> &Engine {
+        &self.node().engine
     }
 }
 
@@ -156,7 +152,6 @@ impl Node {
             memcached: memcached::Memcached::default(),
             key_stats: KeyStats::default(),
             functions: FunctionRegistry::default(),
-            search: Indexes::default(),
             scripts: AllScripts::default(),
             budget: Budget::default(),
             revision: AtomicU64::new(0),
@@ -171,7 +166,6 @@ impl Node {
             memory,
             maxmemory: AtomicUsize::new(0),
             connected: ConnectionCounts::default(),
-            tier: tier::Tier::default(),
             switches: Switches::default(),
             stopping: AtomicBool::new(false),
         }
@@ -204,9 +198,10 @@ impl Node {
 
     /// Tells the keyspace whether every change is to be reported. A lock orders the callers, so the newest answer wins.
     pub fn observe(&self) {
-        let _one = self.tracking.judged.lock();
-        let all = self.events.load(Ordering::Acquire) != 0 || self.tracking.broadcasts();
-        self.keyspace.observe_all(all);
+        let _one = self.engine.tracking.judged.lock();
+        let all =
+            self.engine.events.load(Ordering::Acquire) != 0 || self.engine.tracking.broadcasts();
+        self.engine.keyspace.observe_all(all);
     }
 
     /// Serves those who wait for keys that became ready, at the present moment: what made them ready may have taken long.
@@ -218,7 +213,7 @@ impl Node {
         rng: &mut Rng,
     ) {
         // The keys of a waiter are pinned or fetched, unless it began to wait just before a SWAPDB.
-        let _excused = tier::allow_waiting();
+        let _excused = disk_wait::allow();
         self.engine.serve_ready(ready, now().max(since), stats, rng);
     }
 
@@ -335,8 +330,8 @@ impl Node {
     #[inline]
     pub fn uncounted(&self) -> usize {
         let of_snapshots =
-            self.keyspace.snapshot_bytes() + self.budget.staged.load(Ordering::Relaxed);
-        self.journal.surplus() + self.changed.memory() + of_snapshots
+            self.engine.keyspace.snapshot_bytes() + self.budget.staged.load(Ordering::Relaxed);
+        self.engine.journal.surplus() + self.engine.changed.memory() + of_snapshots
     }
 
     /// Tells everybody to end.

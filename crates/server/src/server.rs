@@ -16,7 +16,6 @@ pub mod shutdown;
 pub mod shutdown_state;
 pub mod users;
 
-use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -47,10 +46,12 @@ use crate::node::spread::Spread;
 use crate::node::worker_messages::WorkerHandle;
 use crate::regions::host::RegionLinks;
 use crate::replication::Replication;
+use crate::search::Indexes;
 use crate::system::clock::now;
 use crate::telemetry::commandlog::CommandLog;
 use crate::telemetry::reports::Reports;
 use crate::telemetry::snapshot_memory::SnapshotMemory;
+use crate::tier::Tier;
 
 /// A pause of the clients: until when, and whether only of writes.
 pub type Pause = (Millis, bool);
@@ -67,6 +68,10 @@ pub struct CommandSet {
 pub struct Server {
     /// What every part shares.
     pub node: Node,
+    /// The storage tier for cold values.
+    pub tier: Tier,
+    /// The search indexes.
+    pub search: Indexes,
     /// Snapshots, the AOF and the commit gate.
     pub durability: Durability,
     /// The server's part in replication: its primary and its replicas.
@@ -81,12 +86,8 @@ pub struct Server {
     pub memory_marks: MemoryMarks,
     /// How much memory saves and rewrites took.
     pub snapshot_memory: Mutex<SnapshotMemory>,
-    /// Bytes that all connections hold; counted only while `maxmemory-clients` limits them.
-    pub clients_memory: AtomicUsize,
-    /// Replies that clients have yet to read.
-    pub unread: Arc<Unread>,
-    /// Requests that wait until their clients have read replies.
-    pub unrun: Arc<Unread>,
+    /// The memory that connections hold.
+    pub buffers: ClientBuffers,
     /// The files and arguments as they were read at the start.
     pub sources: RawConfig,
     /// Where the server listens; the first worker accepts.
@@ -117,13 +118,14 @@ pub struct Server {
     pub run_id: String,
 }
 
-impl Deref for Server {
-    type Target = Node;
-    /// The node's fields, and through it the engine's, are named as if they were the server's own.
-    #[inline]
-    fn deref(&self) -> &Node {
-        &self.node
-    }
+/// The sums over the buffers of all connections.
+pub struct ClientBuffers {
+    /// Bytes that all connections hold; counted only while `maxmemory-clients` limits them.
+    pub total: AtomicUsize,
+    /// Replies that clients have yet to read.
+    pub unread: Arc<Unread>,
+    /// Requests that wait until their clients have read replies.
+    pub unrun: Arc<Unread>,
 }
 
 impl Server {
@@ -138,9 +140,11 @@ impl Server {
         [k0, k1]: [u64; 2],
     ) -> Server {
         let node = Node::new(&config, commands.registry, workers, memory, [k0, k1]);
-        let restrictions = node.restrictions.clone();
+        let restrictions = node.engine.restrictions.clone();
         let server = Server {
             node,
+            tier: Tier::default(),
+            search: Indexes::default(),
             durability: Durability::new(&restrictions),
             memory_marks: MemoryMarks::default(),
             replication: Replication::new(restrictions),
@@ -160,9 +164,11 @@ impl Server {
             pause: Mutex::new(None),
             shutdown: Shutdown::default(),
             output_max: AtomicUsize::new(usize::MAX),
-            clients_memory: AtomicUsize::new(0),
-            unread: Arc::new(Unread::replies()),
-            unrun: Arc::new(Unread::requests()),
+            buffers: ClientBuffers {
+                total: AtomicUsize::new(0),
+                unread: Arc::new(Unread::replies()),
+                unrun: Arc::new(Unread::requests()),
+            },
             sources,
             listeners,
         };
@@ -193,33 +199,33 @@ impl Server {
     /// Lets a configuration take effect: what the hot path reads is kept apart from it.
     pub fn configure(&self, config: Config) {
         let settings = Settings {
-            skip_checksums: self.settings.skip_checksums,
-            ..settings_of(&config, self.settings.thresholds.hasher)
+            skip_checksums: self.node.engine.settings.skip_checksums,
+            ..settings_of(&config, self.node.engine.settings.thresholds.hasher)
         };
-        self.settings.set(&settings);
+        self.node.engine.settings.set(&settings);
         // What is to go, the primary says, if there is one.
         let evicts = !(config.replica_ignore_maxmemory && self.replication.is_replica());
         let maxmemory = if evicts { config.maxmemory } else { 0 };
         let maxmemory = usize::try_from(maxmemory).unwrap_or(usize::MAX);
-        self.maxmemory.store(maxmemory, Ordering::Release);
-        self.unread.configure(config.maxmemory);
-        self.unrun.configure(config.maxmemory);
+        self.node.maxmemory.store(maxmemory, Ordering::Release);
+        self.buffers.unread.configure(config.maxmemory);
+        self.buffers.unrun.configure(config.maxmemory);
         let maxclients = usize::try_from(config.maxclients).unwrap_or(usize::MAX);
         self.maxclients.store(maxclients, Ordering::Release);
         let busy_after_ms = u64::try_from(config.busy_reply_threshold).unwrap_or(0);
-        self.scripts.slow.threshold_ms.store(busy_after_ms, Ordering::Relaxed);
-        self.scripts.memory_limit.store(config.script_memory_limit, Ordering::Relaxed);
+        self.node.scripts.slow.threshold_ms.store(busy_after_ms, Ordering::Relaxed);
+        self.node.scripts.memory_limit.store(config.script_memory_limit, Ordering::Relaxed);
         let events = EventFlags::parse(&config.notify_keyspace_events.render());
         debug_assert!(
             events.is_some(),
             "the engine knows every event class that the configuration accepts"
         );
         let events = events.unwrap_or_default();
-        self.events.store(events.0, Ordering::Release);
-        self.latency.configure(config.latency_monitor_threshold, config.latency_tracking);
-        self.tracking.configure(config.tracking_table_max_keys);
-        self.key_stats.slots.switch(self.cluster.is_on() && config.cluster_slot_stats_enabled);
-        self.key_stats.hot.configure(config.http_port != 0, self.key_stats.slots.is_on());
+        self.node.engine.events.store(events.0, Ordering::Release);
+        self.node.latency.configure(config.latency_monitor_threshold, config.latency_tracking);
+        self.node.engine.tracking.configure(config.tracking_table_max_keys);
+        self.node.key_stats.slots.switch(self.cluster.is_on() && config.cluster_slot_stats_enabled);
+        self.node.key_stats.hot.configure(config.http_port != 0, self.node.key_stats.slots.is_on());
         self.users.set_limits(&config.user_limits);
         self.output_max.store(output_max(&config), Ordering::Relaxed);
         let limits = [
@@ -233,28 +239,31 @@ impl Server {
         crate::system::log::set_level(config.loglevel.into());
         crate::system::log::set_role(config.replicaof.is_some());
         if self.replication.kept.load(Ordering::Acquire) {
-            self.journal.set_backlog(config.repl_backlog_size);
+            self.node.engine.journal.set_backlog(config.repl_backlog_size);
         }
-        if self.changed.is_on() {
-            self.changed.start(config.repl_changed_keys, self.journal.end());
+        if self.node.engine.changed.is_on() {
+            self.node
+                .engine
+                .changed
+                .start(config.repl_changed_keys, self.node.engine.journal.end());
         }
         self.replication.refresh(&config);
         if config.spread_connections {
-            self.spread.set(self.workers.len());
+            self.spread.set(self.node.workers.len());
         }
-        self.set_config(config);
-        self.configure_tier(&self.config());
-        self.configure_budget(&self.config());
+        self.node.set_config(config);
+        self.tier.configure(&self.node, &self.node.config());
+        self.node.configure_budget(&self.node.config());
         let differs = self.replication.state().differs;
-        self.cluster.configure(&self.config(), differs);
+        self.cluster.configure(&self.node.config(), differs);
         self.held_settings().wake();
-        self.observe();
+        self.node.observe();
     }
 
     /// Replaces the limits of one user, also on its open connections. Like every change of the configuration, it belongs
     /// into the exclusive section.
     pub fn set_user_limits(&self, name: &[u8], limits: UserLimits) {
-        self.configure(self.config().with_user_limits(name, limits));
+        self.configure(self.node.config().with_user_limits(name, limits));
     }
 
     /// Bytes of output above which a connection is closed: known of ordinary ones only, whose replies grow.
@@ -273,7 +282,7 @@ impl Server {
 
     /// Whether a failed save is a reason to refuse writes.
     pub fn stops_writes(&self) -> bool {
-        let config = self.config();
+        let config = self.node.config();
         config.stop_writes_on_bgsave_error && !config.save.is_empty()
     }
 
@@ -320,15 +329,15 @@ impl Server {
     pub fn refresh_pause(&self) {
         self.enact_pause(&self.pause.lock());
         // An idle worker would leave its paused clients waiting until its next tick.
-        self.workers.iter().for_each(|worker| worker.mailbox.wake());
+        self.node.workers.iter().for_each(|worker| worker.mailbox.wake());
     }
 
     /// The caller holds the pause: of several who see something end or begin, the last knows of all.
     fn enact_pause(&self, pause: &Option<Pause>) {
         let paused = pause.is_some() || self.waits_for_replicas();
-        self.restrictions.set(Restriction::Paused, paused);
-        let loads = self.restrictions.has(Restriction::Loading);
-        self.keyspace.suspend_expiry(paused || loads || self.replication.is_replica());
+        self.node.engine.restrictions.set(Restriction::Paused, paused);
+        let loads = self.node.engine.restrictions.has(Restriction::Loading);
+        self.node.engine.keyspace.suspend_expiry(paused || loads || self.replication.is_replica());
     }
 
     /// Says who writes the journal, and from which offset on (`None`: it goes on): the keyspace tells what goes of itself
@@ -336,12 +345,13 @@ impl Server {
     /// exclusive section.
     pub fn set_journal(&self, mode: Mode, from: Option<Offset>) {
         // Links to other regions read the journal, and may start at any time.
-        let mode = if mode == Mode::Off && self.regions.is_on() { Mode::Own } else { mode };
-        if !self.journal.is_active() {
+        let mode =
+            if mode == Mode::Off && self.node.engine.regions.is_on() { Mode::Own } else { mode };
+        if !self.node.engine.journal.is_active() {
             self.replication.begin_history();
         }
-        self.journal.set_mode(mode, from);
-        self.regions.begin_run(now());
+        self.node.engine.journal.set_mode(mode, from);
+        self.node.engine.regions.begin_run(now());
         if from.is_some() {
             self.replication.waits.begin_anew();
             self.durability.aof.begin_anew();
@@ -350,20 +360,20 @@ impl Server {
         }
         self.name_history();
         if mode != Mode::Own || from.is_some() {
-            self.changed.start(0, self.journal.end());
+            self.node.engine.changed.start(0, self.node.engine.journal.end());
         }
-        self.keyspace.set_journaled(mode == Mode::Own);
+        self.node.engine.keyspace.set_journaled(mode == Mode::Own);
         // A thread in no section may find a pause over just now.
         let _pause = self.pause.lock();
-        let paused = self.restrictions.has(Restriction::Paused);
-        self.keyspace.suspend_expiry(mode == Mode::Follows || paused);
+        let paused = self.node.engine.restrictions.has(Restriction::Paused);
+        self.node.engine.keyspace.suspend_expiry(mode == Mode::Follows || paused);
     }
 
     /// What the journal records from now on belongs to the present history. After every change of that, and only in
     /// the exclusive section.
     pub fn name_history(&self) {
         let id = self.replication.state().history.id;
-        self.journal.name(id);
+        self.node.engine.journal.name(id);
     }
 
     /// Holds a worker back that is about to go on, while the append-only file lags far behind: memory keeps what
@@ -371,19 +381,20 @@ impl Server {
     /// nothing. It also starts the throttle of `node::budget`, which holds only writes. Outside of all locks.
     #[inline]
     pub fn keep_pace(&self) {
-        self.watch_budget();
-        if self.restrictions.has(Restriction::Throttled) {
+        self.node.watch_budget();
+        if self.node.engine.restrictions.has(Restriction::Throttled) {
             return;
         }
         for _ in 0..100 {
-            let adds = self.journal.records_effects() && !self.durability.gate.is_failing();
+            let adds =
+                self.node.engine.journal.records_effects() && !self.durability.gate.is_failing();
             if !adds
-                || !self.durability.log_lags(&self.journal)
-                || self.stopping.load(Ordering::Relaxed)
+                || !self.durability.log_lags(&self.node.engine.journal)
+                || self.node.stopping.load(Ordering::Relaxed)
             {
                 return;
             }
-            self.journal.wake();
+            self.node.engine.journal.wake();
             std::thread::sleep(Duration::from_millis(1));
         }
     }

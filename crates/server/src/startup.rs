@@ -23,6 +23,7 @@ use crate::config::{Config, RawConfig, Supervision};
 use crate::control::{settings, table};
 use crate::durability::leftovers::{self, warn_unless_writable};
 use crate::durability::{aof, aof_load, save};
+use crate::node::Node;
 use crate::node::certificates;
 use crate::node::listening::BoundListeners;
 use crate::node::memory::MemoryProbe;
@@ -95,25 +96,25 @@ fn run(
     let (server, reactors) = open(raw, stored.config(), memory, tls)?;
     acl_file::load_at_start(&server, raw, stored.files())?;
     stored.install(&server);
-    let pid_file = PidFile::write(server.config().pidfile.clone(), background);
-    settle(&server, supervisor);
+    let pid_file = PidFile::write(server.node.config().pidfile.clone(), background);
+    settle(&server.node, supervisor);
     if !memcached.as_ref().is_some_and(AsMemcached::is_pure_cache) {
-        leftovers::remove(Path::new("."), &server.config().dbfilename);
-        warn_unless_writable(&server.config().dir);
-        server.durability.last_backup.load(&server.config().dbfilename);
+        leftovers::remove(Path::new("."), &server.node.config().dbfilename);
+        warn_unless_writable(&server.node.config().dir);
+        server.durability.last_backup.load(&server.node.config().dbfilename);
     }
-    let snapshot_limit = server.budget.limit.load(Ordering::Relaxed) as u64;
-    if let Some(advice) = memory_limit::advice(server.config().maxmemory, snapshot_limit) {
+    let snapshot_limit = server.node.budget.limit.load(Ordering::Relaxed) as u64;
+    if let Some(advice) = memory_limit::advice(server.node.config().maxmemory, snapshot_limit) {
         warning(&advice);
     }
     save::start(&(Arc::clone(&server) as _))
         .map_err(|error| format!("No thread to save: {error}"))?;
-    crate::node::tier::start(&server)?;
+    crate::tier::start(&server)?;
     // The first figure is `used_memory_startup`, which must not include data.
     server.note_memory();
     start_chores(&server).map_err(|error| format!("No thread to tend the memory: {error}"))?;
     server.durability.load_progress.begin(0);
-    server.restrictions.set(Restriction::Loading, true);
+    server.node.engine.restrictions.set(Restriction::Loading, true);
     lifecycle::prepare(&*server);
     let signalled = watch_signals()?;
     if let Some(memcached) = &memcached {
@@ -204,7 +205,7 @@ fn open(
     let seed = [random()?, random()?];
     let commands = table::command_set(&config.renamed_commands);
     let server = Server::new(config, raw.clone(), commands, listeners, workers, memory, seed);
-    server.certificates.set(&mut server.certificates.hold(), stamps, tls);
+    server.node.certificates.set(&mut server.node.certificates.hold(), stamps, tls);
     Ok((server.share(), reactors))
 }
 
@@ -220,20 +221,17 @@ fn without_tls(reason: &str) -> String {
 fn start_chores(server: &Arc<Server>) -> std::io::Result<()> {
     crate::node::defragmentation::start(server)?;
     crate::node::compression::start(server)?;
-    crate::node::search::upkeep::start(
-        server,
-        crate::control::search::definitions::drop_abandoned,
-    )?;
+    crate::search::upkeep::start(server, crate::control::search::definitions::drop_abandoned)?;
     crate::observe::sizing::start(server)
 }
 
 /// Gives the process the memory and the score that are configured.
-fn settle(server: &Server, supervisor: Supervisor) {
-    let config = server.config();
+fn settle(node: &Node, supervisor: Supervisor) {
+    let config = node.config();
     if config.huge_pages {
-        (server.memory.make_huge)();
+        (node.memory.make_huge)();
     }
-    if let Err(error) = server.oom_score.apply(&config) {
+    if let Err(error) = node.oom_score.apply(&config) {
         warning(&format!("Unable to write oom_score_adj: {error}"));
     }
     match config.supervised {
@@ -270,7 +268,7 @@ impl Workers {
             let thread = thread.spawn(move || {
                 let result = worker.run();
                 // One worker that breaks ends the server: half a server answers half its clients.
-                server.stop();
+                server.node.stop();
                 result
             });
             self.running.push(thread.map_err(|error| format!("No thread for a worker: {error}"))?);
@@ -303,16 +301,16 @@ fn keep_running(
     const ROUND: Duration = Duration::from_millis(100);
     let mut rounds = 0u32;
     let mut unaware = Some(supervisor);
-    while !server.stopping.load(Ordering::Acquire) {
-        let serves = !server.restrictions.has(Restriction::Comparing);
+    while !server.node.stopping.load(Ordering::Acquire) {
+        let serves = !server.node.engine.restrictions.has(Restriction::Comparing);
         if let Some(supervisor) = unaware.take_if(|_| serves) {
             supervisor.ready();
         }
         rounds = rounds.wrapping_add(1);
         if rounds.is_multiple_of(10) {
             save::tick(&**server);
-            server.key_stats.tick(std::time::Instant::now());
-            server.certificates.look(&server.config(), &server.listeners);
+            server.node.key_stats.tick(std::time::Instant::now());
+            server.node.certificates.look(&server.node.config(), &server.listeners);
         }
         lifecycle::tick(&**server);
         crate::server::delayed_flush::tick(server);
@@ -323,7 +321,7 @@ fn keep_running(
         regions::tick(&(Arc::clone(server) as _));
         server.sample_applier_rates();
         std::thread::sleep(ROUND);
-        if server.stopping.load(Ordering::Acquire) {
+        if server.node.stopping.load(Ordering::Acquire) {
             // A second signal, as a supervisor sends it after SHUTDOWN, asks for nothing more to be saved.
             return;
         }
@@ -345,7 +343,7 @@ fn load_unless_ended(
     workers: &mut Workers,
 ) -> Result<bool, String> {
     const LOOK: Duration = Duration::from_millis(100);
-    let has_files = has_data_files(&server.config());
+    let has_files = has_data_files(&server.node.config());
     let (done, result) = sync_channel(1);
     let theirs = Arc::clone(server);
     let thread = std::thread::Builder::new().name("load".to_owned());
@@ -355,8 +353,8 @@ fn load_unless_ended(
     loop {
         match result.recv_timeout(LOOK) {
             Ok(Ok(())) => return Ok(true),
-            Ok(Err(reason)) if !server.stopping.load(Ordering::Acquire) => {
-                server.stop();
+            Ok(Err(reason)) if !server.node.stopping.load(Ordering::Acquire) => {
+                server.node.stop();
                 return Err(format!("Fatal error loading the DB: {reason}"));
             }
             Err(RecvTimeoutError::Disconnected) => return Err("Loading panicked".to_owned()),
@@ -364,9 +362,9 @@ fn load_unless_ended(
         }
         if signalled.load(Ordering::Acquire) != 0 {
             notice("Received shutdown signal during loading, exiting now.");
-            server.stop();
+            server.node.stop();
         }
-        if server.stopping.load(Ordering::Acquire) {
+        if server.node.stopping.load(Ordering::Acquire) {
             return Ok(false);
         }
         if has_files {
@@ -383,7 +381,7 @@ fn has_data_files(config: &Config) -> bool {
 
 /// Fills the keyspace from the log or the snapshot, as configured, and lets the log be written on.
 fn load(server: &Arc<Server>) -> Result<(), String> {
-    let loaded = match server.config().appendonly {
+    let loaded = match server.node.config().appendonly {
         true => aof_load::start(&**server).map(Some),
         false => save::load_at_start(&**server).map(|()| None),
     };
@@ -428,11 +426,15 @@ impl Drop for PidFile {
 
 /// What an operator must know at once: where it listens, where data is, what is unsafe.
 fn announce(server: &Server) {
-    let config = server.config();
+    let config = server.node.config();
     for bound in server.listeners.all().iter_mut() {
         notice(&format!("Listening on {}", bound.place));
     }
-    notice(&format!("{} workers, {} databases", server.workers.len(), config.databases_in_use()));
+    notice(&format!(
+        "{} workers, {} databases",
+        server.node.workers.len(),
+        config.databases_in_use()
+    ));
     if config.appendonly {
         let fsync = config.appendfsync.name();
         notice(&format!(

@@ -45,6 +45,7 @@ use crate::dispatch::recorder::CommandRecorder;
 use crate::dispatch::runner::ControlTable;
 use crate::forwarding::Forwarder;
 use crate::node::client_slots::{self, WorkerState};
+use crate::node::disk_wait;
 use crate::node::listening::BoundListener;
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::Address;
@@ -227,21 +228,21 @@ impl Worker {
     pub fn run(mut self) -> io::Result<()> {
         self.watch_listeners()?;
         let server = Arc::clone(&self.server);
-        let Some(handle) = server.workers.get(self.number) else { return Ok(()) };
+        let Some(handle) = server.node.workers.get(self.number) else { return Ok(()) };
         // INFO finds the thread by it in /proc.
         #[cfg(target_os = "linux")]
         handle.thread.get_or_init(rustix::thread::gettid);
-        self.serve(&handle.state, &server.stopping)
+        self.serve(&handle.state, &server.node.stopping)
     }
 
     /// Turns the event loop until that `is_over`, once at least, or until the server stops.
     fn serve(&mut self, state: &Mutex<WorkerState>, is_over: &AtomicBool) -> io::Result<()> {
         let server = Arc::clone(&self.server);
-        let Some(handle) = server.workers.get(self.number) else { return Ok(()) };
+        let Some(handle) = server.node.workers.get(self.number) else { return Ok(()) };
         let mut events = Vec::new();
-        let _worker = crate::node::tier::forbid_waiting();
+        let _worker = disk_wait::forbid();
         let mut next_tick = Instant::now() + self.period();
-        while !server.is_stopping() {
+        while !server.node.is_stopping() {
             let wake = self.sweeper.again.map_or(next_tick, |again| again.min(next_tick));
             self.wait(&mut events, wake)?;
             let begun = Ticks::now();
@@ -286,8 +287,8 @@ impl Worker {
             state.note_turn(Ticks::now().nanos_since(begun), commands);
             handle.note_turn(None);
             drop(state);
-            server.wake_all();
-            server.journal.wake_sleepers();
+            server.node.wake_all();
+            server.node.engine.journal.wake_sleepers();
             server.keep_pace();
             self.evict_clients();
             self.move_connections();
@@ -317,9 +318,9 @@ impl Worker {
         const KEPT: usize = 16 * 1024;
         const KEPT_IN_NEED: usize = 64;
         let room = self.inbox.capacity();
-        if room > KEPT || (room > KEPT_IN_NEED && self.server.is_out_of_memory()) {
+        if room > KEPT || (room > KEPT_IN_NEED && self.server.node.is_out_of_memory()) {
             self.inbox = Vec::new();
-            if let Some(own) = self.server.workers.get(self.number) {
+            if let Some(own) = self.server.node.workers.get(self.number) {
                 own.mailbox.shrink_to(0);
             }
         }
@@ -379,7 +380,7 @@ impl Worker {
     }
 
     fn mailbox_is_empty(&self) -> bool {
-        self.server.workers.get(self.number).is_none_or(|handle| handle.mailbox.is_empty())
+        self.server.node.workers.get(self.number).is_none_or(|handle| handle.mailbox.is_empty())
     }
 
     /// Looks for connections from now on, wherever the first worker does not yet.
@@ -405,7 +406,7 @@ impl Worker {
 
     /// The time between two rounds of background work.
     fn period(&self) -> Duration {
-        Duration::from_secs(1) / self.server.config().rounds_per_second()
+        Duration::from_secs(1) / self.server.node.config().rounds_per_second()
     }
 
     fn accept(&mut self, number: u64) {
@@ -442,7 +443,9 @@ impl Worker {
             let Some(admitted) = self.server.admit(&stream, *service) else { continue };
             self.accepting.next_worker =
                 (self.accepting.next_worker + 1) % self.server.spread.width();
-            self.server.post(self.accepting.next_worker, WorkerMessage::Accepted(stream, admitted));
+            self.server
+                .node
+                .post(self.accepting.next_worker, WorkerMessage::Accepted(stream, admitted));
         }
     }
 
@@ -453,7 +456,7 @@ impl Worker {
         message: &crate::pubsub::Message,
         first: bool,
     ) {
-        if let Some(handle) = self.server.workers.get(self.number) {
+        if let Some(handle) = self.server.node.workers.get(self.number) {
             handle.hand_over(message, first);
         }
         if let Some(client) = state.client(token)
@@ -474,7 +477,7 @@ impl Worker {
     /// elsewhere must find its invalidation before the reply to what he sent then.
     fn take_messages(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let mut inbox = std::mem::take(&mut self.inbox);
-        if let Some(own) = self.server.workers.get(self.number) {
+        if let Some(own) = self.server.node.workers.get(self.number) {
             own.mailbox.drain(&mut inbox);
         }
         for mail in inbox.drain(..) {
@@ -515,7 +518,7 @@ impl Worker {
             }
             WorkerMessage::Close(token) => self.close(state, token),
             WorkerMessage::Overrun(token) => {
-                if let Some(handle) = self.server.workers.get(self.number) {
+                if let Some(handle) = self.server.node.workers.get(self.number) {
                     handle.forget_overrun(token);
                 }
                 if state.client(token).is_some() {
@@ -524,7 +527,7 @@ impl Worker {
                 }
             }
             WorkerMessage::BoundListeners => {
-                if let Some(handle) = self.server.workers.get(self.number) {
+                if let Some(handle) = self.server.node.workers.get(self.number) {
                     handle.sync_listeners();
                 }
                 self.watch_listeners_or_later();
@@ -549,7 +552,7 @@ impl Worker {
             client.connection.codec.write_served(bytes, &mut session.out);
             if waiter.as_ref().is_some_and(|waiter| !waiter.keys.is_empty()) {
                 // A WAIT that follows is about this change, too.
-                session.replication.last_write_end = self.server.journal.end();
+                session.replication.last_write_end = self.server.node.engine.journal.end();
             }
             gating::note_served(&self.server, session, waiter.is_some());
             if let Some(waiter) = session.waiting.take() {
@@ -564,15 +567,17 @@ impl Worker {
         } else if let Some(waiter) = waiter {
             // It went away in the moment it was served: what was taken for it goes back.
             let (rng, ready) = (&mut self.rng, &mut self.ready);
-            let _excused = crate::node::tier::allow_waiting();
-            self.server.give_back(&waiter, bytes, self.now, stats, rng, ready);
+            let _excused = disk_wait::allow();
+            self.server.node.engine.give_back(&waiter, bytes, self.now, stats, rng, ready);
         }
     }
 
     /// Makes room for the counts of all commands, half a megabyte, when a worker gets its first connection: many never do.
     fn make_counts(&self, state: &mut WorkerState) {
         if state.commands.is_empty() {
-            state.commands.resize(self.server.registry.numbers(), CommandStats::default());
+            state
+                .commands
+                .resize(self.server.node.engine.registry.numbers(), CommandStats::default());
         }
     }
 
@@ -614,7 +619,7 @@ impl Worker {
 
     fn close(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         if self.release(state, token).is_some_and(|client| !client.connection.is_stream()) {
-            self.server.connected.open.fetch_sub(1, Ordering::AcqRel);
+            self.server.node.connected.open.fetch_sub(1, Ordering::AcqRel);
         }
     }
 
@@ -653,12 +658,12 @@ impl Worker {
             self.forwarder.forget(token);
         }
         if client.connection.accounted > 0 {
-            self.server.clients_memory.fetch_sub(client.connection.accounted, Ordering::Relaxed);
+            self.server.buffers.total.fetch_sub(client.connection.accounted, Ordering::Relaxed);
         }
         if client.connection.unauthenticated {
-            self.server.connected.unauthenticated.fetch_sub(1, Ordering::Relaxed);
+            self.server.node.connected.unauthenticated.fetch_sub(1, Ordering::Relaxed);
         }
-        forget(&self.server, Address { worker: self.number, token }, &mut client.session);
+        forget(&self.server.node, Address { worker: self.number, token }, &mut client.session);
         Some(client)
     }
 }

@@ -87,7 +87,7 @@ enum Waiting {
 /// # Errors
 /// What to tell the operator.
 pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
-    let config = server.config();
+    let config = server.node().config();
     let (conf, text) = ConfFile::open(PathBuf::from(&config.cluster_config_file))?;
     let port = port(&config)?;
     let reactor = Reactor::new().map_err(|error| format!("No event loop: {error}"))?;
@@ -165,7 +165,7 @@ fn random_start() -> Result<Start, String> {
 impl Bus {
     fn run(mut self) {
         let (mut happened, mut requests) = (Vec::new(), Vec::new());
-        while !self.server.stopping.load(Ordering::Acquire) {
+        while !self.server.node().stopping.load(Ordering::Acquire) {
             let server = Arc::clone(&self.server);
             let cluster = server.cluster();
             let next = cluster.core.lock().as_ref().map_or(Millis(0), Core::next_tick);
@@ -214,7 +214,7 @@ impl Bus {
                 held_settings::observe(&*server);
             }
             self.send_messages();
-            server.wake_all();
+            server.node().wake_all();
         }
         self.save_at_shutdown();
     }
@@ -271,7 +271,7 @@ impl Bus {
             self.server.refresh_pause();
         }
         let awaited = &self.server.cluster().awaited_offset;
-        if self.server.journal.end().0 >= awaited.load(Ordering::Relaxed) {
+        if self.server.engine().journal.end().0 >= awaited.load(Ordering::Relaxed) {
             awaited.store(u64::MAX, Ordering::Relaxed);
             self.tell(Event::Data(report(&*self.server)));
         }
@@ -314,7 +314,7 @@ impl Bus {
 
     /// A changed `cluster-link-sendbuf-limit` holds for all links.
     fn limit_queues(&mut self) {
-        let wanted = self.server.config().cluster_link_sendbuf_limit;
+        let wanted = self.server.node().config().cluster_link_sendbuf_limit;
         if std::mem::replace(&mut self.queue_max, wanted) == wanted {
             return;
         }
@@ -378,14 +378,14 @@ impl Bus {
             Action::Obey(orders) => no_loss::obey(&*server, orders),
             Action::DeleteSlots(gone) => {
                 let theirs = Arc::clone(&server);
-                slots::in_background(&*server, move || slots::delete(&*theirs, &gone));
+                slots::in_background(server.node(), move || slots::delete(&*theirs, &gone));
             }
             Action::DropImport(about) => slot_import::discard(&server, about),
             Action::DeleteAll => slots::delete_all(&*server),
             Action::LeaveRegion => {
-                server.exclusively(|_| crate::durability::region_state::leave(&*server));
+                server.node().exclusively(|_| crate::durability::region_state::leave(&*server));
                 // Only a reset leaves the region, and with it the cluster that was backed up.
-                server.durability().last_backup.forget(&server.config().dbfilename);
+                server.durability().last_backup.forget(&server.node().config().dbfilename);
                 held_settings::observe(&*server);
                 server.discard_settings();
             }
@@ -397,7 +397,7 @@ impl Bus {
                 let left = until.since(server.cluster().clock());
                 let until = now().saturating_add(left.max(0));
                 // In the exclusive section: no write is between its judgement and its end.
-                server.exclusively(|_| {
+                server.node().exclusively(|_| {
                     server.cluster().paused_until.store(until.0, Ordering::Relaxed);
                     server.refresh_pause();
                 });
@@ -412,8 +412,8 @@ impl Bus {
             }
             Action::Deliver { channel, message, sharded } => {
                 match sharded {
-                    true => server.publish_shard(&channel, &message),
-                    false => server.publish(&channel, &message),
+                    true => server.engine().publish_shard(&channel, &message),
+                    false => server.engine().publish(&channel, &message),
                 };
             }
             Action::Log(level, line) => match level {
@@ -427,7 +427,7 @@ impl Bus {
             Action::Route(table) => {
                 // First, so that a node which lacks the settings never serves by the new table.
                 held_settings::observe(&*server);
-                server.exclusively(|states| slots::reroute(&*server, states, table));
+                server.node().exclusively(|states| slots::reroute(&*server, states, table));
             }
             Action::Reply { ticket, result } => {
                 match self.waiters.remove(&ticket) {
@@ -449,13 +449,13 @@ impl Bus {
         let mut told = false;
         while let Err(error) = self.conf.replace(text, lasting) {
             if !told {
-                let file = &self.server.config().cluster_config_file;
+                let file = &self.server.node().config().cluster_config_file;
                 warning(&format!(
                     "Could not save the cluster configuration {file}: {error}. This node takes no part in the cluster until it can."
                 ));
                 told = true;
             }
-            if self.server.stopping.load(Ordering::Acquire) {
+            if self.server.node().stopping.load(Ordering::Acquire) {
                 self.is_unsaved = true;
                 return;
             }
@@ -477,13 +477,13 @@ impl Bus {
             Err(error) => reply.error(&error),
         }
         let address = waiter.address;
-        self.server.post(address.worker, WorkerMessage::Served(address.token, out, None));
-        self.server.wake_all();
+        self.server.node().post(address.worker, WorkerMessage::Served(address.token, out, None));
+        self.server.node().wake_all();
     }
 
     /// Begins to connect to the next address of a peer, or reports that none is left.
     fn connect(&mut self, mut attempt: Attempt) {
-        let source = self.server.config().bind_source_addr.clone();
+        let source = self.server.node().config().bind_source_addr.clone();
         let source = source.and_then(|text| text.parse().ok());
         while let Some(address) = attempt.next_address() {
             let stream = Stream::begin_connect(address, source);
@@ -506,10 +506,10 @@ impl Bus {
         stream: Stream,
         begin: fn(Stream, &TlsConfig) -> io::Result<Stream>,
     ) -> io::Result<Stream> {
-        if !self.server.config().tls_cluster {
+        if !self.server.node().config().tls_cluster {
             return Ok(stream);
         }
-        let tls = self.server.certificates.current();
+        let tls = self.server.node().certificates.current();
         begin(stream, &tls.ok_or_else(|| io::Error::other("there are no certificates for TLS"))?)
     }
 
@@ -567,7 +567,7 @@ impl Bus {
                     continue;
                 }
             };
-            stream.set_keepalive(self.server.config().tcp_keepalive);
+            stream.set_keepalive(self.server.node().config().tcp_keepalive);
             let link = LinkId::Inbound(self.next_token);
             self.add(link, stream, None);
             self.events.push(Event::Accepted { link, peer: peer.ip(), local });
@@ -701,5 +701,5 @@ fn follow(server: &dyn ClusterHost, primary: Primary) {
     if server.replication().state().primary.as_ref() == Some(&primary) {
         return;
     }
-    server.exclusively(|states| roles::follow(server, states, primary, false));
+    server.node().exclusively(|states| roles::follow(server, states, primary, false));
 }

@@ -1,7 +1,5 @@
 //! Decides for which of the slots in a part of a search this node can answer. `larder_forward::gather` has the protocol.
 
-use std::sync::atomic::Ordering;
-
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::SlotSet;

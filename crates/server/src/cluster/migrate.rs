@@ -11,6 +11,7 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::layout::Address;
 use larder_commands::{Args, dump_record};
+use larder_engine::Engine;
 use larder_engine::reporting::Ready;
 use larder_persist::rdb::NoteOptions;
 use larder_protocol::encode::encode_command;
@@ -67,7 +68,8 @@ impl Connections {
             return Ok(peer);
         }
         // Servers of a cluster move keys as they speak on its bus.
-        let tls = server.certificates.current().filter(|_| server.config().tls_cluster);
+        let tls =
+            server.node().certificates.current().filter(|_| server.node().config().tls_cluster);
         Peer::connect(&address, auth.cloned(), tls.as_ref(), wanted.timeout)
     }
 }
@@ -117,10 +119,11 @@ struct Migration<'m> {
 pub fn run(server: &dyn ClusterHost, db: DbIndex, wanted: &Wanted) -> Vec<u8> {
     let was_replica = server.replication().is_replica() && !server.cluster().is_on();
     let claim = server.cluster().in_flight.claim(db, &wanted.keys);
-    let moving: Vec<Moving<'_>> = wanted.keys.iter().map(|key| watch(server, db, key)).collect();
+    let moving: Vec<Moving<'_>> =
+        wanted.keys.iter().map(|key| watch(server.engine(), db, key)).collect();
     let result = Migration { server, db, wanted, claim, was_replica }.run(&moving);
     for one in &moving {
-        forget(server, db, one);
+        forget(server.engine(), db, one);
     }
     let mut out = Vec::new();
     let mut reply = Reply::new(&mut out, Version::Resp2);
@@ -152,12 +155,14 @@ pub fn run_alone(
         arrived.iter().for_each(|one| delete(one.key));
         if let Some(shared) = server.myself()
             && server.cluster().is_on()
-            && server.blocked.keys() > 0
+            && server.engine().blocked.keys() > 0
         {
             // Clients that wait for the keys can be redirected only after this exclusive section.
             let moved: Vec<Ready> =
                 arrived.iter().map(|one| Ready { db, key: one.key.to_vec() }).collect();
-            slots::in_background(server, move || slots::redirect_waiting_for(&*shared, &moved));
+            slots::in_background(server.node(), move || {
+                slots::redirect_waiting_for(&*shared, &moved)
+            });
         }
         Ok(())
     })
@@ -261,7 +266,7 @@ impl<'m> Migration<'m> {
         work: impl FnOnce(&mut Execution<'_, '_>) -> Result<T, MigrateError>,
     ) -> Result<T, MigrateError> {
         let server = self.server;
-        let mut applier_state = server.applier_state.lock();
+        let mut applier_state = server.node().applier_state.lock();
         while server.is_paused(true, now()) {
             MutexGuard::unlocked(&mut applier_state, || std::thread::sleep(PAUSE_LOOK));
         }
@@ -272,7 +277,7 @@ impl<'m> Migration<'m> {
         let (reply, view) =
             (Reply::new(&mut out, Version::Resp2), || self.view_of(moving.iter().copied()));
         let mut execution =
-            Execution::begin(server, Origin::Server, Caller::NONE, reply, &mut rng, view);
+            Execution::begin(server.engine(), Origin::Server, Caller::NONE, reply, &mut rng, view);
         let result = work(&mut execution);
         execution.commit(&mut applier_state.stats, &mut ready);
         drop(execution);
@@ -282,7 +287,7 @@ impl<'m> Migration<'m> {
                     slots::redirect_waiting_for(server, &ready);
                 });
             }
-            server.serve_ready(&mut ready, now(), &mut applier_state.stats, &mut rng);
+            server.node().serve_ready(&mut ready, now(), &mut applier_state.stats, &mut rng);
         }
         result
     }
@@ -290,8 +295,9 @@ impl<'m> Migration<'m> {
     /// Deletes a key so that replicas, caches and listeners hear of it. From now on its clients are sent to the target.
     fn delete(&self, execution: &mut Execution<'_, '_>, key: &[u8]) {
         let (server, words) = (self.server, [b"DEL", key]);
-        if let Some(entry) = server.registry.find_recorded(b"del") {
-            let request = Request::resolve(&server.keyspace, entry, Args::new(&words), None);
+        if let Some(entry) = server.engine().registry.find_recorded(b"del") {
+            let request =
+                Request::resolve(&server.engine().keyspace, entry, Args::new(&words), None);
             // It cannot be refused: the key may only be gone already.
             let _ = execution.call(&request, &mut Vec::new());
         }
@@ -300,8 +306,8 @@ impl<'m> Migration<'m> {
 
     fn view_of<'a>(&self, moving: impl Iterator<Item = &'a Moving<'a>>) -> View<'m> {
         let Migration { server, db, .. } = *self;
-        let places: Vec<_> = moving.map(|one| server.keyspace.locate(one.key)).collect();
-        server.keyspace.view(&server.settings, db, &places, now())
+        let places: Vec<_> = moving.map(|one| server.engine().keyspace.locate(one.key)).collect();
+        server.engine().keyspace.view(&server.engine().settings, db, &places, now())
     }
 }
 
@@ -320,7 +326,7 @@ fn request(
     let record = view.record(key)?;
     // An absolute time would mean another moment by the target's clock.
     let ttl = record.deadline().map_or(0, |when: Millis| when.since(moment).max(1)).to_string();
-    let payload = dump_record(record, &server.settings).ok()?;
+    let payload = dump_record(record, &server.engine().settings).ok()?;
     let verb: &[u8] = if server.cluster().is_on() { b"RESTORE-ASKING" } else { b"RESTORE" };
     let note = record.note().filter(|note| note.is_durable()).map(NoteOptions::new);
     let mut words: Vec<&[u8]> = vec![verb, key, ttl.as_bytes(), &payload];
@@ -343,21 +349,21 @@ fn deletion(server: &dyn ClusterHost, key: &[u8]) -> Vec<u8> {
 }
 
 /// Watches a key for every change, also for those that a client's WATCH ignores, such as a read by a consumer group.
-fn watch<'w>(server: &dyn ClusterHost, db: DbIndex, key: &'w [u8]) -> Moving<'w> {
+fn watch<'w>(engine: &Engine, db: DbIndex, key: &'w [u8]) -> Moving<'w> {
     let changed = Arc::new(AtomicBool::new(false));
-    let at = server.keyspace.locate(key);
-    let mut view = server.keyspace.view(&server.settings, db, &[at], now());
+    let at = engine.keyspace.locate(key);
+    let mut view = engine.keyspace.view(&engine.settings, db, &[at], now());
     view.set_expiry_mode(ExpiryMode::Hide);
     view.set_interest(key, Interest::WATCHED, true);
-    for table in [&server.watch, &server.migrating] {
+    for table in [&engine.watch, &engine.migrating] {
         table.lock().entry(by_slot::name(db, key)).or_default().push(Arc::clone(&changed));
     }
     Moving { key, changed }
 }
 
-fn forget(server: &dyn ClusterHost, db: DbIndex, one: &Moving<'_>) {
+fn forget(engine: &Engine, db: DbIndex, one: &Moving<'_>) {
     let name = by_slot::name(db, one.key);
-    for table in [&server.watch, &server.migrating] {
+    for table in [&engine.watch, &engine.migrating] {
         let mut table = table.lock();
         if let Some(flags) = table.get_mut(&name) {
             flags.retain(|other| !Arc::ptr_eq(other, &one.changed));

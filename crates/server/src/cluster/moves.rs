@@ -117,15 +117,15 @@ pub fn put_into_stream(
     first_version: u32,
 ) -> (Offset, usize) {
     let Some(count) = listeners(server, first_version) else { return (Offset(0), 0) };
-    if !server.journal.records_effects() {
+    if !server.engine().journal.records_effects() {
         return (Offset(0), 0);
     }
     // So that it does not fall into another's transaction.
-    let applier_state = server.applier_state.lock();
-    let end = server.journal.append_stream_only(bytes);
+    let applier_state = server.node().applier_state.lock();
+    let end = server.engine().journal.append_stream_only(bytes);
     server.replication().waits.ask(server, end);
     drop(applier_state);
-    server.journal.wake();
+    server.engine().journal.wake();
     (end, count)
 }
 

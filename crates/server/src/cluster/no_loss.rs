@@ -55,15 +55,15 @@ pub(super) fn obey(server: &dyn ClusterHost, mut orders: Orders) {
         (orders.is_gated, orders.term, orders.has_too_few, orders.failures, orders.followed_term)
     };
     if role(&old) == role(&orders) {
-        no_loss.obey(server, gate, orders);
+        no_loss.obey(server.node(), gate, orders);
         if old.needs_disk != gate.needs_disk() {
             // The AOF's thread sleeps for up to 100 ms.
-            server.journal.wake();
+            server.engine().journal.wake();
         }
         return;
     }
     // No command is between its admission and its end here.
-    server.exclusively(|_| {
+    server.node().exclusively(|_| {
         if old.failures != orders.failures {
             gate.fail_waits();
         }
@@ -72,19 +72,19 @@ pub(super) fn obey(server: &dyn ClusterHost, mut orders: Orders) {
         }
         if orders.is_gated {
             keep_history(server);
-            server.journal.keep_slot_ends();
+            server.engine().journal.keep_slot_ends();
         }
         let promise = if orders.is_gated { Promise::All } else { Promise::Nothing };
         gate.promise(Watermark::Replicas, promise);
-        no_loss.obey(server, gate, orders);
-        server.replication().refresh(&server.config());
+        no_loss.obey(server.node(), gate, orders);
+        server.replication().refresh(&server.node().config());
     });
 }
 
 /// Whether a node in no-loss mode has loaded a snapshot for want of its AOF. The snapshot may be older, but of the same history.
 pub(super) fn has_lost_its_aof(server: &dyn ClusterHost, nodes_conf: Option<&str>) -> bool {
     let roster = || NodesConf::parse(nodes_conf?).ok()??.roster;
-    server.config().appendonly
+    server.node().config().appendonly
         && server.durability().saves.began_from_snapshot.load(Ordering::Relaxed)
         && roster().is_some_and(|saved| saved.is_no_loss())
 }
@@ -94,7 +94,7 @@ pub(super) fn report(server: &dyn ClusterHost) -> Option<Event> {
     server.replication().no_loss.with_ledger(|ledger| {
         ledger.orders().is_gated.then(|| {
             let synced = server.durability().gate.durable();
-            Event::Report(ledger.report(server.journal.end().0, synced.0))
+            Event::Report(ledger.report(server.engine().journal.end().0, synced.0))
         })
     })
 }
@@ -114,17 +114,19 @@ pub fn note_orderly_end(server: &dyn ClusterHost) {
     if !server.cluster().is_no_loss() {
         return;
     }
-    let position = server.exclusively(|_| {
+    let position = server.node().exclusively(|_| {
         // The link must not acknowledge anything beyond the note.
         roles::reconnect(server);
         let state = server.replication().state();
-        state.synced.then(|| Position { id: state.history.id, offset: server.journal.end() })
+        state
+            .synced
+            .then(|| Position { id: state.history.id, offset: server.engine().journal.end() })
     });
     let core = server.cluster().core.lock();
     let Some(text) = core.as_ref().and_then(|core| core.render_orderly_end(position?)) else {
         return;
     };
-    let opened = ConfFile::open(PathBuf::from(&server.config().cluster_config_file));
+    let opened = ConfFile::open(PathBuf::from(&server.node().config().cluster_config_file));
     let written = opened.and_then(|(mut file, _)| {
         file.replace(&text, Lasting::PowerCut).map_err(|error| error.to_string())
     });

@@ -18,7 +18,7 @@ pub fn settings_record(server: &Node) -> Vec<u8> {
 
 /// The record with the marks of these slots; nothing if this is no region.
 pub fn marks_record(server: &Node, slots: &SlotSet) -> Vec<u8> {
-    let regions = &server.regions;
+    let regions = &server.engine.regions;
     if !regions.is_on() {
         return Vec::new();
     }
@@ -35,17 +35,17 @@ pub fn import(server: &dyn ClusterHost, args: Args<'_>, slots: &SlotSet) -> Resu
     if args.at(1).is_empty() {
         let mut update = MarksUpdate::decode(args.at(2)).map_err(|error| error.to_string())?;
         update.slots = update.slots.and(&Slots::of_ranges(slots.ranges()));
-        let _applier_state = server.applier_state.lock();
+        let _applier_state = server.node().applier_state.lock();
         if server.is_replica() {
             return demoted();
         }
-        region_state::change_marks(server, &update);
-        server.regions.begin_run(now());
+        region_state::change_marks(server.node(), &update);
+        server.engine().regions.begin_run(now());
         return Ok(());
     }
-    let settings = region_state::parse_settings(server, args.at(1))?;
-    server.exclusively(|_| {
-        let own = &*server.regions.settings;
+    let settings = region_state::parse_settings(server.node(), args.at(1))?;
+    server.node().exclusively(|_| {
+        let own = &*server.engine().regions.settings;
         if server.is_replica() {
             return demoted();
         }
@@ -54,12 +54,12 @@ pub fn import(server: &dyn ClusterHost, args: Args<'_>, slots: &SlotSet) -> Resu
         }
         if own.own().is_none() || own.epoch < settings.epoch {
             keep_history(server);
-            region_state::change_settings(server, &settings);
+            region_state::change_settings(server.node(), &settings);
             server.save_region_settings();
         }
-        let own = &*server.regions.settings;
+        let own = &*server.engine().regions.settings;
         if own.rules < settings.rules {
-            region_state::change_settings(server, &own.with_rules_of(&settings));
+            region_state::change_settings(server.node(), &own.with_rules_of(&settings));
         }
         Ok(())
     })
@@ -70,7 +70,7 @@ pub fn import(server: &dyn ClusterHost, args: Args<'_>, slots: &SlotSet) -> Resu
 /// # Errors
 /// The source is not a node of this region.
 pub fn check_source(server: &Node, has_named_region: bool) -> Result<(), String> {
-    match server.regions.settings.own().filter(|_| !has_named_region) {
+    match server.engine.regions.settings.own().filter(|_| !has_named_region) {
         Some(own) => Err(format!("This node is region '{}', and the source is not", own.name)),
         None => Ok(()),
     }

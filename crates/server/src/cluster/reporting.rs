@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
-use larder_cluster::SlotSet;
 use larder_cluster::membership::{
     Command, CommandError, Core, DataReport, Event, NotReady, SlotChange, SyncRefusal,
 };
@@ -83,7 +82,7 @@ impl Cluster {
 /// What the core must know of the data.
 pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
     let cluster = server.cluster();
-    let slots_with_keys = server.keyspace.occupied_anywhere();
+    let slots_with_keys = server.engine().keyspace.occupied_anywhere();
     let (source, synced, link_up, history, loaded) = {
         let state = server.replication().state();
         let source = state.primary.as_ref().map(|primary| (primary.host.clone(), primary.port));
@@ -96,8 +95,8 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
     let offset = match (is_replica, synced) {
         (true, false) => 0,
         // Other kinds of primaries send their first full sync at offset 0, which would mean that there is no data.
-        (true, true) => server.journal.end().0.max(u64::from(!slots_with_keys.is_empty())),
-        (false, _) => server.journal.end().0,
+        (true, true) => server.engine().journal.end().0.max(u64::from(!slots_with_keys.is_empty())),
+        (false, _) => server.engine().journal.end().0,
     };
     DataReport {
         slots_with_keys,
@@ -112,7 +111,7 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         writes_paused: cluster.pauses_writes(now()),
         operator_present: cluster.operators.any(),
         // A replica's AOF begins again with each full sync, and reports no offset until it has a base.
-        syncs: syncs_every_write(&server.config())
+        syncs: syncs_every_write(&server.node().config())
             && (is_replica || server.durability().durable().is_some()),
         has_aof: server.durability().durable().is_some(),
     }

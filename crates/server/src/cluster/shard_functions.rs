@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Whether this node has functions, and `target` is a primary without slots.
 fn are_missed_by(server: &dyn ClusterHost, target: NodeId) -> bool {
-    if server.functions.read(|all| all.libraries().next().is_none()) {
+    if server.node().functions.read(|all| all.libraries().next().is_none()) {
         return false;
     }
     let table = server.cluster().table();
@@ -80,13 +80,15 @@ pub fn set_slot(
 fn copy(server: &dyn ClusterHost, target: NodeId) -> Result<(), PeerError> {
     let table = server.cluster().table();
     let node = table.node(target).ok_or(PeerError::Connect)?;
-    let libraries = server.functions.read(|all| all.libraries().cloned().collect::<Vec<_>>());
+    let libraries =
+        server.node().functions.read(|all| all.libraries().cloned().collect::<Vec<_>>());
     let loads = libraries.iter().map(|library| {
         let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", library.source()];
         let mut request = Vec::new();
         encode_command(&mut request, &words);
         Some(request)
     });
-    let (_, refusal) = Peer::to_member(server, node, PATIENCE)?.restore("0", loads.collect())?;
+    let (_, refusal) =
+        Peer::to_member(server.node(), node, PATIENCE)?.restore("0", loads.collect())?;
     refusal.map_or(Ok(()), |reason| Err(PeerError::Refused(reason)))
 }

@@ -135,7 +135,7 @@ pub fn begin(
         server
             .cluster()
             .slot_jobs
-            .add(Arc::clone(&job), server.config().cluster_slot_migration_log_max_len);
+            .add(Arc::clone(&job), server.node().config().cluster_slot_migration_log_max_len);
         let (server, own) = (Arc::clone(server), Arc::clone(&job));
         let thread = std::thread::Builder::new().name("slot-export".to_owned());
         if let Err(error) = thread.spawn(move || run(&server, &own)) {
@@ -216,7 +216,7 @@ struct Export<'s> {
 
 impl<'s> Export<'s> {
     fn connect(server: &'s Arc<dyn ClusterHost>, job: &'s SlotJob) -> Result<Export<'s>, End> {
-        let (config, table) = (server.config(), server.cluster().table());
+        let (config, table) = (server.node().config(), server.cluster().table());
         let Some(node) = table.node(job.target) else {
             return End::failed("The target node is not known any more");
         };
@@ -229,7 +229,7 @@ impl<'s> Export<'s> {
                 PeerError::Refused(reason) => format!("Failed to AUTH to target node: {reason}"),
             })
         };
-        let mut peer = Peer::to_member(server, node, PATIENCE).map_err(failed)?;
+        let mut peer = Peer::to_member(server.node(), node, PATIENCE).map_err(failed)?;
         job.enter(Stage::SendingEstablish);
         let (_, refusal) = peer.restore("0", vec![Some(establish(&job.about))]).map_err(failed)?;
         if let Some(reason) = refusal {
@@ -257,7 +257,7 @@ impl<'s> Export<'s> {
         // The target is silent until it has heard this.
         self.send(&word("ACK"))?;
         self.share_functions();
-        self.send(&super::region_moves::settings_record(self.server))?;
+        self.send(&super::region_moves::settings_record(self.server.node()))?;
         let reader = self.send_snapshot()?;
         self.send(&word("SNAPSHOT-EOF"))?;
         self.job.enter(Stage::Replicating);
@@ -266,7 +266,7 @@ impl<'s> Export<'s> {
 
     /// Gives a new shard the functions, and again if they have changed during the move.
     fn share_functions(&mut self) {
-        let revision = self.server.functions.revision();
+        let revision = self.server.node().functions.revision();
         if self.functions.replace(revision) != Some(revision) {
             shard_functions::copy_if_missed(&**self.server, self.job.target);
         }
@@ -277,9 +277,9 @@ impl<'s> Export<'s> {
         self.job.enter(Stage::WaitingToSnapshot);
         let server = self.server;
         let Cut { mut snapshot, reader, .. } = loop {
-            let taken = server.exclusively(|_| {
+            let taken = server.node().exclusively(|_| {
                 keep_history(&**server);
-                cut(server)
+                cut(server.node())
             });
             match taken {
                 Ok(taken) => break taken,
@@ -291,16 +291,17 @@ impl<'s> Export<'s> {
         self.job.enter(Stage::Snapshotting);
         let slots = self.job.about.slots.clone();
         let from = reader.as_ref().map_or(Offset(0), Reader::position);
-        let transfer = server.budget.begin_transfer();
+        let transfer = server.node().budget.begin_transfer();
         let set_budgeted = |is| reader.iter().for_each(|reader| reader.set_budgeted(is));
         set_budgeted(true);
         let mut wire = Wire { export: self, from, end: None };
         let progress = |seen, all| transfer.advance(seen, all);
-        let written = aof_base::write_slots(server, &mut snapshot, &slots, &mut wire, progress);
+        let written =
+            aof_base::write_slots(server.node(), &mut snapshot, &slots, &mut wire, progress);
         let end = wire.end.take();
         set_budgeted(false);
-        server.journal.trim();
-        rdb_file::finish(&**server, snapshot);
+        server.engine().journal.trim();
+        rdb_file::finish(server.engine(), snapshot);
         written.map_err(|error| end.unwrap_or_else(|| End::Failed(error.to_string())))?;
         reader.ok_or_else(|| End::Failed("Nothing is recorded here".to_owned()))
     }
@@ -308,8 +309,8 @@ impl<'s> Export<'s> {
     /// Sends what happens to the slots, until they are the target's.
     fn follow(&mut self, reader: &Reader) -> Result<(), End> {
         let (server, job) = (self.server, self.job);
-        let journal = &server.journal;
-        let mut selection = Selection::new(server, &job.about.slots);
+        let journal = &server.engine().journal;
+        let mut selection = Selection::new(server.node(), &job.about.slots);
         let mut out = Vec::new();
         // Where the journal stood when writes were held back.
         let mut paused_at: Option<Offset> = None;
@@ -327,7 +328,8 @@ impl<'s> Export<'s> {
             job.note_left(behind);
             match job.stage() {
                 Stage::Replicating if self.wants.pause => job.enter(Stage::WaitingToPause),
-                Stage::WaitingToPause if server.switches.holds_exports.load(Ordering::Relaxed) => {}
+                Stage::WaitingToPause
+                    if server.node().switches.holds_exports.load(Ordering::Relaxed) => {}
                 Stage::WaitingToPause if self.is_near(behind, &parts) => {
                     notice(&format!(
                         "Pausing writes (remaining_repl_size is {behind}) to allow slot migration {}",
@@ -339,7 +341,10 @@ impl<'s> Export<'s> {
                 }
                 Stage::Paused => {
                     if paused_at.take_if(|end| reader.position() >= *end).is_some() {
-                        self.send(&super::region_moves::marks_record(server, &job.about.slots))?;
+                        self.send(&super::region_moves::marks_record(
+                            server.node(),
+                            &job.about.slots,
+                        ))?;
                         self.send(&word("PAUSED"))?;
                     }
                     if self.wants.slots {
@@ -366,7 +371,7 @@ impl<'s> Export<'s> {
     /// Whether so little is left to be sent that writes may be held back for it.
     fn is_near(&self, behind: u64, parts: &[crate::durability::journal::Part]) -> bool {
         let read: usize = parts.iter().map(|part| part.bytes().len()).sum();
-        match u64::try_from(self.server.config().slot_migration_max_failover_repl_bytes) {
+        match u64::try_from(self.server.node().config().slot_migration_max_failover_repl_bytes) {
             // Whatever is left.
             Err(_) => true,
             // What came while the last portion was sent is about as much as will come once more.
@@ -377,7 +382,8 @@ impl<'s> Export<'s> {
 
     /// `cluster-manual-failover-timeout`, by which the last step is timed.
     fn failover_ms(&self) -> i64 {
-        i64::try_from(self.server.config().cluster_manual_failover_timeout).unwrap_or(i64::MAX)
+        i64::try_from(self.server.node().config().cluster_manual_failover_timeout)
+            .unwrap_or(i64::MAX)
     }
 
     /// Lets no client write to this node any more; where the journal ends then.
@@ -385,10 +391,10 @@ impl<'s> Export<'s> {
         let (server, job) = (self.server, self.job);
         self.pause_ends = Some(now().saturating_add(self.failover_ms().saturating_mul(2)));
         // In the exclusive section: no write is between its judgement and its end.
-        server.exclusively(|_| {
+        server.node().exclusively(|_| {
             // This thread ends the pause, not the clock: a granted move must be called off before writes resume.
             slots::pause_clients(&**server, job, Millis::MAX);
-            server.journal.end()
+            server.engine().journal.end()
         })
     }
 
@@ -463,7 +469,7 @@ impl<'s> Export<'s> {
         if self.is_offered {
             // What was proposed may still be chosen. The other slots are served meanwhile.
             slots::pause_clients(&**server, job, Millis(0));
-            while self.is_frozen() && !server.stopping.load(Ordering::Acquire) {
+            while self.is_frozen() && !server.node().stopping.load(Ordering::Acquire) {
                 std::thread::sleep(LOOK);
             }
             return if self.is_taken() { Ok(()) } else { Err(end) };
@@ -472,7 +478,7 @@ impl<'s> Export<'s> {
             return Err(end);
         }
         // The workers' routing table follows the core by a moment.
-        while self.owns_all() && !server.stopping.load(Ordering::Acquire) {
+        while self.owns_all() && !server.node().stopping.load(Ordering::Acquire) {
             std::thread::sleep(LOOK);
         }
         if self.is_taken() { Ok(()) } else { Err(end) }
@@ -497,7 +503,7 @@ impl<'s> Export<'s> {
         if job.is_cancelled() {
             return Err(End::Cancelled);
         }
-        if server.stopping.load(Ordering::Acquire) {
+        if server.node().stopping.load(Ordering::Acquire) {
             return End::failed("The server ends");
         }
         // With its last slot gone it may follow the target.
@@ -520,7 +526,7 @@ impl<'s> Export<'s> {
                 return End::failed("Connection lost to target");
             }
         }
-        if job.silent_ms() > i64::from(server.config().repl_timeout) * 1000 {
+        if job.silent_ms() > i64::from(server.node().config().repl_timeout) * 1000 {
             return End::failed("Timed out after too long with no interaction (repl-timeout)");
         }
         if self.sent.elapsed() > BEAT && job.stage() != Stage::Granted {
@@ -532,8 +538,8 @@ impl<'s> Export<'s> {
     /// The journal keeps what is yet to be sent: no more of it than for a replica.
     fn check_lag(&mut self, from: Offset) -> Result<(), End> {
         self.check_budget(Duration::ZERO)?;
-        let behind = self.server.journal.end().since(from);
-        match self.lag.is_too_long(&self.server.config(), behind, now()) {
+        let behind = self.server.engine().journal.end().since(from);
+        match self.lag.is_too_long(&self.server.node().config(), behind, now()) {
             true => End::failed("The target node is too slow (client-output-buffer-limit replica)"),
             false => Ok(()),
         }
@@ -541,7 +547,8 @@ impl<'s> Export<'s> {
 
     /// Ends a move whose snapshot keeps writes waiting. The target has taken nothing for `stalled`.
     fn check_budget(&self, stalled: Duration) -> Result<(), End> {
-        match self.job.stage() == Stage::Snapshotting && self.server.drops_transfer(stalled) {
+        match self.job.stage() == Stage::Snapshotting && self.server.node().drops_transfer(stalled)
+        {
             true => End::failed("The target node is too slow (snapshot-memory-limit)"),
             false => Ok(()),
         }
@@ -572,7 +579,7 @@ impl<'s> Export<'s> {
                 WriteOutcome::Bytes(0) => {
                     self.stream.wait(Until::Writable, LOOK);
                     let patience =
-                        Duration::from_secs(u64::from(self.server.config().repl_timeout));
+                        Duration::from_secs(u64::from(self.server.node().config().repl_timeout));
                     if self.job.is_cancelled() {
                         return Err(End::Cancelled);
                     }

@@ -83,16 +83,16 @@ fn tell_end(server: &dyn ClusterHost, name: NodeId, complete: bool) {
 pub fn take_over(server: &Arc<dyn ClusterHost>, client: Client, about: SlotImport) {
     let name = about.name;
     let request: &[&[u8]] = &[b"CLUSTER", b"SYNCSLOTS", b"ESTABLISH"];
-    let (client, buffered) = server.connected.handed_over.add(client, request);
+    let (client, buffered) = server.node().connected.handed_over.add(client, request);
     let theirs = Arc::clone(server);
     let thread = std::thread::Builder::new().name("slot-import".to_owned());
     let begun = thread.spawn(move || {
         Import::new(&theirs, client, about).serve(buffered);
-        theirs.connected.open.fetch_sub(1, Ordering::AcqRel);
+        theirs.node().connected.open.fetch_sub(1, Ordering::AcqRel);
     });
     if let Err(error) = begun {
         notice(&format!("Slot migration {name}: no thread for it: {error}"));
-        server.connected.open.fetch_sub(1, Ordering::AcqRel);
+        server.node().connected.open.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
@@ -118,7 +118,7 @@ impl<'s> Import<'s> {
     ) -> Import<'s> {
         let me = server.cluster().table().myself().map_or(about.source, |node| node.id);
         // How long a text may be was decided elsewhere, perhaps by another `proto-max-bulk-len`.
-        let mut settings = Settings::clone(&server.settings);
+        let mut settings = Settings::clone(&server.engine().settings);
         let longest = usize::try_from(TEXT_BYTES_MAX).unwrap_or(usize::MAX);
         settings.text_max = settings.text_max.max(longest);
         Import {
@@ -148,7 +148,7 @@ impl<'s> Import<'s> {
         server
             .cluster()
             .slot_jobs
-            .add(Arc::clone(&self.job), server.config().cluster_slot_migration_log_max_len);
+            .add(Arc::clone(&self.job), server.node().config().cluster_slot_migration_log_max_len);
         moves::put_into_stream(&**server, &slot_export::establish(&about), FIRST_VERSION);
         notice(&format!(
             "Slot migration {name}: {} slots come from node {}",
@@ -178,7 +178,7 @@ impl<'s> Import<'s> {
             if self.job.is_flushed() {
                 return End::because("Data was flushed");
             }
-            let is_held = self.server.switches.holds_imports.load(Ordering::Relaxed);
+            let is_held = self.server.node().switches.holds_imports.load(Ordering::Relaxed);
             if self.job.stage() == Stage::Granted && !is_held {
                 return self.request_slots();
             }
@@ -204,7 +204,7 @@ impl<'s> Import<'s> {
     /// Whether it may go on.
     fn check(&mut self) -> Result<(), End> {
         let (server, job) = (self.server, &self.job);
-        if server.stopping.load(Ordering::Acquire) {
+        if server.node().stopping.load(Ordering::Acquire) {
             return End::because("The server ends");
         }
         if server.replication().is_replica() || server.cluster().table().role != Role::Primary {
@@ -213,7 +213,7 @@ impl<'s> Import<'s> {
         if job.is_cancelled() {
             return End::because("Slots are no longer owned by source node");
         }
-        if job.silent_ms() > i64::from(server.config().repl_timeout) * 1000 {
+        if job.silent_ms() > i64::from(server.node().config().repl_timeout) * 1000 {
             return End::because("Timed out after too long with no interaction (repl-timeout)");
         }
         if self.sent.elapsed() > BEAT && job.stage() != Stage::WaitingForAck {
@@ -226,8 +226,8 @@ impl<'s> Import<'s> {
         let mut requests = std::mem::take(&mut self.requests);
         let result = requests.take(bytes, |args, _| self.obey(args));
         self.requests = requests;
-        self.server.journal.wake();
-        self.server.wake_all();
+        self.server.engine().journal.wake();
+        self.server.node().wake_all();
         result
     }
 
@@ -245,7 +245,7 @@ impl<'s> Import<'s> {
         if args.is(0, "SELECT") {
             let number = larder_base::number::parse_u64(args.at(1));
             let db = number.and_then(|number| u8::try_from(number).ok());
-            let db = db.filter(|db| region_state::can_select(self.server, *db));
+            let db = db.filter(|db| region_state::can_select(self.server.node(), *db));
             self.db = DbIndex(db.ok_or_else(|| {
                 End("This node has fewer databases (cluster-databases)".to_owned())
             })?);
@@ -260,11 +260,12 @@ impl<'s> Import<'s> {
             _ if args.is(2, "ACK") && self.job.stage() != Stage::WaitingForAck => return Ok(()),
             Stage::WaitingForAck if args.is(2, "ACK") => (Stage::ReceivingSnapshot, "ACK"),
             Stage::ReceivingSnapshot if args.is(2, "SNAPSHOT-EOF") => {
-                region_moves::check_source(self.server, self.has_named_region).map_err(End)?;
+                region_moves::check_source(self.server.node(), self.has_named_region)
+                    .map_err(End)?;
                 // The changes behind the snapshot are a stream of their own. Valkey begins it in database 0 without a SELECT.
                 self.db = DbIndex(0);
                 // The source is not paused yet, so the bulk of the data has time to reach the replicas and the disk.
-                let timeout = Duration::from_secs(self.server.config().repl_timeout.into());
+                let timeout = Duration::from_secs(self.server.node().config().repl_timeout.into());
                 self.secure_data(timeout, true)?;
                 (Stage::WaitingForPaused, "REQUEST-PAUSE")
             }
@@ -285,7 +286,7 @@ impl<'s> Import<'s> {
     /// Repeats what happened at the source.
     fn apply(&mut self, args: Args<'_>) -> Result<(), End> {
         let server = self.server;
-        let entry = server.registry.find_recorded(args.at(0));
+        let entry = server.engine().registry.find_recorded(args.at(0));
         let entry = entry.filter(|entry| {
             matches!(entry.command.run, Run::Data(_)) && entry.command.fits(args.len())
         });
@@ -293,7 +294,7 @@ impl<'s> Import<'s> {
             let name = String::from_utf8_lossy(args.at(0)).into_owned();
             return End::because(format!("The command '{name}' cannot be applied here"));
         };
-        let request = Request::resolve(&server.keyspace, entry, args, None);
+        let request = Request::resolve(&server.engine().keyspace, entry, args, None);
         let slots = &self.job.about.slots;
         let comes = |slot: u16| Slot::new(slot).is_some_and(|slot| slots.contains(slot));
         if request.keys.is_empty() || !request.keys.iter().all(|key| comes(key.at.slot)) {
@@ -303,19 +304,25 @@ impl<'s> Import<'s> {
         if entry.command.flags.has(Flags::DENYOOM) {
             self.check_room(args.from(0).iter().map(|arg| arg.len()).sum())?;
         }
-        let keys = request.keys_with_values(server).map(|key| (self.db, key.name));
+        let keys = request.keys_with_values(server.engine()).map(|key| (self.db, key.name));
         let _fetched = server
-            .tier
-            .fetch_and_wait(&server.keyspace, keys)
+            .tier()
+            .fetch_and_wait(&server.engine().keyspace, keys)
             .map_err(|reason| End(reason.to_string()))?;
         let begun = Ticks::now();
         let (mut ready, mut out) = (Vec::new(), Vec::new());
-        let mut applier_state = server.applier_state.lock();
+        let mut applier_state = server.node().applier_state.lock();
         let places: Vec<Located> = request.keys.iter().map(|key| key.at).collect();
-        let view = server.keyspace.view(&self.settings, self.db, &places, now());
+        let view = server.engine().keyspace.view(&self.settings, self.db, &places, now());
         let reply = Reply::new(&mut out, Version::Resp2);
-        let mut execution =
-            Execution::begin(server, Origin::Import, Caller::NONE, reply, &mut self.rng, || view);
+        let mut execution = Execution::begin(
+            server.engine(),
+            Origin::Import,
+            Caller::NONE,
+            reply,
+            &mut self.rng,
+            || view,
+        );
         let outcome = execution.call(&request, &mut ready);
         execution.commit(&mut applier_state.stats, &mut ready);
         drop(execution);
@@ -324,10 +331,10 @@ impl<'s> Import<'s> {
             entry.number(args),
             nanos,
             outcome.is_err(),
-            server.latency.is_tracking(),
+            server.node().latency.is_tracking(),
         );
         if !ready.is_empty() {
-            server.serve_ready(&mut ready, now(), &mut applier_state.stats, &mut self.rng);
+            server.node().serve_ready(&mut ready, now(), &mut applier_state.stats, &mut self.rng);
         }
         outcome.map(|_| ()).map_err(|fault| {
             let reason = String::from_utf8_lossy(fault.as_bytes()).into_owned();
@@ -338,17 +345,17 @@ impl<'s> Import<'s> {
     /// Evicts the target's own keys as a client's write would. The imported ones cannot be evicted before the move is complete.
     fn make_room(&mut self) -> Result<(), End> {
         let server = self.server;
-        while server.is_out_of_memory() {
-            let (mut state, mut ready) = (server.applier_state.lock(), Vec::new());
+        while server.node().is_out_of_memory() {
+            let (mut state, mut ready) = (server.node().applier_state.lock(), Vec::new());
             let has_room = server.make_room(now(), &mut self.rng, &mut state.stats, &mut ready);
-            server.serve_ready(&mut ready, now(), &mut state.stats, &mut self.rng);
+            server.node().serve_ready(&mut ready, now(), &mut state.stats, &mut self.rng);
             drop(state);
             if !has_room {
                 return End::because(
                     "OOM command not allowed when used memory > 'maxmemory'. The target has no key left to evict: raise its maxmemory, or move fewer slots.",
                 );
             }
-            if server.memory_excess() <= EXCESS_BYTES_MAX {
+            if server.node().memory_excess() <= EXCESS_BYTES_MAX {
                 break;
             }
             // The source's messages are not read meanwhile.
@@ -361,15 +368,17 @@ impl<'s> Import<'s> {
 
     /// Makes sure that a command of so many bytes may be applied.
     fn check_room(&mut self, bytes: usize) -> Result<(), End> {
-        if self.server.settings.eviction.is_some() || self.server.tier_makes_room() {
+        if self.server.engine().settings.eviction.is_some()
+            || self.server.tier().makes_room(self.server.node())
+        {
             return self.make_room();
         }
         let server = self.server;
-        let limit = server.maxmemory.load(Ordering::Relaxed);
+        let limit = server.node().maxmemory.load(Ordering::Relaxed);
         if limit == 0 {
             return Ok(());
         }
-        let used = (server.memory.used)().saturating_sub(server.uncounted());
+        let used = (server.node().memory.used)().saturating_sub(server.node().uncounted());
         // The value is stored, and copied into the replication backlog.
         if used.saturating_add(bytes.saturating_mul(2)) > limit - limit / HEADROOM_SHARE {
             return End::because(
@@ -381,8 +390,8 @@ impl<'s> Import<'s> {
 
     /// While writes are held back here nothing changes.
     fn wait_for_pause(&mut self) -> Result<(), End> {
-        while self.server.must_wait_for_budget()
-            || (self.server.restrictions.has(Restriction::Paused)
+        while self.server.node().must_wait_for_budget()
+            || (self.server.engine().restrictions.has(Restriction::Paused)
                 && self.server.is_paused(true, now()))
         {
             std::thread::sleep(Duration::from_millis(1));
@@ -394,11 +403,11 @@ impl<'s> Import<'s> {
     /// Waits until the replicas have all that was imported so far, and if `synced` the AOF too. The source deletes its copy next.
     fn secure_data(&mut self, timeout: Duration, synced: bool) -> Result<(), End> {
         let (server, begun) = (self.server, Instant::now());
-        let applier_state = server.applier_state.lock();
-        let end = server.journal.end();
+        let applier_state = server.node().applier_state.lock();
+        let end = server.engine().journal.end();
         server.replication().waits.ask(&**server, end);
         drop(applier_state);
-        server.journal.wake();
+        server.engine().journal.wake();
         loop {
             let behind = if server.replication().replicas.some_lag(end) {
                 "A replica of the target node does not confirm the data"
@@ -420,7 +429,7 @@ impl<'s> Import<'s> {
     /// The source is paused and all data is here: gets ready to own the slots, whichever node of this shard survives.
     fn prepare(&mut self) -> Result<(), End> {
         let (server, name, begun) = (self.server, self.job.about.name, Instant::now());
-        let config = server.config();
+        let config = server.node().config();
         let timeout = Duration::from_millis(config.cluster_manual_failover_timeout / 2);
         // Nodes that have only just met may need a moment for their bus link.
         while let Err(reason) = server.cluster().ask(Command::PrepareImport(name)) {
@@ -447,7 +456,7 @@ impl<'s> Import<'s> {
 
     fn await_decision(&self) -> Result<(), End> {
         let (server, begun) = (self.server, Instant::now());
-        let timeout = Duration::from_millis(server.config().cluster_manual_failover_timeout);
+        let timeout = Duration::from_millis(server.node().config().cluster_manual_failover_timeout);
         loop {
             let table = server.cluster().table();
             if self.job.about.slots.iter().all(|slot| table.is_own(slot)) {
@@ -481,7 +490,7 @@ impl<'s> Import<'s> {
 /// brings them stops first.
 pub fn discard(server: &Arc<dyn ClusterHost>, about: SlotImport) {
     let theirs = Arc::clone(server);
-    slots::in_background(&**server, move || {
+    slots::in_background(server.node(), move || {
         theirs.cluster().slot_jobs.stop_import(about.name);
         slots::delete_hidden(&*theirs, &about.slots);
         tell_end(&*theirs, about.name, false);

@@ -108,8 +108,10 @@ impl<'s> Selection<'s> {
             if ["FLUSHALL", "FLUSHDB", "SWAPDB"].iter().any(|name| args.is(0, name)) {
                 return Err(Unfit::Flushed);
             }
-            let Some(entry) = server.registry.find_recorded(args.at(0)) else { return Ok(()) };
-            let request = Request::resolve(&server.keyspace, entry, args, None);
+            let Some(entry) = server.engine.registry.find_recorded(args.at(0)) else {
+                return Ok(());
+            };
+            let request = Request::resolve(&server.engine.keyspace, entry, args, None);
             let concerned = |slot: u16| Slot::new(slot).is_some_and(|slot| slots.contains(slot));
             if !request.keys.iter().any(|key| concerned(key.at.slot)) {
                 return Ok(());

@@ -22,6 +22,7 @@ use crate::client::codec;
 use crate::client::connection::Client;
 use crate::client::rejection::Rejection;
 use crate::client::session::Via;
+use crate::node::Node;
 use crate::node::client_slots::Others;
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Space};
@@ -32,10 +33,10 @@ use crate::system::log::warning;
 const TOGETHER: usize = 64;
 
 /// Runs what may take long in a thread of its own: the bus must go on meanwhile.
-pub fn in_background(server: &dyn ClusterHost, work: impl FnOnce() + Send + 'static) {
+pub fn in_background(node: &Node, work: impl FnOnce() + Send + 'static) {
     let thread = std::thread::Builder::new().name("slot-delete".to_owned());
     if let Err(error) = thread.spawn(work)
-        && !server.stopping.load(Ordering::Acquire)
+        && !node.stopping.load(Ordering::Acquire)
     {
         warning(&format!("No thread to delete the keys of slots that have left: {error}"));
     }
@@ -72,13 +73,13 @@ fn delete_while(
     may_go: impl Fn(&RoutingTable, Slot) -> bool,
 ) {
     for slot in gone.iter() {
-        if server.regions.is_on() {
-            let _applier_state = server.applier_state.lock();
+        if server.engine().regions.is_on() {
+            let _applier_state = server.node().applier_state.lock();
             if !server.is_replica() && may_go(&server.cluster().table(), slot) {
-                crate::durability::region_state::reset_slot(server, slot.get());
+                crate::durability::region_state::reset_slot(server.node(), slot.get());
             }
         }
-        for db in server.keyspace.stored_databases() {
+        for db in server.engine().keyspace.stored_databases() {
             delete_in(server, db, slot, &may_go);
         }
     }
@@ -91,23 +92,23 @@ fn delete_in(
     may_go: &impl Fn(&RoutingTable, Slot) -> bool,
 ) {
     loop {
-        let keys = server.keyspace.keys_in_slot(db, slot, TOGETHER);
+        let keys = server.engine().keyspace.keys_in_slot(db, slot, TOGETHER);
         if keys.is_empty() {
             return;
         }
         // With the state of the applier, so that no snapshot is cut between the change and its record, nor does the slot come
         // back meanwhile.
-        let mut applier_state = server.applier_state.lock();
+        let mut applier_state = server.node().applier_state.lock();
         if server.replication().is_replica() || !may_go(&server.cluster().table(), slot) {
             return;
         }
         let (mut ready, mut rng) = (Vec::new(), Rng::new(1));
         let keys = keys.iter().map(Vec::as_slice);
         let words: Vec<&[u8]> = std::iter::once(&b"UNLINK"[..]).chain(keys).collect();
-        let Some(entry) = server.registry.find_recorded(b"unlink") else { return };
+        let Some(entry) = server.engine().registry.find_recorded(b"unlink") else { return };
         let (args, stats) = (Args::new(&words), &mut applier_state.stats);
         let unheard = &mut |_: &[u8]| {};
-        server.run_waiter(
+        server.engine().run_waiter(
             entry,
             db,
             Version::Resp2,
@@ -124,13 +125,17 @@ fn delete_in(
 
 /// Deletes all data of a node that leaves its cluster.
 pub fn delete_all(server: &dyn ClusterHost) {
-    server.exclusively(|states| {
+    server.node().exclusively(|states| {
         let removed = crate::durability::databases::flush_all(server, now(), false);
         // Neither the append-only file nor a snapshot may bring the keys back at the next start.
         let words: [&[u8]; 1] = [b"FLUSHALL"];
-        larder_engine::record::record_request(server.effect_log(), DbIndex(0), Args::new(&words));
+        larder_engine::record::record_request(
+            server.engine().effect_log(),
+            DbIndex(0),
+            Args::new(&words),
+        );
         server.durability().saves.give_up();
-        if !server.config().save.is_empty() {
+        if !server.node().config().save.is_empty() {
             server.durability().saves.schedule();
         }
         if let Some(applier_state) = states.last_mut() {
@@ -149,12 +154,12 @@ pub fn pause_clients(server: &dyn ClusterHost, job: &SlotJob, until: Millis) {
 pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<RoutingTable>) {
     let arriving = table.imports.iter().map(|import| &import.slots);
     let hidden = arriving.fold(table.departed.clone(), |sum, slots| sum.union(slots));
-    server.keyspace.hide(&hidden);
-    if server.key_stats.slots.is_on() {
+    server.engine().keyspace.hide(&hidden);
+    if server.node().key_stats.slots.is_on() {
         let before = server.cluster().table();
         let all = (0..).map_while(Slot::new);
         all.filter(|slot| before.is_own(*slot) != table.is_own(*slot))
-            .for_each(|slot| server.key_stats.slots.forget(slot));
+            .for_each(|slot| server.node().key_stats.slots.forget(slot));
     }
     server.cluster().install(table);
     for state in states.iter_mut() {
@@ -174,7 +179,7 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
 fn redirect_waiting(server: &dyn ClusterHost, client: &mut Client) {
     let Some(waiter) = &client.session.waiting else { return };
     if let Err(fault) = judge::of_waiting(server, &client.session, waiter)
-        && unblock(server, client, waiter, fault)
+        && unblock(server.node(), client, waiter, fault)
         && client.session.out.is_empty()
         && client.connection.replies.is_empty()
     {
@@ -185,39 +190,34 @@ fn redirect_waiting(server: &dyn ClusterHost, client: &mut Client) {
 
 /// Redirects the clients that wait for keys which MIGRATE has moved out of a migrating slot. The caller holds no lock.
 pub fn redirect_waiting_for(server: &dyn ClusterHost, moved: &[Ready]) {
-    server.exclusively(|states| {
+    server.node().exclusively(|states| {
         let table = server.cluster().table();
         let client_slots = states.iter().flat_map(|state| state.clients.iter());
         for client in client_slots.filter_map(|client_slot| client_slot.client.as_deref()) {
             if let Some(waiter) = &client.session.waiting
                 && let Some(fault) = judge::of_waiting_for_moved(&table, waiter, moved)
             {
-                unblock(server, client, waiter, fault);
+                unblock(server.node(), client, waiter, fault);
             }
         }
     });
-    server.wake_all();
+    server.node().wake_all();
 }
 
 /// False if the wait had ended already.
-fn unblock(
-    server: &dyn ClusterHost,
-    client: &Client,
-    waiter: &Arc<Waiter>,
-    rejection: Rejection,
-) -> bool {
+fn unblock(node: &Node, client: &Client, waiter: &Arc<Waiter>, rejection: Rejection) -> bool {
     let fault = codec::error_of(rejection, &client.session.remote);
     let is_waiting = waiter.end();
     if is_waiting {
-        server.blocked.remove(waiter);
+        node.engine.blocked.remove(waiter);
         let address = waiter.address;
         if client.session.via == Via::Forwarding {
-            server.post(address.worker, WorkerMessage::Rerouted(address.token));
+            node.post(address.worker, WorkerMessage::Rerouted(address.token));
             return true;
         }
         let mut out = Vec::new();
         Reply::new(&mut out, client.session.version).error_bytes(fault.as_bytes());
-        server.post(address.worker, WorkerMessage::Served(address.token, out, None));
+        node.post(address.worker, WorkerMessage::Served(address.token, out, None));
     }
     is_waiting
 }
@@ -229,14 +229,18 @@ fn end_shard_subscriptions(server: &dyn ClusterHost, states: &mut Others<'_>) {
         let slot = Slot::of_key(channel);
         !table.is_own(slot) && !table.is_copied(slot)
     };
-    let gone = server.pubsub.write().take_shard_channels(is_gone);
+    let gone = server.engine().pubsub.write().take_shard_channels(is_gone);
     for (channel, listeners) in gone {
         for Address { worker, token } in listeners {
             let client = states.get_mut(worker).and_then(|state| state.client(token));
             let Some(client) = client else { continue };
             if client.session.via == Via::Forwarding {
                 // It stays subscribed, and its worker opens a link to the new owner.
-                server.pubsub.write().subscribe(Space::Shard, &channel, Address { worker, token });
+                server.engine().pubsub.write().subscribe(
+                    Space::Shard,
+                    &channel,
+                    Address { worker, token },
+                );
                 continue;
             }
             let [_, _, shards] = &mut client.session.subscriptions;
@@ -248,7 +252,7 @@ fn end_shard_subscriptions(server: &dyn ClusterHost, states: &mut Others<'_>) {
             reply.bulk(b"sunsubscribe");
             reply.bulk(&channel);
             reply.count(left);
-            server.post(worker, WorkerMessage::Served(token, out, None));
+            server.node().post(worker, WorkerMessage::Served(token, out, None));
         }
     }
 }

@@ -188,7 +188,7 @@ fn categories(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
                 let name = String::from_utf8_lossy(name);
                 return Err(CommandError::new(format!("ERR Unknown category '{name}'")));
             };
-            let is_here = |id: &CommandId| id.0 < call.runner.server.registry.numbers();
+            let is_here = |id: &CommandId| id.0 < call.runner.server.node.engine.registry.numbers();
             let members = catalog.members(category).filter(is_here);
             members.map(|id| catalog.name(id).as_bytes()).collect()
         }
@@ -201,7 +201,7 @@ fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
     let catalog = call.runner.server.users.catalog;
     let server = call.runner.server;
     let mut all = Users::clone(&server.users.all());
-    let defaults = users::defaults(&server.config());
+    let defaults = users::defaults(&server.node.config());
     // Redis gives every new user this flag. A user from a file is shown as the file has it.
     let flag = all.find(args.at(2)).is_none().then_some(&b"sanitize-payload"[..]);
     let rules: Vec<&[u8]> = flag.into_iter().chain(args.from(3).iter().copied()).collect();
@@ -283,7 +283,7 @@ fn dry_run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
         return Err(CommandError::new(format!("ERR User '{}' not found", text(2))));
     };
     let request = Args::new(args.from(3));
-    let entry = server.registry.find(request.at(0)).filter(|entry| {
+    let entry = server.node.engine.registry.find(request.at(0)).filter(|entry| {
         let command = entry.command;
         command.subcommands.is_empty() || request.len() < 2 || command.subcommand(request).is_some()
     });
@@ -294,7 +294,7 @@ fn dry_run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
     if !entry.command.fits(request.len()) || sub.is_some_and(|sub| !sub.fits(request.len())) {
         return Err(CommandError::arity(catalog.name(CommandId(entry.number(request)))));
     }
-    let request = Request::resolve(&server.keyspace, entry, request, None);
+    let request = Request::resolve(&server.node.engine.keyspace, entry, request, None);
     match rights::judge(user, &request, call.session.db) {
         Ok(()) => call.reply().ok(),
         Err(refusal) => call.reply().bulk(&refusal.explain(user)),
@@ -358,7 +358,7 @@ fn log(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         reply.bulk(b"age-seconds");
         reply.double(seconds(now.since(entry.at)));
         reply.bulk(b"client-info");
-        reply.bulk(client_line(server, entry.client).as_bytes());
+        reply.bulk(client_line(&server.node, entry.client).as_bytes());
         let numbers = [
             ("entry-id", logged.id),
             ("timestamp-created", logged.created.0),
@@ -379,7 +379,7 @@ fn seconds(ms: i64) -> f64 {
 
 /// The path of the ACL file.
 fn file(server: &Server) -> Result<String, CommandError> {
-    server.config().aclfile.clone().ok_or(CommandError::text(
+    server.node.config().aclfile.clone().ok_or(CommandError::text(
         "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the \
          ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) \
          in order to store users in the Redis configuration.",
@@ -391,7 +391,7 @@ fn load(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     let path = file(server)?;
     let default = server.users.default_user();
-    let loaded = acl_file::read(catalog, &server.config(), &path, &default);
+    let loaded = acl_file::read(catalog, &server.node.config(), &path, &default);
     let all = loaded.map_err(|reason| {
         crate::system::log::warning(&format!("ACL LOAD changed nothing. {reason}"));
         CommandError::new(format!("ERR {reason}"))

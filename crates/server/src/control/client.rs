@@ -237,7 +237,7 @@ fn client(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
         }
         "info" => {
             let line = call.client().describe(call.runner.now);
-            let line = client_line(call.runner.server, line) + "\n";
+            let line = client_line(&call.runner.server.node, line) + "\n";
             call.reply().verbatim(line.as_bytes());
         }
         "getname" => {
@@ -366,7 +366,7 @@ fn unpause(call: &mut Call<'_, '_, '_>) {
     let server = call.runner.server;
     server.set_pause(None);
     // The clients that it held back go on at once.
-    server.workers.iter().for_each(|worker| worker.mailbox.wake());
+    server.node.workers.iter().for_each(|worker| worker.mailbox.wake());
     call.reply().ok();
 }
 
@@ -440,8 +440,8 @@ fn tracking(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
     let server = call.runner.server;
     if args.is(2, "OFF") {
         if let Some(tracker) = call.session.tracker.take() {
-            server.tracking.end(&tracker);
-            server.observe();
+            server.node.engine.tracking.end(&tracker);
+            server.node.observe();
         }
         call.session.modes.caching = None;
         call.reply().ok();
@@ -497,11 +497,11 @@ fn tracking(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         prefixes: Prefixes::new(prefixes),
         broken: AtomicBool::new(false),
     });
-    server.tracking.begin(Arc::clone(&tracker));
+    server.node.engine.tracking.begin(Arc::clone(&tracker));
     if let Some(old) = call.session.tracker.replace(tracker) {
-        server.tracking.replaced(&old);
+        server.node.engine.tracking.replaced(&old);
     }
-    server.observe();
+    server.node.observe();
     call.reply().ok();
     Ok(())
 }
@@ -670,7 +670,7 @@ fn unblock(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
         };
         let forwarded = client.connection.replies.unblock(how, client.session.version);
         if forwarded.map_err(|error| CommandError::new(error.to_string()))? {
-            server.post(worker, WorkerMessage::Interrupted(token));
+            server.node.post(worker, WorkerMessage::Interrupted(token));
             has_ended = true;
         }
         has_ended |= end_wait(server, client, how);
@@ -684,7 +684,7 @@ pub fn end_wait(server: &Server, client: &Client, how: Unblock) -> bool {
     let Some(waiter) = client.session.waiting.as_ref().filter(|waiter| waiter.end()) else {
         return false;
     };
-    server.blocked.remove(waiter);
+    server.node.engine.blocked.remove(waiter);
     let mut out = Vec::new();
     if how == Unblock::Error && client.connection.is_stream() {
         // Otherwise the entry node would take the error for the end of this node's role, and wait on.
@@ -697,7 +697,7 @@ pub fn end_wait(server: &Server, client: &Client, how: Unblock) -> bool {
         reply.null_array();
     }
     let Address { worker, token } = waiter.address;
-    server.post(worker, WorkerMessage::Served(token, out, None));
+    server.node.post(worker, WorkerMessage::Served(token, out, None));
     true
 }
 

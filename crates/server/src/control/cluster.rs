@@ -85,7 +85,7 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
     }
     if args.is(1, "SETSLOT") && (args.is(3, "MIGRATING") || args.is(3, "IMPORTING")) {
         let cure = "use CLUSTER MIGRATESLOTS or `larder cluster`, which move tombstones too";
-        crate::regions::setup::refuse_in_region(server, "Moving a slot key by key", cure)?;
+        crate::regions::setup::refuse_in_region(&server.node, "Moving a slot key by key", cure)?;
     }
     let name = super::named(args, rows::SUBCOMMANDS);
     match name {
@@ -96,7 +96,7 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
         "countkeysinslot" => {
             let slot = u16::try_from(args.i64(2)?).ok().and_then(Slot::new);
             let slot = slot.ok_or(CommandError::text("ERR Invalid slot"))?;
-            let count = server.keyspace.count_in_slot(call.session.db, slot);
+            let count = server.node.engine.keyspace.count_in_slot(call.session.db, slot);
             call.reply().count(count);
             return Ok(());
         }
@@ -117,7 +117,7 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
             .cluster
             .query(&query)
             .map_err(|error| CommandError::new(format!("ERR {error}")))?;
-        let hidden = super::valkey_fields::hidden_node_field(call.runner.server);
+        let hidden = super::valkey_fields::hidden_node_field(&call.runner.server.node);
         write(&mut call.reply(), &value, hidden);
         return Ok(());
     }
@@ -151,7 +151,7 @@ fn apply_change(
         return Ok(());
     }
     let patience = if name == "setslot" { set_slot_of(args)?.2 } else { PATIENCE };
-    let Some(entry) = server.registry.find(args.at(0)) else { return Ok(()) };
+    let Some(entry) = server.node.engine.registry.find(args.at(0)) else { return Ok(()) };
     // The thread of the bus answers, once all that it changed is on disk.
     let waiter = super::waiter(call, entry, args, None);
     match change {
@@ -174,7 +174,7 @@ fn keys_in_slot(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
     let keys = if has_left {
         Vec::new()
     } else {
-        server.keyspace.keys_in_slot(call.session.db, slot, count)
+        server.node.engine.keyspace.keys_in_slot(call.session.db, slot, count)
     };
     let mut reply = call.reply();
     reply.array(keys.len());

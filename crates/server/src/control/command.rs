@@ -84,7 +84,7 @@ const COMMAND: &[Command] = &[
 ];
 
 fn command(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let registry = &call.runner.server.registry;
+    let registry = &call.runner.server.node.engine.registry;
     let mut all: Vec<&'static Command> = registry.iter().map(|entry| entry.command).collect();
     all.sort_by_key(|command| command.name);
     if args.len() == 1 {
@@ -184,7 +184,7 @@ fn getkeys(
     with_flags: bool,
 ) -> Result<(), CommandError> {
     const INVALID: CommandError = CommandError::text("ERR Invalid arguments specified for command");
-    let Some(entry) = call.runner.server.registry.find(args.at(2)) else {
+    let Some(entry) = call.runner.server.node.engine.registry.find(args.at(2)) else {
         return Err(CommandError::text("ERR Invalid command specified"));
     };
     let inner = Args::new(args.from(2));

@@ -83,7 +83,7 @@ pub fn config(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
 }
 
 fn get(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
-    let found = call.runner.server.config().get(args.from(2));
+    let found = call.runner.server.node.config().get(args.from(2));
     let mut reply = call.reply();
     reply.map(found.len());
     for (name, value) in found {
@@ -110,18 +110,19 @@ fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         })
         .collect();
     let server = call.runner.server;
-    let loads = server.restrictions.has(Restriction::Loading);
+    let loads = server.node.engine.restrictions.has(Restriction::Loading);
     // A log begins with the data that there is, in the folder where the server lives.
     let settled = |name: &[u8]| {
         [b"appendonly".as_slice(), b"dir"].iter().any(|of| name.eq_ignore_ascii_case(of))
     };
-    if (loads || server.restrictions.has(Restriction::LoadingBeside))
+    if (loads || server.node.engine.restrictions.has(Restriction::LoadingBeside))
         && pairs.iter().any(|(name, _)| settled(name))
     {
         return Err(LOADING);
     }
     let local = call.session.remote.address.is_local();
     let (fresh, mut changed) = server
+        .node
         .config()
         .set_from(&pairs, local)
         .map_err(|error| CommandError::new(error.to_string()))?;
@@ -146,7 +147,7 @@ fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         crate::server::client_limits::enact(server, others);
     }
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass")) {
-        let config = server.config();
+        let config = server.node.config();
         user_changes::set_default_password(call, &config);
     }
     call.reply().ok();
@@ -185,7 +186,7 @@ pub(super) fn enact(server: &Server, fresh: Config, changed: &[OptionId]) -> Res
     }
     std::env::set_current_dir(there).map_err(failed)?;
     enact_here(server, fresh, changed).inspect_err(|_| drop(std::env::set_current_dir(before)))?;
-    leftovers::warn_unless_writable(&server.config().dir);
+    leftovers::warn_unless_writable(&server.node.config().dir);
     Ok(())
 }
 
@@ -193,7 +194,7 @@ pub(super) fn enact(server: &Server, fresh: Config, changed: &[OptionId]) -> Res
 pub(super) fn check_here(server: &Server, fresh: &Config, names: &[&str]) -> Result<(), SetError> {
     check_no_loss(server, fresh, names)?;
     if names.contains(&"maxclients") {
-        let possible = descriptors::clients_possible(fresh.maxclients, server.workers.len());
+        let possible = descriptors::clients_possible(fresh.maxclients, server.node.workers.len());
         if possible < fresh.maxclients {
             return Err(refuse(
                 "maxclients",
@@ -203,7 +204,7 @@ pub(super) fn check_here(server: &Server, fresh: &Config, names: &[&str]) -> Res
             ));
         }
     }
-    if names.contains(&"appendonly") && fresh.appendonly && !server.config().appendonly {
+    if names.contains(&"appendonly") && fresh.appendonly && !server.node.config().appendonly {
         // What can be told now is told now; the log itself begins in its thread.
         aof_files::check(fresh).map_err(|reason| {
             crate::system::log::warning(&format!("appendonly cannot be turned on: {reason}"));
@@ -226,7 +227,7 @@ fn check_no_loss(server: &Server, fresh: &Config, names: &[&str]) -> Result<(), 
             "No-loss mode needs the value yes. Switch the mode off first".to_owned(),
         ));
     }
-    let weakens = syncs_every_write(&server.config()) && !syncs_every_write(fresh);
+    let weakens = syncs_every_write(&server.node.config()) && !syncs_every_write(fresh);
     match names.iter().find(|name| weakens && name.contains("append")) {
         Some(name) => Err(refuse(
             name,
@@ -244,11 +245,11 @@ fn refuse(name: &str, reason: String) -> SetError {
 /// The same, in the present folder: some options need the system's consent.
 fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<(), SetError> {
     let names: Vec<&str> = changed.iter().filter_map(|id| Some(options::row(*id)?.name)).collect();
-    let old = server.config();
+    let old = server.node.config();
     check_here(server, &fresh, &names)?;
     let of_tls = names.iter().find(|name| name.starts_with("tls-"));
     let of_listeners = names.iter().find(|name| listening::OPTIONS.contains(name));
-    let mut seen = server.certificates.hold();
+    let mut seen = server.node.certificates.hold();
     let stamps = certificates::stamps(&fresh);
     let tls = match of_tls.or(of_listeners) {
         Some(name) => certificates::read(&fresh).map_err(|reason| {
@@ -258,7 +259,7 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
     };
     let scored = names.iter().find(|name| name.starts_with("oom-score-adj"));
     if let Some(name) = scored
-        && let Err(error) = server.oom_score.apply(&fresh)
+        && let Err(error) = server.node.oom_score.apply(&fresh)
     {
         crate::system::log::warning(&format!("Unable to write oom_score_adj: {error}"));
         let reason = "Failed to apply new oom_score_adj configuration, check server logs.";
@@ -266,30 +267,30 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
     }
     server.configure(fresh);
     if let Some(name) = of_listeners {
-        let fresh = server.config();
+        let fresh = server.node.config();
         if server.listeners.reopen(&old, &fresh, tls.as_ref()).is_err() {
             server.configure((*old).clone());
-            let _ = server.oom_score.apply(&old);
+            let _ = server.node.oom_score.apply(&old);
             let reason = match *name {
                 "bind" => "Failed to bind to specified addresses.",
                 _ => "Unable to listen on this port. Check server logs.",
             };
-            server.post(0, WorkerMessage::BoundListeners);
+            server.node.post(0, WorkerMessage::BoundListeners);
             return Err(refuse(name, reason.to_owned()));
         }
-        server.post(0, WorkerMessage::BoundListeners);
+        server.node.post(0, WorkerMessage::BoundListeners);
     } else if let Some(tls) = &tls {
         server.listeners.set_tls(tls);
     }
     if of_tls.or(of_listeners).is_some() {
-        server.certificates.set(&mut seen, stamps, tls);
+        server.node.certificates.set(&mut seen, stamps, tls);
     }
     drop(seen);
     // What can be refused no more comes last.
     if names.iter().any(|name| name.contains("appendfsync")) {
         server.durability.aof.heed(server);
     }
-    let on = server.config().appendonly;
+    let on = server.node.config().appendonly;
     if on != old.appendonly {
         server.durability.aof.turn(server, on);
     }
@@ -300,7 +301,7 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
 /// returns to that value. Passwords are the exception: a retired one should leave the file.
 fn without_held_options(server: &Server) -> Config {
     let held = server.held_settings();
-    let (state, mut config) = (held.state(), (*server.config()).clone());
+    let (state, mut config) = (held.state(), (*server.node.config()).clone());
     let again = server.sources.read_again().and_then(|raw| raw.parse());
     let files = again.as_ref().unwrap_or(&held.origins().files);
     for (key, entry) in state.stored.map.iter().filter(|_| !held.is_ignored()) {

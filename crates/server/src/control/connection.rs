@@ -254,7 +254,7 @@ fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     let mode = if call.sees_cluster() { "cluster" } else { "standalone" };
     let follows =
         call.runner.server.replication.is_replica() && call.session.via != Via::Forwarding;
-    let config = call.runner.server.config();
+    let config = call.runner.server.node.config();
     let zone = &config.availability_zone;
     let mut reply = call.reply();
     reply.map(if zone.is_empty() { 7 } else { 8 });
@@ -281,7 +281,7 @@ fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
 fn select(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let index = args.i32(1)?;
     let server = call.runner.server;
-    let count = server.keyspace.databases();
+    let count = server.node.engine.keyspace.databases();
     if server.cluster.is_on() && count == 1 && index != 0 {
         return Err(CommandError::text("ERR SELECT is not allowed in cluster mode"));
     }
@@ -303,8 +303,8 @@ fn reset(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     let who = Address { worker: call.runner.worker, token: call.token };
     call.session.multi = None;
-    leaving::forget_watches(server, call.session);
-    let mut pubsub = server.pubsub.write();
+    leaving::forget_watches(&server.node.engine, call.session);
+    let mut pubsub = server.node.engine.pubsub.write();
     for (space, names) in
         [Space::Channel, Space::Pattern, Space::Shard].into_iter().zip(&call.session.subscriptions)
     {
@@ -324,11 +324,11 @@ fn reset(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     session.modes.reads_here = false;
     session.modes.caching = None;
     if let Some(tracker) = session.tracker.take() {
-        server.tracking.end(&tracker);
-        server.observe();
+        server.node.engine.tracking.end(&tracker);
+        server.node.observe();
     }
     if std::mem::take(&mut session.modes.monitor) {
-        server.monitors.remove(who);
+        server.node.monitors.remove(who);
     }
     let user = server.users.default_user();
     session.login.authenticated = users::is_open(&user);

@@ -135,7 +135,7 @@ const PROBES: &[Row] = &[
         1,
         |call, args| {
             let may_call = args.i64(2)? != 0;
-            call.runner.server.switches.scripts_probe.store(may_call, Ordering::Relaxed);
+            call.runner.server.node.switches.scripts_probe.store(may_call, Ordering::Relaxed);
             call.reply().ok();
             Ok(())
         },
@@ -194,7 +194,7 @@ const PROBES: &[Row] = &[
 
 /// `enable-debug-command`: DEBUG can stop a server, so it must be asked for.
 fn allowed(call: &Call<'_, '_, '_>) -> Result<(), CommandError> {
-    let fine = match call.runner.server.config().enable_debug_command {
+    let fine = match call.runner.server.node.config().enable_debug_command {
         Permission::Yes => true,
         Permission::Local => call.session.remote.address.is_local(),
         Permission::No => false,
@@ -230,7 +230,11 @@ fn debug(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
 /// The selected database, in the exclusive section.
 fn view<'s>(call: &Call<'s, '_, '_>) -> View<'s> {
     let server = call.runner.server;
-    server.keyspace.view_all(&server.settings, call.session.db, call.runner.now)
+    server.node.engine.keyspace.view_all(
+        &server.node.engine.settings,
+        call.session.db,
+        call.runner.now,
+    )
 }
 
 /// The same for looking up keys. It leaves those that are due, because replicas and the AOF would not learn of their deletion.
@@ -241,7 +245,7 @@ fn reading_view<'s>(call: &Call<'s, '_, '_>) -> View<'s> {
 }
 
 fn digest(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let keyspace = &call.runner.server.keyspace;
+    let keyspace = &call.runner.server.node.engine.keyspace;
     let mut digest = Digest::default();
     let now = call.runner.now;
     let mut view = view(call);
@@ -303,7 +307,13 @@ fn object(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             record.encoding_name(),
             record.memory_usage(),
             bits,
-            server.settings.eviction_bits.idle_ms(bits, server.keyspace.moment(now)) / 1000,
+            server
+                .node
+                .engine
+                .settings
+                .eviction_bits
+                .idle_ms(bits, server.node.engine.keyspace.moment(now))
+                / 1000,
         )
     };
     let text = view.record(args.at(2)).map(describe);
@@ -355,7 +365,7 @@ fn reload(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
 
 fn load_aof(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
-    let entry = server.registry.find(args.at(0)).filter(|_| call.others.is_none());
+    let entry = server.node.engine.registry.find(args.at(0)).filter(|_| call.others.is_none());
     let Some(entry) = entry else {
         return Err(CommandError::text("ERR Command not allowed inside a transaction"));
     };
@@ -386,7 +396,7 @@ fn cut_links(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
 }
 
 fn hold_slot_moves(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let switches = &call.runner.server.switches;
+    let switches = &call.runner.server.node.switches;
     let switch = match (args.is(2, "PREVENT-PAUSE"), args.is(2, "PREVENT-FAILOVER")) {
         (true, _) => &switches.holds_exports,
         (_, true) => &switches.holds_imports,
@@ -399,14 +409,14 @@ fn hold_slot_moves(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
 
 fn pause_cron(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let paused = args.i64(2)? != 0;
-    call.runner.server.switches.ticks_paused.store(paused, Ordering::Relaxed);
+    call.runner.server.node.switches.ticks_paused.store(paused, Ordering::Relaxed);
     call.reply().ok();
     Ok(())
 }
 
 fn populate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let cure = "its keys would have no stamps";
-    crate::regions::setup::refuse_in_region(call.runner.server, "DEBUG POPULATE", cure)?;
+    crate::regions::setup::refuse_in_region(&call.runner.server.node, "DEBUG POPULATE", cure)?;
     let natural =
         |at| args.i64(at).ok().filter(|value| *value >= 0).ok_or(CommandError::NOT_POSITIVE);
     let count = natural(2)?;
@@ -416,13 +426,13 @@ fn populate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         None => 0,
     };
     let server = call.runner.server;
-    if size > server.settings.text_max {
+    if size > server.node.engine.settings.text_max {
         return Err(CommandError::OUT_OF_RANGE);
     }
     // A part at a time: what a view has to report is bounded. As in Redis, no copy of the data hears of it.
     const PART: i64 = 10_000;
     let mut from = 0;
-    let mut loading = crate::node::tier::Loading::new(server, &server.keyspace);
+    let mut loading = crate::tier::Loading::new(server, &server.node.engine.keyspace);
     while from < count {
         let mut view = view(call);
         for number in from..count.min(from.saturating_add(PART)) {
@@ -436,7 +446,12 @@ fn populate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
                 view.signal(&key, EventClass::String, "set");
             }
         }
-        reporting::publish_changes(server, &mut view, call.session.id, call.runner.ready);
+        reporting::publish_changes(
+            &server.node.engine,
+            &mut view,
+            call.session.id,
+            call.runner.ready,
+        );
         from = from.saturating_add(PART);
         drop(view);
         loading.keep_pace();
@@ -513,13 +528,13 @@ fn packed_threshold(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), C
 }
 
 fn set_active_expire(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    call.runner.server.switches.sweeps.store(args.i64(2)? != 0, Ordering::Relaxed);
+    call.runner.server.node.switches.sweeps.store(args.i64(2)? != 0, Ordering::Relaxed);
     call.reply().ok();
     Ok(())
 }
 
 fn skip_checksums(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let (settings, skip_checksums) = (&call.runner.server.settings, args.i64(2)? != 0);
+    let (settings, skip_checksums) = (&call.runner.server.node.engine.settings, args.i64(2)? != 0);
     settings.set(&Settings { skip_checksums, ..(**settings).clone() });
     call.reply().ok();
     Ok(())
@@ -546,7 +561,7 @@ fn sleep(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
 fn match_letters(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     let len = usize::try_from(args.i64(2)?).map_err(|_| CommandError::NOT_POSITIVE)?;
-    if len > server.settings.text_max {
+    if len > server.node.engine.settings.text_max {
         return Err(CommandError::OUT_OF_RANGE);
     }
     let fits = glob::matches(args.at(3), &vec![b'a'; len]);

@@ -137,7 +137,7 @@ fn call(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
 
 /// The function that a request names, and its number of keys.
 fn find(call: &Call<'_, '_, '_>, args: Args<'_>) -> Result<(Code, usize), CommandError> {
-    let found = call.runner.server.functions.find(args.at(1));
+    let found = call.runner.server.node.functions.find(args.at(1));
     let (library, function) = found.ok_or(CommandError::text("ERR Function not found"))?;
     let count =
         parse_i64(args.at(2)).ok_or(CommandError::text("ERR Bad number of keys provided"))?;
@@ -152,17 +152,18 @@ fn function(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         "restore" if args.len() > 4 => return Err(bad_subcommand(args)),
         "load" | "delete" | "flush" | "restore" => return change(call, args),
         "dump" => {
-            let payload = server.functions.read(larder_script::Functions::dump);
+            let payload = server.node.functions.read(larder_script::Functions::dump);
             call.reply().bulk(&payload);
         }
         "list" => {
             let (pattern, with_code) = list_options(args)?;
             let mut reply = call.reply();
-            server.functions.read(|all| all.write_list(pattern, with_code, &mut reply));
+            server.node.functions.read(|all| all.write_list(pattern, with_code, &mut reply));
         }
         "stats" => {
-            let write_running = server.scripts.slow.write_running()?;
-            let (libraries, functions) = server.functions.read(larder_script::Functions::counts);
+            let write_running = server.node.scripts.slow.write_running()?;
+            let (libraries, functions) =
+                server.node.functions.read(larder_script::Functions::counts);
             let mut reply = call.reply();
             reply.map(2);
             reply.bulk(b"running_script");
@@ -184,14 +185,14 @@ fn function(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
 fn change(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     server.replication.admit(false, true)?;
-    let name = server.functions.change(args)?;
+    let name = server.node.functions.change(args)?;
     forget_old_libraries(server);
     call.runner.stats.dirty += 1;
     let db = call.session.db;
     if let Some(transaction) = &mut call.transaction {
         transaction.make_way(Flags::WRITE, db, true);
     }
-    record::record_request(server.effect_log(), db, args);
+    record::record_request(server.node.engine.effect_log(), db, args);
     match name {
         Some(name) => call.reply().bulk(&name),
         None => call.reply().ok(),

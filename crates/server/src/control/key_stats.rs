@@ -52,8 +52,8 @@ fn samples(call: &mut Call<'_, '_, '_>, keys: usize, events: usize) {
     };
     let sample = if keys > 0 { key_scan::sample(server) } else { None };
     let drawn = sample.as_ref().map_or(&[][..], |it| it.keys.get(..keys).unwrap_or(&it.keys));
-    let recent = server.key_stats.events.read(events, Instant::now());
-    server.key_stats.hot.serve_events(true);
+    let recent = server.node.key_stats.events.read(events, Instant::now());
+    server.node.key_stats.hot.serve_events(true);
 
     let mut reply = call.reply();
     reply.map(4);
@@ -93,7 +93,7 @@ fn samples(call: &mut Call<'_, '_, '_>, keys: usize, events: usize) {
 
 fn estimates(call: &mut Call<'_, '_, '_>) {
     let server = call.runner.server;
-    let (rates, sizes) = (server.key_stats.hot.read(Instant::now()), key_scan::read(server));
+    let (rates, sizes) = (server.node.key_stats.hot.read(Instant::now()), key_scan::read(server));
     let user = call.session.login.user.clone();
     let is_visible = |db: DbIndex, name: &[u8]| {
         user.as_ref().is_none_or(|user| may_see_key(user, Some(db), name))

@@ -82,7 +82,7 @@ const LATENCY: &[Command] = &[
 fn latency(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     match named(args, LATENCY) {
-        "reset" => call.reply().count(server.latency.reset(args.from(2))),
+        "reset" => call.reply().count(server.node.latency.reset(args.from(2))),
         "histogram" => histogram(call, args),
         "doctor" => {
             let text = diagnosis(call);
@@ -115,12 +115,12 @@ fn latency(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
 }
 
 fn find(call: &Call<'_, '_, '_>, wanted: &[u8]) -> Option<(&'static str, Event)> {
-    let events = call.runner.server.latency.events();
+    let events = call.runner.server.node.latency.events();
     events.into_iter().find(|(name, _)| wanted.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 fn latest(call: &mut Call<'_, '_, '_>) {
-    let events = call.runner.server.latency.events();
+    let events = call.runner.server.node.latency.events();
     let mut reply = call.reply();
     reply.array(events.len());
     for (name, event) in events {
@@ -140,7 +140,7 @@ fn histogram(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
         call.reply().map(0);
         return;
     }
-    let rows = snapshot.server.registry.rows();
+    let rows = snapshot.server.node.engine.registry.rows();
     let asked: Vec<String> =
         args.from(2).iter().map(|n| String::from_utf8_lossy(n).to_ascii_lowercase()).collect();
     let is = |name: &str, wanted: &String| {
@@ -226,8 +226,8 @@ fn age(seconds: i64) -> String {
 
 fn diagnosis(call: &Call<'_, '_, '_>) -> String {
     let server = call.runner.server;
-    let events = server.latency.events();
-    if !server.latency.is_on() && events.is_empty() {
+    let events = server.node.latency.events();
+    if !server.node.latency.is_on() && events.is_empty() {
         return "Delays are not watched. CONFIG SET latency-monitor-threshold <milliseconds> lets the \
                 server note everything that takes at least so long.\n"
             .to_owned();

@@ -14,6 +14,7 @@ use parking_lot::MutexGuard;
 use crate::cluster::peer::Peer;
 use crate::config::EndpointType;
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::node::Node;
 use crate::node::memcached::{Announced, AnnouncedHost, Discovered};
 use crate::node::worker_messages::WorkerMessage;
 use crate::observe;
@@ -72,10 +73,10 @@ fn flush(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     if call.session.db.0 != 0 {
         return Err(CommandError::text("ERR memcached's items are in database 0"));
     }
-    refuse_in_region(call.runner.server, "flush_all", "delete the items one by one")?;
+    refuse_in_region(&call.runner.server.node, "flush_all", "delete the items one by one")?;
     let now = call.runner.now;
     let later = larder_memcached::deadline(args.i64(1)?, now).filter(|when| *when > now);
-    *call.runner.server.memcached.flush_at.lock() = later;
+    *call.runner.server.node.memcached.flush_at.lock() = later;
     if later.is_none() {
         return super::server::flush(call, Args::new(&[b"FLUSHDB"]), false);
     }
@@ -94,8 +95,8 @@ fn ports(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     let mut reply = call.reply();
     reply.array(2);
-    reply.count(own_port(server, false).into());
-    reply.count(own_port(server, true).into());
+    reply.count(own_port(&server.node, false).into());
+    reply.count(own_port(&server.node, true).into());
     Ok(())
 }
 
@@ -119,7 +120,9 @@ fn nodes(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
         call.reply().bulk(describe_alone(server, &asker).as_bytes());
         return Ok(());
     }
-    let (Some(entry), Some(shared)) = (server.registry.find(args.at(0)), server.myself()) else {
+    let (Some(entry), Some(shared)) =
+        (server.node.engine.registry.find(args.at(0)), server.myself())
+    else {
         return Err(CommandError::text("ERR The server is shutting down"));
     };
     let waiter = super::waiter(call, entry, args, None);
@@ -127,12 +130,12 @@ fn nodes(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
         let mut reply = Vec::new();
         Reply::new(&mut reply, Version::Resp2).bulk(discover(&shared, &asker).as_bytes());
         if waiter.end() {
-            shared.post(
+            shared.node.post(
                 waiter.address.worker,
                 WorkerMessage::Served(waiter.address.token, reply, None),
             );
         }
-        shared.wake_all();
+        shared.node.wake_all();
     });
     started.map(drop).map_err(|error| {
         call.session.waiting = None;
@@ -150,7 +153,7 @@ struct Asker {
 
 impl Asker {
     fn known<'s>(&self, server: &'s Server) -> MutexGuard<'s, Discovered> {
-        let state = &server.memcached;
+        let state = &server.node.memcached;
         if self.is_tls { state.discovered_tls.lock() } else { state.discovered.lock() }
     }
 
@@ -168,7 +171,7 @@ impl Asker {
 
 /// A lone server lists itself. It may be behind NAT too, so the options that announce a cluster node apply.
 fn describe_alone(server: &Server, asker: &Asker) -> String {
-    let config = server.config();
+    let config = server.node.config();
     let host = |client_ip: &String| AnnouncedHost {
         name: match config.cluster_preferred_endpoint_type {
             EndpointType::Hostname => config.cluster_announce_hostname.clone(),
@@ -179,7 +182,7 @@ fn describe_alone(server: &Server, asker: &Asker) -> String {
     let nodes = vec![Announced {
         ipv4: host(&config.cluster_announce_client_ipv4),
         ipv6: host(&config.cluster_announce_client_ipv6),
-        port: own_port(server, asker.is_tls),
+        port: own_port(&server.node, asker.is_tls),
     }];
     let mut known = asker.known(server);
     if nodes != known.nodes {
@@ -202,7 +205,7 @@ fn discover(server: &Arc<Server>, asker: &Asker) -> String {
         };
         let announced = |node: &Arc<RoutingNode>| {
             let port = match table.myself().is_some_and(|myself| myself.id == node.id) {
-                true => own_port(server, asker.is_tls),
+                true => own_port(&server.node, asker.is_tls),
                 false => port_of(server, node, asker.is_tls)?,
             };
             (port != 0).then(|| Announced {
@@ -222,8 +225,8 @@ fn discover(server: &Arc<Server>, asker: &Asker) -> String {
 }
 
 /// The port that clients are told; 0 if this node does not listen.
-fn own_port(server: &Server, is_tls: bool) -> u16 {
-    let config = server.config();
+fn own_port(node: &Node, is_tls: bool) -> u16 {
+    let config = node.config();
     let (port, announced) = match is_tls {
         true => (config.memcached_tls_port, config.memcached_announce_tls_port),
         false => (config.memcached_port, config.memcached_announce_port),
@@ -232,7 +235,7 @@ fn own_port(server: &Server, is_tls: bool) -> u16 {
 }
 
 fn port_of(server: &Server, node: &RoutingNode, is_tls: bool) -> Option<u16> {
-    let mut peer = Peer::to_member(server, node, PATIENCE).ok()?;
+    let mut peer = Peer::to_member(&server.node, node, PATIENCE).ok()?;
     // This only logs in.
     peer.restore("0", Vec::new()).ok()?;
     let ports = peer.ask(&[PORTS], PATIENCE).ok()?;

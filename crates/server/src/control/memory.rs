@@ -80,11 +80,11 @@ fn memory(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             call.reply().verbatim(text.as_bytes());
         }
         "malloc-stats" => {
-            let text = (call.runner.server.memory.report)();
+            let text = (call.runner.server.node.memory.report)();
             call.reply().verbatim(text.as_bytes());
         }
         "purge" => {
-            (call.runner.server.memory.purge)();
+            (call.runner.server.node.memory.purge)();
             call.reply().ok();
         }
         _ => stats(call),
@@ -253,11 +253,11 @@ fn usage(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     }
     let server = call.runner.server;
     let db = call.session.db;
-    let at = server.keyspace.locate(args.at(2));
+    let at = server.node.engine.keyspace.locate(args.at(2));
     let Some(mut view) = call.lock([(db, at)]) else { return Ok(()) };
     let usage = view.stored_record(args.at(2)).map(|record| record.total_usage());
     larder_engine::reporting::publish_changes(
-        server,
+        &server.node.engine,
         &mut view,
         call.session.id,
         call.runner.ready,

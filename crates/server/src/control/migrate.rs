@@ -40,7 +40,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
 
 fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let wanted = read(args)?;
-    let regions = &call.runner.server.regions;
+    let regions = &call.runner.server.node.engine.regions;
     if wanted.keys.iter().any(|key| regions.is_shared(call.session.db, key)) {
         return Err(CommandError::text(
             "ERR MIGRATE cannot move keys that are shared between regions: use DUMP and RESTORE",
@@ -50,7 +50,7 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         return run_in_transaction(call, &wanted);
     }
     let server = call.runner.server;
-    let Some(entry) = server.registry.find(args.at(0)) else { return Ok(()) };
+    let Some(entry) = server.node.engine.registry.find(args.at(0)) else { return Ok(()) };
     let db = call.session.db;
     let Some(shared) = server.myself() else { return Ok(()) };
     let waiter = super::waiter(call, entry, args, None);
@@ -60,10 +60,10 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         let reply = migrate::run(&*shared, db, &wanted);
         if theirs.end() {
             let address = theirs.address;
-            shared.post(address.worker, WorkerMessage::Served(address.token, reply, None));
+            shared.node.post(address.worker, WorkerMessage::Served(address.token, reply, None));
         }
-        shared.wake_all();
-        shared.journal.wake();
+        shared.node.wake_all();
+        shared.node.engine.journal.wake();
     });
     if let Err(error) = started {
         call.session.waiting = None;
@@ -76,9 +76,10 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
 fn run_in_transaction(call: &mut Call<'_, '_, '_>, wanted: &Wanted) -> Result<(), CommandError> {
     let (server, start) = (call.runner.server, call.session.out.len());
     let moved = migrate::run_alone(server, call.session.db, wanted, |key| {
-        let Some(entry) = server.registry.find_recorded(b"del") else { return };
+        let Some(entry) = server.node.engine.registry.find_recorded(b"del") else { return };
         let words = [b"DEL", key];
-        let request = Request::resolve(&server.keyspace, entry, Args::new(&words), None);
+        let request =
+            Request::resolve(&server.node.engine.keyspace, entry, Args::new(&words), None);
         transactions::run_alone(call, &request, Part::OfTransaction);
         call.session.out.truncate(start);
     });

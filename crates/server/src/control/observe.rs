@@ -182,7 +182,7 @@ fn monitor(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError>
     }
     let who = Address { worker: call.runner.worker, token: call.token };
     call.session.modes.monitor = true;
-    call.runner.server.monitors.add(who);
+    call.runner.server.node.monitors.add(who);
     call.reply().ok();
     Ok(())
 }

@@ -136,7 +136,7 @@ fn save_command(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandE
     save::save_now(server, dirty).map_err(|error| match error {
         SaveError::Busy => CommandError::text("ERR Background save already in progress"),
         other => {
-            let config = server.config();
+            let config = server.node.config();
             let (dir, file) = (&config.dir, &config.dbfilename);
             CommandError::new(format!("ERR The data can't be saved to {dir}/{file}: {other}"))
         }
@@ -150,7 +150,8 @@ fn record_backup(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
     if !(0..now_s).contains(&age_s) {
         return Err(CommandError::text("ERR the age of the backup is out of range"));
     }
-    let saved = server.durability.last_backup.record(now_s - age_s, &server.config().dbfilename);
+    let saved =
+        server.durability.last_backup.record(now_s - age_s, &server.node.config().dbfilename);
     saved.map_err(|error| {
         CommandError::new(format!(
             "ERR the time is kept only until a restart, because dir cannot be written: {error}"

@@ -245,7 +245,7 @@ fn subscribe(
             .get_mut(space as usize)
             .is_some_and(|names| names.insert(name));
         if fresh {
-            let mut registry = call.runner.server.pubsub.write();
+            let mut registry = call.runner.server.node.engine.pubsub.write();
             match call.session.via {
                 Via::Link => registry.subscribe_relay(space, name, who),
                 Via::Direct | Via::Forwarding => registry.subscribe(space, name, who),
@@ -291,7 +291,7 @@ fn unsubscribe(
     }
     let listened = call.session.subscriptions.get(space as usize);
     for name in names.iter().filter(|name| listened.is_some_and(|all| all.contains(name))) {
-        call.runner.server.pubsub.write().unsubscribe(space, name, who);
+        call.runner.server.node.engine.pubsub.write().unsubscribe(space, name, who);
     }
     // Nothing more comes. EXEC did so before it began its reply.
     if !call.in_exec {
@@ -319,16 +319,16 @@ fn publish(call: &mut Call<'_, '_, '_>, args: Args<'_>, sharded: bool) -> Result
     // what its primary sends.
     // In a cluster the other nodes, replicas among them, hear of it over the bus.
     let is_followed = !server.cluster.is_on()
-        && server.journal.records_effects()
+        && server.node.engine.journal.records_effects()
         && server.replication.kept.load(Ordering::Acquire);
     if is_followed
         && server.durability.gate.is_failing()
-        && server.durability.log_lags(&server.journal)
+        && server.durability.log_lags(&server.node.engine.journal)
     {
         // They lie behind what the disk does not take, and memory would fill up with them.
         return Err(gates::log_fails(server));
     }
-    let count = tell(server, args.at(1), args.at(2));
+    let count = tell(&server.node.engine, args.at(1), args.at(2));
     if server.cluster.is_on() {
         let (channel, message) = (args.at(1).to_vec(), args.at(2).to_vec());
         server.cluster.publish(Published { channel, message, sharded });
@@ -340,7 +340,7 @@ fn publish(call: &mut Call<'_, '_, '_>, args: Args<'_>, sharded: bool) -> Result
             encode_command(&mut bytes, args.all());
             postponed.push(bytes);
         }
-        None => record::record_message(&server.journal, args),
+        None => record::record_message(&server.node.engine.journal, args),
     }
     call.reply().count(count);
     Ok(())
@@ -365,7 +365,7 @@ fn pubsub(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
         return Err(bad_subcommand(args));
     }
     let server = call.runner.server;
-    let registry = server.pubsub.read();
+    let registry = server.node.engine.pubsub.read();
     // The entry node joins this reply with those of the other nodes.
     let is_joined = call.session.via == Via::Link && !call.in_exec;
     let counted = if is_joined { Counted::Clients } else { Counted::Connections };

@@ -81,11 +81,13 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
             }
             call.reply().ok();
         }
-        _ if server.regions.settings.epoch == 0 => call.reply().null(),
+        _ if server.node.engine.regions.settings.epoch == 0 => call.reply().null(),
         _ => {
             // The rules are not the operator's to set, and the tools of 0.1 cannot read them.
-            let settings =
-                Settings { rules: larder_regions::Rules::First, ..server.regions.settings.clone() };
+            let settings = Settings {
+                rules: larder_regions::Rules::First,
+                ..server.node.engine.regions.settings.clone()
+            };
             call.reply().bulk(settings.to_string().as_bytes());
         }
     }

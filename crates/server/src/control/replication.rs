@@ -272,9 +272,13 @@ fn psync(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     let state = call.session.replication.replica_state.as_ref();
     if !is_backup && !state.is_some_and(|state| state.is_larder) {
         let cure = "only Larder can apply its stream";
-        crate::regions::setup::refuse_in_region(server, "A replica that is not Larder", cure)?;
+        crate::regions::setup::refuse_in_region(
+            &server.node,
+            "A replica that is not Larder",
+            cure,
+        )?;
     }
-    state.map_or(Ok(()), |state| crate::regions::rules::check_replica(server, state))?;
+    state.map_or(Ok(()), |state| crate::regions::rules::check_replica(&server.node, state))?;
     if !is_backup && server.cluster.is_recovering() {
         return Err(CommandError::new(NotReady::Recovering.to_string()));
     }
@@ -375,11 +379,11 @@ fn begin_wait(call: &mut Call<'_, '_, '_>, args: Args<'_>, wish: AckCondition, t
     // A forwarded write may have come over any link.
     let offset = match call.session.via {
         Via::Direct => call.session.replication.last_write_end,
-        Via::Forwarding | Via::Link => server.journal.end(),
+        Via::Forwarding | Via::Link => server.node.engine.journal.end(),
     };
     let got = waiting::measure(server, offset, wish);
     // In the exclusive section it is part of a transaction, which waits for nothing.
-    let entry = server.registry.find(args.at(0)).filter(|_| call.others.is_none());
+    let entry = server.node.engine.registry.find(args.at(0)).filter(|_| call.others.is_none());
     let (false, Some(entry)) = (waiting::is_enough(wish, got), entry) else {
         waiting::answer(&mut call.reply(), wish, got);
         return;

@@ -193,7 +193,7 @@ thread_local! {
 }
 
 fn eval(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let known = &call.runner.server.scripts.known;
+    let known = &call.runner.server.node.scripts.known;
     let found = count_keys(args).and_then(|keys| {
         Ok((Code::Script(known.eval(args.at(1)).map_err(|error| fault(&error))?), keys))
     });
@@ -201,7 +201,7 @@ fn eval(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
 }
 
 fn eval_known(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let known = &call.runner.server.scripts.known;
+    let known = &call.runner.server.node.scripts.known;
     let found = ScriptDigest::parse(args.at(1)).ok_or(NO_SCRIPT).and_then(|digest| {
         let keys = count_keys(args)?;
         Ok((Code::Script(known.find(&digest).ok_or(NO_SCRIPT)?), keys))
@@ -223,10 +223,10 @@ pub fn run_found(
 /// again is shown only once.
 fn show_to_monitors(call: &Call<'_, '_, '_>, args: Args<'_>) {
     let server = call.runner.server;
-    if !server.monitors.is_idle()
-        && let Some(entry) = server.registry.find(args.at(0))
+    if !server.node.monitors.is_idle()
+        && let Some(entry) = server.node.engine.registry.find(args.at(0))
     {
-        server.monitors.show(server, call.session, entry.command, args);
+        server.node.monitors.show(&server.node.engine, call.session, entry.command, args);
     }
 }
 
@@ -281,18 +281,18 @@ fn run(
 ) -> Result<(), CommandError> {
     let server = call.runner.server;
     let is_alone = call.others.is_some();
-    let extent = code.reach().extent(|call| extent_of(&server.registry, call));
+    let extent = code.reach().extent(|call| extent_of(&server.node.engine.registry, call));
     if !is_alone && extent == Extent::Everything {
         call.retry = Some(Retry::Exclusive);
         return Ok(());
     }
-    let entry = server.registry.find(args.at(0));
+    let entry = server.node.engine.registry.find(args.at(0));
     let is_read_only = entry.is_some_and(|entry| entry.command.flags.has(Flags::READONLY));
     let flags = code.flags();
     let (keys, values) = args.from(3).split_at(keys);
     check(call, flags, is_read_only, keys).inspect_err(|_| show_to_monitors(call, args))?;
     let explores = !is_alone && extent == Extent::Named;
-    let only = explores.then(|| server.keyspace.explore(Some(slot_wait::patience())));
+    let only = explores.then(|| server.node.engine.keyspace.explore(Some(slot_wait::patience())));
     if matches!(only, Some(None)) {
         slot_wait::note_barred();
         call.retry = Some(Retry::Barred);
@@ -364,7 +364,7 @@ fn check(
 
 /// SCRIPT KILL or FUNCTION KILL. As in Redis, it waits for a script that has not reached `busy-reply-threshold` yet.
 pub fn kill(call: &mut Call<'_, '_, '_>, functions: bool) -> Result<(), CommandError> {
-    let scripts = &call.runner.server.scripts;
+    let scripts = &call.runner.server.node.scripts;
     if scripts.some_run_long() && scripts.slow.busy().is_none() && !call.in_exec {
         call.retry = Some(Retry::Barred);
         return Ok(());
@@ -378,12 +378,13 @@ fn script(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
     let server = call.runner.server;
     match named(args, SCRIPT) {
         "load" => {
-            let script = server.scripts.known.load(args.at(2)).map_err(|error| fault(&error))?;
+            let script =
+                server.node.scripts.known.load(args.at(2)).map_err(|error| fault(&error))?;
             call.reply().bulk(script.digest().as_bytes());
         }
         "show" => {
             let digest = ScriptDigest::parse(args.at(2)).ok_or(NO_SCRIPT)?;
-            let script = server.scripts.known.find(&digest).ok_or(NO_SCRIPT)?;
+            let script = server.node.scripts.known.find(&digest).ok_or(NO_SCRIPT)?;
             call.reply().bulk(script.source());
         }
         "exists" => {
@@ -391,7 +392,9 @@ fn script(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
                 .from(2)
                 .iter()
                 .map(|text| ScriptDigest::parse(text))
-                .map(|digest| digest.is_some_and(|digest| server.scripts.known.contains(&digest)))
+                .map(|digest| {
+                    digest.is_some_and(|digest| server.node.scripts.known.contains(&digest))
+                })
                 .collect();
             let mut reply = call.reply();
             reply.array(known.len());
@@ -402,7 +405,7 @@ fn script(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             if !is_mode || args.len() > 3 {
                 return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
             }
-            server.scripts.known.flush();
+            server.node.scripts.known.flush();
             call.reply().ok();
         }
         "kill" => kill(call, false)?,

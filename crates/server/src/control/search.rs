@@ -1,4 +1,4 @@
-//! The FT commands. `node::search` holds the indexes, and the crate `search` parses and answers.
+//! The FT commands. `search` holds the indexes, and the crate `search` parses and answers.
 
 mod cluster;
 pub mod definitions;
@@ -11,7 +11,7 @@ use larder_search::{Definition, Kind, Summary, write_info, write_name};
 
 use self::definitions::{run, run_unless_done};
 use crate::dispatch::runner::{Call, ControlCommand};
-use crate::node::search::LiveIndex;
+use crate::search::LiveIndex;
 
 const SEARCH: Draft = Command { since: "0.2.0", ..Command::control(Group::Search) };
 const READ: Draft = Command { flags: Flags::READONLY.or(Flags::MODULE), ..SEARCH };

@@ -159,7 +159,7 @@ pub const COMMANDS: &[ControlCommand] = &[
 ];
 
 fn dbsize(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let count = call.runner.server.keyspace.visible_len(call.session.db).0;
+    let count = call.runner.server.node.engine.keyspace.visible_len(call.session.db).0;
     call.reply().count(count);
     Ok(())
 }
@@ -174,20 +174,24 @@ pub(super) fn flush(
     }
     let server = call.runner.server;
     if all || call.session.db == DbIndex(0) {
-        refuse_in_region(server, "A flush of database 0", "delete the keys with SCAN and UNLINK")?;
+        refuse_in_region(
+            &server.node,
+            "A flush of database 0",
+            "delete the keys with SCAN and UNLINK",
+        )?;
     }
     // As Redis with lazyfree-lazy-user-flush yes, the default of Valkey 8.
     let at_once = args.is(1, "SYNC");
-    let count = if all { server.keyspace.databases() } else { 1 };
+    let count = if all { server.node.engine.keyspace.databases() } else { 1 };
     for number in 0..count {
         let db = if all { DbIndex(u8::try_from(number).unwrap_or(0)) } else { call.session.db };
         call.runner.stats.dirty += databases::flush(server, db, call.runner.now, at_once);
         // Consumers of a stream that went hear of it.
-        call.runner.ready.extend(server.blocked.waited_for(db));
+        call.runner.ready.extend(server.node.engine.blocked.waited_for(db));
     }
-    databases::tell_flushed(server);
+    databases::tell_flushed(&server.node.engine);
     // First of all: the file names the place in the history that its data is.
-    record::record_request(server.effect_log(), call.session.db, args);
+    record::record_request(server.node.engine.effect_log(), call.session.db, args);
     if all {
         // The old file must not bring back what was thrown away, nor one that is being written.
         if call.in_exec {
@@ -196,7 +200,7 @@ pub(super) fn flush(
             // All clients wait: should it take longer, the save comes later.
             server.durability.saves.give_up_running(Duration::from_millis(50));
         }
-        if !server.config().save.is_empty() {
+        if !server.node.config().save.is_empty() {
             save_flushed(call);
         }
     }
@@ -222,17 +226,22 @@ fn swapdb(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
     };
     let (a, b) = (number(1, "first")?, number(2, "second")?);
     let index = |number: i32| -> Result<DbIndex, CommandError> {
-        let index =
-            u8::try_from(number).ok().filter(|db| usize::from(*db) < server.keyspace.databases());
+        let index = u8::try_from(number)
+            .ok()
+            .filter(|db| usize::from(*db) < server.node.engine.keyspace.databases());
         index.map(DbIndex).ok_or(CommandError::text("ERR DB index is out of range"))
     };
     let (a, b) = (index(a)?, index(b)?);
     if a.min(b) == DbIndex(0) {
-        refuse_in_region(server, "SWAPDB with database 0", "its keys are tied to other regions")?;
+        refuse_in_region(
+            &server.node,
+            "SWAPDB with database 0",
+            "its keys are tied to other regions",
+        )?;
     }
-    databases::swap(server, a, b, call.runner.now, call.runner.ready);
+    databases::swap(&server.node.engine, a, b, call.runner.now, call.runner.ready);
     call.runner.stats.dirty += 1;
-    record::record_request(server.effect_log(), call.session.db, args);
+    record::record_request(server.node.engine.effect_log(), call.session.db, args);
     call.reply().ok();
     Ok(())
 }
@@ -268,8 +277,8 @@ fn shutdown(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
     crate::system::log::notice("User requested shutdown...");
     shutdown::ask(server, ShutdownOptions::of(asked), dirty)
         .map_err(|_| CommandError::text(shutdown::REFUSAL))?;
-    match server.registry.find(args.at(0)) {
-        Some(entry) if server.shutdown.is_wanted() && !server.is_stopping() => {
+    match server.node.engine.registry.find(args.at(0)) {
+        Some(entry) if server.shutdown.is_wanted() && !server.node.is_stopping() => {
             let waiter = super::waiter(call, entry, args, None);
             server.shutdown.join(waiter);
         }

@@ -147,7 +147,9 @@ pub(super) fn hand_over(
     request: Request,
 ) -> Result<(), CommandError> {
     let server = call.runner.server;
-    let Some(entry) = server.registry.find(args.at(0)) else { return Err(bad_subcommand(args)) };
+    let Some(entry) = server.node.engine.registry.find(args.at(0)) else {
+        return Err(bad_subcommand(args));
+    };
     let waiter = super::waiter(call, entry, args, None);
     if server.held_settings().push(Input::Request(request, waiter)) {
         return Ok(());

@@ -23,6 +23,7 @@ use crate::dispatch::{rights, routing, running, subcommands};
 use crate::durability::record::{Copies, Transaction};
 use crate::durability::save;
 use crate::execution::{self, Execution, Origin};
+use crate::node::Node;
 use crate::request::Request;
 use crate::server::Server;
 use crate::server::leaving::forget_watches;
@@ -121,7 +122,7 @@ fn discard(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError>
     if call.session.multi.take().is_none() {
         return Err(CommandError::text("ERR DISCARD without MULTI"));
     }
-    forget_watches(call.runner.server, call.session);
+    forget_watches(&call.runner.server.node.engine, call.session);
     call.reply().ok();
     Ok(())
 }
@@ -143,16 +144,28 @@ fn watch(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
         if call.session.watches.keys.contains_key(&name) {
             continue;
         }
-        let at = server.keyspace.locate(key);
+        let at = server.node.engine.keyspace.locate(key);
         // A key that is due already is gone before it is watched: its end is told to others, not to us.
         let Some(mut view) = call.lock([(db, at)]) else { return Ok(()) };
         view.contains(key);
-        reporting::publish_changes(server, &mut view, call.session.id, call.runner.ready);
+        reporting::publish_changes(
+            &server.node.engine,
+            &mut view,
+            call.session.id,
+            call.runner.ready,
+        );
         let Some(mut view) = call.lock([(db, at)]) else { return Ok(()) };
         view.set_expiry_mode(ExpiryMode::Hide);
         let there = view.contains(key);
         view.set_interest(key, Interest::WATCHED, true);
-        server.watch.lock().entry(by_slot::name(db, key)).or_default().push(Arc::clone(&flag));
+        server
+            .node
+            .engine
+            .watch
+            .lock()
+            .entry(by_slot::name(db, key))
+            .or_default()
+            .push(Arc::clone(&flag));
         drop(view);
         call.session.watches.keys.insert(name, there);
         call.session.watches.bytes += key.len();
@@ -162,14 +175,14 @@ fn watch(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
 }
 
 /// Shows a queued command to those who monitor.
-fn show(server: &Server, session: &Session, request: &Request<'_>) {
+fn show(node: &Node, session: &Session, request: &Request<'_>) {
     if monitor::is_shown(request.entry.command, request.args) {
-        server.monitors.show(server, session, request.entry.command, request.args);
+        node.monitors.show(&node.engine, session, request.entry.command, request.args);
     }
 }
 
 fn unwatch(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    forget_watches(call.runner.server, call.session);
+    forget_watches(&call.runner.server.node.engine, call.session);
     call.reply().ok();
     Ok(())
 }
@@ -181,7 +194,7 @@ fn exec(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     let flag = call.session.watches.changed.clone();
     let server = call.runner.server;
     if multi.broken {
-        forget_watches(server, call.session);
+        forget_watches(&server.node.engine, call.session);
         return Err(BROKEN);
     }
     if call.others.is_some() {
@@ -195,14 +208,14 @@ fn exec(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
         call.session.multi = Some(multi);
         return Ok(());
     }
-    forget_watches(server, call.session);
+    forget_watches(&server.node.engine, call.session);
     Ok(())
 }
 
 /// Data commands only; false if the transaction was not begun, since somebody holds its slots for long.
 fn run_locked(call: &mut Call<'_, '_, '_>, multi: &Multi, flag: Option<&AtomicBool>) -> bool {
     let words = words_of(multi);
-    let requests = resolve(call.runner.server, &words);
+    let requests = resolve(&call.runner.server.node.engine, &words);
     let Some(all) = run_queue(call, &requests, flag) else { return false };
     for (done, request) in all.iter().zip(&requests) {
         book(call, request.entry, request.args, done);
@@ -230,19 +243,24 @@ fn run_queue(
     let watched = call.session.watches.keys.keys();
     let places: Vec<_> = keys
         .map(|key| (db, key.at))
-        .chain(watched.map(|(db, key)| (*db, server.keyspace.locate(key))))
+        .chain(watched.map(|(db, key)| (*db, server.node.engine.keyspace.locate(key))))
         .collect();
     let mut view = call.lock(places)?;
     let changed = has_changed(call.session, &mut view, flag);
     view.select(db);
     if changed {
-        reporting::publish_changes(server, &mut view, call.session.id, call.runner.ready);
+        reporting::publish_changes(
+            &server.node.engine,
+            &mut view,
+            call.session.id,
+            call.runner.ready,
+        );
         call.reply().null_array();
         return Some(Vec::new());
     }
-    if !server.monitors.is_idle() {
+    if !server.node.monitors.is_idle() {
         for request in requests {
-            show(server, call.session, request);
+            show(&server.node, call.session, request);
         }
     }
     call.reply().array(requests.len());
@@ -283,7 +301,7 @@ fn begin<'e, 'a>(
     keys.no_touch = session.modes.no_touch;
     let caller = running::caller(server, session);
     Execution::begin(
-        server,
+        &server.node.engine,
         origin,
         caller,
         Reply::new(&mut session.out, session.version),
@@ -314,18 +332,19 @@ fn book(call: &mut Call<'_, '_, '_>, entry: Entry, args: Args<'_>, done: &Done) 
 fn run_exclusive(call: &mut Call<'_, '_, '_>, multi: &Multi, flag: Option<&AtomicBool>) {
     let server = call.runner.server;
     let db = call.session.db;
-    let mut view = server.keyspace.view_all(&server.settings, db, call.runner.now);
+    let mut view =
+        server.node.engine.keyspace.view_all(&server.node.engine.settings, db, call.runner.now);
     let changed = has_changed(call.session, &mut view, flag);
-    reporting::publish_changes(server, &mut view, call.session.id, call.runner.ready);
+    reporting::publish_changes(&server.node.engine, &mut view, call.session.id, call.runner.ready);
     drop(view);
     if changed {
         call.reply().null_array();
         return;
     }
     let words = words_of(multi);
-    let requests = resolve(server, &words);
+    let requests = resolve(&server.node.engine, &words);
     call.reply().array(requests.len());
-    call.transaction = Some(Transaction::of(server.effect_log()));
+    call.transaction = Some(Transaction::of(server.node.engine.effect_log()));
     for request in &requests {
         let (entry, args) = (request.entry, request.args);
         let (begun, start) = (Ticks::now(), call.session.out.len());
@@ -339,8 +358,8 @@ fn run_exclusive(call: &mut Call<'_, '_, '_>, multi: &Multi, flag: Option<&Atomi
         };
         let nanos = Ticks::now().nanos_since(begun);
         // After it ran, as outside transactions: SELECT is shown in the database that it chose.
-        if !server.monitors.is_idle() {
-            show(server, call.session, request);
+        if !server.node.monitors.is_idle() {
+            show(&server.node, call.session, request);
         }
         let done = Done { nanos, failed, reply: start..call.session.out.len() };
         book(call, entry, args, &done);
@@ -368,7 +387,8 @@ pub fn run_alone(call: &mut Call<'_, '_, '_>, request: &Request<'_>, part: Part)
     let (entry, start) = (request.entry, call.session.out.len());
     if let Run::Data(_) = entry.command.run {
         let session = &mut *call.session;
-        let mut view = execution::view_for(server, session.db, request, call.runner.now);
+        let mut view =
+            execution::view_for(&server.node.engine, session.db, request, call.runner.now);
         view.takes_any_keys = routing::takes_any_keys(server, session);
         let (origin, copies) = match part {
             Part::OfScript(copies) => (Origin::Script, copies),

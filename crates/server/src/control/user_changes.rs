@@ -5,12 +5,14 @@ use std::sync::atomic::Ordering;
 
 use larder_acl::{User, Users};
 use larder_commands::Args;
+use larder_engine::Engine;
 use larder_protocol::reply::Reply;
 use larder_store::DbIndex;
 
 use crate::client::session::Session;
 use crate::config::Config;
 use crate::dispatch::runner::Call;
+use crate::node::Node;
 use crate::node::client_slots::Others;
 use crate::node::handed_over::HandedOver;
 use crate::node::worker_messages::WorkerMessage;
@@ -24,7 +26,7 @@ pub fn enact(call: &mut Call<'_, '_, '_>, users: Users) {
     let server = call.runner.server;
     let users = Arc::new(users);
     enact_for(server, call.others.as_deref_mut(), &users, |_| false);
-    if !refresh(server, &users, call.session) {
+    if !refresh(&server.node, &users, call.session) {
         // It reads the reply first.
         call.session.close();
     }
@@ -50,7 +52,9 @@ pub fn enact_for(
                 else {
                     continue;
                 };
-                if !is_outdated(&client.session) && refresh(server, users, &mut client.session) {
+                if !is_outdated(&client.session)
+                    && refresh(&server.node, users, &mut client.session)
+                {
                     client.session.login.authenticated |= open;
                 } else {
                     leaving::dismiss(server, Address { worker, token }, client);
@@ -64,19 +68,19 @@ pub fn enact_for(
             replica.close();
         }
     }
-    for connection in server.connected.handed_over.all() {
-        if !may_stay(server, users, &connection) {
+    for connection in server.node.connected.handed_over.all() {
+        if !may_stay(&server.node.engine, users, &connection) {
             connection.close();
         }
     }
 }
 
 /// Whether the user of a region link or a slot import could still open it. Such a connection writes without further checks.
-fn may_stay(server: &Server, users: &Users, connection: &HandedOver) -> bool {
+fn may_stay(engine: &Engine, users: &Users, connection: &HandedOver) -> bool {
     let (session, args) = (&connection.client.session, Args::new(connection.request));
-    let found = users.find(session.username()).zip(server.registry.find(args.at(0)));
+    let found = users.find(session.username()).zip(engine.registry.find(args.at(0)));
     found.is_some_and(|(user, entry)| {
-        let request = Request::resolve(&server.keyspace, entry, args, None);
+        let request = Request::resolve(&engine.keyspace, entry, args, None);
         crate::dispatch::rights::judge(user, &request, session.db).is_ok()
     })
 }
@@ -95,7 +99,7 @@ pub fn set_default_password(call: &mut Call<'_, '_, '_>, config: &Config) {
 }
 
 /// Gives a connection its user as it is now; false if it has to go.
-fn refresh(server: &Server, users: &Users, session: &mut Session) -> bool {
+fn refresh(node: &Node, users: &Users, session: &mut Session) -> bool {
     let Some(old) = &session.login.user else { return true };
     let Some(user) = users.find(old.name()) else { return false };
     if Arc::ptr_eq(old, user) {
@@ -105,7 +109,7 @@ fn refresh(server: &Server, users: &Users, session: &mut Session) -> bool {
     if user.is_unlimited() {
         return true;
     }
-    end_wait(server, session, user);
+    end_wait(node, session, user);
     let spaces = [Space::Channel, Space::Pattern, Space::Shard];
     spaces.iter().zip(&session.subscriptions).all(|(space, names)| {
         names.iter().all(|name| user.allows_channel(name, matches!(space, Space::Pattern)))
@@ -113,19 +117,19 @@ fn refresh(server: &Server, users: &Users, session: &mut Session) -> bool {
 }
 
 /// Ends the wait of a command that the user may not run any more.
-fn end_wait(server: &Server, session: &Session, user: &User) {
+fn end_wait(node: &Node, session: &Session, user: &User) {
     let Some(waiter) = &session.waiting else { return };
     let slices: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
-    let request = Request::resolve(&server.keyspace, waiter.entry, Args::new(&slices), None);
+    let request = Request::resolve(&node.engine.keyspace, waiter.entry, Args::new(&slices), None);
     let db: DbIndex = waiter.db;
     let Err(refusal) = crate::dispatch::rights::judge(user, &request, db) else { return };
     if !waiter.end() {
         return;
     }
     let fault = refusal.fault(user);
-    server.blocked.remove(waiter);
+    node.engine.blocked.remove(waiter);
     let mut out = Vec::new();
     Reply::new(&mut out, session.version).error_bytes(fault.as_bytes());
     let Address { worker, token } = waiter.address;
-    server.post(worker, WorkerMessage::Served(token, out, None));
+    node.post(worker, WorkerMessage::Served(token, out, None));
 }

@@ -1,7 +1,7 @@
 //! The option `extended-redis-compatibility`: it hides the fields of replies that Valkey has and Redis 7.4 lacks. Older
 //! versions of go-redis fail on a field that they do not know.
 
-use crate::server::Server;
+use crate::node::Node;
 
 /// Such fields in the lines of CLIENT INFO, CLIENT LIST and ACL LOG.
 const OF_CLIENTS: [&str; 4] = ["capa=", "tot-net-in=", "tot-net-out=", "tot-cmds="];
@@ -9,8 +9,8 @@ const OF_CLIENTS: [&str; 4] = ["capa=", "tot-net-in=", "tot-net-out=", "tot-cmds
 const OF_NODES: &str = "availability-zone";
 
 /// The description of a connection as clients are to see it.
-pub fn client_line(server: &Server, line: String) -> String {
-    if !server.config().extended_redis_compatibility {
+pub fn client_line(node: &Node, line: String) -> String {
+    if !node.config().extended_redis_compatibility {
         return line;
     }
     let is_shown = |field: &&str| !OF_CLIENTS.iter().any(|name| field.starts_with(name));
@@ -18,6 +18,6 @@ pub fn client_line(server: &Server, line: String) -> String {
 }
 
 /// The name of the field that the replies of CLUSTER are to leave out, if any.
-pub fn hidden_node_field(server: &Server) -> Option<&'static str> {
-    server.config().extended_redis_compatibility.then_some(OF_NODES)
+pub fn hidden_node_field(node: &Node) -> Option<&'static str> {
+    node.config().extended_redis_compatibility.then_some(OF_NODES)
 }

@@ -6,6 +6,7 @@
 
 use larder_base::time::Millis;
 use larder_commands::{Args, Flags};
+use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::{Restriction, RestrictionSet};
 use larder_store::keyspace::Located;
@@ -55,9 +56,11 @@ impl CommandRunner<'_> {
             }
             if gate == Gate::Memory {
                 session.running.lacks_memory =
-                    self.server.is_out_of_memory() && !self.make_room(session, token);
+                    self.server.node.is_out_of_memory() && !self.make_room(session, token);
             }
-            if gate == Gate::Storage && self.server.restrictions.has(Restriction::Tiered) {
+            if gate == Gate::Storage
+                && self.server.node.engine.restrictions.has(Restriction::Tiered)
+            {
                 self.fetch_values(session, token, request)?;
             }
             let client = self.view(session);
@@ -149,10 +152,14 @@ impl Gate {
             Gate::Limits => {}
             Gate::Login => gates::check_login(session, entry, args)?,
             Gate::Pause => {
-                if server.restrictions.has_any(HOLDING) && server.holds(session, entry, args, now) {
+                if server.node.engine.restrictions.has_any(HOLDING)
+                    && server.holds(session, entry, args, now)
+                {
                     // With the storage tier the throttle is routine, so such a write must run even if its client leaves.
-                    let is_routine = server.restrictions.has(Restriction::Tiered)
+                    let is_routine = server.node.engine.restrictions.has(Restriction::Tiered)
                         && !server
+                            .node
+                            .engine
                             .restrictions
                             .has_any([Restriction::Paused, Restriction::BrieflyComparing]);
                     return Err(if is_routine { Stop::Barred } else { Stop::Paused });
@@ -193,9 +200,10 @@ impl Gate {
             // ASKING holds for one request, and only the usual path ends it.
             Gate::Cluster => Opening::unless(session.modes.asking),
             Gate::Subscription => Opening::unless(gates::only_listens(session)),
-            Gate::Memory => Opening::unless(server.is_out_of_memory()),
+            Gate::Memory => Opening::unless(server.node.is_out_of_memory()),
             Gate::State => {
-                let is_redirected = session.modes.redirects && server.keyspace.is_passive();
+                let is_redirected =
+                    session.modes.redirects && server.node.engine.keyspace.is_passive();
                 if is_redirected || restrictions.has_any(gates::REFUSING_READS) {
                     Opening::Closed
                 } else if restrictions.has_any(gates::REFUSING_WRITES) {
@@ -252,7 +260,7 @@ impl Pass {
     /// Asks every gate.
     #[inline]
     pub fn issue(server: &Server, session: &Session) -> Pass {
-        let restrictions = server.restrictions.current();
+        let restrictions = server.node.engine.restrictions.current();
         // The compiler does not unroll a loop over the gates, which then costs 1 % of a pipelined GET. A new gate fails to
         // compile here until it is asked too.
         let [
@@ -308,11 +316,12 @@ impl Pass {
         let writes = entry.command.flags.has(Flags::WRITE);
         let is_admitted = self.opening
             >= if writes { Opening::ReadsAndWrites } else { Opening::Reads }
-            && server.restrictions.current() == self.restrictions
+            && server.node.engine.restrictions.current() == self.restrictions
             && server.cluster.is_open(at.slot)
             && server.cluster.is_before_deadline(now)
-            && !(writes && server.is_out_of_memory())
-            && (!session.login.is_limited || has_rights(server, session, entry, args, at));
+            && !(writes && server.node.is_out_of_memory())
+            && (!session.login.is_limited
+                || has_rights(&server.node.engine, session, entry, args, at));
         if is_admitted && writes && server.cluster.is_on() {
             server.cluster.note_write();
         }
@@ -323,13 +332,13 @@ impl Pass {
 /// Apart from the loops of the short paths, which most users run without it.
 #[inline(never)]
 fn has_rights(
-    server: &Server,
+    engine: &Engine,
     session: &Session,
     entry: Entry,
     args: Args<'_>,
     at: Located,
 ) -> bool {
-    rights::allows(session, &Request::resolve(&server.keyspace, entry, args, Some(at)))
+    rights::allows(session, &Request::resolve(&engine.keyspace, entry, args, Some(at)))
 }
 
 /// Whether a session's commands need work around them that only the usual path does: tracking, MONITOR, dropping the reply, or

@@ -39,7 +39,7 @@ impl Audit<'_> {
     /// Asserts that every gate admits the request, to run on this node.
     pub fn check_gates(self) {
         let Audit { server, session, request: OneKey { entry, args, at }, now } = self;
-        let request = Request::resolve(&server.keyspace, entry, args, Some(at));
+        let request = Request::resolve(&server.node.engine.keyspace, entry, args, Some(at));
         let client = ClientView { session, connection: None };
         // A pass checks the memory itself; the session's flag is that of an earlier request.
         let is_closed = |gate: &Gate| {
@@ -71,7 +71,9 @@ impl Audit<'_> {
     ) {
         self.check_gates();
         // The estimate of the hit ratio would count a second read.
-        if answer.len() > REPLY_BYTES_MAX || self.server.keyspace.is_sampled(self.request.at) {
+        if answer.len() > REPLY_BYTES_MAX
+            || self.server.node.engine.keyspace.is_sampled(self.request.at)
+        {
             return;
         }
         for _ in 0..TRIES {
@@ -91,13 +93,15 @@ impl Audit<'_> {
         let write_refusal = Some(CommandError::text("ERR This read is only compared"));
         let caller = Caller { write_refusal, ..Caller::NONE };
         let reply = Reply::new(&mut out, session.version);
-        let view = || server.keyspace.view_none(&server.settings, session.db, now);
-        let mut execution = Execution::begin(server, Origin::Client, caller, reply, &mut rng, view);
+        let view =
+            || server.node.engine.keyspace.view_none(&server.node.engine.settings, session.db, now);
+        let mut execution =
+            Execution::begin(&server.node.engine, Origin::Client, caller, reply, &mut rng, view);
         if !execution.try_begin_again(args.at(1), at) || execution.keys().is_cold(args.at(1)) {
             return None;
         }
         execution.keys().serve(true, None);
-        let request = Request::resolve(&server.keyspace, entry, args, Some(at));
+        let request = Request::resolve(&server.node.engine.keyspace, entry, args, Some(at));
         // An error is written as the reply, which is compared.
         let _ = execution.call(&request, &mut ready);
         execution.commit(&mut Stats::default(), &mut ready);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use larder_commands::rules::{Replay, Special, Touches};
 use larder_commands::{Args, CommandError};
+use larder_engine::Engine;
 use larder_engine::request::Key;
 use larder_store::DbIndex;
 use larder_store::cold::Presence;
@@ -19,11 +20,12 @@ use super::outcome::{Outcome, Retry, Stop};
 use super::queue;
 use super::runner::{Call, CommandRunner};
 use crate::client::session::Session;
+use crate::node::disk_wait;
 use crate::node::slot_wait;
-use crate::node::tier::{self, Runtime};
 use crate::node::worker_messages::{WorkerHandle, WorkerMessage};
 use crate::request::Request;
 use crate::server::Server;
+use crate::tier::{self, Runtime};
 
 /// No further request starts reads while so many bytes wait for the disk.
 const UNFINISHED_BYTES_MAX: usize = 16 << 20;
@@ -85,9 +87,11 @@ impl<'f> Fetching<'f> {
     }
 
     fn request(&mut self, db: DbIndex, request: &Request<'_>) -> Result<(), Stop> {
-        let (is_used, is_merged) = (request.uses_values(), request.is_merged(self.server));
+        let (is_used, is_merged) =
+            (request.uses_values(), request.is_merged(&self.server.node.engine));
         request.keys.iter().try_for_each(|Key { name, at, .. }| {
-            let travels = is_merged && self.server.regions.settings.mode_of(name).is_some();
+            let travels =
+                is_merged && self.server.node.engine.regions.settings.mode_of(name).is_some();
             self.key(db, name, *at, is_used || travels)
         })
     }
@@ -104,7 +108,7 @@ impl<'f> Fetching<'f> {
         };
         for request in requests {
             let rules = &request.entry.command.rules;
-            let database = |at| queue::database_at(self.server, request.args, at);
+            let database = |at| queue::database_at(&self.server.node.engine, request.args, at);
             if let Touches::NextDatabase = rules.touches {
                 db = database(1).unwrap_or(db);
             } else if rules.replay == Replay::Swap
@@ -121,9 +125,14 @@ impl<'f> Fetching<'f> {
     /// The requests of the clients that are blocked in `db`, which SWAPDB is about to serve with the keys of `source`.
     fn waiters(&mut self, db: DbIndex, source: DbIndex) -> Result<(), Stop> {
         let server = self.server;
-        server.blocked.waiters_in(db).iter().try_for_each(|waiter| {
+        server.node.engine.blocked.waiters_in(db).iter().try_for_each(|waiter| {
             let words: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
-            let request = Request::resolve(&server.keyspace, waiter.entry, Args::new(&words), None);
+            let request = Request::resolve(
+                &server.node.engine.keyspace,
+                waiter.entry,
+                Args::new(&words),
+                None,
+            );
             self.request(source, &request)
         })
     }
@@ -133,7 +142,7 @@ impl<'f> Fetching<'f> {
         &mut self,
         keys: impl IntoIterator<Item = (DbIndex, &'k [u8])>,
     ) -> Result<(), Stop> {
-        let keyspace = &self.server.keyspace;
+        let keyspace = &self.server.node.engine.keyspace;
         keys.into_iter().try_for_each(|(db, key)| self.key(db, key, keyspace.locate(key), true))
     }
 
@@ -145,14 +154,15 @@ impl<'f> Fetching<'f> {
         if !is_used && !follows_others {
             return Ok(());
         }
-        let location = match find(self.server, self.tier, db, key, at, slot_wait::patience()) {
-            Presence::Memory => return Ok(()),
-            Presence::Disk(location) => location,
-            Presence::Busy => {
-                slot_wait::note_barred();
-                return Err(Stop::Barred);
-            }
-        };
+        let location =
+            match find(&self.server.node.engine, self.tier, db, key, at, slot_wait::patience()) {
+                Presence::Memory => return Ok(()),
+                Presence::Disk(location) => location,
+                Presence::Busy => {
+                    slot_wait::note_barred();
+                    return Err(Stop::Barred);
+                }
+            };
         let read = match is_used {
             true if self.is_too_large() => return Err(TOO_LARGE.into()),
             true if !self.may_start && !self.claim.has(&location) => return Err(Stop::Barred),
@@ -161,7 +171,7 @@ impl<'f> Fetching<'f> {
         };
         // The others may wait for further reads, or may have been woken and not have run yet.
         if follows_others || read.as_ref().is_some_and(|read| read.result().is_none()) {
-            let (workers, (worker, token)) = (&self.server.workers, self.address);
+            let (workers, (worker, token)) = (&self.server.node.workers, self.address);
             let wake_up =
                 || Arc::new(WakeUp { workers: Arc::clone(workers), worker, token }) as Waiter;
             let waiter = self.claim.waiter.get_or_insert_with(wake_up);
@@ -209,14 +219,14 @@ impl<'f> Fetching<'f> {
 }
 
 fn find(
-    server: &Server,
+    engine: &Engine,
     tier: &Runtime,
     db: DbIndex,
     key: &[u8],
     at: Located,
     patience: Duration,
 ) -> Presence<Location> {
-    server.keyspace.presence(db, at, key, patience, |address| tier.storage.locate(address))
+    engine.keyspace.presence(db, at, key, patience, |address| tier.storage.locate(address))
 }
 
 impl CommandRunner<'_> {
@@ -243,7 +253,9 @@ impl CommandRunner<'_> {
             return Ok(());
         };
         let found = match ended.map(queue::words_of) {
-            Some(words) => fetching.requests(session.db, &queue::resolve(self.server, &words)),
+            Some(words) => {
+                fetching.requests(session.db, &queue::resolve(&self.server.node.engine, &words))
+            }
             None => fetching.requests(session.db, std::slice::from_ref(request)),
         };
         fetching.verdict(found)
@@ -278,13 +290,14 @@ impl Call<'_, '_, '_> {
         &mut self,
         keys: impl IntoIterator<Item = (DbIndex, &'k [u8])>,
     ) -> Result<bool, CommandError> {
-        let (keyspace, claim) = (&self.runner.server.keyspace, &mut self.session.running.claim);
+        let (keyspace, claim) =
+            (&self.runner.server.node.engine.keyspace, &mut self.session.running.claim);
         let Some(mut fetching) = Fetching::begin(self.runner, claim, self.token) else {
             return Ok(true);
         };
         let found = if self.in_exec || self.others.is_some() {
             // There is no way back from here.
-            let _excused = tier::allow_waiting();
+            let _excused = disk_wait::allow();
             fetching.tier.wait_for(&fetching.tier.claim_all(fetching.claim, keyspace, keys));
             Ok(())
         } else {
@@ -322,7 +335,9 @@ pub fn read_ahead(server: &Server, session: &mut Session, key: &[u8], at: Locate
     if claim.ahead() >= AHEAD_MAX || tier.reads.held_bytes() >= AHEAD_BYTES_MAX {
         return false;
     }
-    if let Presence::Disk(location) = find(server, tier, session.db, key, at, Duration::ZERO) {
+    if let Presence::Disk(location) =
+        find(&server.node.engine, tier, session.db, key, at, Duration::ZERO)
+    {
         claim.read_ahead(location, key, tier::micros());
     }
     true

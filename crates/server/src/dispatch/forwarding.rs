@@ -5,6 +5,7 @@ use larder_base::time::Millis;
 use larder_cluster::routing::Role;
 use larder_commands::Args;
 use larder_commands::rules::Forwarding;
+use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
@@ -85,7 +86,7 @@ impl Here<'_> {
 
     /// Whether it is SCRIPT EXISTS for scripts that this node knows. EVALSHA works for those on every node.
     fn knows_scripts_of(&self, request: &Request<'_>) -> bool {
-        let known = &self.server.scripts.known;
+        let known = &self.server.node.scripts.known;
         let is_known =
             |text: &&[u8]| ScriptDigest::parse(text).is_some_and(|one| known.contains(&one));
         request.row.rules.forwarding == Forwarding::KnownScripts
@@ -100,7 +101,7 @@ impl Here<'_> {
             return true;
         }
         let words = queue::words_of(multi);
-        let requests = requests_of(self.server, &words);
+        let requests = requests_of(&self.server.node.engine, &words);
         let watched = session.watches.keys.keys().map(|(_, key)| Slot::of_key(key));
         self.has_together(requests.iter().flat_map(Request::slots).chain(watched))
             && requests.iter().all(|request| self.runs(request))
@@ -108,10 +109,10 @@ impl Here<'_> {
 }
 
 /// The queued commands of a transaction, with their routes.
-pub fn requests_of<'q>(server: &Server, words: &'q [Vec<&'q [u8]>]) -> Vec<Request<'q>> {
+pub fn requests_of<'q>(engine: &Engine, words: &'q [Vec<&'q [u8]>]) -> Vec<Request<'q>> {
     let of = |words: &'q Vec<&'q [u8]>| {
         let args = Args::new(words);
-        let Some(entry) = server.registry.find(args.at(0)) else {
+        let Some(entry) = engine.registry.find(args.at(0)) else {
             unreachable!("only known commands are queued")
         };
         Request::new(entry.command, args)

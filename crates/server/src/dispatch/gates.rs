@@ -6,6 +6,7 @@ use larder_base::limits;
 use larder_base::time::Millis;
 use larder_commands::rules::Special;
 use larder_commands::{Args, CommandError, Flags};
+use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Version;
@@ -115,14 +116,14 @@ pub fn check_state(
     entry: Entry,
     flags: Flags,
 ) -> Result<(), Rejection> {
-    let restrictions = server.restrictions.current();
+    let restrictions = server.node.engine.restrictions.current();
     let is_restricted =
         restrictions.has_any(REFUSING_READS) || restrictions.has_any(REFUSING_WRITES);
     if !session.modes.redirects && !is_restricted {
         return Ok(());
     }
     let ended = ended(session, entry);
-    check_loaded(server, ended, flags)?;
+    check_loaded(&server.node.engine, ended, flags)?;
     // XGROUP has the flags of all its subcommands, but its HELP writes nothing.
     let is_write = entry.command.flags.has(Flags::WRITE) && flags.has(Flags::WRITE);
     let stores =
@@ -146,13 +147,13 @@ pub fn check_state(
 }
 
 /// Checks that the data is loaded, if the command or the transaction that it ends needs that.
-fn check_loaded(server: &Server, ended: Option<&Multi>, flags: Flags) -> Result<(), CommandError> {
-    if server.restrictions.has(Restriction::Loading)
+fn check_loaded(engine: &Engine, ended: Option<&Multi>, flags: Flags) -> Result<(), CommandError> {
+    if engine.restrictions.has(Restriction::Loading)
         && (!flags.has(Flags::LOADING) || ended.is_some_and(|multi| multi.needs_loaded))
     {
         return Err(LOADING);
     }
-    if server.restrictions.has(Restriction::LoadingBeside)
+    if engine.restrictions.has(Restriction::LoadingBeside)
         && (flags.has(Flags::NO_ASYNC_LOADING) || ended.is_some_and(|multi| multi.needs_settled))
     {
         return Err(LOADING);
@@ -170,7 +171,7 @@ impl CommandRunner<'_> {
         // It hears of what it cached before the reply of the command that made others go.
         if session.tracker.is_some()
             && stats.evicted + stats.expired > gone
-            && let Some(own) = server.workers.get(self.worker)
+            && let Some(own) = server.node.workers.get(self.worker)
         {
             let mut inbox = Vec::new();
             own.mailbox.drain_if(
@@ -218,7 +219,7 @@ impl CommandRunner<'_> {
         if session.via == Via::Forwarding && is_of_cluster {
             return Outcome::Retry(Retry::Forward);
         }
-        let entry = self.server.registry.find(args.at(0));
+        let entry = self.server.node.engine.registry.find(args.at(0));
         if let Some(entry) = entry
             && let Some(stats) = self.commands.get_mut(entry.number(args))
         {
@@ -256,7 +257,7 @@ impl CommandRunner<'_> {
 #[inline]
 pub fn write_refusal(server: &Server) -> Option<CommandError> {
     use Restriction::{AofFailing, SaveFailed, TooFewReplicas};
-    if !server.restrictions.has_any([SaveFailed, AofFailing, TooFewReplicas]) {
+    if !server.node.engine.restrictions.has_any([SaveFailed, AofFailing, TooFewReplicas]) {
         return None;
     }
     check_disk(server).and_then(|()| server.replication.check_replicas()).err()

@@ -19,6 +19,7 @@ use crate::client::reserve::Proof;
 use crate::client::session::{Session, Standing, Via};
 use crate::client::usage::Meter;
 use crate::config::user_limits::escape;
+use crate::node::Node;
 use crate::request::Request;
 use crate::server::Server;
 use crate::system::clock::uptime_nanos;
@@ -116,7 +117,7 @@ fn charge(server: &Server, session: &mut Session, purpose: Purpose) -> Result<bo
     let has_place = meter.take_place();
     if !has_place
         && purpose != Purpose::Login
-        && (purpose == Purpose::Work || !server.users.may_be_node(user, &server.config()))
+        && (purpose == Purpose::Work || !server.users.may_be_node(user, &server.node.config()))
     {
         let error = no_place(meter, user);
         session.close();
@@ -171,11 +172,11 @@ fn check_reserve(
         }
     }
     let refusal = guest.refusal;
-    Err(turn_away(server, session, refusal))
+    Err(turn_away(&server.node, session, refusal))
 }
 
-fn turn_away(server: &Server, session: &mut Session, refusal: &'static str) -> CommandError {
-    server.connected.rejected.fetch_add(1, Ordering::Relaxed);
+fn turn_away(node: &Node, session: &mut Session, refusal: &'static str) -> CommandError {
+    node.connected.rejected.fetch_add(1, Ordering::Relaxed);
     session.close();
     CommandError::text(refusal)
 }
@@ -192,7 +193,7 @@ pub fn log_in(server: &Server, session: &mut Session, user: Arc<User>) -> Result
             guest.prove(Proof::Login);
         } else {
             let refusal = guest.refusal;
-            return Err(turn_away(server, session, refusal));
+            return Err(turn_away(&server.node, session, refusal));
         }
     }
     let is_known =
@@ -201,7 +202,7 @@ pub fn log_in(server: &Server, session: &mut Session, user: Arc<User>) -> Result
     if !is_known && session.via != Via::Link {
         let usage = server.users.usage_of(user.name());
         let meter = meter.insert(Meter::new(usage, session.totals.commands));
-        if !meter.take_place() && !server.users.may_be_node(&user, &server.config()) {
+        if !meter.take_place() && !server.users.may_be_node(&user, &server.node.config()) {
             session.close();
             return Err(no_place(meter, &user));
         }

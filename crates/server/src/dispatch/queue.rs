@@ -2,6 +2,7 @@
 
 use larder_commands::rules::{Route, Touches};
 use larder_commands::{Args, CommandError, Flags, Run};
+use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_engine::request;
 use larder_protocol::reply::Reply;
@@ -17,7 +18,7 @@ pub const BROKEN: CommandError =
     CommandError::text("EXECABORT Transaction discarded because of previous errors.");
 
 /// Queues a request, which has these flags.
-pub fn queue(server: &Server, session: &mut Session, entry: Entry, args: Args<'_>, flags: Flags) {
+pub fn queue(engine: &Engine, session: &mut Session, entry: Entry, args: Args<'_>, flags: Flags) {
     let Some(multi) = &mut session.multi else { unreachable!("only an open transaction queues") };
     multi.needs_memory |= flags.has(Flags::DENYOOM);
     multi.writes |= flags.has(Flags::WRITE);
@@ -28,7 +29,7 @@ pub fn queue(server: &Server, session: &mut Session, entry: Entry, args: Args<'_
     multi.asks_all_nodes |= matches!(entry.command.row(args).rules.route, Route::Nodes(_));
     if let Touches::NextDatabase = entry.command.rules.touches {
         // One that fails leaves the database as it is.
-        multi.selected = database_at(server, args, 1).or(multi.selected);
+        multi.selected = database_at(engine, args, 1).or(multi.selected);
     }
     multi.bytes += request::memory_of(args.all());
     multi.queue.push(request::owned(args));
@@ -36,24 +37,24 @@ pub fn queue(server: &Server, session: &mut Session, entry: Entry, args: Args<'_
 }
 
 /// The database that an argument names, if there is such a database.
-pub fn database_at(server: &Server, args: Args<'_>, at: usize) -> Option<DbIndex> {
+pub fn database_at(engine: &Engine, args: Args<'_>, at: usize) -> Option<DbIndex> {
     let number = u8::try_from(args.i64(at).ok()?).ok()?;
-    (usize::from(number) < server.keyspace.databases()).then_some(DbIndex(number))
+    (usize::from(number) < engine.keyspace.databases()).then_some(DbIndex(number))
 }
 
 /// Ends a transaction whose EXEC was refused.
 pub fn abort(server: &Server, session: &mut Session, fault: &CommandError) -> CommandError {
     session.multi = None;
-    forget_watches(server, session);
+    forget_watches(&server.node.engine, session);
     let text = fault.as_bytes();
     let reason = text.strip_prefix(b"ERR ").unwrap_or(text);
     CommandError::quoting([b"EXECABORT Transaction discarded because of: ", reason].concat())
 }
 
 /// Whether the transaction of this client has a command that must run in the exclusive section.
-pub fn needs_exclusive(server: &Server, session: &Session) -> bool {
+pub fn needs_exclusive(engine: &Engine, session: &Session) -> bool {
     let queue = session.multi.as_ref().map_or(&[][..], |multi| &multi.queue);
-    queue.iter().filter_map(|args| server.registry.find(args.first()?)).any(|entry| {
+    queue.iter().filter_map(|args| engine.registry.find(args.first()?)).any(|entry| {
         entry.command.flags.has(Flags::WHOLE_KEYSPACE) || matches!(entry.command.run, Run::Control)
     })
 }
@@ -64,10 +65,10 @@ pub fn words_of(multi: &Multi) -> Vec<Vec<&[u8]>> {
 }
 
 /// Finds commands and keys of the queued requests.
-pub fn resolve<'q>(server: &Server, words: &'q [Vec<&'q [u8]>]) -> Vec<Request<'q>> {
+pub fn resolve<'q>(engine: &Engine, words: &'q [Vec<&'q [u8]>]) -> Vec<Request<'q>> {
     let one = |words: &'q Vec<&'q [u8]>| {
-        let entry = server.registry.find(words.first()?)?;
-        Some(Request::resolve(&server.keyspace, entry, Args::new(words), None))
+        let entry = engine.registry.find(words.first()?)?;
+        Some(Request::resolve(&engine.keyspace, entry, Args::new(words), None))
     };
     let requests: Vec<_> = words.iter().filter_map(one).collect();
     // Leaving one out would run a part of the transaction.

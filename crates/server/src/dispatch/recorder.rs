@@ -54,11 +54,11 @@ impl CommandRecorder<'_> {
     #[inline(always)]
     pub fn enter_inlined(&mut self, session: &Session, ran: &CompletedCommand<'_>) {
         self.stats.commands += 1;
-        if self.server.key_stats.hot.looks_at(self.stats.commands) {
+        if self.server.node.key_stats.hot.looks_at(self.stats.commands) {
             self.count_keys(session, *ran);
         }
         if let Some(stats) = self.commands.get_mut(ran.entry.number(ran.args)) {
-            stats.note(ran.nanos, ran.failed, self.server.latency.is_tracking());
+            stats.note(ran.nanos, ran.failed, self.server.node.latency.is_tracking());
         }
         if ran.failed {
             self.count_error(session, ran.reply);
@@ -87,14 +87,15 @@ impl CommandRecorder<'_> {
     /// count in its place.
     #[cold]
     fn count_keys(&self, session: &Session, ran: CompletedCommand<'_>) {
-        let (hot, events) = (&self.server.key_stats.hot, &self.server.key_stats.events);
+        let (hot, events) = (&self.server.node.key_stats.hot, &self.server.node.key_stats.events);
         let only_lookup = if events.is_on() { lookups::only_lookup(self.stats) } else { None };
         let (is_sampled, by_slot) =
-            (hot.samples(self.stats.commands), self.server.key_stats.slots.is_on());
+            (hot.samples(self.stats.commands), self.server.node.key_stats.slots.is_on());
         if !(is_sampled || by_slot) || ran.entry.command.group == Group::Scripting {
             return;
         }
-        let request = Request::resolve(&self.server.keyspace, ran.entry, ran.args, None);
+        let request =
+            Request::resolve(&self.server.node.engine.keyspace, ran.entry, ran.args, None);
         if is_sampled && !request.keys.is_empty() {
             if events.is_on() && !ran.failed {
                 self.count_reads(
@@ -112,7 +113,7 @@ impl CommandRecorder<'_> {
 
     /// Records the hits and misses of a sampled request, or of some of its keys if they are many.
     fn count_reads(&self, session: &Session, request: &Request<'_>, results: &[Kind]) {
-        let stats = &self.server.key_stats;
+        let stats = &self.server.node.key_stats;
         let step = results.len().div_ceil(hot_keys::KEYS_MAX).max(1);
         let first = usize::try_from(self.stats.commands % step as u64).unwrap_or(0);
         for (key, kind) in request.keys.iter().zip(results).skip(first).step_by(step) {
@@ -134,7 +135,7 @@ impl CommandRecorder<'_> {
         let received = head(args.len()) + words.sum::<usize>();
         let writes = command.flags.has(Flags::WRITE) && !ran.failed;
         let copied = if writes { received * server.replication.replicas.len() } else { 0 };
-        server.key_stats.slots.count(slot, ran.nanos, received, ran.reply.len() + copied);
+        server.node.key_stats.slots.count(slot, ran.nanos, received, ran.reply.len() + copied);
     }
 
     /// Logs a command that took long, or wanted or answered much.
@@ -151,7 +152,7 @@ impl CommandRecorder<'_> {
         let fast = ran.entry.command.flags.has(Flags::FAST);
         let event = if fast { "fast-command" } else { "command" };
         let [usec, ..] = sizes;
-        self.server.latency.note(event, usec / 1000, self.now);
+        self.server.node.latency.note(event, usec / 1000, self.now);
     }
 
     /// Enters a command to which its user lost the right while it waited: it was refused, and has not run.

@@ -5,6 +5,7 @@ use larder_base::number;
 use larder_base::time::Millis;
 use larder_commands::rules::{Forwarding, Special, Touches};
 use larder_commands::{Access, Args, CommandError, Flags, sort};
+use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_script::ScriptDigest;
 use larder_store::DbIndex;
@@ -95,7 +96,7 @@ pub fn check_request(
             }
             let queued = client.session.multi.as_ref();
             let db = queued.and_then(|multi| multi.selected).unwrap_or(client.session.db);
-            judge_sent(server, client, user, request, db).map_err(|refusal| {
+            judge_sent(&server.node.engine, client, user, request, db).map_err(|refusal| {
                 let context = if queued.is_some() { MULTI } else { TOP_LEVEL };
                 note(server, client, user, &refusal, context, now);
                 refusal.fault(user)
@@ -126,10 +127,12 @@ pub fn check_queued(
 ) -> Result<(), CommandError> {
     match &client.session.login.user {
         Some(user) if client.session.login.is_limited => {
-            judge_sent(server, client, user, request, client.session.db).map_err(|refusal| {
-                note(server, client, user, &refusal, MULTI, now);
-                refusal.fault_in_exec()
-            })?;
+            judge_sent(&server.node.engine, client, user, request, client.session.db).map_err(
+                |refusal| {
+                    note(server, client, user, &refusal, MULTI, now);
+                    refusal.fault_in_exec()
+                },
+            )?;
             check_patterns(user, request, client.session.db)
         }
         _ => Ok(()),
@@ -161,7 +164,7 @@ pub fn check_script_call(
 /// Like [`judge`], for a request that came over a connection. A link's EVAL may stand for its client's EVALSHA, so the rights to
 /// either command suffice. The entry node has checked the command that the client sent.
 fn judge_sent(
-    server: &Server,
+    engine: &Engine,
     client: ClientView<'_>,
     user: &User,
     request: &Request<'_>,
@@ -170,7 +173,7 @@ fn judge_sent(
     judge(user, request, db).or_else(|refusal| {
         let by_digest = match request.entry.command.rules.forwarding {
             Forwarding::SuppliesSourceFor(name) if client.session.via == Via::Link => {
-                server.registry.find_recorded(name.as_bytes())
+                engine.registry.find_recorded(name.as_bytes())
             }
             _ => None,
         };
@@ -179,7 +182,7 @@ fn judge_sent(
         let digest = ScriptDigest::of(request.args.at(1));
         let words =
             [&[entry.command.name.as_bytes(), digest.as_bytes()], request.args.from(2)].concat();
-        let original = Request::resolve(&server.keyspace, entry, Args::new(&words), None);
+        let original = Request::resolve(&engine.keyspace, entry, Args::new(&words), None);
         judge(user, &original, db).map_err(|_| refusal)
     })
 }
@@ -320,7 +323,7 @@ fn note(
     let (object, username) = (refusal.object.clone(), user.name().to_vec());
     let client = client.describe(now);
     let entry = log::Entry { reason, context, object, username, at: now, client };
-    server.users.log.add(entry, server.config().acllog_max_len);
+    server.users.log.add(entry, server.node.config().acllog_max_len);
 }
 
 /// Enters into ACL LOG that somebody could not log in by this command.
@@ -339,7 +342,7 @@ pub fn note_wrong_password(
         at: now,
         client: client.describe(now),
     };
-    server.users.log.add(entry, server.config().acllog_max_len);
+    server.users.log.add(entry, server.node.config().acllog_max_len);
 }
 
 /// `config|get` or `get`: the name of a request's command as ACL rules and error messages give it.

@@ -153,7 +153,8 @@ impl<'b> Wanted<'b> {
         let channels = match command.rules.touches {
             Touches::NextDatabase => {
                 let number = args.i64(1).ok().and_then(|number| u8::try_from(number).ok());
-                let is_there = |number: &u8| usize::from(*number) < server.keyspace.databases();
+                let is_there =
+                    |number: &u8| usize::from(*number) < server.node.engine.keyspace.databases();
                 self.db = number.filter(is_there).map_or(db, DbIndex);
                 return;
             }
@@ -209,7 +210,7 @@ fn look_closer(
     }
     let multi = session.multi.as_ref().filter(|_| request.entry.is_exec);
     let words = multi.map(queue::words_of).unwrap_or_default();
-    let queued = queue::resolve(server, &words);
+    let queued = queue::resolve(&server.node.engine, &words);
     let wanted = Wanted::of(server, session, request, &queued);
     let Some((slot, ..)) = wanted.slots.first().copied() else {
         return of_keyless(server, request);
@@ -281,7 +282,7 @@ fn check_state(
     wanted: &Wanted<'_>,
     now: Millis,
 ) -> Result<(), Rejection> {
-    let config = server.config();
+    let config = server.node.config();
     let allowed = WhenDown {
         reads: config.cluster_allow_reads_when_down,
         channels: config.cluster_allow_pubsubshard_when_down,
@@ -301,7 +302,8 @@ fn check_state(
 
 /// How many of the keys are not here.
 fn count_missing(server: &Server, session: &Session, wanted: &Wanted<'_>, now: Millis) -> usize {
-    let mut view = server.keyspace.view_all(&server.settings, session.db, now);
+    let mut view =
+        server.node.engine.keyspace.view_all(&server.node.engine.settings, session.db, now);
     view.set_expiry_mode(ExpiryMode::Hide);
     let missing = wanted.slots.iter().filter(|(_, db, key)| {
         view.select(*db);

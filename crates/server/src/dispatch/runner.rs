@@ -97,8 +97,11 @@ impl<'w> Call<'_, 'w, '_> {
         'w: 'v,
     {
         let server: &'w Server = self.runner.server;
-        let mut view =
-            server.keyspace.view_none(&server.settings, self.session.db, self.runner.now);
+        let mut view = server.node.engine.keyspace.view_none(
+            &server.node.engine.settings,
+            self.session.db,
+            self.runner.now,
+        );
         // Within a transaction there is no way back, and no script that could hold them.
         if self.others.is_none() && !self.in_exec {
             view.limit_wait(slot_wait::patience);
@@ -119,7 +122,7 @@ impl<'w> Call<'_, 'w, '_> {
         if self.session.subscription_count() == 0 {
             return;
         }
-        let Some(worker) = self.runner.server.workers.get(self.runner.worker) else { return };
+        let Some(worker) = self.runner.server.node.workers.get(self.runner.worker) else { return };
         for message in worker.messages_for(self.token) {
             self.session.push_message(&message);
         }

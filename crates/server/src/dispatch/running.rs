@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use larder_base::time::Millis;
 use larder_commands::rules::Special;
 use larder_commands::{Args, Command, CommandError, Flags, Run, Wait};
+use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_engine::request::owned;
 use larder_persist::rdb::{DumpError, restore_unsummed};
@@ -22,14 +23,15 @@ use crate::blocking::Waiter;
 use crate::client::session::{ReplyMode, Session};
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::client_slots::Others;
+use crate::node::disk_wait;
 use crate::node::script_flags::declares_writes;
 use crate::node::slot_wait::{note_barred, patience};
-use crate::node::tier::{self, Deferral};
 use crate::pubsub::Address;
 use crate::request::Request;
 use crate::server::Server;
 use crate::system::clock::{Ticks, now};
 use crate::telemetry::monitor::is_shown;
+use crate::tier::Deferral;
 
 impl CommandRunner<'_> {
     /// Runs one request of a client; `entry` is what its name says.
@@ -59,7 +61,7 @@ impl CommandRunner<'_> {
             Ok(entry) => entry,
             Err(fault) => return self.turn_away_unknown(session, args, fault),
         };
-        let request = Request::resolve(&self.server.keyspace, entry, args, at);
+        let request = Request::resolve(&self.server.node.engine.keyspace, entry, args, at);
         // Before it is judged: a refusal is entered into ACL LOG with it.
         session.last_command = (entry.command.name, "");
         if !entry.command.subcommands.is_empty() {
@@ -77,15 +79,15 @@ impl CommandRunner<'_> {
             let mut flags = gates::flags_of(entry, args);
             // EXEC is judged like a write, then.
             if declares_writes(
-                &self.server.scripts.known,
-                &self.server.functions,
+                &self.server.node.scripts.known,
+                &self.server.node.functions,
                 entry.command,
                 args,
             ) == Some(true)
             {
                 flags = flags.or(Flags::WRITE);
             }
-            queue::queue(self.server, session, entry, args, flags);
+            queue::queue(&self.server.node.engine, session, entry, args, flags);
             if !wanted {
                 session.out.truncate(start);
             }
@@ -93,7 +95,7 @@ impl CommandRunner<'_> {
         }
         if verdict == routing::Verdict::Alone
             || needs_other_workers(self.controls, entry, args)
-            || (entry.is_exec && queue::needs_exclusive(self.server, session))
+            || (entry.is_exec && queue::needs_exclusive(&self.server.node.engine, session))
         {
             let reads =
                 self.controls.of(entry).is_some_and(|control| (control.reads_metrics)(args));
@@ -141,7 +143,7 @@ impl CommandRunner<'_> {
         others: &mut Others<'_>,
     ) -> Outcome {
         // SAVE and DEBUG read keys that they do not declare, and a transaction cannot begin again.
-        let _excused = tier::allow_waiting();
+        let _excused = disk_wait::allow();
         self.resume(session, token, args, Some(others))
     }
 
@@ -153,10 +155,10 @@ impl CommandRunner<'_> {
         args: Args<'_>,
         others: Option<&mut Others<'_>>,
     ) -> Outcome {
-        let Some(entry) = self.server.registry.find(args.at(0)) else {
+        let Some(entry) = self.server.node.engine.registry.find(args.at(0)) else {
             unreachable!("only an admitted request is resumed");
         };
-        let request = Request::resolve(&self.server.keyspace, entry, args, None);
+        let request = Request::resolve(&self.server.node.engine.keyspace, entry, args, None);
         let outcome = match self.admit(session, token, &request, Attempt::Resumed) {
             Ok(_) => self.execute(session, token, &request, others),
             Err(stop) => self.turn_away(session, args, stop),
@@ -199,11 +201,11 @@ impl CommandRunner<'_> {
         // What it let the client hear first is no part of its reply.
         start += session.delivery.heard - heard;
         // After it ran: EXEC comes behind the commands that it ran.
-        if !self.server.monitors.is_idle() && is_shown(entry.command, args) {
-            self.server.monitors.show(self.server, session, entry.command, args);
+        if !self.server.node.monitors.is_idle() && is_shown(entry.command, args) {
+            self.server.node.monitors.show(&self.server.node.engine, session, entry.command, args);
         }
-        if self.server.journal.records_effects() && may_record(entry) {
-            session.replication.last_write_end = self.server.journal.end();
+        if self.server.node.engine.journal.records_effects() && may_record(entry) {
+            session.replication.last_write_end = self.server.node.engine.journal.end();
         }
         self.account(session, entry, args, failed, start);
         // What subscriptions answer are messages, not replies.
@@ -254,7 +256,7 @@ impl CommandRunner<'_> {
     fn serve_waiting(&mut self) {
         if !self.ready.is_empty() {
             let mut ready = std::mem::take(self.ready);
-            self.server.serve_ready(&mut ready, self.now, self.stats, self.rng);
+            self.server.node.serve_ready(&mut ready, self.now, self.stats, self.rng);
             *self.ready = ready;
             // What others were served is not of the next command, which must notice how late it is.
             *self.clock = Ticks::now();
@@ -294,15 +296,16 @@ impl CommandRunner<'_> {
         request: &Request<'_>,
         exclusive: bool,
     ) -> Result<bool, Retry> {
-        let (server, keyspace) = (self.server, &self.server.keyspace);
+        let (server, keyspace) = (self.server, &self.server.node.engine.keyspace);
         let caller = caller(server, session);
         // Looked up before the view is made: in between, it would have to be moved.
-        let settings: &Settings = &server.settings;
+        let settings: &Settings = &server.node.engine.settings;
         let (db, now_before) = (session.db, self.now);
         let takes_any_keys = exclusive && routing::takes_any_keys(server, session);
         let reply = Reply::new(&mut session.out, session.version);
         let view = || keyspace.view_none(settings, db, now_before);
-        let mut execution = Execution::begin(server, Origin::Client, caller, reply, self.rng, view);
+        let mut execution =
+            Execution::begin(&server.node.engine, Origin::Client, caller, reply, self.rng, view);
         let keys = execution.keys();
         if exclusive && request.entry.command.flags.has(Flags::WHOLE_KEYSPACE) {
             *keys = keyspace.view_all(settings, db, self.now);
@@ -338,7 +341,7 @@ impl CommandRunner<'_> {
                 execution.keys().set_interest(key, Interest::BLOCKED, true);
             }
             // Queued while the slots of its keys are still locked: nothing can be missed.
-            server.blocked.add(&waiter);
+            server.node.engine.blocked.add(&waiter);
             session.waiting = Some(waiter);
         }
         execution.commit(self.stats, self.ready);
@@ -355,7 +358,7 @@ impl CommandRunner<'_> {
                 }
             }
         } else if outcome.is_err() {
-            explain_refusal(server, request.entry.command, request.args);
+            explain_refusal(&server.node.engine, request.entry.command, request.args);
         }
         Ok(outcome.is_err())
     }
@@ -375,12 +378,12 @@ pub fn caller(server: &Server, session: &Session) -> Caller {
 
 /// Tells the operator what is wrong with a payload, if that is why it was refused.
 #[cold]
-fn explain_refusal(server: &Server, command: &Command, args: Args<'_>) {
+fn explain_refusal(engine: &Engine, command: &Command, args: Args<'_>) {
     use std::error::Error as _;
     if !command.rules.has(Special::LogsBadPayload) {
         return;
     }
-    let payload = restore_unsummed(args.at(3), &server.settings.thresholds);
+    let payload = restore_unsummed(args.at(3), &engine.settings.thresholds);
     if let Err(error @ DumpError::Format(_)) = payload {
         let reason = error.source().map_or(String::new(), ToString::to_string);
         // Tools look for these words.

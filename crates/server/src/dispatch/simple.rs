@@ -38,8 +38,10 @@ impl<'r> SimpleRun<'r> {
     ) -> SimpleRun<'r> {
         session.running.lacks_memory = false;
         let (caller, reply) = (caller(server, session), Reply::new(out, session.version));
-        let view = || server.keyspace.view_none(&server.settings, session.db, now);
-        let execution = Execution::begin(server, Origin::Client, caller, reply, rng, view);
+        let view =
+            || server.node.engine.keyspace.view_none(&server.node.engine.settings, session.db, now);
+        let execution =
+            Execution::begin(&server.node.engine, Origin::Client, caller, reply, rng, view);
         SimpleRun { server, pass, execution, now }
     }
 
@@ -75,12 +77,12 @@ impl<'r> SimpleRun<'r> {
         }
         let writes = entry.command.flags.has(Flags::WRITE);
         session.delivery.wrote |= writes && server.cluster.is_on();
-        let request = Request::resolve(&server.keyspace, entry, args, Some(at));
+        let request = Request::resolve(&server.node.engine.keyspace, entry, args, Some(at));
         let outcome = self.execution.call_in_memory(&request, ready);
         self.execution.commit(stats, ready);
         assert!(!matches!(outcome, Ok(Outcome::Wait(_))), "a simple command never blocks");
-        if writes && server.journal.records_effects() {
-            session.replication.last_write_end = server.journal.end();
+        if writes && server.node.engine.journal.records_effects() {
+            session.replication.last_write_end = server.node.engine.journal.end();
         }
         Some(outcome.is_err())
     }
@@ -89,7 +91,7 @@ impl<'r> SimpleRun<'r> {
     #[inline(never)]
     fn declines_cold(&mut self, OneKey { entry, args, .. }: OneKey<'_>) -> bool {
         let may_wait = (entry.command.rules.uses_values)(args)
-            || self.server.restrictions.has(Restriction::Region)
+            || self.server.node.engine.restrictions.has(Restriction::Region)
             || self.server.tier.get().is_some_and(|tier| tier.reads.held_bytes() > 0);
         let keys = self.execution.keys();
         let declines = may_wait && keys.is_cold(args.at(1));
@@ -128,9 +130,13 @@ mod tests {
         let mut run = SimpleRun::begin(server, &mut session, pass, &mut out, &mut rng, now());
         for line in lines {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            let entry = server.registry.find(words[0]).filter(|entry| entry.is_simple).unwrap();
-            let request =
-                OneKey { entry, args: Args::new(&words), at: server.keyspace.locate(words[1]) };
+            let entry =
+                server.node.engine.registry.find(words[0]).filter(|entry| entry.is_simple).unwrap();
+            let request = OneKey {
+                entry,
+                args: Args::new(&words),
+                at: server.node.engine.keyspace.locate(words[1]),
+            };
             run.run(&mut session, request, &mut Stats::default(), &mut Vec::new())?;
         }
         drop(run);

@@ -65,7 +65,7 @@ pub(crate) fn run_as_sent(session: &mut Session, server: &Server, line: &str) ->
 
 fn dispatch(session: &mut Session, server: &Server, line: &str) -> Outcome {
     with_runner(server, line, |runner, args| {
-        runner.run(session, 0, server.registry.find(args.at(0)), args, None)
+        runner.run(session, 0, server.node.engine.registry.find(args.at(0)), args, None)
     })
 }
 
@@ -158,9 +158,9 @@ fn that_a_key_was_due_is_news_even_for_who_finds_it_so() {
     }
     let mut told = |line: &str| {
         play(&server, &["SET key value PXAT 1000"]);
-        server.workers[0].messages_for(0);
+        server.node.workers[0].messages_for(0);
         assert!(run_as_sent(&mut session, &server, line));
-        server.workers[0].messages_for(0).len()
+        server.node.workers[0].messages_for(0).len()
     };
     assert_eq!(["GET key", "DEL key", "SET key 1", "INCR key"].map(&mut told), [1, 1, 0, 0]);
 }
@@ -168,7 +168,7 @@ fn that_a_key_was_due_is_news_even_for_who_finds_it_so() {
 #[test]
 fn a_monitor_sees_which_database_a_transaction_selects() {
     let (server, _reactor) = server_with_mailbox();
-    server.monitors.add(Address { worker: 0, token: 7 });
+    server.node.monitors.add(Address { worker: 0, token: 7 });
     let mut session = new_session(now());
     for line in ["MULTI", "SELECT 5", "GET key", "SELECT 3", "EXEC"] {
         assert!(run_as_sent(&mut session, &server, line));
@@ -180,7 +180,8 @@ fn a_monitor_sees_which_database_a_transaction_selects() {
         let words = [rest.split(' ').next(), rest.split('"').nth(1)];
         words.map(Option::unwrap).join(" ")
     };
-    let lines: Vec<String> = server.workers[0].messages_for(7).into_iter().map(shown).collect();
+    let lines: Vec<String> =
+        server.node.workers[0].messages_for(7).into_iter().map(shown).collect();
     assert_eq!(lines, ["0 MULTI", "5 SELECT", "5 GET", "3 SELECT", "3 EXEC"]);
 }
 
@@ -196,7 +197,8 @@ fn a_key_is_new_in_its_database_before_it_is_told_as_moved() {
         let Message::Pattern(_, channel, _) = &*message else { panic!("another message") };
         String::from_utf8_lossy(channel).replace("__keyevent@", "")
     };
-    let events: Vec<String> = server.workers[0].messages_for(0).into_iter().map(event).collect();
+    let events: Vec<String> =
+        server.node.workers[0].messages_for(0).into_iter().map(event).collect();
     assert_eq!(events, ["4__:new", "0__:move_from", "4__:move_to"]);
 }
 
@@ -204,8 +206,13 @@ fn a_key_is_new_in_its_database_before_it_is_told_as_moved() {
 fn a_slot_reports_no_more_than_somebody_there_wants_to_know() {
     let server = server();
     let reports = |key: &[u8]| {
-        let at = server.keyspace.locate(key);
-        let mut view = server.keyspace.view(&server.settings, DbIndex(0), &[at], now());
+        let at = server.node.engine.keyspace.locate(key);
+        let mut view = server.node.engine.keyspace.view(
+            &server.node.engine.settings,
+            DbIndex(0),
+            &[at],
+            now(),
+        );
         view.set_string(key, b"1", larder_store::Deadline::None);
         !view.events.changes.is_empty()
     };
@@ -214,7 +221,7 @@ fn a_slot_reports_no_more_than_somebody_there_wants_to_know() {
     assert!(run_as_sent(&mut waits, &server, "BLPOP here 0"));
     assert!(run_as_sent(&mut leaves, &server, "WATCH there"));
     assert!(run_as_sent(&mut leaves, &server, "BLPOP there 0"));
-    server.blocked.remove(&leaves.waiting.take().unwrap());
+    server.node.engine.blocked.remove(&leaves.waiting.take().unwrap());
     assert!(run_as_sent(&mut leaves, &server, "UNWATCH"));
     for key in ["here", "there"] {
         assert!(reports(key.as_bytes()));
@@ -227,10 +234,10 @@ fn a_slot_reports_no_more_than_somebody_there_wants_to_know() {
 fn a_gate_that_closed_before_a_commands_turn_came_holds_it_back() {
     let server = server();
     assert_eq!(run(&server, "FLUSHALL").as_deref(), Some("+OK\r\n"));
-    server.restrictions.set(Restriction::Loading, true);
+    server.node.engine.restrictions.set(Restriction::Loading, true);
     let answer = run(&server, "FLUSHALL").unwrap();
     assert!(answer.starts_with("-LOADING"), "{answer}");
-    server.restrictions.set(Restriction::Loading, false);
+    server.node.engine.restrictions.set(Restriction::Loading, false);
     server.set_pause(Some((Millis(i64::MAX), true)));
     assert_eq!(run(&server, "FLUSHALL"), None);
     assert_eq!(run(&server, "KEYS *").as_deref(), Some("*0\r\n"));
@@ -253,14 +260,14 @@ fn who_watches_a_key_while_data_is_loading_lets_it_live() {
     let server = server();
     play(&server, &["SET k v PXAT 1000"]);
     let keys_after = |loads: bool| {
-        server.restrictions.set(Restriction::Loading, loads);
+        server.node.engine.restrictions.set(Restriction::Loading, loads);
         server.refresh_pause();
         let mut session = new_session(now());
         for line in ["WATCH k", "MULTI", "EXEC"] {
             run_for(&mut session, &server, line);
         }
         assert_eq!(session.out, b"+OK\r\n+OK\r\n*0\r\n");
-        server.keyspace.len(DbIndex(0))
+        server.node.engine.keyspace.len(DbIndex(0))
     };
     assert_eq!([true, false].map(keys_after), [1, 0]);
 }
@@ -273,15 +280,15 @@ fn messages_wait_in_memory_for_replicas_alone_and_within_bounds() {
     server.durability.gate.set_failure(Some("No space left on device".to_owned()));
     let publish = || run(&server, "PUBLISH channel message").unwrap();
     assert_eq!(publish(), ":0\r\n");
-    assert_eq!(server.journal.end(), Offset(LAG_BYTES_MAX), "only the log reads");
+    assert_eq!(server.node.engine.journal.end(), Offset(LAG_BYTES_MAX), "only the log reads");
     server.replication.kept.store(true, Ordering::Release);
     assert_eq!(publish(), ":0\r\n");
-    let end = server.journal.end();
+    let end = server.node.engine.journal.end();
     assert!(end > Offset(LAG_BYTES_MAX));
     assert!(publish().starts_with("-MISCONF"));
     server.set_journal(Mode::Follows, None);
     assert_eq!(publish(), ":0\r\n", "a replica records none");
-    assert_eq!(server.journal.end(), end);
+    assert_eq!(server.node.engine.journal.end(), end);
 }
 
 #[test]
@@ -302,7 +309,7 @@ fn a_replica_without_room_for_its_next_log_counts_as_up() {
 fn only_touch_is_a_use_under_no_touch() {
     let server = server();
     let frequent: [(&[u8], &[u8]); 1] = [(b"maxmemory-policy", b"allkeys-lfu")];
-    server.configure(server.config().set_from(&frequent, true).unwrap().0);
+    server.configure(server.node.config().set_from(&frequent, true).unwrap().0);
     let mut session = new_session(now());
     session.modes.no_touch = true;
     let mut frequency = |lines: &str| {
@@ -323,8 +330,13 @@ fn what_is_due_during_a_pause_has_changed_for_who_watched_it_live() {
     let server = server();
     server.set_pause(Some((Millis(i64::MAX), true)));
     let set = |until: Millis| {
-        let at = server.keyspace.locate(b"k");
-        let mut view = server.keyspace.view(&server.settings, DbIndex(0), &[at], Millis(0));
+        let at = server.node.engine.keyspace.locate(b"k");
+        let mut view = server.node.engine.keyspace.view(
+            &server.node.engine.settings,
+            DbIndex(0),
+            &[at],
+            Millis(0),
+        );
         view.set_string(b"k", b"v", larder_store::Deadline::At(until));
     };
     let exec = |watched_until: Millis, line: &str| {
@@ -348,8 +360,8 @@ fn what_is_due_during_a_pause_has_changed_for_who_watched_it_live() {
 fn a_command_happens_when_it_has_its_slots() {
     let server = server();
     let view = |key: &[u8]| {
-        let at = server.keyspace.locate(key);
-        server.keyspace.view(&server.settings, DbIndex(0), &[at], now())
+        let at = server.node.engine.keyspace.locate(key);
+        server.node.engine.keyspace.view(&server.node.engine.settings, DbIndex(0), &[at], now())
     };
     for lines in [&["SET key value PX 1000"][..], &["MULTI", "SET key value PX 1000", "EXEC"]] {
         let mut session = new_session(now());
@@ -422,8 +434,9 @@ fn each_way_that_a_request_can_go_has_its_outcome() {
     server.set_pause(Some((Millis(i64::MAX), true)));
     assert_eq!(outcome("SET key other"), Outcome::Retry(Retry::Paused));
     server.set_pause(None);
-    let at = server.keyspace.locate(b"key");
-    let held = server.keyspace.view(&server.settings, DbIndex(0), &[at], now());
+    let at = server.node.engine.keyspace.locate(b"key");
+    let held =
+        server.node.engine.keyspace.view(&server.node.engine.settings, DbIndex(0), &[at], now());
     let barred = std::thread::scope(|scope| scope.spawn(|| outcome("GET key")).join().unwrap());
     assert_eq!(barred, Outcome::Retry(Retry::Barred));
     drop(held);

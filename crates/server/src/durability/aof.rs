@@ -118,7 +118,7 @@ impl Aof {
 
     fn ring(&self, server: &dyn DurabilityHost) {
         self.bell.notify_all();
-        server.journal.wake();
+        server.engine().journal.wake();
     }
 }
 
@@ -160,7 +160,7 @@ fn sync_policy(server: &dyn DurabilityHost, config: &Config) -> AppendFsync {
 
 /// What replies wait for, where a log is written.
 fn promise(server: &dyn DurabilityHost, begins: bool, rewrites: bool) -> Promise {
-    let config = server.config();
+    let config = server.node().config();
     let is_excused =
         config.no_appendfsync_on_rewrite && rewrites && !server.durability().gate.needs_disk();
     match sync_policy(server, &config) {
@@ -176,7 +176,7 @@ fn renew_promise(server: &dyn DurabilityHost, begins: bool, rewrites: bool) -> P
     let _status = server.durability().aof.status.lock();
     let promise = promise(server, begins, rewrites);
     if promise != Promise::Nothing {
-        server.journal.keep_slot_ends();
+        server.engine().journal.keep_slot_ends();
     }
     server.durability().gate.promise(Watermark::Disk, promise);
     promise
@@ -219,7 +219,7 @@ impl Writer {
                 return;
             }
             // A new log reports offsets before it has a base. No-loss mode must first have noticed that the old one has ended.
-            let may_begin = !server.restrictions.has(Restriction::Loading)
+            let may_begin = !server.engine().restrictions.has(Restriction::Loading)
                 && !server.durability().gate.needs_disk()
                 && (rewrite || Instant::now() >= self.not_before);
             if on && self.log.is_none() && may_begin {
@@ -228,7 +228,7 @@ impl Writer {
             self.rewrites();
             self.note_state();
             self.reload();
-            let config = server.config();
+            let config = server.node().config();
             let worked = self.turn(&config);
             match worked {
                 Ok(()) => {}
@@ -260,8 +260,8 @@ impl Writer {
         }
         let held = config.no_appendfsync_on_rewrite && self.rewrite.is_some();
         let promise = renew_promise(&*server, log.begins, self.rewrite.is_some());
-        let idle = server.journal.end() <= log.position;
-        if idle && !log.reader.is_current(&server.journal) {
+        let idle = server.engine().journal.end() <= log.position;
+        if idle && !log.reader.is_current(&server.engine().journal) {
             return Err(Trouble::Lost);
         }
         if idle {
@@ -271,7 +271,7 @@ impl Writer {
         }
         let Some(log) = &mut self.log else { return Ok(()) };
         log.drain(&*server, config, None)?;
-        if log.gap && server.journal.records_effects() {
+        if log.gap && server.engine().journal.records_effects() {
             // Replicas count the keep-alives that are not in the AOF. (What a replica passed over, it may be sent again.)
             log.note_rest(&*server)?;
             if !log.gap {
@@ -312,7 +312,7 @@ impl Writer {
         let Some(log) = &mut self.log else { return Ok(()) };
         if let Err(error) = log.mend() {
             // Where the journal began anew nobody needs these files any more, whatever ails them.
-            let is_needed = log.reader.is_current(&server.journal);
+            let is_needed = log.reader.is_current(&server.engine().journal);
             return Err(if is_needed { Trouble::Disk(error) } else { Trouble::Lost });
         }
         log.drain(&*server, config, None)?;
@@ -328,7 +328,7 @@ impl Writer {
         renew_promise(&*server, begins, self.rewrite.is_some());
         server.durability().gate.set_failure(None);
         notice("AOF write error looks solved, the server can write again.");
-        wake_workers(&*server);
+        wake_workers(server.node());
         Ok(())
     }
 
@@ -348,7 +348,7 @@ impl Writer {
             log.set.flush()?;
         }
         // For more than the files have been handed: what is only not on disk yet is no reason to get up.
-        self.server.journal.wait_beyond(log.position, due.min(LOOK));
+        self.server.engine().journal.wait_beyond(log.position, due.min(LOOK));
         Ok(())
     }
 
@@ -360,7 +360,7 @@ impl Writer {
             warning(&format!("Error writing to the AOF file: {reason}"));
         }
         self.server.durability().gate.set_failure(Some(reason));
-        wake_workers(&*self.server);
+        wake_workers(self.server.node());
         self.pause();
     }
 
@@ -374,7 +374,7 @@ impl Writer {
 
     /// Begins a log while the server runs: its base is what there is at a cut.
     fn begin(&mut self) {
-        let config = self.server.config();
+        let config = self.server.node().config();
         let begun = open(&config).and_then(|(disk, set)| match set {
             Some(set) => Ok(set),
             None => LogSet::fresh(disk, &config.appendfilename, notes(&config))
@@ -418,7 +418,7 @@ impl Writer {
             }
             return Err(reason);
         }
-        let made = server.exclusively(|states| {
+        let made = server.node().exclusively(|states| {
             // What output depends on may be places in a journal that is no more. The base will have all of it.
             let client_slots = states.iter_mut().flat_map(|state| &mut state.clients);
             client_slots.filter_map(|client_slot| client_slot.client.as_mut()).for_each(|client| {
@@ -428,10 +428,10 @@ impl Writer {
                     client.session.delivery.depends = Depends { failures, ..Depends::default() };
                 }
             });
-            if !server.journal.is_active() {
+            if !server.engine().journal.is_active() {
                 server.set_journal(Mode::Own, None);
             }
-            cut(&server)
+            cut(server.node())
         });
         let Ok(Cut { snapshot, offset, database, reader }) = made else {
             // Writes that are refused for want of room stay so: there was some for a trial, which is no log.
@@ -439,7 +439,7 @@ impl Writer {
         };
         let begun = set.begin_anew(offset.0, &select(database));
         let (Ok(()), Some(reader)) = (&begun, reader) else {
-            super::rdb_file::finish(&*server, snapshot);
+            super::rdb_file::finish(server.engine(), snapshot);
             return Err(begun.err().map_or("no journal".to_owned(), |error| reason_of(&error)));
         };
         let from = set.increment();
@@ -485,7 +485,7 @@ impl Writer {
             self.server.durability().gate.set_failure(None);
             return;
         };
-        let config = self.server.config();
+        let config = self.server.node().config();
         if self.server.durability().gate.is_failing() {
             // The last chance.
             let _ = log.mend();
@@ -511,10 +511,10 @@ impl Writer {
         server.durability().gate.set_taken(None);
         self.note_state();
         server.durability().aof.note(|status| (status.size, status.base_size) = (0, 0));
-        wake_workers(&**server);
+        wake_workers(server.node());
         drop(log);
-        server.exclusively(|_| {
-            if !server.needs_history() && !server.journal.has_readers() {
+        server.node().exclusively(|_| {
+            if !server.needs_history() && !server.engine().journal.has_readers() {
                 server.set_journal(Mode::Off, None);
             }
         });
@@ -527,7 +527,8 @@ impl Writer {
         let mut begun = false;
         self.server.durability().aof.note(|status| {
             // A journal that begins anew now says so here afterwards: see `Aof::begin_anew`.
-            let has_base = |log: &Log| !log.begins && log.reader.is_current(&self.server.journal);
+            let has_base =
+                |log: &Log| !log.begins && log.reader.is_current(&self.server.engine().journal);
             let begins = on && !self.log.as_ref().is_some_and(has_base);
             begun = status.begins && !begins;
             (status.on, status.begins) = (on, begins);
@@ -558,7 +559,7 @@ impl Writer {
             let failed = done.finish(&*server, self.log.as_mut());
             if failed.is_some() && self.owes_base() {
                 server.durability().gate.set_failure(failed);
-                wake_workers(&*server);
+                wake_workers(server.node());
             }
             if let Some(log) = &mut self.log {
                 // Without its base it was not there; it is tried again.
@@ -611,11 +612,11 @@ impl Writer {
 
 /// Cuts: the snapshot is to be the base, the next increment begins where it was taken.
 fn roll(server: &Arc<dyn DurabilityHost>, log: &mut Log) -> Result<Option<Rewrite>, Trouble> {
-    let made = server.exclusively(|_| cut(server));
+    let made = server.node().exclusively(|_| cut(server.node()));
     // Another one will be at an end.
     let Ok(Cut { snapshot, offset, database, reader }) = made else { return Ok(None) };
     drop(reader);
-    let config = server.config();
+    let config = server.node().config();
     let rolled = log.drain(&**server, &config, Some(offset)).and_then(|()| {
         log.sync(&**server)?;
         let len = log.set.len();
@@ -627,7 +628,7 @@ fn roll(server: &Arc<dyn DurabilityHost>, log: &mut Log) -> Result<Option<Rewrit
     match rolled {
         Ok(()) => Ok(rewrite::spawn(server, snapshot, log.set.increment(), None)),
         Err(trouble) => {
-            super::rdb_file::finish(&**server, snapshot);
+            super::rdb_file::finish(server.engine(), snapshot);
             Err(trouble)
         }
     }

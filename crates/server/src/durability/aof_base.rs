@@ -11,7 +11,6 @@ use larder_cluster::SlotSet;
 use larder_commands::with_item_restore;
 use larder_persist::rdb::{self, Version};
 use larder_protocol::encode::encode_command;
-use larder_search::Definition;
 use larder_store::snapshot::{Head, Item, Snapshot};
 use larder_store::value::Kind;
 use larder_store::{DbIndex, Payload, Readable, Text, ValueRef};
@@ -19,7 +18,8 @@ use larder_store::{DbIndex, Payload, Readable, Text, ValueRef};
 use super::pace::Pace;
 use super::save_state::SaveError;
 use super::staged::Staged;
-use crate::node::{Node, search};
+use crate::node::Node;
+use crate::search::SearchHost;
 
 /// Records or members shown in one go, under the lock of a slot.
 const STEP: usize = 128;
@@ -33,31 +33,20 @@ const MEMBERS: usize = 64;
 /// # Errors
 /// If the sink fails.
 pub fn write(
-    server: &Node,
+    server: &dyn SearchHost,
     snapshot: &mut Snapshot,
     sink: &mut dyn Write,
     mut progress: impl FnMut(usize, usize) -> io::Result<()>,
 ) -> Result<(), SaveError> {
-    let mut base = Base::new(&server.budget.staged);
-    let mut pace = Pace::of(server.config().rdb_key_save_delay);
+    let mut base = Base::new(&server.node().budget.staged);
+    let mut pace = Pace::of(server.node().config().rdb_key_save_delay);
     let step = if pace.is_slow() { 1 } else { STEP };
     if let Some([settings, marks]) = &snapshot.region_state {
         sink.write_all(&super::region_state::record([settings, marks]))?;
     }
-    let libraries = server.functions.read(|all| all.libraries().cloned().collect::<Vec<_>>());
-    for library in libraries {
-        let mut command = Vec::new();
-        let words: [&[u8]; 3] = [b"FUNCTION", b"LOAD", library.source()];
-        encode_command(&mut command, &words);
-        sink.write_all(&command)?;
-    }
-    for words in search::stored::definitions(server).iter().flat_map(Definition::commands) {
-        let mut command = Vec::new();
-        encode_command(&mut command, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
-        sink.write_all(&command)?;
-    }
+    super::definitions::write_commands(server, sink)?;
     loop {
-        let more = snapshot.step(&server.keyspace, step, &mut |item| base.put(&item));
+        let more = snapshot.step(&server.engine().keyspace, step, &mut |item| base.put(&item));
         base.failure.take().map_or(Ok(()), Err)?;
         base.out.pour(sink, if more { STAGED } else { 0 })?;
         let (seen, all) = snapshot.progress();
@@ -65,7 +54,7 @@ pub fn write(
         if !more {
             return Ok(sink.flush()?);
         }
-        pace.wait(&server.stopping, || progress(seen, all))?;
+        pace.wait(&server.node().stopping, || progress(seen, all))?;
     }
 }
 
@@ -87,17 +76,18 @@ pub fn write_slots(
     let mut wanted = false;
     let has = |key: &[u8]| slots.contains(Slot::of_key(key));
     loop {
-        let more = snapshot.step_where(&server.keyspace, step, &|_, key| has(key), &mut |item| {
-            match &item {
-                Item::Record(_, record) => wanted = has(record.key()),
-                Item::Begin(head) => wanted = has(head.key),
-                Item::Member(..) | Item::End => {}
-                Item::Unreadable(_) => wanted = true,
-            }
-            if wanted {
-                base.put(&item);
-            }
-        });
+        let more =
+            snapshot.step_where(&server.engine.keyspace, step, &|_, key| has(key), &mut |item| {
+                match &item {
+                    Item::Record(_, record) => wanted = has(record.key()),
+                    Item::Begin(head) => wanted = has(head.key),
+                    Item::Member(..) | Item::End => {}
+                    Item::Unreadable(_) => wanted = true,
+                }
+                if wanted {
+                    base.put(&item);
+                }
+            });
         base.failure.take().map_or(Ok(()), Err)?;
         base.out.pour(sink, if more { staged } else { 0 })?;
         let (seen, all) = snapshot.progress();

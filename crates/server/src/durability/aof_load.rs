@@ -42,7 +42,7 @@ const TURN: u64 = 256;
 /// # Errors
 /// Why the server must not start: which file breaks, where and why.
 pub fn start(server: &dyn DurabilityHost) -> Result<Started, String> {
-    let config = server.config();
+    let config = server.node().config();
     adopt(&config)?;
     let (disk, set) = open(&config)?;
     let Some(mut set) = set else {
@@ -54,10 +54,10 @@ pub fn start(server: &dyn DurabilityHost) -> Result<Started, String> {
     let mark = reader.position().0;
     let cut = loaded.cut.as_ref().map(|(name, len)| (name.as_str(), *len));
     // The stream that a replica goes on with selects no database first, and a file begins in the first.
-    let first = server.journal.database();
+    let first = server.engine().journal.database();
     set.resume(loaded.last.as_ref(), cut, mark, history.as_str(), &select(first))
         .map_err(|error| format!("the log cannot be continued: {}", reason_of(&error)))?;
-    super::rewrite::collect(server, &mut set);
+    super::rewrite::collect(server.node(), &mut set);
     let [_, all] = loaded.bytes;
     let before = all.saturating_sub(loaded.last.map_or(0, |last| last.end));
     server.durability().aof.note(|status| status.base_size = all);
@@ -82,7 +82,7 @@ fn load(
     set: &LogSet<FolderDisk>,
 ) -> Result<(Loaded, DbIndex), String> {
     let applier = Applier::new(server, DbIndex(0));
-    repeat_files(server, config, set, applier, &mut server.applier_state.lock(), true)
+    repeat_files(server, config, set, applier, &mut server.node().applier_state.lock(), true)
 }
 
 /// Empties the databases and repeats the files of a log, which the journal knows already, with everybody waiting.
@@ -97,8 +97,8 @@ pub(super) fn reload(
 ) -> Result<Loaded, String> {
     databases::flush_all(server, now(), false);
     let counted = (applier_state.stats, std::mem::take(&mut applier_state.commands));
-    let config = server.config();
-    let loaded = region_state::keeping_settings(server, || {
+    let config = server.node().config();
+    let loaded = region_state::keeping_settings(server.node(), || {
         repeat_files(server, &config, set, Applier::alone(server), applier_state, false)
     });
     if loaded.is_err() {
@@ -127,7 +127,7 @@ fn repeat_files(
         total += len;
     }
     server.durability().load_progress.begin(total);
-    let arrivals = Arrivals::new(server, &server.keyspace);
+    let arrivals = Arrivals::new(server.node(), &server.engine().keyspace);
     let mut repeater = Repeater {
         server,
         applier,
@@ -163,16 +163,16 @@ fn join(
         let id = ReplicationId::parse(&place.history)?;
         Some(Position { id, offset: Offset(place.offset) })
     });
-    server.exclusively(|_| {
+    server.node().exclusively(|_| {
         match position {
             Some(position) => server.resume_history(Point { position, database }),
-            None if !server.journal.is_active() => server.set_journal(Mode::Own, None),
+            None if !server.engine().journal.is_active() => server.set_journal(Mode::Own, None),
             None => {}
         }
-        if server.journal.records_effects() {
-            server.journal.forget_database();
+        if server.engine().journal.records_effects() {
+            server.engine().journal.forget_database();
         }
-        let reader = server.journal.join(server.journal.end());
+        let reader = server.engine().journal.join(server.engine().journal.end());
         let id = server.history_id();
         reader.map(|reader| (reader, id)).map_err(|OutOfReach| "the journal ended".to_owned())
     })
@@ -219,12 +219,12 @@ fn first(
     let fail = |error: io::Error| format!("the first log cannot be made: {}", reason_of(&error));
     let mut set = LogSet::fresh(disk, &config.appendfilename, notes(config))
         .map_err(|error| error.to_string())?;
-    let made = server.exclusively(|_| {
-        if !server.journal.is_active() {
+    let made = server.node().exclusively(|_| {
+        if !server.engine().journal.is_active() {
             server.set_journal(Mode::Own, None);
         }
         // All that there is was loaded, though nobody is served yet.
-        server.keyspace.begin_snapshot().map(|snapshot| Cut::of(server, snapshot))
+        server.engine().keyspace.begin_snapshot().map(|snapshot| Cut::of(server.node(), snapshot))
     });
     let Ok(Cut { mut snapshot, offset, database, reader }) = made else {
         return Err("too many snapshots at once".to_owned());
@@ -243,15 +243,15 @@ fn first(
         Ok(set.disk().read(&temporary)?.metadata()?.len())
     };
     let mut written = attempt(&mut snapshot);
-    rdb_file::finish(server, snapshot);
+    rdb_file::finish(server.engine(), snapshot);
     if let Err(error @ SaveError::Write(WriteError::FieldDeadlines(_))) = &written {
         server.durability().saves.note_failure(error);
         // No client changes anything yet: a second snapshot is the same.
-        let again = server.exclusively(|_| server.keyspace.begin_snapshot());
+        let again = server.node().exclusively(|_| server.engine().keyspace.begin_snapshot());
         let Ok(mut snapshot) = again else { return Err("too many snapshots at once".to_owned()) };
-        snapshot.region_state = region_state::of(server);
+        snapshot.region_state = region_state::of(server.node());
         written = attempt(&mut snapshot);
-        rdb_file::finish(server, snapshot);
+        rdb_file::finish(server.engine(), snapshot);
     }
     let before = written.map_err(|error| format!("the first log cannot be made: {error}"))?;
     // The data may have been found amid a primary's stream, which goes on in its database.
@@ -310,7 +310,7 @@ impl Repeat for Repeater<'_, '_, '_> {
             }
         }
         self.arrivals.note(args.iter().map(Vec::len).sum());
-        crate::node::tier::Loading::new(self.server, &self.server.keyspace).keep_pace();
+        crate::tier::Loading::new(self.server, &self.server.engine().keyspace).keep_pace();
         let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         match self.applier.apply(self.applier_state, Args::new(&words), &[]) {
             Ok(_) => Ok(()),

@@ -16,6 +16,7 @@ use crate::config::Config;
 use crate::durability::aof_files::Started;
 use crate::durability::gate::Watermark;
 use crate::durability::journal::{Marks, Part, Reader};
+use crate::node::Node;
 use crate::system::clock::now;
 
 /// From this age on replies wait. A tenth of the second is for the way of a reply that has passed: its worker looks at the
@@ -99,14 +100,15 @@ impl Log {
     ) -> Result<(), Trouble> {
         // Before it looks how much there is: what comes later counts as not handed over.
         let begun = to.is_none().then(|| (Instant::now(), now().0));
-        let to = to.unwrap_or_else(|| server.journal.end());
+        let to = to.unwrap_or_else(|| server.engine().journal.end());
         while self.position < to {
-            let parts = self.reader.read_from(&server.journal, self.position, TAKE_BYTES)?;
+            let parts =
+                self.reader.read_from(&server.engine().journal, self.position, TAKE_BYTES)?;
             if parts.is_empty() {
                 return Ok(());
             }
             self.note_time(config)?;
-            let marks = self.reader.marks(&server.journal, self.position)?;
+            let marks = self.reader.marks(&server.engine().journal, self.position)?;
             for part in &parts {
                 for (bytes, end) in pieces(part, &marks, to) {
                     if !bytes.is_empty() {
@@ -138,7 +140,7 @@ impl Log {
 
     /// Says so at an end, or in a pause that may be one.
     pub(super) fn note_rest(&mut self, server: &dyn DurabilityHost) -> Result<(), Trouble> {
-        let marks = self.reader.marks(&server.journal, self.position)?;
+        let marks = self.reader.marks(&server.engine().journal, self.position)?;
         Ok(self.note_place(&marks)?)
     }
 
@@ -179,10 +181,10 @@ impl Log {
         self.unsynced = None;
         self.reader.advance(Offset(mark));
         self.note_clean(server);
-        server.journal.trim();
+        server.engine().journal.trim();
         self.publish(server);
         if server.durability().gate.reach(Watermark::Disk, Offset(mark)) {
-            wake_workers(server);
+            wake_workers(server.node());
         }
         server.check_waits();
         Ok(())
@@ -197,11 +199,11 @@ impl Log {
     /// Waits a little for those who are about to write, so that one sync serves more of them.
     pub(super) fn gather(&self, server: &dyn DurabilityHost) {
         let (begun, budget) = (Instant::now(), (self.took / 4).min(Duration::from_micros(500)));
-        let mut end = server.journal.end();
+        let mut end = server.engine().journal.end();
         let mut quiet = 0;
         while quiet < 3 && begun.elapsed() < budget {
             std::thread::yield_now();
-            let next = server.journal.end();
+            let next = server.engine().journal.end();
             quiet = if next == end { quiet + 1 } else { 0 };
             end = next;
         }
@@ -258,8 +260,8 @@ impl From<OutOfReach> for Trouble {
     }
 }
 
-pub(super) fn wake_workers(server: &dyn DurabilityHost) {
-    for worker in server.workers.iter() {
+pub(super) fn wake_workers(node: &Node) {
+    for worker in node.workers.iter() {
         worker.mailbox.wake();
     }
 }

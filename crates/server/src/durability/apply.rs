@@ -25,10 +25,10 @@ use crate::durability::save;
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::client_slots::WorkerState;
 use crate::node::functions::FunctionRegistry;
-use crate::node::search;
-use crate::node::tier;
 use crate::request::Request;
+use crate::search;
 use crate::system::clock::{Ticks, now};
+use crate::tier;
 
 /// Why a request cannot be repeated.
 #[derive(Debug, thiserror::Error)]
@@ -189,7 +189,7 @@ impl<'s> Applier<'s> {
             self.record_stream_only(raw);
             return Ok(if args.is(1, "GETACK") { Applied::GetAck } else { Applied::Ping });
         }
-        let Some(entry) = self.server.registry.find_recorded(args.at(0)) else {
+        let Some(entry) = self.server.engine().registry.find_recorded(args.at(0)) else {
             if args.is(0, region_state::RECORD) && self.queue.is_none() {
                 return self.replay_region_state(applier_state, args, raw);
             }
@@ -243,7 +243,7 @@ impl<'s> Applier<'s> {
     fn index(&self, text: &[u8]) -> Option<DbIndex> {
         let number = larder_base::number::parse_i64(text)?;
         let db = u8::try_from(number).ok()?;
-        (self.rehearses || region_state::can_select(self.server, db)).then_some(DbIndex(db))
+        (self.rehearses || region_state::can_select(self.server.node(), db)).then_some(DbIndex(db))
     }
 
     fn replay_region_state(
@@ -253,7 +253,7 @@ impl<'s> Applier<'s> {
         raw: &[u8],
     ) -> Result<Applied, ApplyError> {
         let replay = |this: &mut Self, _: &mut WorkerState| {
-            region_state::replay(this.server, args)
+            region_state::replay(this.server.node(), args)
                 .map_err(|reason| ApplyError::Failed { name: region_state::RECORD, reason })?;
             if this.generation.is_some() && !args.at(1).is_empty() {
                 this.server.save_region_settings();
@@ -270,18 +270,18 @@ impl<'s> Applier<'s> {
     }
 
     fn records(&self) -> bool {
-        !self.alone && self.server.journal.is_active()
+        !self.alone && self.server.engine().journal.is_active()
     }
 
     fn record(&self, raw: &[u8]) {
         if self.records() {
-            self.server.journal.append_raw(self.db, raw);
+            self.server.engine().journal.append_raw(self.db, raw);
         }
     }
 
     fn record_stream_only(&self, raw: &[u8]) {
         if self.records() {
-            self.server.journal.append_stream_only(raw);
+            self.server.engine().journal.append_stream_only(raw);
         }
     }
 
@@ -316,7 +316,7 @@ impl<'s> Applier<'s> {
             self.serve(applier_state);
             return result;
         }
-        let request = [(db, Request::resolve(&server.keyspace, entry, args, None))];
+        let request = [(db, Request::resolve(&server.engine().keyspace, entry, args, None))];
         let _fetched = self.fetch(applier_state, &request)?;
         if entry.command.flags.has(Flags::WHOLE_KEYSPACE) {
             let result = self.exclusively(applier_state, |this, state| {
@@ -348,7 +348,7 @@ impl<'s> Applier<'s> {
         let mut needs_all = false;
         for (db, words) in &slices {
             let args = Args::new(words);
-            let Some(entry) = server.registry.find_recorded(args.at(0)) else {
+            let Some(entry) = server.engine().registry.find_recorded(args.at(0)) else {
                 let name = String::from_utf8_lossy(args.at(0)).into_owned();
                 return Err(ApplyError::Unknown(name));
             };
@@ -360,7 +360,7 @@ impl<'s> Applier<'s> {
                 needs_all = true;
             }
             needs_all |= entry.command.flags.has(Flags::WHOLE_KEYSPACE);
-            requests.push((*db, Request::resolve(&server.keyspace, entry, args, None)));
+            requests.push((*db, Request::resolve(&server.engine().keyspace, entry, args, None)));
         }
         let _fetched =
             self.fetch(applier_state, &requests).inspect_err(|_| self.db = queue.begun)?;
@@ -403,14 +403,14 @@ impl<'s> Applier<'s> {
         requests: &[(DbIndex, Request<'_>)],
     ) -> Result<Option<Claim>, ApplyError> {
         let server = self.server;
-        let (Some(tier), Some((_, first))) = (server.tier.get(), requests.first()) else {
+        let (Some(tier), Some((_, first))) = (server.tier().get(), requests.first()) else {
             return Ok(None);
         };
-        let keys = requests
-            .iter()
-            .flat_map(|(db, request)| request.keys_with_values(server).map(|key| (*db, key.name)));
+        let keys = requests.iter().flat_map(|(db, request)| {
+            request.keys_with_values(server.engine()).map(|key| (*db, key.name))
+        });
         let mut claim = Claim::new(&tier.reads);
-        let reads = tier.claim_all(&mut claim, &server.keyspace, keys);
+        let reads = tier.claim_all(&mut claim, &server.engine().keyspace, keys);
         match self.generation.filter(|_| !reads.is_empty()) {
             Some(generation) => {
                 MutexGuard::unlocked(applier_state, || tier.wait_for(&reads));
@@ -438,9 +438,9 @@ impl<'s> Applier<'s> {
         let Applier { server, db: selected, generation, rng, out, ready, .. } = self;
         // How long a text may be was decided elsewhere, too, perhaps by another `proto-max-bulk-len`.
         let longest = usize::try_from(TEXT_BYTES_MAX).unwrap_or(usize::MAX);
-        let mut settings = Settings::clone(&server.settings);
+        let mut settings = Settings::clone(&server.engine().settings);
         settings.text_max = settings.text_max.max(longest);
-        let (keyspace, settings) = (&server.keyspace, &settings);
+        let (keyspace, settings) = (&server.engine().keyspace, &settings);
         let db = requests.first().map_or(*selected, |(db, _)| *db);
         out.clear();
         let view = || match slots {
@@ -455,10 +455,10 @@ impl<'s> Applier<'s> {
         };
         let reply = Reply::new(out, Version::Resp2);
         let mut execution =
-            Execution::begin(server, Origin::Replay, Caller::NONE, reply, rng, view);
+            Execution::begin(server.engine(), Origin::Replay, Caller::NONE, reply, rng, view);
         let mut result = Ok(());
         let mut begun = Ticks::now();
-        let tracks = server.latency.is_tracking();
+        let tracks = server.node().latency.is_tracking();
         for (db, request) in requests {
             if execution.keys().db() != *db {
                 execution.keys().select(*db);
@@ -468,7 +468,8 @@ impl<'s> Applier<'s> {
             if let Err(fault) = outcome {
                 // The writer of an AOF would load the same: `redis.set_repl` can leave earlier writes out of the file. And the
                 // data of a writable replica may differ on purpose.
-                let may_pass_over = generation.is_none() || !server.config().replica_read_only;
+                let may_pass_over =
+                    generation.is_none() || !server.node().config().replica_read_only;
                 result = Err(ApplyError::of(request.entry.command.name, &fault, may_pass_over));
             }
             // No client reads the answers.
@@ -481,7 +482,7 @@ impl<'s> Applier<'s> {
             }
         }
         if let Some(raw) = raw.filter(|_| records && goes_on(&result)) {
-            server.journal.append_raw(*selected, raw);
+            server.engine().journal.append_raw(*selected, raw);
         }
         execution.commit(&mut state.stats, ready);
         drop(execution);
@@ -501,7 +502,7 @@ impl<'s> Applier<'s> {
             Replay::Publish | Replay::PublishToShard => Ok(()),
             Replay::Functions if FunctionRegistry::is_change(args) => Ok(()),
             Replay::Index(_) => Ok(()),
-            Replay::Cluster if self.server.settings.in_cluster || self.rehearses => Ok(()),
+            Replay::Cluster if self.server.engine().settings.in_cluster || self.rehearses => Ok(()),
             _ => Err(ApplyError::Misplaced(name)),
         }
     }
@@ -520,7 +521,7 @@ impl<'s> Applier<'s> {
         match entry.command.rules.replay {
             Replay::FlushDatabase => {
                 stats.dirty += databases::flush(server, db, now(), false);
-                databases::tell_flushed(server);
+                databases::tell_flushed(server.engine());
             }
             Replay::FlushAll => {
                 stats.dirty += databases::flush_all(server, now(), false);
@@ -530,11 +531,12 @@ impl<'s> Applier<'s> {
                 let (Some(a), Some(b)) = (self.index(args.at(1)), self.index(args.at(2))) else {
                     return Err(ApplyError::Arguments(name));
                 };
-                databases::swap(server, a, b, now(), &mut self.ready);
+                databases::swap(server.engine(), a, b, now(), &mut self.ready);
                 stats.dirty += 1;
             }
             Replay::Functions => {
                 server
+                    .node()
                     .functions
                     .repeat(args)
                     .map_err(|fault| ApplyError::of(name, &fault, false))?;
@@ -549,15 +551,15 @@ impl<'s> Applier<'s> {
                 server.replay_cluster_command(args).map_err(|_| ApplyError::Arguments(name))?
             }
             Replay::Publish => {
-                server.publish(args.at(1), args.at(2));
+                server.engine().publish(args.at(1), args.at(2));
             }
             Replay::PublishToShard => {
-                server.publish_shard(args.at(1), args.at(2));
+                server.engine().publish_shard(args.at(1), args.at(2));
             }
             _ => return Err(ApplyError::Misplaced(name)),
         }
         let nanos = Ticks::now().nanos_since(begun);
-        state.count(entry.number(args), nanos, false, server.latency.is_tracking());
+        state.count(entry.number(args), nanos, false, server.node().latency.is_tracking());
         Ok(())
     }
 
@@ -566,7 +568,7 @@ impl<'s> Applier<'s> {
         if !self.ready.is_empty() {
             let mut ready = std::mem::take(&mut self.ready);
             if !self.alone {
-                self.server.serve_ready(&mut ready, now(), &mut state.stats, &mut self.rng);
+                self.server.node().serve_ready(&mut ready, now(), &mut state.stats, &mut self.rng);
             }
             ready.clear();
             self.ready = ready;
@@ -586,7 +588,7 @@ impl<'s> Applier<'s> {
         let server = self.server;
         let mut own = WorkerState::default();
         let result = MutexGuard::unlocked(applier_state, || {
-            server.exclusively(|_| {
+            server.node().exclusively(|_| {
                 let wanted = server.primary_generation();
                 if self.generation.is_some_and(|generation| generation != wanted) {
                     return Err(ApplyError::Outdated);

@@ -40,7 +40,7 @@ pub(crate) fn server_with(config: Config) -> Server {
 /// Repeats these lines; returns what each was, and the bytes that it was in the stream.
 pub(crate) fn play(server: &Server, lines: &[&str]) -> (Vec<Result<Applied, String>>, Vec<u8>) {
     let mut applier = Applier::new(server, DbIndex(0));
-    let mut applier_state = server.applier_state.lock();
+    let mut applier_state = server.node.applier_state.lock();
     let mut stream = Vec::new();
     let mut results = Vec::new();
     for line in lines {
@@ -55,14 +55,15 @@ pub(crate) fn play(server: &Server, lines: &[&str]) -> (Vec<Result<Applied, Stri
 }
 
 fn text(server: &Server, db: u8, key: &str) -> Option<String> {
-    let at = server.keyspace.locate(key.as_bytes());
-    let mut view = server.keyspace.view(&server.settings, DbIndex(db), &[at], now());
+    let at = server.node.engine.keyspace.locate(key.as_bytes());
+    let mut view =
+        server.node.engine.keyspace.view(&server.node.engine.settings, DbIndex(db), &[at], now());
     let text = view.read_string(key.as_bytes()).expect("a string")?;
     Some(String::from_utf8_lossy(&text.to_vec()).into_owned())
 }
 
 fn recorded(server: &Server) -> Vec<u8> {
-    let parts = server.journal.read(Offset(0), usize::MAX).expect("within reach");
+    let parts = server.node.engine.journal.read(Offset(0), usize::MAX).expect("within reach");
     parts.iter().flat_map(|part| part.bytes().to_vec()).collect()
 }
 

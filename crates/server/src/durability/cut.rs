@@ -26,7 +26,7 @@ impl Cut {
     /// Where the journal is when this snapshot begins. Only in the exclusive section.
     pub fn of(server: &Node, mut snapshot: Snapshot) -> Cut {
         snapshot.region_state = region_state::of(server);
-        let journal = &server.journal;
+        let journal = &server.engine.journal;
         if journal.records_effects() {
             // A reader that begins here knows no database.
             journal.forget_database();
@@ -51,10 +51,10 @@ pub fn cut(server: &Node) -> Result<Cut, Busy> {
 /// `Busy` if there are as many snapshots already as there can be, or while data is loading: a part of it is worth less
 /// than what is there.
 pub fn whole(server: &Node) -> Result<Snapshot, Busy> {
-    if server.restrictions.has(Restriction::Loading) {
+    if server.engine.restrictions.has(Restriction::Loading) {
         return Err(Busy);
     }
-    let mut snapshot = server.keyspace.begin_snapshot()?;
+    let mut snapshot = server.engine.keyspace.begin_snapshot()?;
     snapshot.region_state = region_state::of(server);
     Ok(snapshot)
 }

@@ -1,7 +1,5 @@
 //! The state of the durability runtime, and all that the runtime needs from the layers above it.
 
-use std::ops::Deref;
-
 use larder_cluster::membership::CommandError;
 use larder_cluster::replication::{Offset, ReplicationId};
 use larder_commands::Args;
@@ -14,8 +12,8 @@ use super::last_backup::LastBackup;
 use super::point::Point;
 use super::progress::Progress;
 use super::save_state::Saves;
-use crate::node::Node;
 use crate::node::client_slots::Others;
+use crate::search::SearchHost;
 use crate::system::clock::now;
 
 /// Snapshots, the AOF and the commit gate.
@@ -59,9 +57,9 @@ impl Durability {
     }
 }
 
-/// The server as the durability runtime sees it: the node, the runtime's own state, and the calls that reach replication
+/// The server as the durability runtime sees it: the layers below, its own state, and the calls that reach replication
 /// and the cluster.
-pub trait DurabilityHost: Deref<Target = Node> + Send + Sync {
+pub trait DurabilityHost: SearchHost {
     /// The runtime's state.
     fn durability(&self) -> &Durability;
 

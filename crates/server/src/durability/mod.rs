@@ -10,6 +10,7 @@ pub mod aof_state;
 pub mod apply;
 pub mod cut;
 pub mod databases;
+pub mod definitions;
 pub mod files;
 pub mod gate;
 pub mod host;

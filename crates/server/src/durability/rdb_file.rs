@@ -12,29 +12,29 @@ use larder_base::number;
 use larder_base::slot::Slot;
 use larder_cluster::replication::{Offset, Position, ReplicationId};
 use larder_commands::deletion;
+use larder_engine::Engine;
 use larder_persist::aof::halves;
 use larder_persist::rdb::{self, Entry, Item, Options, Reader, WriteError, Writer};
 use larder_protocol::encode::encode_command;
 use larder_regions::Settings;
-use larder_script::Functions;
-use larder_search::Definition;
 use larder_store::keyspace::Located;
 use larder_store::snapshot::{self, Snapshot};
 use larder_store::{DbIndex, ExpiryMode, Keyspace, Text, Value};
 use parking_lot::Mutex;
 
 use super::changed::KeyFingerprint;
+use super::definitions::{self, Definitions};
 use super::host::DurabilityHost;
 use super::pace::Pace;
 use super::point::Point;
 use super::region_state;
 use super::save_state::SaveError;
 use super::staged::{Held, Staged};
+use crate::node::Node;
 use crate::node::compression::Arrivals;
-use crate::node::tier::Loading;
-use crate::node::{functions, search};
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
+use crate::tier::Loading;
 
 /// Records or members shown in one go, under the lock of a slot.
 const STEP: usize = 256;
@@ -110,7 +110,7 @@ fn write_keys(
     sink: &mut dyn Write,
     mut progress: impl FnMut(usize, usize) -> io::Result<()>,
 ) -> Result<(), SaveError> {
-    let staging = Staging(Arc::new(Mutex::new(Staged::new(&server.budget.staged))));
+    let staging = Staging(Arc::new(Mutex::new(Staged::new(&server.node().budget.staged))));
     let refusals = server.durability().saves.refusals();
     let mut writer = Writer::new(staging.clone(), options)?;
     for (name, note) in region_state::NOTES.iter().zip(snapshot.region_state.iter().flatten()) {
@@ -125,10 +125,10 @@ fn write_keys(
         (has_stamps || db != DbIndex::SHADOW)
             && only.is_none_or(|only| only.contains(&KeyFingerprint::of(key)))
     };
-    let mut pace = Pace::of(server.config().rdb_key_save_delay);
+    let mut pace = Pace::of(server.node().config().rdb_key_save_delay);
     let (step, staged) = if pace.is_slow() { (1, 0) } else { (STEP, STAGED) };
     loop {
-        let more = snapshot.step_where(&server.keyspace, step, &is_wanted, &mut |item| {
+        let more = snapshot.step_where(&server.engine().keyspace, step, &is_wanted, &mut |item| {
             match &item {
                 snapshot::Item::Record(db, record) => wanted = is_wanted(*db, record.key()),
                 snapshot::Item::Begin(head) => wanted = is_wanted(head.db, head.key),
@@ -137,7 +137,8 @@ fn write_keys(
             }
             if wanted
                 && failed.is_none()
-                && let Err(error) = put(&mut writer, &mut selected, item, &server.budget.staged)
+                && let Err(error) =
+                    put(&mut writer, &mut selected, item, &server.node().budget.staged)
             {
                 failed = Some(error);
             }
@@ -154,7 +155,7 @@ fn write_keys(
         if !more {
             break;
         }
-        pace.wait(&server.stopping, || progress(seen, all))?;
+        pace.wait(&server.node().stopping, || progress(seen, all))?;
     }
     if only.is_none() && !writer.has_field_deadlines() {
         server.durability().saves.forget_refusals(refusals);
@@ -172,7 +173,7 @@ fn write_notes(
     only: Option<&HashSet<KeyFingerprint>>,
     notes: &[(&str, &str)],
 ) -> Result<(), SaveError> {
-    let used = (server.memory.used)().to_string();
+    let used = (server.node().memory.used)().to_string();
     let seconds = (now().0 / 1000).to_string();
     let usual = [
         ("redis-ver", crate::config::REDIS_VERSION),
@@ -183,15 +184,7 @@ fn write_notes(
     for (name, text) in usual.iter().chain(notes) {
         writer.aux(name.as_bytes(), text.as_bytes())?;
     }
-    let indexes = search::stored::definitions(server);
-    if !indexes.is_empty() {
-        writer.aux(larder_search::RDB_FIELD.as_bytes(), &Definition::encode_all(&indexes))?;
-    }
-    if only.is_none() {
-        // They change rarely: whoever missed a change gets all data.
-        let libraries = server.functions.read(|all| all.libraries().cloned().collect::<Vec<_>>());
-        libraries.iter().try_for_each(|library| writer.function(library.source()))?;
-    }
+    definitions::write_rdb(server, writer, only.is_none())?;
     let mut tags: Vec<u64> = only.into_iter().flatten().map(|tag| tag.0).collect();
     // By slot, as they will be looked for.
     tags.sort_unstable();
@@ -203,9 +196,9 @@ fn write_notes(
 }
 
 /// Ends a snapshot that nobody will read to its end: only then its lane is free again.
-pub fn finish(server: &dyn DurabilityHost, snapshot: impl Into<Option<Snapshot>>) {
+pub fn finish(engine: &Engine, snapshot: impl Into<Option<Snapshot>>) {
     if let Some(mut snapshot) = snapshot.into() {
-        while snapshot.skip(&server.keyspace) {}
+        while snapshot.skip(&engine.keyspace) {}
     }
 }
 
@@ -268,8 +261,8 @@ pub struct Loaded {
     pub expired: usize,
     /// Notes (`AUX` fields) in the file's order.
     pub notes: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The definitions of search indexes.
-    pub indexes: Vec<Definition>,
+    /// Its function libraries and search indexes.
+    pub definitions: Definitions,
     /// Bytes read.
     pub bytes: u64,
     /// First and last slots of imports that cannot go on. Another node has their keys, and Valkey deletes them here, too.
@@ -307,7 +300,7 @@ impl Loaded {
 /// # Errors
 /// Why the data is refused, and at which byte. What came before is in the keyspace then.
 pub fn load(server: &dyn DurabilityHost, source: impl BufRead, due: Due) -> Result<Loaded, String> {
-    load_keys(server, &server.keyspace, source, due, false)
+    load_keys(server, &server.engine().keyspace, source, due, false)
 }
 
 /// Puts what a source holds into an empty keyspace beside the one that is served; what is due is kept.
@@ -328,7 +321,7 @@ pub fn load_beside(
 /// # Errors
 /// As [`load`]: the data is neither the old nor the new then.
 pub fn load_changes(server: &dyn DurabilityHost, source: impl BufRead) -> Result<Loaded, String> {
-    load_keys(server, &server.keyspace, source, Due::Keep, true)
+    load_keys(server, &server.engine().keyspace, source, Due::Keep, true)
 }
 
 fn load_keys(
@@ -338,10 +331,10 @@ fn load_keys(
     due: Due,
     changes: bool,
 ) -> Result<Loaded, String> {
-    let helpers = server.workers.len().clamp(1, HELPERS_MAX + 1) - 1;
+    let helpers = server.node().workers.len().clamp(1, HELPERS_MAX + 1) - 1;
     let putting =
         Putting { server, keyspace, failed: Mutex::default(), expected: AtomicUsize::new(0) };
-    let mut arrivals = Arrivals::new(server, keyspace);
+    let mut arrivals = Arrivals::new(server.node(), keyspace);
     let mut loading = Loading::new(server, keyspace);
     let result = if helpers == 0 {
         read(server, source, due, changes, &putting, &mut |batch| {
@@ -382,9 +375,9 @@ fn load_keys(
     };
     let loaded = putting.failed.into_inner().map_or(result, Err)?;
     arrivals.finish();
-    if std::ptr::eq(keyspace, &server.keyspace) {
-        region_state::load(server, loaded.region_notes())?;
-        search::stored::load(server, &loaded.indexes);
+    if std::ptr::eq(keyspace, &server.engine().keyspace) {
+        region_state::load(server.node(), loaded.region_notes())?;
+        loaded.definitions.keys_loaded(server);
     }
     Ok(loaded)
 }
@@ -405,26 +398,15 @@ fn read(
     hand_on: &mut dyn FnMut(&mut Vec<Entry>),
 ) -> Result<Loaded, String> {
     let refuse = |error: rdb::Error| error.to_string();
-    let mut reader = Reader::new(source, &server.settings.thresholds).map_err(refuse)?;
+    let mut reader = Reader::new(source, &server.engine().settings.thresholds).map_err(refuse)?;
     let (moment, mut loaded, mut told) = (now(), Loaded::default(), Instant::now());
     let mut batch: Vec<Entry> = Vec::with_capacity(BATCH);
     let mut batch_bytes = 0;
-    let mut libraries = Functions::new();
-    let mut pace = Pace::of(server.config().key_load_delay);
+    let is_served = std::ptr::eq(putting.keyspace, &server.engine().keyspace);
+    let mut pace = Pace::of(server.node().config().key_load_delay);
     while let Some(item) = reader.next_item().map_err(refuse)? {
-        if let Item::Function(source) = &item {
-            let library = functions::load(&mut libraries, source, false);
-            library.map_err(|fault| String::from_utf8_lossy(fault.as_bytes()).into_owned())?;
-            continue;
-        }
-        if let Item::Aux(name, value) = &item
-            && name == larder_search::RDB_FIELD.as_bytes()
-        {
-            loaded.indexes = search::stored::decode(server, value)?;
-            // They precede the keys, which are then indexed as they arrive.
-            if std::ptr::eq(putting.keyspace, &server.keyspace) && loaded.keys == 0 {
-                search::stored::load(server, &loaded.indexes);
-            }
+        let precedes_keys = is_served && loaded.keys == 0;
+        if loaded.definitions.read(server, &item, precedes_keys)? {
             continue;
         }
         let Some(entry) = entry_of(server, item, due, changes, putting, &mut loaded) else {
@@ -443,15 +425,17 @@ fn read(
             }
         }
         let is_shadow = entry.db == u64::from(DbIndex::SHADOW.0) && loaded.is_of_region();
-        if entry.db >= server.keyspace.databases() as u64 && !is_shadow {
+        if entry.db >= server.engine().keyspace.databases() as u64 && !is_shadow {
             return Err(format!("database {} at byte {}: too many", entry.db, entry.offset));
         }
         batch_bytes += entry.value.as_ref().memory_owned(1);
         batch.push(entry);
         loaded.keys += 1;
-        pace.wait(&server.stopping, || match server.stopping.load(Ordering::Relaxed) {
-            true => Err("the server ends".to_owned()),
-            false => Ok(()),
+        pace.wait(&server.node().stopping, || {
+            match server.node().stopping.load(Ordering::Relaxed) {
+                true => Err("the server ends".to_owned()),
+                false => Ok(()),
+            }
         })?;
         if batch.len() == BATCH || batch_bytes >= STAGED {
             batch_bytes = 0;
@@ -473,7 +457,7 @@ fn read(
         ));
     }
     if !changes {
-        server.functions.replace(libraries);
+        loaded.definitions.snapshot_read(server);
     }
     Ok(loaded)
 }
@@ -489,10 +473,10 @@ fn entry_of(
 ) -> Option<Entry> {
     match item {
         Item::Entry(entry) => return (!is_in(&loaded.imported, &entry.key)).then_some(entry),
-        Item::Aux(name, value) if changes && name == CHANGED => remove_keys(server, &value),
+        Item::Aux(name, value) if changes && name == CHANGED => remove_keys(server.node(), &value),
         Item::Aux(name, value) => {
             if changes && name == Settings::NOTE.as_bytes() {
-                region_state::begin_changes(server, &value);
+                region_state::begin_changes(server.node(), &value);
             }
             server.durability().load_progress.hear(&name, &value);
             loaded.is_aof_base |= halves::marks_base(&name, &value);
@@ -523,29 +507,33 @@ fn is_in(ranges: &[(u64, u64)], key: &[u8]) -> bool {
 
 /// A key of the file is no more: those who have it hear of it, if the data is a point of a history.
 fn tell_gone(server: &dyn DurabilityHost, loaded: &Loaded, entry: &Entry) {
-    if !server.journal.is_active() {
-        let Some(point) = Point::noted(loaded, server.keyspace.databases()) else { return };
-        server.exclusively(|_| server.resume_history(point));
+    if !server.engine().journal.is_active() {
+        let Some(point) = Point::noted(loaded, server.engine().keyspace.databases()) else {
+            return;
+        };
+        server.node().exclusively(|_| server.resume_history(point));
     }
     let mut effect = Vec::new();
-    encode_command(&mut effect, &[deletion(server.settings.lazily.expired), &entry.key]);
-    server.journal.append(DbIndex(u8::try_from(entry.db).unwrap_or(0)), &effect);
+    encode_command(&mut effect, &[deletion(server.engine().settings.lazily.expired), &entry.key]);
+    server.engine().journal.append(DbIndex(u8::try_from(entry.db).unwrap_or(0)), &effect);
 }
 
 /// Removes the keys that a note names, in all databases.
-fn remove_keys(server: &dyn DurabilityHost, note: &[u8]) {
+fn remove_keys(node: &Node, note: &[u8]) {
     let (words, _) = note.as_chunks::<8>();
     let tags: Vec<KeyFingerprint> =
         words.iter().map(|word| KeyFingerprint(u64::from_le_bytes(*word))).collect();
     for of_slot in tags.chunk_by(|a, b| a.slot() == b.slot()) {
         let Some(slot) = of_slot.first().map(|tag| tag.slot()) else { continue };
         let gone: HashSet<KeyFingerprint> = of_slot.iter().copied().collect();
-        for db in server.keyspace.stored_databases().filter(|db| !server.keyspace.is_empty(*db)) {
-            let keyspace = &server.keyspace;
-            let mut view = keyspace.view_slots(&server.settings, db, &[slot], now());
+        for db in
+            node.engine.keyspace.stored_databases().filter(|db| !node.engine.keyspace.is_empty(*db))
+        {
+            let keyspace = &node.engine.keyspace;
+            let mut view = keyspace.view_slots(&node.engine.settings, db, &[slot], now());
             view.remove_where(slot, |key| gone.contains(&KeyFingerprint::of(key)));
             view.release();
-            server.background.free(std::mem::take(&mut view.events.trash));
+            node.background.free(std::mem::take(&mut view.events.trash));
         }
     }
 }
@@ -589,7 +577,7 @@ impl Putting<'_> {
                 keyspace.ahead(*db).bucket(*at);
             }
             let Some((db, at)) = places.get(number) else { continue };
-            let mut view = keyspace.view_none(&self.server.settings, *db, moment);
+            let mut view = keyspace.view_none(&self.server.engine().settings, *db, moment);
             view.set_expiry_mode(ExpiryMode::Keep);
             view.lock_key(&entry.key, *at);
             view.expect_keys(*at, expected);

@@ -20,7 +20,7 @@ pub const NOTES: [&str; 2] = [Settings::NOTE, Settings::MARKS_NOTE];
 
 /// The present settings and marks, if the server is a region.
 pub fn of(server: &Node) -> Option<[Vec<u8>; 2]> {
-    let regions = &server.regions;
+    let regions = &server.engine.regions;
     let marks = || regions.update_of(Slots::filled(true), regions.marks()).encode();
     regions.is_on().then(|| [regions.settings.to_string().into_bytes(), marks()])
 }
@@ -34,8 +34,8 @@ pub fn record([settings, marks]: [&[u8]; 2]) -> Vec<u8> {
 
 /// Whether a stream may select this database.
 pub fn can_select(server: &Node, db: u8) -> bool {
-    usize::from(db) < server.keyspace.databases()
-        || (DbIndex(db) == DbIndex::SHADOW && server.regions.is_on())
+    usize::from(db) < server.engine.keyspace.databases()
+        || (DbIndex(db) == DbIndex::SHADOW && server.engine.regions.is_on())
 }
 
 /// Reads settings.
@@ -53,7 +53,7 @@ pub fn parse_settings(server: &Node, text: &[u8]) -> Result<Settings, String> {
 /// There is none.
 pub fn check_room(server: &Node) -> Result<(), String> {
     let lacking = || "regions need 'databases' below 256".to_owned();
-    server.keyspace.has_shadow().then_some(()).ok_or_else(lacking)
+    server.engine.keyspace.has_shadow().then_some(()).ok_or_else(lacking)
 }
 
 /// Lets settings take effect. Only in the exclusive section, or while data is loading.
@@ -64,18 +64,20 @@ pub fn install(server: &Node, settings: &Settings) {
 
 /// The stamps of one membership mean nothing in another.
 fn drop_foreign_stamps(server: &Node, settings: &Settings) {
-    if server.regions.is_on() && server.regions.settings.identity() != settings.identity() {
+    if server.engine.regions.is_on()
+        && server.engine.regions.settings.identity() != settings.identity()
+    {
         flush(server, false);
     }
 }
 
 fn adopt(server: &Node, settings: &Settings) {
-    let regions = &server.regions;
+    let regions = &server.engine.regions;
     if regions.settings.identity() != settings.identity() {
         regions.reset_marks();
     }
     regions.settings.set(&settings.with_rules_of(&regions.settings));
-    server.restrictions.set(Restriction::Region, regions.is_on());
+    server.engine.restrictions.set(Restriction::Region, regions.is_on());
 }
 
 /// Replays a record, under the same condition as [`install`].
@@ -111,7 +113,7 @@ pub fn load(server: &Node, notes: [Option<&[u8]>; 2]) -> Result<(), String> {
 
 /// Runs `reload`, which reads the files of a running server. Whatever they hold, the server stays the region that it is.
 pub fn keeping_settings<R>(server: &Node, reload: impl FnOnce() -> R) -> R {
-    let settings = &*server.regions.settings;
+    let settings = &*server.engine.regions.settings;
     let result = reload();
     install(server, settings);
     result
@@ -119,7 +121,10 @@ pub fn keeping_settings<R>(server: &Node, reload: impl FnOnce() -> R) -> R {
 
 fn apply_marks(server: &Node, marks: &[u8]) -> Result<(), String> {
     if !marks.is_empty() {
-        server.regions.update_marks(&MarksUpdate::decode(marks).map_err(|it| it.to_string())?);
+        server
+            .engine
+            .regions
+            .update_marks(&MarksUpdate::decode(marks).map_err(|it| it.to_string())?);
     }
     Ok(())
 }
@@ -127,45 +132,49 @@ fn apply_marks(server: &Node, marks: &[u8]) -> Result<(), String> {
 /// Installs and journals new settings on a primary. Only in the exclusive section.
 pub fn change_settings(server: &Node, settings: &Settings) {
     install(server, settings);
-    if server.journal.records_effects() {
-        server
-            .journal
-            .append(DbIndex(0), &record([server.regions.settings.to_string().as_bytes(), b""]));
+    if server.engine.journal.records_effects() {
+        server.engine.journal.append(
+            DbIndex(0),
+            &record([server.engine.regions.settings.to_string().as_bytes(), b""]),
+        );
     }
 }
 
 /// Makes a primary an ordinary server. Its region stays in the group. Only in the exclusive section.
 pub fn leave(server: &dyn DurabilityHost) {
-    if server.regions.is_on() {
-        change_settings(server, &server.regions.settings.left());
+    if server.engine().regions.is_on() {
+        change_settings(server.node(), &server.engine().regions.settings.left());
         server.save_region_settings();
-        notice(&format!("This server has left region '{}'", server.regions.settings.own_name));
+        notice(&format!(
+            "This server has left region '{}'",
+            server.engine().regions.settings.own_name
+        ));
     }
 }
 
 /// Sets and journals marks on a primary. The caller holds the applier's state.
 pub fn change_marks(server: &Node, update: &MarksUpdate) {
-    server.regions.update_marks(update);
-    if server.journal.records_effects() {
+    server.engine.regions.update_marks(update);
+    if server.engine.journal.records_effects() {
         // No reply depends on marks, so no reader has to wait until they are on disk.
         let bytes = record([b"", &update.encode()]);
-        server.journal.append_marked(DbIndex(0), &bytes, &[], Scope::none);
+        server.engine.journal.append_marked(DbIndex(0), &bytes, &[], Scope::none);
     }
 }
 
 /// Resets the marks of a slot whose keys are about to be deleted. The caller holds the applier's state.
 pub fn reset_slot(server: &Node, slot: u16) {
-    if server.regions.mark(slot) != Mark::default() {
+    if server.engine.regions.mark(slot) != Mark::default() {
         let slots = Slots::of_ranges([slot..=slot]);
-        change_marks(server, &server.regions.update_of(slots, Marks::default()));
+        change_marks(server, &server.engine.regions.update_of(slots, Marks::default()));
     }
 }
 
 /// Drops the shadow database and the marks, before all other data goes. Only in the exclusive section.
 pub fn flush(server: &Node, at_once: bool) {
-    server.regions.reset_marks();
-    server.regions.begin_run(now());
-    if server.keyspace.has_shadow() {
-        server.background.free_tables(server.keyspace.flush(DbIndex::SHADOW), 0, at_once);
+    server.engine.regions.reset_marks();
+    server.engine.regions.begin_run(now());
+    if server.engine.keyspace.has_shadow() {
+        server.background.free_tables(server.engine.keyspace.flush(DbIndex::SHADOW), 0, at_once);
     }
 }

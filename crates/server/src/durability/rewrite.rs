@@ -21,6 +21,7 @@ use super::host::DurabilityHost;
 use super::save_state::SaveError;
 use super::{aof_base, cut, rdb_file};
 use crate::config::Config;
+use crate::node::Node;
 use crate::system::log::{notice, warning};
 use crate::system::thread_priority::{self, Share};
 
@@ -53,13 +54,13 @@ struct State {
 pub(super) fn is_due(server: &dyn DurabilityHost) -> bool {
     // One after the other on the disk, as with Redis. And while copies for replicas take all lanes, an attempt would
     // only stop everybody for a moment.
-    if server.durability().saves.is_running() || !server.keyspace.has_free_lane() {
+    if server.durability().saves.is_running() || !server.engine().keyspace.has_free_lane() {
         return false;
     }
-    if server.restrictions.has(Restriction::Loading) {
+    if server.engine().restrictions.has(Restriction::Loading) {
         return false;
     }
-    let (config, status) = (server.config(), server.durability().aof.status());
+    let (config, status) = (server.node().config(), server.durability().aof.status());
     if status.scheduled {
         return true;
     }
@@ -99,7 +100,7 @@ pub(super) fn spawn(
     from: u64,
     alone: Option<LogSet<FolderDisk>>,
 ) -> Option<Rewrite> {
-    let config = server.config();
+    let config = server.node().config();
     let temporary = format!("{TEMPORARY}bg-{}.aof", std::process::id());
     let rdb = config.aof_use_rdb_preamble;
     let state = Arc::new(State::default());
@@ -111,14 +112,14 @@ pub(super) fn spawn(
         let Some(mut snapshot) = taken.lock().take() else { return };
         let result = base(&*theirs, &config, &mut snapshot, &name, rdb, &shared.cancelled);
         *shared.result.lock() = Some(result);
-        theirs.journal.wake();
+        theirs.engine().journal.wake();
         // A long walk where it was given up, for which nobody has to wait.
-        rdb_file::finish(&*theirs, snapshot);
+        rdb_file::finish(theirs.engine(), snapshot);
     });
     if let Err(error) = thread {
         warning(&format!("No thread to rewrite the append-only file: {error}"));
         if let Some(snapshot) = handed.lock().take() {
-            rdb_file::finish(&**server, snapshot);
+            rdb_file::finish(server.engine(), snapshot);
         }
         note_failure(&**server);
         return None;
@@ -133,7 +134,7 @@ pub(super) fn spawn(
 
 /// A rewrite where no log is written: the result is a base and nothing more.
 pub(super) fn alone(server: &Arc<dyn DurabilityHost>) -> Option<Rewrite> {
-    let config = server.config();
+    let config = server.node().config();
     let set = open(&config).and_then(|(disk, set)| match set {
         Some(set) => Ok(set),
         None => LogSet::fresh(disk, &config.appendfilename, notes(&config))
@@ -147,7 +148,7 @@ pub(super) fn alone(server: &Arc<dyn DurabilityHost>) -> Option<Rewrite> {
             return None;
         }
     };
-    let snapshot = server.exclusively(|_| cut::whole(server)).ok()?;
+    let snapshot = server.node().exclusively(|_| cut::whole(server.node())).ok()?;
     spawn(server, snapshot, u64::MAX, Some(set))
 }
 
@@ -222,7 +223,7 @@ impl Rewrite {
         while !self.is_done() {
             std::thread::sleep(Duration::from_millis(1));
         }
-        remove(server, &self.temporary);
+        remove(server.node(), &self.temporary);
         server.durability().aof.note(|status| status.rewriting = None);
     }
 
@@ -241,7 +242,7 @@ impl Rewrite {
                     let set = install(&mut log.set, &self)?;
                     log.before = bytes;
                     log.begins = false;
-                    collect(server, set);
+                    collect(server.node(), set);
                     let size = bytes + log.set.len();
                     server
                         .durability()
@@ -253,7 +254,7 @@ impl Rewrite {
             };
             let (temporary, rdb, from) = (&self.temporary, self.rdb, self.from);
             set.install_base(temporary, rdb, from).map_err(|error| reason_of(&error))?;
-            collect(server, set);
+            collect(server.node(), set);
             Ok(())
         });
         let took = self.begun.elapsed().as_secs();
@@ -269,7 +270,7 @@ impl Rewrite {
                 None
             }
             Err(reason) => {
-                remove(server, &self.temporary);
+                remove(server.node(), &self.temporary);
                 warning(&format!(
                     "Background AOF rewrite failed, the log stays as it was: {reason}"
                 ));
@@ -293,17 +294,17 @@ fn install<'s>(
 }
 
 /// Deletes what was replaced, where that is wanted.
-pub(super) fn collect(server: &dyn DurabilityHost, set: &mut LogSet<FolderDisk>) {
-    if !server.config().aof_disable_auto_gc
+pub(super) fn collect(node: &Node, set: &mut LogSet<FolderDisk>) {
+    if !node.config().aof_disable_auto_gc
         && let Err(error) = set.collect()
     {
         warning(&format!("Old files of the log could not be deleted: {}", reason_of(&error)));
     }
 }
 
-fn remove(server: &dyn DurabilityHost, name: &str) {
+fn remove(node: &Node, name: &str) {
     // It may never have been there.
-    let folder = server.config().appenddirname.clone();
+    let folder = node.config().appenddirname.clone();
     let _ = FolderDisk::new(Path::new(&folder)).and_then(|disk| disk.remove(name));
 }
 

@@ -35,7 +35,7 @@ fn path(config: &Config) -> PathBuf {
 
 /// A picture of this moment. Only in the exclusive section.
 fn picture(server: &dyn DurabilityHost) -> Result<Picture, SaveError> {
-    let snapshot = cut::whole(server).map_err(|snapshot::Busy| SaveError::Busy)?;
+    let snapshot = cut::whole(server.node()).map_err(|snapshot::Busy| SaveError::Busy)?;
     Ok(Picture { snapshot, point: server.history_point() })
 }
 
@@ -72,7 +72,9 @@ pub fn begin_scheduled(server: &dyn DurabilityHost, dirty: u64) {
 /// A stream says that everything was thrown away: the old file must not bring it back, nor one that is being written.
 pub fn follow_flush(server: &dyn DurabilityHost) {
     server.durability().saves.give_up();
-    if !server.config().save.is_empty() && !server.restrictions.has(Restriction::Loading) {
+    if !server.node().config().save.is_empty()
+        && !server.engine().restrictions.has(Restriction::Loading)
+    {
         server.durability().saves.schedule();
     }
 }
@@ -105,9 +107,9 @@ fn run(server: &dyn DurabilityHost, (first, mut dirty): Job) {
         // The thread that gives it up waits for its end in the exclusive section: then the long walk comes afterwards.
         let cancelled = &server.durability().saves.cancelled;
         while !cancelled.load(Ordering::Acquire)
-            && rest.as_mut().is_some_and(|rest| rest.skip(&server.keyspace))
+            && rest.as_mut().is_some_and(|rest| rest.skip(&server.engine().keyspace))
         {}
-        let again = server.exclusively_unless(cancelled, |states| {
+        let again = server.node().exclusively_unless(cancelled, |states| {
             dirty = states.iter().map(|state| state.stats.dirty).sum();
             picture(server)
         });
@@ -125,17 +127,19 @@ fn run(server: &dyn DurabilityHost, (first, mut dirty): Job) {
     };
     server.durability().saves.end(result.is_ok().then_some(dirty), ok);
     // A long walk, for which nobody has to wait as long as there is another lane.
-    rdb_file::finish(server, rest);
+    rdb_file::finish(server.engine(), rest);
 }
 
 /// Begins a save if one is scheduled or a save point says so; to be called every second or so.
 pub fn tick(server: &dyn DurabilityHost) {
-    let config = server.config();
-    if server.durability().saves.is_running() || server.restrictions.has(Restriction::Loading) {
+    let config = server.node().config();
+    if server.durability().saves.is_running()
+        || server.engine().restrictions.has(Restriction::Loading)
+    {
         return;
     }
     if server.durability().saves.scheduled.load(Ordering::Acquire) {
-        server.exclusively(|states| {
+        server.node().exclusively(|states| {
             let dirty = states.iter().map(|state| state.stats.dirty).sum();
             begin_scheduled(server, dirty);
         });
@@ -151,7 +155,7 @@ pub fn tick(server: &dyn DurabilityHost) {
     if !last.ok && last.ended.is_some_and(|ended| ended.elapsed() < Duration::from_secs(5)) {
         return;
     }
-    server.exclusively(|states| {
+    server.node().exclusively(|states| {
         let dirty: u64 = states.iter().map(|state| state.stats.dirty).sum();
         let changes = dirty.saturating_sub(last.dirty);
         let due =
@@ -180,7 +184,7 @@ pub fn save_before_end(server: &dyn DurabilityHost, dirty: u64) -> Result<(), Sa
     make_room(server);
     notice("Saving the final RDB snapshot before exiting.");
     save_now(server, dirty)?;
-    server.durability().saves.ended_at.store(server.journal.end().0, Ordering::Release);
+    server.durability().saves.ended_at.store(server.engine().journal.end().0, Ordering::Release);
     Ok(())
 }
 
@@ -188,7 +192,7 @@ pub fn save_before_end(server: &dyn DurabilityHost, dirty: u64) -> Result<(), Sa
 /// takes one lane at most.
 fn make_room(server: &dyn DurabilityHost) {
     let begun = Instant::now();
-    while !server.keyspace.has_free_lane() && begun.elapsed() < GIVING_UP_MAX {
+    while !server.engine().keyspace.has_free_lane() && begun.elapsed() < GIVING_UP_MAX {
         server.cancel_full_syncs();
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -200,10 +204,12 @@ fn make_room(server: &dyn DurabilityHost) {
 /// # Errors
 /// Why it failed.
 pub fn save_at_end(server: &dyn DurabilityHost) -> Result<(), SaveError> {
-    server.exclusively(|states| {
+    server.node().exclusively(|states| {
         let dirty = states.iter().map(|state| state.stats.dirty).sum();
         let ended_at = server.durability().saves.ended_at.load(Ordering::Acquire);
-        if server.durability().saves.last().dirty == dirty && ended_at == server.journal.end().0 {
+        if server.durability().saves.last().dirty == dirty
+            && ended_at == server.engine().journal.end().0
+        {
             return Ok(());
         }
         save_before_end(server, dirty)
@@ -220,7 +226,7 @@ pub fn save_now(server: &dyn DurabilityHost, dirty: u64) -> Result<(), SaveError
     }
     let attempt = || {
         let (result, rest) = save(server, picture(server)?);
-        rdb_file::finish(server, rest);
+        rdb_file::finish(server.engine(), rest);
         result
     };
     let mut result = attempt();
@@ -253,7 +259,7 @@ fn save(
     picture: Picture,
 ) -> (Result<(), SaveError>, Option<Snapshot>) {
     let Picture { mut snapshot, point } = picture;
-    let config = server.config();
+    let config = server.node().config();
     let target = path(&config);
     let temporary = PathBuf::from(format!("temp-{}.rdb", std::process::id()));
     let result = write(server, &config, &temporary, &mut snapshot, point);
@@ -322,19 +328,23 @@ pub fn reload(
     saves: bool,
     empties: bool,
 ) -> Result<(), String> {
-    if !empties && server.regions.is_on() {
+    if !empties && server.engine().regions.is_on() {
         return Err("a region cannot add the keys of a file to its own".to_owned());
     }
     if saves {
         save_now(server, dirty).map_err(|error| error.to_string())?;
     }
     if empties {
-        super::region_state::flush(server, true);
-        for db in (0..server.keyspace.databases()).filter_map(|db| u8::try_from(db).ok()) {
-            server.background.free_tables(server.keyspace.flush(DbIndex(db)), 0, true);
+        super::region_state::flush(server.node(), true);
+        for db in (0..server.engine().keyspace.databases()).filter_map(|db| u8::try_from(db).ok()) {
+            server.node().background.free_tables(
+                server.engine().keyspace.flush(DbIndex(db)),
+                0,
+                true,
+            );
         }
     }
-    super::region_state::keeping_settings(server, || load(server, Due::Skip)).map(drop)
+    super::region_state::keeping_settings(server.node(), || load(server, Due::Skip)).map(drop)
 }
 
 /// Fills the keyspace from the file, if there is one, at the start: if its data is a point of a history, that goes on.
@@ -343,18 +353,19 @@ pub fn reload(
 /// As `load`.
 pub fn load_at_start(server: &dyn DurabilityHost) -> Result<(), String> {
     // What is due, the primary says.
-    let follows = server.config().replicaof.is_some();
+    let follows = server.node().config().replicaof.is_some();
     let loaded = load(server, if follows { Due::Keep } else { Due::Tell })?;
     server.durability().saves.began_from_snapshot.store(loaded.is_some(), Ordering::Relaxed);
     let note = loaded.as_ref().and_then(|loaded| loaded.note(Settings::BACKUP_NOTE));
     if let Some(origin) = note.and_then(Origin::parse) {
         server.durability().saves.backup_origin.get_or_init(|| origin);
     }
-    let point = loaded.and_then(|loaded| Point::noted(&loaded, server.keyspace.databases()));
+    let point =
+        loaded.and_then(|loaded| Point::noted(&loaded, server.engine().keyspace.databases()));
     if let Some(point) = point
-        && !server.journal.is_active()
+        && !server.engine().journal.is_active()
     {
-        server.exclusively(|_| server.resume_history(point));
+        server.node().exclusively(|_| server.resume_history(point));
     }
     Ok(())
 }
@@ -364,7 +375,7 @@ pub fn load_at_start(server: &dyn DurabilityHost) -> Result<(), String> {
 /// # Errors
 /// Why the file is refused, and where; or that it cannot be read.
 fn load(server: &dyn DurabilityHost, due: Due) -> Result<Option<Loaded>, String> {
-    let config = server.config();
+    let config = server.node().config();
     let path = path(&config);
     let file = match File::open(&path) {
         Ok(file) => file,

@@ -259,11 +259,11 @@ impl Links {
     ) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
         let source =
-            turn.server.config().bind_source_addr.as_ref().and_then(|text| text.parse().ok());
+            turn.server.node.config().bind_source_addr.as_ref().and_then(|text| text.parse().ok());
         while let Some(address) = attempt.next_address() {
             let connected = Stream::begin_connect(address, source).and_then(|mut stream| {
                 if channel.endpoint.is_tls {
-                    let tls = turn.server.certificates.current();
+                    let tls = turn.server.node.certificates.current();
                     let tls =
                         tls.ok_or_else(|| io::Error::other("there are no certificates for TLS"))?;
                     stream = stream.begin_tls(&tls)?;
@@ -301,7 +301,7 @@ impl Links {
             if let Err(error) = stream.take_error() {
                 return self.connect(turn, id, attempt, Some(error));
             }
-            stream.set_keepalive(turn.server.config().tcp_keepalive);
+            stream.set_keepalive(turn.server.node.config().tcp_keepalive);
             channel.carrier = Carrier::Open(Socket::new(stream));
         }
         let Channel { key, link, carrier: Carrier::Open(socket), .. } = channel else { return };

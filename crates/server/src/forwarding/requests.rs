@@ -169,12 +169,12 @@ fn plan_transaction(
         Some([only]) if !is_lost && watches.keys.is_empty() => Some(*only),
         _ => None,
     };
-    forget_watches(server, session);
+    forget_watches(&server.node.engine, session);
     if multi.broken {
         return Err(queue::BROKEN);
     }
     let words = words_of(&multi);
-    let requests = requests_of(server, &words);
+    let requests = requests_of(&server.node.engine, &words);
     let wide_scripts = requests.iter().filter(|request| learn_script(server, request)).count();
     let mut plan = planner.transaction(&requests, Watch { slots: &slots, place })?;
     if let Some(plan) = plan.as_mut().filter(|_| wide_scripts > 0) {
@@ -189,16 +189,18 @@ fn plan_transaction(
 /// The script of EVAL is kept. A client may then send EVALSHA for the keys of any node, and this node can supply the source.
 fn learn_script(server: &Server, request: &Request<'_>) -> bool {
     let Some(form) = request.row.rules.script else { return false };
-    let (known, name) = (&server.scripts.known, request.args.at(1));
+    let (known, name) = (&server.node.scripts.known, request.args.at(1));
     let code = match form {
         // The owner reports a script that does not compile.
         ScriptForm::Source => known.eval(name).ok().map(Code::Script),
         ScriptForm::Digest => {
             ScriptDigest::parse(name).and_then(|it| known.find(&it)).map(Code::Script)
         }
-        ScriptForm::Function => {
-            server.functions.find(name).map(|(library, function)| Code::Function(library, function))
-        }
+        ScriptForm::Function => server
+            .node
+            .functions
+            .find(name)
+            .map(|(library, function)| Code::Function(library, function)),
     };
     code.is_some_and(|code| may_need_several_nodes(server, code.reach()))
 }

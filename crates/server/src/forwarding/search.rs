@@ -16,7 +16,7 @@ use super::Turn;
 use crate::client::session::Session;
 use crate::control::search::parts::{PART, PURGE, Task, split_summary};
 use crate::control::search::{UNKNOWN_INDEX, queries};
-use crate::node::search::{LiveIndex, fault, stored};
+use crate::search::{LiveIndex, fault, stored};
 use crate::server::held_settings::indexes;
 
 /// The plan for a request. A query with a TIMEOUT brings its `deadline` forward.

@@ -50,8 +50,8 @@ pub struct Endpoint {
 
 impl View {
     pub fn of(server: &Server, now: Millis) -> View {
-        let revision = server.revision.load(Ordering::Acquire);
-        let (table, config) = (server.cluster.table(), server.config());
+        let revision = server.node.revision.load(Ordering::Acquire);
+        let (table, config) = (server.cluster.table(), server.node.config());
         let patience_ms = match config.forward_timeout {
             0 => config.cluster_node_timeout.saturating_mul(2).max(PATIENCE_MS_MIN),
             given => given,
@@ -69,7 +69,7 @@ impl View {
 
     /// Returns whether anything had changed.
     pub fn refresh(&mut self, server: &Server, now: Millis) -> bool {
-        let is_stale = self.revision != server.revision.load(Ordering::Acquire)
+        let is_stale = self.revision != server.node.revision.load(Ordering::Acquire)
             || !Arc::ptr_eq(&self.table, &server.cluster.table());
         if is_stale {
             let earlier = std::mem::replace(self, View::of(server, now)).outages;
@@ -146,7 +146,7 @@ pub struct Known<'a> {
 
 impl Scripts for Known<'_> {
     fn source(&self, digest: &[u8]) -> Option<Vec<u8>> {
-        Some(self.server.scripts.known.find(&ScriptDigest::parse(digest)?)?.source().to_vec())
+        Some(self.server.node.scripts.known.find(&ScriptDigest::parse(digest)?)?.source().to_vec())
     }
 }
 

@@ -10,13 +10,13 @@ use crate::server::Server;
 
 /// Whether the node is ready, or why not.
 pub fn of(server: &Server) -> Result<(), &'static str> {
-    if server.is_stopping() || server.shutdown.is_underway() {
+    if server.node.is_stopping() || server.shutdown.is_underway() {
         return Err("The server is shutting down.");
     }
-    if server.restrictions.has(Restriction::Loading) {
+    if server.node.engine.restrictions.has(Restriction::Loading) {
         return Err("The server is loading its data.");
     }
-    if server.restrictions.has(Restriction::Comparing) {
+    if server.node.engine.restrictions.has(Restriction::Comparing) {
         return Err("This node may lack the newest users and options of its cluster or primary.");
     }
     let table = server.cluster.table();

@@ -22,7 +22,7 @@ use crate::telemetry::stats::Stats;
 
 /// The reply of a control command that only reads; `None` if it fails. The caller has checked the user's permission.
 pub fn run(server: &Server, user: &Arc<User>, peer: SocketAddr, args: Args<'_>) -> Option<Value> {
-    let control = table::controls().of(server.registry.find(args.at(0))?)?;
+    let control = table::controls().of(server.node.engine.registry.find(args.at(0))?)?;
     assert!(!(control.exclusive)(args), "the status page runs nothing in the exclusive section");
     if (control.reads_metrics)(args) {
         let asked = Instant::now();

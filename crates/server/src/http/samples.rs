@@ -4,6 +4,7 @@ use larder_cluster::membership::{self, Query};
 use larder_http::metrics::{Sample, Unit, Value};
 
 use super::readiness;
+use crate::node::Node;
 use crate::observe::metric::{self, Kind, Labels};
 use crate::observe::sections::SECTIONS;
 use crate::observe::snapshot::Snapshot;
@@ -32,10 +33,10 @@ pub fn all(server: &Server, may_run: &dyn Fn(&[&str]) -> bool) -> Vec<Sample> {
         samples.extend(last_slow_command(server));
     }
     if may_run(&["LATENCY", "LATEST"]) {
-        samples.extend(latency_spikes(server));
+        samples.extend(latency_spikes(&server.node));
     }
     if may_run(&["CONFIG", "GET", "client-output-buffer-limit"]) {
-        samples.extend(output_limits(server));
+        samples.extend(output_limits(&server.node));
     }
     if may_run(&["CLUSTER", "INFO"])
         && let Ok(membership::Value::Verbatim(text)) = server.cluster.query(&Query::Info)
@@ -83,9 +84,9 @@ fn last_slow_command(server: &Server) -> [Sample; 2] {
     ]
 }
 
-fn latency_spikes(server: &Server) -> Vec<Sample> {
+fn latency_spikes(node: &Node) -> Vec<Sample> {
     let mut samples = Vec::new();
-    for (name, event) in server.latency.events() {
+    for (name, event) in node.latency.events() {
         let Some((at_s, ms)) = event.samples.back() else { continue };
         for (metric, help, value) in [
             ("latency_spike_last", "The Unix time of an event's last spike.", *at_s as f64),
@@ -101,10 +102,10 @@ fn latency_spikes(server: &Server) -> Vec<Sample> {
     samples
 }
 
-fn output_limits(server: &Server) -> Vec<Sample> {
+fn output_limits(node: &Node) -> Vec<Sample> {
     const BYTES: &str = "config_client_output_buffer_limit_bytes";
     const SECONDS: &str = "config_client_output_buffer_limit_overcome_seconds";
-    let limits = server.config().client_output_buffer_limit;
+    let limits = node.config().client_output_buffer_limit;
     let mut samples = Vec::new();
     for (class, of) in
         [("normal", limits.normal), ("slave", limits.replica), ("pubsub", limits.pubsub)]

@@ -49,7 +49,7 @@ pub fn log_in(server: &Arc<Server>, login: &Login<'_>) -> Option<UserView> {
 }
 
 fn user_of_certificate(server: &Server, login: &Login<'_>) -> Option<Arc<User>> {
-    let field = match server.config().tls_auth_clients_user {
+    let field = match server.node.config().tls_auth_clients_user {
         TlsUser::Off => return None,
         TlsUser::CommonName => CertificateField::CommonName,
         TlsUser::Uri => CertificateField::Uri,
@@ -66,7 +66,7 @@ fn note_wrong_password(server: &Server, username: &[u8], login: &Login<'_>) {
         at: now(),
         client: format!("addr={}", login.peer),
     };
-    server.users.log.add(entry, server.config().acllog_max_len);
+    server.users.log.add(entry, server.node.config().acllog_max_len);
     server.users.log.refused_http_logins.fetch_add(1, Ordering::Relaxed);
 }
 
@@ -79,8 +79,8 @@ impl Viewer for UserView {
     fn may_run(&self, command: &[&str]) -> bool {
         let words: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
         let args = Args::new(&words);
-        self.server.registry.find(args.at(0)).is_some_and(|entry| {
-            let request = Request::resolve(&self.server.keyspace, entry, args, None);
+        self.server.node.engine.registry.find(args.at(0)).is_some_and(|entry| {
+            let request = Request::resolve(&self.server.node.engine.keyspace, entry, args, None);
             rights::judge(&self.user, &request, DbIndex(0)).is_ok()
         })
     }
@@ -107,11 +107,11 @@ impl Viewer for UserView {
         }
         let args = Args::new(words);
         let mut visible: Vec<bool> = (0..words.len()).map(|at| at == 0).collect();
-        let entry = self.server.registry.find(args.at(0));
+        let entry = self.server.node.engine.registry.find(args.at(0));
         let Some(entry) = entry.filter(|entry| entry.command.fits(args.len())) else {
             return visible;
         };
-        let request = Request::resolve(&self.server.keyspace, entry, args, None);
+        let request = Request::resolve(&self.server.node.engine.keyspace, entry, args, None);
         for (at, (word, is_visible)) in words.iter().zip(&mut visible).enumerate().skip(1) {
             let is_key = request.keys.iter().any(|key| key.name == *word);
             *is_visible = (at == 1 && entry.command.subcommand(args).is_some())

@@ -6,11 +6,11 @@
 //! instead if it keeps writes waiting for long, because that server can try again.
 //!
 //! Writes also wait while a cache fills faster than its first compression dictionary is trained (`node::compression`), or
-//! than the storage tier can write (`node::tier`).
+//! than the storage tier can write (`tier`).
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use larder_engine::restrictions::Restriction;
@@ -48,10 +48,18 @@ pub struct Budget {
     pub dropped: AtomicU64,
     /// Whether compression needs a dictionary before more data arrives.
     pub first_training: FirstTraining,
+    /// The storage tier, once it has started.
+    pub spilling: OnceLock<Arc<dyn Spilling>>,
     transfers: Mutex<Vec<Weak<Transfer>>>,
     /// The number of running transfers, so that the list is locked only while there is one.
     running: Arc<AtomicUsize>,
     waits: Mutex<Waits>,
+}
+
+/// What the throttle asks the storage tier, which is a higher layer.
+pub trait Spilling: Send + Sync {
+    /// Whether writes must wait until values have moved out of memory. Asking also starts that work if it is due.
+    fn holds_writes(&self, node: &Node) -> bool;
 }
 
 /// How long writes have waited for the bound.
@@ -136,23 +144,23 @@ impl Node {
     pub fn configure_budget(&self, config: &Config) {
         let limit = limit_of(config.snapshot_memory_limit, config.maxmemory);
         self.budget.limit.store(usize::try_from(limit).unwrap_or(usize::MAX), Relaxed);
-        self.budget.first_training.configure(self.settings.compression, config.maxmemory);
+        self.budget.first_training.configure(self.engine.settings.compression, config.maxmemory);
         self.review_budget();
     }
 
     /// The bytes that count against the bound.
     pub fn budget_used(&self) -> usize {
-        self.keyspace.snapshot_bytes() + self.flushed_excess() + self.budgeted_journal()
+        self.engine.keyspace.snapshot_bytes() + self.flushed_excess() + self.budgeted_journal()
     }
 
     /// Starts the throttle if that is due. Workers call it once per loop turn.
     #[inline]
     pub fn watch_budget(&self) {
-        if self.journal.budgeted_bytes() > 0
-            || self.keyspace.has_snapshot()
-            || self.restrictions.has(Restriction::Throttled)
+        if self.engine.journal.budgeted_bytes() > 0
+            || self.engine.keyspace.has_snapshot()
+            || self.engine.restrictions.has(Restriction::Throttled)
             || self.budget.first_training.is_on()
-            || self.tier_holds_writes()
+            || self.waits_for_spilling()
         {
             self.review_budget();
         }
@@ -161,7 +169,7 @@ impl Node {
     /// Whether the caller's write must wait. The caller holds no slot.
     #[inline]
     pub fn is_throttled(&self) -> bool {
-        self.restrictions.has(Restriction::Throttled) && self.note_waiting_write()
+        self.engine.restrictions.has(Restriction::Throttled) && self.note_waiting_write()
     }
 
     /// The same for a thread that changes data and is no worker.
@@ -180,37 +188,42 @@ impl Node {
         drops
     }
 
+    #[inline]
+    fn waits_for_spilling(&self) -> bool {
+        self.budget.spilling.get().is_some_and(|tier| tier.holds_writes(self))
+    }
+
     #[cold]
     fn note_waiting_write(&self) -> bool {
         let is_near_bound = self.review_budget();
         if is_near_bound {
             let mut waits = self.budget.waits.lock();
             // Under the lock, because another thread may have ended the throttle meanwhile.
-            if self.restrictions.has(Restriction::Throttled) {
+            if self.engine.restrictions.has(Restriction::Throttled) {
                 waits.since.get_or_insert_with(Instant::now);
             }
         }
-        self.restrictions.has(Restriction::Throttled)
+        self.engine.restrictions.has(Restriction::Throttled)
     }
 
     /// Starts or ends the throttle. Returns whether the bound is a reason for it.
     fn review_budget(&self) -> bool {
-        let was_throttled = self.restrictions.has(Restriction::Throttled);
+        let was_throttled = self.engine.restrictions.has(Restriction::Throttled);
         if was_throttled {
             // Only writes release what the journal's readers have taken.
-            self.journal.trim();
+            self.engine.journal.trim();
         }
         let is_near_bound = self.is_near_bound(if was_throttled { RESUME_BYTES } else { 0 });
         if is_near_bound
             || self.budget.first_training.holds_writes(self)
-            || self.tier_holds_writes()
+            || self.waits_for_spilling()
         {
-            self.restrictions.set(Restriction::Throttled, true);
+            self.engine.restrictions.set(Restriction::Throttled, true);
         } else if was_throttled {
             let mut waits = self.budget.waits.lock();
             let waited = waits.since.take().map_or(Duration::ZERO, |since| since.elapsed());
             waits.before += waited;
-            self.restrictions.set(Restriction::Throttled, false);
+            self.engine.restrictions.set(Restriction::Throttled, false);
             drop(waits);
             self.workers.iter().for_each(|worker| worker.mailbox.wake());
         }
@@ -222,10 +235,10 @@ impl Node {
     fn is_near_bound(&self, wanted: usize) -> bool {
         let threshold = self.budget.threshold();
         if threshold == 0 {
-            self.keyspace.limit_snapshot_bytes(usize::MAX);
+            self.engine.keyspace.limit_snapshot_bytes(usize::MAX);
             return false;
         }
-        let (preserved, flushed) = (self.keyspace.snapshot_bytes(), self.flushed_excess());
+        let (preserved, flushed) = (self.engine.keyspace.snapshot_bytes(), self.flushed_excess());
         let (journal, reserved) = (self.budgeted_journal(), self.budget.reserved_bytes());
         if preserved + flushed + journal > self.budget.peak.load(Relaxed) {
             self.budget.peak.fetch_max(preserved + flushed + journal, Relaxed);
@@ -235,22 +248,22 @@ impl Node {
         let others = flushed + journal + if reserved > 0 { reserved } else { journal };
         // Rounded, so that the workers seldom write to a word that all of them read.
         let left = threshold.saturating_sub(others) / RESUME_BYTES * RESUME_BYTES;
-        self.keyspace.limit_snapshot_bytes(left);
+        self.engine.keyspace.limit_snapshot_bytes(left);
         preserved + wanted >= left
     }
 
     /// While the AOF's disk fails, writes must get their error instead of waiting.
     fn budgeted_journal(&self) -> usize {
-        match self.restrictions.has(Restriction::AofFailing) {
+        match self.engine.restrictions.has(Restriction::AofFailing) {
             true => 0,
-            false => self.journal.budgeted_bytes(),
+            false => self.engine.journal.budgeted_bytes(),
         }
     }
 
     /// Flushed data stays until the running snapshots have saved it. It counts as far as new data has taken its place.
     fn flushed_excess(&self) -> usize {
         let waiting = self.background.waiting_bytes();
-        if waiting == 0 || !self.keyspace.has_snapshot() {
+        if waiting == 0 || !self.engine.keyspace.has_snapshot() {
             return 0;
         }
         let maxmemory = usize::try_from(self.config().maxmemory).unwrap_or(usize::MAX);

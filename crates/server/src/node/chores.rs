@@ -1,27 +1,21 @@
 //! Threads that tend the data in the background, at low priority, for as long as the server runs.
 
 use std::io;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::Node;
+use super::NodeHost;
 use crate::system::thread_priority::{self, Share};
 
 /// A chore keeps a slot locked for about this long at most.
 pub const HOLD: Duration = Duration::from_micros(100);
 
-/// What has a node: the server.
-pub trait Owner: Deref<Target = Node> + Send + Sync + 'static {}
-
-impl<S: Deref<Target = Node> + Send + Sync + 'static> Owner for S {}
-
 /// Starts a thread that calls `chore` with this pause in between.
 ///
 /// # Errors
 /// If the system has no thread.
-pub fn start<S: Owner>(
+pub fn start<S: NodeHost>(
     name: &str,
     pause: Duration,
     server: &Arc<S>,
@@ -30,7 +24,9 @@ pub fn start<S: Owner>(
     let server = Arc::downgrade(server);
     let work = move || {
         thread_priority::give_way(Share::Quarter);
-        while let Some(server) = server.upgrade().filter(|server| !server.stopping.load(Relaxed)) {
+        while let Some(server) =
+            server.upgrade().filter(|server| !server.node().stopping.load(Relaxed))
+        {
             chore(&server);
             drop(server);
             std::thread::sleep(pause);

@@ -13,8 +13,8 @@ use larder_store::settings::Compression;
 use larder_store::{DbIndex, Keyspace};
 
 pub use self::catching_up::{Arrivals, FirstTraining};
-use super::Node;
 use super::chores::{self, HOLD};
+use super::{Node, NodeHost};
 use crate::system::log::notice;
 
 const LOOK: Duration = Duration::from_millis(200);
@@ -33,7 +33,7 @@ const WORK_EACH: Duration = Duration::from_micros(50);
 ///
 /// # Errors
 /// If the system has no thread.
-pub fn start<S: chores::Owner>(server: &Arc<S>) -> io::Result<()> {
+pub fn start<S: NodeHost>(server: &Arc<S>) -> io::Result<()> {
     let now = Instant::now();
     let mut keeper = Keeper {
         options: None,
@@ -44,7 +44,7 @@ pub fn start<S: chores::Owner>(server: &Arc<S>) -> io::Result<()> {
         has_new_dictionary: false,
         passes: 0,
     };
-    chores::start("compress", LOOK, server, move |server| keeper.look(server))
+    chores::start("compress", LOOK, server, move |server| keeper.look(server.node()))
 }
 
 /// What the thread remembers between two passes.
@@ -61,7 +61,7 @@ struct Keeper {
 
 impl Keeper {
     fn look(&mut self, node: &Node) {
-        let options = node.settings.compression;
+        let options = node.engine.settings.compression;
         let are_new = std::mem::replace(&mut self.options, options) != options;
         let Some(options) = options else { return };
         node.budget.first_training.look(node, options);
@@ -75,9 +75,9 @@ impl Keeper {
             cools: self.census.is_warm()
                 || (self.census.hot > 0 && self.cooled.elapsed() >= COOL_EVERY),
             retries: std::mem::take(&mut self.has_new_dictionary) || are_new,
-            samples_one_in: trains.then(|| samples_one_in(&node.keyspace)),
+            samples_one_in: trains.then(|| samples_one_in(&node.engine.keyspace)),
         };
-        if !(node.keyspace.take_heated() || plan.cools || plan.retries || trains) {
+        if !(node.engine.keyspace.take_heated() || plan.cools || plan.retries || trains) {
             return;
         }
         self.passes += 1;
@@ -114,14 +114,15 @@ fn train(samples: &Samples, options: Compression) -> bool {
 
 /// `None` if the options changed meanwhile. A pass for samples hurries, because memory waits for its dictionary.
 fn run(node: &Node, mut pass: Pass, options: Compression, hurries: bool) -> Option<Outcome> {
-    let is_wanted = || node.settings.compression == Some(options) && !node.stopping.load(Relaxed);
+    let is_wanted =
+        || node.engine.settings.compression == Some(options) && !node.stopping.load(Relaxed);
     while is_wanted() {
         // Writes may be waiting for it, and this pass can take minutes.
         node.budget.first_training.look(node, options);
         let (begun, before) = (Instant::now(), pass.outcome().worked_on);
         while begun.elapsed() < 4 * HOLD {
             let until = Instant::now() + HOLD;
-            if !pass.step(&node.keyspace, || Instant::now() < until) {
+            if !pass.step(&node.engine.keyspace, || Instant::now() < until) {
                 return Some(std::mem::take(pass.outcome()));
             }
         }

@@ -11,8 +11,8 @@ use larder_heap::{CHUNK, Compaction, Usage};
 use larder_store::defragment::Defragmenter;
 use parking_lot::Mutex;
 
-use super::Node;
 use super::chores::{self, HOLD};
+use super::{Node, NodeHost};
 use crate::config::Config;
 
 /// Between two looks at the heap.
@@ -49,9 +49,9 @@ impl Defragmentation {
 ///
 /// # Errors
 /// If the system has no thread.
-pub fn start<S: chores::Owner>(server: &Arc<S>) -> io::Result<()> {
+pub fn start<S: NodeHost>(server: &Arc<S>) -> io::Result<()> {
     let mut watch = Watch { released: (Instant::now(), [0; 2]), futile: None };
-    chores::start("defrag", LOOK, server, move |server| watch.look(server))
+    chores::start("defrag", LOOK, server, move |server| watch.look(server.node()))
 }
 
 fn waste(usage: Usage) -> usize {
@@ -117,7 +117,7 @@ fn pass(node: &Node, pace: &mut Pace<'_>) -> usize {
         while !pace.is_called_off {
             figures.effort.store(pace.effort.unwrap_or(1), Relaxed);
             let until = Instant::now() + HOLD;
-            if !walk.step(&node.keyspace, || Instant::now() < until) {
+            if !walk.step(&node.engine.keyspace, || Instant::now() < until) {
                 break;
             }
             let before = std::mem::replace(&mut answers, Compaction::answers());

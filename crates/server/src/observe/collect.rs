@@ -52,13 +52,13 @@ fn clients_of(state: &WorkerState) -> Clients {
 impl Server {
     /// The number under which the applier reports.
     pub fn applier_number(&self) -> usize {
-        self.workers.len()
+        self.node.workers.len()
     }
 
     /// Renews the report of one worker or of the applier from its locked state.
     pub fn report(&self, number: usize, state: &WorkerState, scope: Scope) {
         let clients = (scope == Scope::All).then(|| clients_of(state));
-        let stand_ins = self.workers.get(number).map(|worker| worker.stand_ins.lock().clone());
+        let stand_ins = self.node.workers.get(number).map(|worker| worker.stand_ins.lock().clone());
         let lent: Vec<&Lent> = stand_ins.iter().flatten().map(|one| &one.lent).collect();
         self.reports.change(|board| update(board, number, state, (clients, &lent)));
     }
@@ -83,7 +83,8 @@ impl Server {
         let is_patient = asked.elapsed() < Duration::from_millis(PATIENCE_MS.into());
         let long_ago = now().saturating_add(-i64::from(PATIENCE_MS));
         (0..=self.applier_number()).all(|number| {
-            let is_busy = self.workers.get(number).is_some_and(|one| one.is_busy_since(long_ago));
+            let is_busy =
+                self.node.workers.get(number).is_some_and(|one| one.is_busy_since(long_ago));
             let waits = is_patient && !is_busy;
             self.reports.is_complete_since(number, asked)
                 || self.try_report(number, if waits { ATTEMPT } else { Duration::ZERO })
@@ -93,13 +94,13 @@ impl Server {
 
     /// Renews one report if its state can be locked in time.
     fn try_report(&self, number: usize, wait: Duration) -> bool {
-        let worker = self.workers.get(number);
+        let worker = self.node.workers.get(number);
         let latest_stand_in = || worker.and_then(|worker| worker.stand_ins.lock().last().cloned());
         let stand_in = latest_stand_in();
         let state = match (&stand_in, worker) {
             (Some(stand_in), _) => &stand_in.state,
             (None, Some(worker)) => &worker.state,
-            (None, None) => &self.applier_state,
+            (None, None) => &self.node.applier_state,
         };
         let Some(state) = state.try_lock_for(wait) else { return false };
         // A stand-in that has ended meanwhile leaves an empty state behind.

@@ -101,7 +101,7 @@ fn of_options(snapshot: &Snapshot<'_>, mut hasher: Hasher<'_>) -> u64 {
 
 fn of_functions(snapshot: &Snapshot<'_>, mut hasher: Hasher<'_>) -> u64 {
     let mut libraries: Vec<_> =
-        snapshot.server.functions.read(|all| all.libraries().cloned().collect());
+        snapshot.server.node.functions.read(|all| all.libraries().cloned().collect());
     libraries.sort_by(|a, b| a.name().cmp(b.name()));
     libraries.iter().for_each(|library| hasher.add(library.source()));
     hasher.finish()

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use larder_base::Slot;
 use larder_base::rng::Rng;
+use larder_engine::Engine;
 
 use larder_store::settings::EvictionBits;
 use larder_store::{DbIndex, RecordRef};
 
 use crate::observe::snapshot::TABLE_BYTES_PER_KEY;
-use crate::server::Server;
 use crate::system::clock::now;
 use crate::telemetry::big_keys::{Sample, SampledKey};
 use crate::telemetry::commandlog::shortened_argument;
@@ -21,8 +21,8 @@ use crate::telemetry::key_events::SAMPLE_MAX;
 const STEP_KEYS: usize = 64;
 
 /// Draws up to [`SAMPLE_MAX`] keys, in random order.
-pub fn draw(server: &Server) -> Sample {
-    let keyspace = &server.keyspace;
+pub fn draw(engine: &Engine) -> Sample {
+    let keyspace = &engine.keyspace;
     let databases = (0..=u8::MAX).take(keyspace.databases()).map(DbIndex);
     let population: usize = databases.clone().map(|db| keyspace.visible_len(db).0).sum();
     // A fixed seed keeps the page's figures steady while the keys stay the same.
@@ -37,7 +37,7 @@ pub fn draw(server: &Server) -> Sample {
             // The random part rounds up or down without favouring any slot.
             let credit = keyspace.count_in_slot(db, slot) * SAMPLE_MAX + rng.below_usize(price);
             let quota = (credit / price).min(2 * SAMPLE_MAX - keys.len());
-            let mut found = first_keys(server, db, slot.get(), quota);
+            let mut found = first_keys(engine, db, slot.get(), quota);
             // The order within a bucket depends on the age of the keys, so the choice must be random.
             for _ in 0..quota.min(found.len()) {
                 keys.push(found.swap_remove(rng.below_usize(found.len())));
@@ -52,15 +52,15 @@ pub fn draw(server: &Server) -> Sample {
 }
 
 /// At least `count` keys of a slot, if it has so many. A table's order is that of a keyed hash, so they are a fair sample of it.
-fn first_keys(server: &Server, db: DbIndex, slot: u16, count: usize) -> Vec<SampledKey> {
+fn first_keys(engine: &Engine, db: DbIndex, slot: u16, count: usize) -> Vec<SampledKey> {
     let (keys, mut cursor, bits) =
-        (RefCell::new(Vec::new()), u64::from(slot), server.settings.eviction_bits);
+        (RefCell::new(Vec::new()), u64::from(slot), engine.settings.eviction_bits);
     loop {
         let (missing, now) = (count.saturating_sub(keys.borrow().len()), now());
         if missing == 0 {
             break;
         }
-        let mut view = server.keyspace.view_none(&server.settings, db, now);
+        let mut view = engine.keyspace.view_none(&engine.settings, db, now);
         view.limit_wait(|| Duration::from_millis(10));
         view.lock_slots(&[slot]);
         if view.has_given_up() {
@@ -68,7 +68,7 @@ fn first_keys(server: &Server, db: DbIndex, slot: u16, count: usize) -> Vec<Samp
         }
         // No record is "wanted", because the scan would delete the expired ones among those.
         let measure = |record: RecordRef<'_>| {
-            let idle_ms = || bits.idle_ms(record.eviction_bits(), server.keyspace.moment(now));
+            let idle_ms = || bits.idle_ms(record.eviction_bits(), engine.keyspace.moment(now));
             if record.deadline().is_none_or(|deadline| deadline > now) {
                 keys.borrow_mut().push(SampledKey {
                     db,

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use larder_engine::Engine;
 use larder_store::{DbIndex, RecordRef};
 
+use crate::node::Node;
 use crate::observe::key_sample;
 use crate::observe::snapshot::TABLE_BYTES_PER_KEY;
 use crate::server::Server;
@@ -31,12 +33,12 @@ const SAMPLE_AGE: Duration = Duration::from_secs(3);
 
 /// What the scan has found so far. It starts the scan if that is not running.
 pub fn read(server: &Server) -> Arc<Sizes> {
-    let mut state = server.key_stats.big.0.lock();
+    let mut state = server.node.key_stats.big.0.lock();
     if state.wanted.replace(Instant::now()).is_none()
         && let Some(server) = server.myself()
     {
         let thread = std::thread::Builder::new().name("key-scan".to_owned());
-        if let Err(error) = thread.spawn(move || run(&server)) {
+        if let Err(error) = thread.spawn(move || run(&server.node)) {
             warning(&format!("No thread to scan for big keys: {error}"));
             state.wanted = None;
         }
@@ -47,42 +49,42 @@ pub fn read(server: &Server) -> Arc<Sizes> {
 /// The latest sample of all keys, once there is one. It has the scan's thread renew the sample.
 pub fn sample(server: &Server) -> Option<Arc<Sample>> {
     read(server);
-    let mut state = server.key_stats.big.0.lock();
+    let mut state = server.node.key_stats.big.0.lock();
     state.wants_sample = true;
     state.sample.as_ref().map(|(sample, _)| Arc::clone(sample))
 }
 
-fn renew_sample(server: &Server) {
-    let state = &server.key_stats.big.0;
+fn renew_sample(node: &Node) {
+    let state = &node.key_stats.big.0;
     let is_due = {
         let state = state.lock();
         state.wants_sample && state.sample.as_ref().is_none_or(|(_, at)| at.elapsed() >= SAMPLE_AGE)
     };
     if is_due {
-        let sample = Arc::new(key_sample::draw(server));
+        let sample = Arc::new(key_sample::draw(&node.engine));
         let mut state = state.lock();
         (state.wants_sample, state.sample) = (false, Some((sample, Instant::now())));
     }
 }
 
-fn run(server: &Server) {
-    while let Some(sizes) = pass(server) {
-        server.key_stats.big.0.lock().found = Arc::new(sizes);
+fn run(node: &Node) {
+    while let Some(sizes) = pass(node) {
+        node.key_stats.big.0.lock().found = Arc::new(sizes);
         let ended = Instant::now();
         while ended.elapsed() < PAUSE {
-            renew_sample(server);
+            renew_sample(node);
             sleep(REST_MAX);
         }
-        if !goes_on(server, None) {
+        if !goes_on(node, None) {
             return;
         }
     }
 }
 
 /// Whether the scan is still wanted. It publishes a partial result until there is a complete one.
-fn goes_on(server: &Server, partial: Option<&Sizes>) -> bool {
-    let mut state = server.key_stats.big.0.lock();
-    if state.wanted.is_none_or(|wanted| wanted.elapsed() > LINGER) || server.is_stopping() {
+fn goes_on(node: &Node, partial: Option<&Sizes>) -> bool {
+    let mut state = node.key_stats.big.0.lock();
+    if state.wanted.is_none_or(|wanted| wanted.elapsed() > LINGER) || node.is_stopping() {
         *state = Default::default();
         return false;
     }
@@ -93,17 +95,17 @@ fn goes_on(server: &Server, partial: Option<&Sizes>) -> bool {
 }
 
 /// Visits every key once; `None` if the scan ends meanwhile.
-fn pass(server: &Server) -> Option<Sizes> {
+fn pass(node: &Node) -> Option<Sizes> {
     let (sizes, mut began) = (RefCell::new(Sizes::default()), Instant::now());
-    for db in (0..=u8::MAX).take(server.keyspace.databases()).map(DbIndex) {
-        for slot in server.keyspace.occupied_slots(db) {
+    for db in (0..=u8::MAX).take(node.engine.keyspace.databases()).map(DbIndex) {
+        for slot in node.engine.keyspace.occupied_slots(db) {
             let mut cursor = Some(u64::from(slot));
             while let Some(from) = cursor {
-                cursor = step(server, (db, slot), from, &sizes);
+                cursor = step(&node.engine, (db, slot), from, &sizes);
                 if began.elapsed() >= BURST {
-                    goes_on(server, Some(&sizes.borrow())).then_some(())?;
+                    goes_on(node, Some(&sizes.borrow())).then_some(())?;
                     sleep((began.elapsed() * REST_FACTOR).min(REST_MAX));
-                    renew_sample(server);
+                    renew_sample(node);
                     began = Instant::now();
                 }
             }
@@ -114,13 +116,13 @@ fn pass(server: &Server) -> Option<Sizes> {
 
 /// Visits some keys of a slot, and returns the cursor of the rest. A slot that a long command holds is left out.
 fn step(
-    server: &Server,
+    engine: &Engine,
     place: (DbIndex, u16),
     cursor: u64,
     sizes: &RefCell<Sizes>,
 ) -> Option<u64> {
     let ((db, slot), now) = (place, now());
-    let mut view = server.keyspace.view_none(&server.settings, db, now);
+    let mut view = engine.keyspace.view_none(&engine.settings, db, now);
     view.limit_wait(|| Duration::from_millis(10));
     view.lock_slots(&[slot]);
     if view.has_given_up() {

@@ -61,7 +61,7 @@ fn used_commands(snapshot: &Snapshot<'_>) -> Vec<UsedCommand> {
     let with_stats = |(name, number): (String, usize)| {
         Some(UsedCommand { name, stats: snapshot.commands().get(number)?.clone() })
     };
-    snapshot.server.registry.rows().into_iter().filter_map(with_stats).collect()
+    snapshot.server.node.engine.registry.rows().into_iter().filter_map(with_stats).collect()
 }
 
 fn timed_commands(snapshot: &Snapshot<'_>) -> Vec<UsedCommand> {
@@ -155,7 +155,7 @@ fn databases(snapshot: &Snapshot<'_>) -> Vec<Database> {
         keys: *keys,
         expires: *expires,
         mean_ttl_ms: if *expires > 0 { mean_ttl_ms(snapshot, *db) } else { 0 },
-        expiring_hashes: snapshot.server.keyspace.expiring_hashes(*db),
+        expiring_hashes: snapshot.server.node.engine.keyspace.expiring_hashes(*db),
     };
     snapshot.databases.iter().map(database).collect()
 }
@@ -203,10 +203,11 @@ fn mean_ttl_ms(snapshot: &Snapshot<'_>, db: DbIndex) -> i64 {
     let server = snapshot.server;
     let (mut sum, mut count) = (0i64, 0i64);
     let mut patience: fn() -> Duration = || Duration::from_millis(1);
-    let slots = server.keyspace.occupied_slots(db);
+    let slots = server.node.engine.keyspace.occupied_slots(db);
     let step = slots.len().div_ceil(SLOTS).max(1);
     for slot in slots.into_iter().step_by(step) {
-        let mut view = server.keyspace.view_none(&server.settings, db, snapshot.now);
+        let mut view =
+            server.node.engine.keyspace.view_none(&server.node.engine.settings, db, snapshot.now);
         view.limit_wait(patience);
         view.lock_slots(&[slot]);
         if view.has_given_up() {
@@ -233,7 +234,7 @@ pub struct Certificate {
 }
 
 fn certificates(snapshot: &Snapshot<'_>) -> Vec<Certificate> {
-    let tls = snapshot.server.certificates.current();
+    let tls = snapshot.server.node.certificates.current();
     let all = tls.map(|tls| tls.expiries().clone()).unwrap_or_default();
     let roles = [("server", all.own), ("client", all.towards_servers), ("ca", all.authority)];
     let certificates = roles.map(|(role, expiry)| match expiry {
@@ -276,7 +277,7 @@ pub const CERTIFICATES: Table<Certificate> = Table {
 
 /// Evictions by policy.
 pub const EVICTIONS: Table<Evicted> = Table {
-    items: |s| s.server.evictions.by_policy(),
+    items: |s| s.server.node.evictions.by_policy(),
     labels: |evicted| vec![("policy", evicted.policy.to_owned())],
     line: |evicted| format!("evicted_{}", evicted.policy.replace('-', "_")),
     layout: Layout::Fields,

@@ -7,11 +7,11 @@ use larder_acl::{Call, Databases};
 use larder_memcached::{Counters, Report, VERSION};
 
 use crate::config::{Config, LogLevel, MemcachedProtocol, TlsAuthClients};
-use crate::node::tier::Runtime;
 use crate::observe::metric::Metric;
 use crate::observe::metric::Unit::Number;
 use crate::observe::metric::Value::{Absent, Count};
 use crate::observe::snapshot::Snapshot;
+use crate::tier::Runtime;
 
 macro_rules! rows {
     ($($name:ident: $about:literal,)*) => {
@@ -91,7 +91,7 @@ fn general(s: &Snapshot<'_>) -> Vec<(&'static str, String)> {
         ("connection_structures", s.clients.connected as u64),
         ("accepting_conns", 1),
         ("listen_disabled_num", 0),
-        ("threads", s.server.workers.len() as u64),
+        ("threads", s.server.node.workers.len() as u64),
         ("bytes_read", stats.bytes_in),
         ("bytes_written", stats.bytes_out),
         ("limit_maxbytes", s.options.maxmemory),
@@ -238,14 +238,17 @@ fn settings(s: &Snapshot<'_>) -> Vec<(&'static str, String)> {
         ("udpport", "0".to_owned()),
         ("inter", addresses.join(",")),
         ("verbosity", verbosity.to_string()),
-        ("evictions", if s.server.settings.eviction.is_some() { "on" } else { "off" }.to_owned()),
+        (
+            "evictions",
+            if s.server.node.engine.settings.eviction.is_some() { "on" } else { "off" }.to_owned(),
+        ),
         (
             "domain_socket",
             options.memcached_unixsocket.clone().unwrap_or_else(|| "NULL".to_owned()),
         ),
         ("umask", format!("{:o}", options.unixsocketperm)),
         ("shutdown_command", yes(options.memcached_enable_shutdown)),
-        ("num_threads", s.server.workers.len().to_string()),
+        ("num_threads", s.server.node.workers.len().to_string()),
         ("cas_enabled", yes(true)),
         ("tcp_backlog", options.tcp_backlog.to_string()),
         ("binding_protocol", protocol.to_owned()),

@@ -17,19 +17,19 @@ fn difference(a: usize, b: usize) -> Value {
 }
 
 fn function_bytes(s: &Snapshot<'_>) -> usize {
-    s.server.functions.read(|all| all.libraries().map(|library| library.source().len()).sum())
+    s.server.node.functions.read(|all| all.libraries().map(|library| library.source().len()).sum())
 }
 
 fn code_bytes(s: &Snapshot<'_>) -> usize {
-    s.server.scripts.known.statistics().source_bytes + function_bytes(s)
+    s.server.node.scripts.known.statistics().source_bytes + function_bytes(s)
 }
 
 fn script_interpreters(s: &Snapshot<'_>) -> usize {
-    s.server.scripts.interpreter_bytes.scripts.load(Ordering::Relaxed)
+    s.server.node.scripts.interpreter_bytes.scripts.load(Ordering::Relaxed)
 }
 
 fn function_interpreters(s: &Snapshot<'_>) -> usize {
-    s.server.scripts.interpreter_bytes.functions.load(Ordering::Relaxed)
+    s.server.node.scripts.interpreter_bytes.functions.load(Ordering::Relaxed)
 }
 
 /// Where memory is.
@@ -110,16 +110,16 @@ pub const MEMORY: &[Metric] = &[
         Value::size(script_interpreters(s))
     }),
     Metric::gauge("used_memory_scripts_eval", Bytes, "Bytes of scripts that clients sent.", |s| {
-        of(s.server.scripts.known.statistics().source_bytes)
+        of(s.server.node.scripts.known.statistics().source_bytes)
     }),
     Metric::gauge("number_of_cached_scripts", Number, "Scripts that clients sent.", |s| {
-        of(s.server.scripts.known.statistics().scripts)
+        of(s.server.node.scripts.known.statistics().scripts)
     }),
     Metric::gauge("number_of_functions", Number, "Functions in libraries.", |s| {
-        of(s.server.functions.read(larder_script::Functions::counts).1)
+        of(s.server.node.functions.read(larder_script::Functions::counts).1)
     }),
     Metric::gauge("number_of_libraries", Number, "Libraries of functions.", |s| {
-        of(s.server.functions.read(larder_script::Functions::counts).0)
+        of(s.server.node.functions.read(larder_script::Functions::counts).0)
     }),
     Metric::gauge(
         "used_memory_vm_functions",
@@ -197,37 +197,37 @@ pub const MEMORY: &[Metric] = &[
         "mem_not_counted_for_evict",
         Bytes,
         "Bytes that the limit does not count: what replicas and the log have yet to take, the list of changed keys, and what is there only for a save or a replica's copy that runs: what changed or went, and what is on its way.",
-        |s| of(s.server.uncounted()),
+        |s| of(s.server.node.uncounted()),
     ),
     Metric::gauge(
         "snapshot_memory_limit",
         Bytes,
         "The most memory that snapshots and a lagging AOF may add; 0 means no limit.",
-        |s| of(s.server.budget.limit.load(Ordering::Relaxed)),
+        |s| of(s.server.node.budget.limit.load(Ordering::Relaxed)),
     ),
     Metric::gauge(
         "snapshot_memory",
         Bytes,
         "Bytes that count against snapshot-memory-limit.",
-        |s| of(s.server.budget_used()),
+        |s| of(s.server.node.budget_used()),
     ),
     Metric::gauge(
         "snapshot_memory_peak",
         Bytes,
         "The most bytes that have counted against snapshot-memory-limit.",
-        |s| of(s.server.budget.peak.load(Ordering::Relaxed)),
+        |s| of(s.server.node.budget.peak.load(Ordering::Relaxed)),
     ),
     Metric::counter(
         "snapshot_write_wait_time",
         Milliseconds,
         "Time for which writes have waited because of snapshot-memory-limit.",
-        |s| Count(u64::try_from(s.server.budget.waited().as_millis()).unwrap_or(u64::MAX)),
+        |s| Count(u64::try_from(s.server.node.budget.waited().as_millis()).unwrap_or(u64::MAX)),
     ),
     Metric::counter(
         "snapshot_transfers_dropped",
         Number,
         "Full syncs, backups and slot moves that were dropped because of snapshot-memory-limit.",
-        |s| Count(s.server.budget.dropped.load(Ordering::Relaxed)),
+        |s| Count(s.server.node.budget.dropped.load(Ordering::Relaxed)),
     ),
     Metric::gauge("mem_replication_backlog", Bytes, "Bytes of history kept for replicas.", |s| {
         of(kept_for_replicas(s).min(s.options.repl_backlog_size))
@@ -256,7 +256,7 @@ pub const MEMORY: &[Metric] = &[
     Metric::gauge("mem_aof_buffer", Bytes, "Bytes that wait to be written to a log.", |s| {
         Count(super::persistence::unwritten(s))
     }),
-    Metric::text("mem_allocator", "The allocator.", |s| Word(s.server.memory.allocator)),
+    Metric::text("mem_allocator", "The allocator.", |s| Word(s.server.node.memory.allocator)),
     Metric::gauge(
         "mem_overhead_db_hashtable_rehashing",
         Bytes,
@@ -267,26 +267,26 @@ pub const MEMORY: &[Metric] = &[
         "active_defrag_running",
         Number,
         "The percentage of a core that defragmentation may use now; 0 while it rests.",
-        |s| of(s.server.defragmentation.effort.load(Ordering::Relaxed)),
+        |s| of(s.server.node.defragmentation.effort.load(Ordering::Relaxed)),
     ),
     Metric::gauge("lazyfree_pending_objects", Number, "Values that wait to be freed.", |s| {
-        of(s.server.background.waiting())
+        of(s.server.node.background.waiting())
     }),
     Metric::counter("lazyfreed_objects", Number, "Values freed in the background.", |s| {
-        Count(s.server.background.freed())
+        Count(s.server.node.background.freed())
     }),
 ];
 
 /// Bytes of the journal that nobody keeps but those who have yet to read them.
 pub fn beyond_backlog(snapshot: &Snapshot<'_>) -> usize {
-    snapshot.server.journal.surplus()
+    snapshot.server.node.engine.journal.surplus()
 }
 
 /// Bytes of the journal that are there for replicas, or for those who may come back.
 pub fn kept_for_replicas(snapshot: &Snapshot<'_>) -> usize {
     let server = snapshot.server;
     match server.replication.kept.load(std::sync::atomic::Ordering::Acquire) {
-        true => server.journal.held(),
+        true => server.node.engine.journal.held(),
         false => 0,
     }
 }

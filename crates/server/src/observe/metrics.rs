@@ -100,7 +100,7 @@ pub const SERVER: &[Metric] = &[
         |_| Count(0),
     ),
     Metric::gauge("workers", Number, "Threads that serve connections.", |s| {
-        of(s.server.workers.len())
+        of(s.server.node.workers.len())
     }),
     Metric::gauge(
         "workers_serving",
@@ -141,7 +141,7 @@ pub const CLIENTS: &[Metric] = &[
         |s| of(s.clients.blocked),
     ),
     Metric::gauge("tracking_clients", Number, "Connections that cache keys.", |s| {
-        of(s.server.tracking.figures().trackers)
+        of(s.server.node.engine.tracking.figures().trackers)
     }),
     Metric::gauge("pubsub_clients", Number, "Connections that subscribe.", |s| {
         of(s.clients.pubsub)
@@ -156,16 +156,16 @@ pub const CLIENTS: &[Metric] = &[
         |s| of(s.clients.with_timeout),
     ),
     Metric::gauge("total_watched_keys", Number, "Keys that are watched.", |s| {
-        of(s.server.watch.lock().len())
+        of(s.server.node.engine.watch.lock().len())
     }),
     Metric::gauge("total_blocking_keys", Number, "Keys that connections wait for.", |s| {
-        of(s.server.blocked.keys())
+        of(s.server.node.engine.blocked.keys())
     }),
     Metric::gauge(
         "total_blocking_keys_on_nokey",
         Number,
         "Awaited keys whose deletion ends a wait, as for XREADGROUP.",
-        |s| of(s.server.blocked.keys_of_consumers()),
+        |s| of(s.server.node.engine.blocked.keys_of_consumers()),
     ),
     Metric::text("paused_reason", "Why commands are held back, if they are.", |s| {
         Word(Paused::now(s).reason)
@@ -289,14 +289,14 @@ pub const STATS: &[Metric] = &[
         |s| Count(s.stats.evicted_clients),
     ),
     Metric::counter("evicted_scripts", Number, "Scripts that made room for later ones.", |s| {
-        Count(s.server.scripts.known.statistics().evicted)
+        Count(s.server.node.scripts.known.statistics().evicted)
     }),
     Metric::counter(
         "total_eviction_exceeded_time",
         Milliseconds,
         "Milliseconds above the memory limit.",
         |s| {
-            let [all, _] = s.server.evictions.exceeded_ms(Instant::now());
+            let [all, _] = s.server.node.evictions.exceeded_ms(Instant::now());
             Count(all)
         },
     ),
@@ -305,7 +305,7 @@ pub const STATS: &[Metric] = &[
         Milliseconds,
         "Time since memory last rose above the limit; 0 below it.",
         |s| {
-            let [_, current] = s.server.evictions.exceeded_ms(Instant::now());
+            let [_, current] = s.server.node.evictions.exceeded_ms(Instant::now());
             Count(current)
         },
     ),
@@ -316,13 +316,13 @@ pub const STATS: &[Metric] = &[
         Count(s.stats.misses)
     }),
     Metric::gauge("pubsub_channels", Number, "Channels with listeners.", |s| {
-        of(s.server.pubsub.read().names(Space::Channel).count())
+        of(s.server.node.engine.pubsub.read().names(Space::Channel).count())
     }),
     Metric::gauge("pubsub_patterns", Number, "Patterns with listeners.", |s| {
-        of(s.server.pubsub.read().names(Space::Pattern).count())
+        of(s.server.node.engine.pubsub.read().names(Space::Pattern).count())
     }),
     Metric::gauge("pubsubshard_channels", Number, "Shard channels with listeners.", |s| {
-        of(s.server.pubsub.read().names(Space::Shard).count())
+        of(s.server.node.engine.pubsub.read().names(Space::Shard).count())
     }),
     Metric::gauge(
         "latest_fork_usec",
@@ -338,38 +338,38 @@ pub const STATS: &[Metric] = &[
         "slave_expires_tracked_keys",
         Number,
         "Deadlines that clients gave keys of a writable replica.",
-        |s| of(s.server.own_deadlines.count()),
+        |s| of(s.server.node.engine.own_deadlines.count()),
     ),
     Metric::counter("active_defrag_hits", Number, "Allocations moved by defragmentation.", |s| {
-        Count(s.server.defragmentation.allocations[0].load(Ordering::Relaxed))
+        Count(s.server.node.defragmentation.allocations[0].load(Ordering::Relaxed))
     }),
     Metric::counter(
         "active_defrag_misses",
         Number,
         "Allocations that defragmentation left in place.",
-        |s| Count(s.server.defragmentation.allocations[1].load(Ordering::Relaxed)),
+        |s| Count(s.server.node.defragmentation.allocations[1].load(Ordering::Relaxed)),
     ),
     Metric::counter("active_defrag_key_hits", Number, "Keys moved by defragmentation.", |s| {
-        Count(s.server.defragmentation.keys[0].load(Ordering::Relaxed))
+        Count(s.server.node.defragmentation.keys[0].load(Ordering::Relaxed))
     }),
     Metric::counter(
         "active_defrag_key_misses",
         Number,
         "Keys that defragmentation left in place.",
-        |s| Count(s.server.defragmentation.keys[1].load(Ordering::Relaxed)),
+        |s| Count(s.server.node.defragmentation.keys[1].load(Ordering::Relaxed)),
     ),
     Metric::counter(
         "total_active_defrag_time",
         Milliseconds,
         "Duration of the finished passes of defragmentation.",
-        |s| Count(s.server.defragmentation.total_ms.load(Ordering::Relaxed)),
+        |s| Count(s.server.node.defragmentation.total_ms.load(Ordering::Relaxed)),
     ),
     Metric::gauge(
         "current_active_defrag_time",
         Milliseconds,
         "Duration of the running pass of defragmentation.",
         |s| {
-            let since = *s.server.defragmentation.since.lock();
+            let since = *s.server.node.defragmentation.since.lock();
             Count(
                 since.map_or(0, |since| {
                     u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
@@ -378,13 +378,13 @@ pub const STATS: &[Metric] = &[
         },
     ),
     Metric::gauge("tracking_total_keys", Number, "Keys that connections cache.", |s| {
-        of(s.server.tracking.figures().keys)
+        of(s.server.node.engine.tracking.figures().keys)
     }),
     Metric::gauge("tracking_total_items", Number, "Pairs of key and connection.", |s| {
-        of(s.server.tracking.figures().items)
+        of(s.server.node.engine.tracking.figures().items)
     }),
     Metric::gauge("tracking_total_prefixes", Number, "Prefixes that connections broadcast.", |s| {
-        of(s.server.tracking.figures().prefixes)
+        of(s.server.node.engine.tracking.figures().prefixes)
     }),
     Metric::counter(
         "unexpected_error_replies",

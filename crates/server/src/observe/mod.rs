@@ -48,7 +48,7 @@ impl Server {
     /// Notes how much memory is used: the most, and what it was when the server had just started. Returns
     /// what it is now.
     pub fn note_memory(&self) -> usize {
-        let used = (self.memory.used)();
+        let used = (self.node.memory.used)();
         self.memory_marks.peak.fetch_max(used, Ordering::Relaxed);
         // Only the first call of all finds nothing there.
         let first = Ordering::Relaxed;
@@ -58,7 +58,7 @@ impl Server {
 
     /// Notes what saves cost; to be called ten times a second.
     pub fn note_snapshot_memory(&self) {
-        let bytes = self.keyspace.snapshot_bytes();
+        let bytes = self.node.engine.keyspace.snapshot_bytes();
         let mut memory = self.snapshot_memory.lock();
         memory.of_save.watch(self.durability.saves.is_running(), bytes);
         memory.of_rewrite.watch(self.durability.aof.is_rewriting(self), bytes);
@@ -68,7 +68,9 @@ impl Server {
     pub fn sample_applier_rates(&self) {
         /// The applier of a stream lets others in between. A beat that is left out does no harm: rates heed the time.
         const PATIENCE: Duration = Duration::from_millis(20);
-        let Some(mut applier_state) = self.applier_state.try_lock_for(PATIENCE) else { return };
+        let Some(mut applier_state) = self.node.applier_state.try_lock_for(PATIENCE) else {
+            return;
+        };
         let counts = &self.replication.counts;
         let [received, sent] =
             [&counts.received, &counts.sent].map(|count| count.load(Ordering::Relaxed));
@@ -98,16 +100,16 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
     call.runner.commands.fill(CommandStats::default());
     let server = call.runner.server;
     server.errors.lock().clear();
-    server.connected.rejected.store(0, Ordering::Relaxed);
-    server.connected.reserve.closed.store(0, Ordering::Relaxed);
+    server.node.connected.rejected.store(0, Ordering::Relaxed);
+    server.node.connected.reserve.closed.store(0, Ordering::Relaxed);
     server.replication.reset_counts();
-    server.key_stats.slots.reset();
+    server.node.key_stats.slots.reset();
     server.cluster.tell(larder_cluster::membership::Event::ResetStats);
-    server.evictions.reset();
-    server.budget.reset();
+    server.node.evictions.reset();
+    server.node.budget.reset();
     server.tier.get().into_iter().for_each(|tier| tier.counts.reset());
-    server.background.reset();
-    server.defragmentation.reset();
+    server.node.background.reset();
+    server.node.defragmentation.reset();
     server.users.log.reset_counts();
     for state in call.others.iter_mut().flat_map(|others| others.iter_mut()) {
         state.stats.reset();

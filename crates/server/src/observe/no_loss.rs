@@ -47,7 +47,7 @@ pub const NO_LOSS: &[Metric] = &[
         "Writes that some in-sync replica has not acknowledged yet.",
         |s| {
             let confirmed = s.server.replication.no_loss.with_ledger(|ledger| ledger.watermark());
-            of_no_loss(s, |_| Count(s.server.journal.end().0.saturating_sub(confirmed)))
+            of_no_loss(s, |_| Count(s.server.node.engine.journal.end().0.saturating_sub(confirmed)))
         },
     ),
     Metric::counter(

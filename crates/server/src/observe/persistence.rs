@@ -32,7 +32,12 @@ fn of_log(snapshot: &Snapshot<'_>, value: impl FnOnce(&Status) -> Value) -> Valu
 /// A figure that there is only while data is loading.
 fn of_loading(snapshot: &Snapshot<'_>, value: impl FnOnce(&Figures) -> Value) -> Value {
     let server = snapshot.server;
-    match server.restrictions.has_any([Restriction::Loading, Restriction::LoadingBeside]) {
+    match server
+        .node
+        .engine
+        .restrictions
+        .has_any([Restriction::Loading, Restriction::LoadingBeside])
+    {
         true => value(&server.durability.load_progress.figures()),
         false => Absent,
     }
@@ -41,26 +46,30 @@ fn of_loading(snapshot: &Snapshot<'_>, value: impl FnOnce(&Figures) -> Value) ->
 /// Bytes of the journal that the log has not taken.
 pub fn unwritten(snapshot: &Snapshot<'_>) -> u64 {
     let server = snapshot.server;
-    server.durability.gate.taken().map_or(0, |taken| server.journal.end().since(taken))
+    server.durability.gate.taken().map_or(0, |taken| server.node.engine.journal.end().since(taken))
 }
 
 /// What is kept on disk.
 pub const PERSISTENCE: &[Metric] = &[
     Metric::gauge("loading", Flag, "Whether data is loading.", |s| {
-        Value::flag(s.server.restrictions.has(Restriction::Loading))
+        Value::flag(s.server.node.engine.restrictions.has(Restriction::Loading))
     }),
     Metric::gauge(
         "async_loading",
         Flag,
         "Whether new data is being loaded while the old is served (repl-diskless-load swapdb).",
-        |s| Value::of(usize::from(s.server.restrictions.has(Restriction::LoadingBeside))),
+        |s| {
+            Value::of(usize::from(
+                s.server.node.engine.restrictions.has(Restriction::LoadingBeside),
+            ))
+        },
     ),
     Metric::gauge("current_cow_peak", Bytes, "Most bytes copied by a save that runs.", |s| {
         let SnapshotMemory { of_save, of_rewrite } = *s.server.snapshot_memory.lock();
         Value::of(of_save.current.max(of_rewrite.current))
     }),
     Metric::gauge("current_cow_size", Bytes, "Bytes copied by a save that runs.", |s| {
-        Value::of(s.server.keyspace.snapshot_bytes())
+        Value::of(s.server.node.engine.keyspace.snapshot_bytes())
     }),
     Metric::gauge("current_cow_size_age", Seconds, "The age of current_cow_size.", |_| Count(0)),
     Metric::gauge("current_fork_perc", Percentage, "Progress of a save that runs.", |s| {

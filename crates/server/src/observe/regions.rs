@@ -12,16 +12,16 @@ use crate::regions::status::{self, LinkState, PeerStatus};
 
 /// A figure that only a region has.
 fn of_region(snapshot: &Snapshot<'_>, value: impl FnOnce() -> Value) -> Value {
-    if snapshot.server.regions.is_on() { value() } else { Absent }
+    if snapshot.server.node.engine.regions.is_on() { value() } else { Absent }
 }
 
 /// This region.
 pub const REGION: &[Metric] = &[
     Metric::gauge("regions_enabled", Flag, "Whether this server is one of several regions.", |s| {
-        Value::flag(s.server.regions.is_on())
+        Value::flag(s.server.node.engine.regions.is_on())
     }),
     Metric::text("region_name", "The name of this server's region.", |s| {
-        of_region(s, || Text(s.server.regions.settings.own_name.clone()))
+        of_region(s, || Text(s.server.node.engine.regions.settings.own_name.clone()))
     }),
     Metric::gauge(
         "region_confirmed",
@@ -30,22 +30,22 @@ pub const REGION: &[Metric] = &[
         |s| of_region(s, || Value::flag(s.server.region_links.is_confirmed())),
     ),
     Metric::gauge("region_rules", Number, "The version of the merge rules in force.", |s| {
-        of_region(s, || Count(s.server.regions.settings.rules.number().into()))
+        of_region(s, || Count(s.server.node.engine.regions.settings.rules.number().into()))
     }),
     Metric::text("region_rules_wait_for", "Why the newest merge rules have not started.", |s| {
-        let is_waiting =
-            s.server.regions.settings.rules < Rules::Second && !s.server.replication.is_replica();
+        let is_waiting = s.server.node.engine.regions.settings.rules < Rules::Second
+            && !s.server.replication.is_replica();
         let obstacle = is_waiting.then(|| rules::obstacle(s.server)).flatten();
         of_region(s, || obstacle.map_or(Absent, |it| Text(it.replace(char::is_control, " "))))
     }),
     Metric::gauge("region_shadow_keys", Number, "Keys that have stamps or tombstones.", |s| {
-        of_region(s, || Value::of(s.server.keyspace.len(DbIndex::SHADOW)))
+        of_region(s, || Value::of(s.server.node.engine.keyspace.len(DbIndex::SHADOW)))
     }),
     Metric::gauge(
         "region_tombstones",
         Number,
         "Keys with tombstones that are not yet collected.",
-        |s| of_region(s, || Value::of(s.server.keyspace.volatile_len(DbIndex::SHADOW))),
+        |s| of_region(s, || Value::of(s.server.node.engine.keyspace.volatile_len(DbIndex::SHADOW))),
     ),
     Metric::gauge(
         "region_settled_age_ms",

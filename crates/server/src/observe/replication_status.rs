@@ -100,8 +100,14 @@ impl ReplicationStatus {
         });
         let replicas = replicas.collect();
         let backlog_start =
-            replication.kept.load(Ordering::Acquire).then(|| server.journal.first());
+            replication.kept.load(Ordering::Acquire).then(|| server.node.engine.journal.first());
         // The end is read last, so that no other offset lies beyond it.
-        ReplicationStatus { link, replicas, history, backlog_start, end: server.journal.end() }
+        ReplicationStatus {
+            link,
+            replicas,
+            history,
+            backlog_start,
+            end: server.node.engine.journal.end(),
+        }
     }
 }

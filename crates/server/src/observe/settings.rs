@@ -65,7 +65,7 @@ fn state(server: &Server) -> &'static str {
 
 fn secret(server: &Server) -> &'static str {
     match server.held_settings().state().stored.secret {
-        _ if !server.config().cluster_secret.is_empty() => "configured",
+        _ if !server.node.config().cluster_secret.is_empty() => "configured",
         Some(_) => "stored",
         None => "none",
     }

@@ -31,11 +31,12 @@ const WORKER_BYTES: usize = 1 << 20;
 pub fn start(server: &Arc<Server>) -> io::Result<()> {
     let (mut estimator, mut reads_before) = (None::<Estimator>, [0; 2]);
     chores::start("estimate", TURN, server, move |server| {
-        let (maxmemory, sampler) = (server.maxmemory.load(Relaxed), server.keyspace.sampler());
+        let (maxmemory, sampler) =
+            (server.node.maxmemory.load(Relaxed), server.node.engine.keyspace.sampler());
         if maxmemory < MAXMEMORY_MIN {
             if estimator.take().is_some() {
                 sampler.stop();
-                *server.evictions.hit_ratios.lock() = None;
+                *server.node.evictions.hit_ratios.lock() = None;
             }
             return;
         }
@@ -49,10 +50,10 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
             // CONFIG RESETSTAT.
             estimator.reset();
         }
-        let fixed = TABLES + server.workers.len() * WORKER_BYTES;
+        let fixed = TABLES + server.node.workers.len() * WORKER_BYTES;
         let overhead = server.memory_marks.at_start.load(Relaxed) + totals.clients.bytes + fixed;
         let conditions = Conditions {
-            settings: &server.settings,
+            settings: &server.node.engine.settings,
             room: SIZES.map(|percent| {
                 let memory = (maxmemory / 100 * percent).saturating_sub(overhead);
                 server.tier.get().map_or(memory, |tier| tier.capacity(memory, percent))
@@ -62,7 +63,7 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
         };
         let new = [hits.saturating_sub(hits_before), misses.saturating_sub(misses_before)];
         estimator.turn(sampler, new, conditions);
-        *server.evictions.hit_ratios.lock() = estimator.hit_ratios();
+        *server.node.evictions.hit_ratios.lock() = estimator.hit_ratios();
     })
 }
 
@@ -77,7 +78,7 @@ pub struct Estimate {
 pub const ESTIMATES: Table<Estimate> = Table {
     items: |s| {
         let (ratios, maxmemory) =
-            (*s.server.evictions.hit_ratios.lock(), s.server.maxmemory.load(Relaxed));
+            (*s.server.node.evictions.hit_ratios.lock(), s.server.node.maxmemory.load(Relaxed));
         let estimate = |(percent, hit_ratio)| Estimate {
             percent,
             maxmemory: maxmemory / 4 * (percent / 25),

@@ -10,6 +10,7 @@ use larder_base::time::Millis;
 use larder_store::DbIndex;
 
 use crate::config::{Config, machine};
+use crate::node::Node;
 use crate::node::memory::AllocatorFigures;
 use crate::observe::replication_status::ReplicationStatus;
 use crate::server::Server;
@@ -120,22 +121,22 @@ impl<'s> Snapshot<'s> {
     /// Uses the reports as they are, for a caller that has just renewed them.
     pub fn of_reports(server: &'s Server, now: Millis) -> Snapshot<'s> {
         // Memory that no reader of the journal needs any more is not shown as used.
-        server.journal.trim();
+        server.node.engine.journal.trim();
         // The snapshot's own allocations are gone when its reader sees the figure.
         let used = server.note_memory();
         let (totals, replicated) = server.reports.totals(server.applier_number());
         let Totals { stats, clients, rates, largest_turn } = totals;
         let databases: Vec<_> = (0..=u8::MAX)
-            .take(server.keyspace.databases())
+            .take(server.node.engine.keyspace.databases())
             .map(|number| {
-                let (keys, volatile) = server.keyspace.visible_len(DbIndex(number));
+                let (keys, volatile) = server.node.engine.keyspace.visible_len(DbIndex(number));
                 (DbIndex(number), keys, volatile)
             })
             .filter(|(_, keys, _)| *keys > 0)
             .collect();
         Snapshot {
             server,
-            options: server.config(),
+            options: server.node.config(),
             now,
             stats,
             rates,
@@ -164,12 +165,12 @@ impl<'s> Snapshot<'s> {
 
     /// Seconds of processor time, from the files of the system.
     pub fn cpu(&self) -> &Cpu {
-        self.cpu.get_or_init(|| cpu(self.server))
+        self.cpu.get_or_init(|| cpu(&self.server.node))
     }
 
     /// Connections refused.
     pub fn rejected(&self) -> u64 {
-        let connected = &self.server.connected;
+        let connected = &self.server.node.connected;
         connected.rejected.load(Ordering::Relaxed)
             + connected.reserve.closed.load(Ordering::Relaxed)
     }
@@ -195,9 +196,9 @@ fn memory(
         peak,
         startup,
         resident: LazyCell::new(resident_bytes),
-        overhead: startup + clients + tables + server.journal.held(),
+        overhead: startup + clients + tables + server.node.engine.journal.held(),
         tables,
-        allocator: LazyCell::new(server.memory.figures),
+        allocator: LazyCell::new(server.node.memory.figures),
         machine: LazyCell::new(machine_bytes),
     }
 }
@@ -215,9 +216,9 @@ fn machine_bytes() -> usize {
     machine::memory_of_machine().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(0)
 }
 
-fn cpu(server: &Server) -> Cpu {
+fn cpu(node: &Node) -> Cpu {
     let (all, children) = times("/proc/self/stat");
-    let threads = server.workers.iter().filter_map(|worker| worker.thread.get());
+    let threads = node.workers.iter().filter_map(|worker| worker.thread.get());
     let busiest = threads
         .map(|thread| times(&format!("/proc/self/task/{thread}/stat")).0)
         .fold((0.0, 0.0), |most: (f64, f64), one| (most.0.max(one.0), most.1.max(one.1)));

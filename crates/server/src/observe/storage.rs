@@ -3,11 +3,11 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::node::tier::{Counts, Runtime, State};
 use crate::observe::metric::Unit::{Bytes, Flag, Microseconds, Number};
 use crate::observe::metric::Value::{Absent, Count, Word};
 use crate::observe::metric::{Metric, Value};
 use crate::observe::snapshot::Snapshot;
+use crate::tier::{Counts, Runtime, State};
 
 /// The rows of the section Storage.
 pub const STORAGE: &[Metric] = &[
@@ -23,7 +23,7 @@ pub const STORAGE: &[Metric] = &[
         of(s, |tier| Value::flag(tier.folder.is_direct()))
     }),
     Metric::gauge("maxstorage", Bytes, "The configured limit of the files; 0 for none.", |s| {
-        of(s, |_| Count(s.server.config().maxstorage))
+        of(s, |_| Count(s.server.node.config().maxstorage))
     }),
     Metric::gauge(
         "storage_limit_bytes",
@@ -139,7 +139,7 @@ fn count(snapshot: &Snapshot<'_>, pick: fn(&Counts) -> &AtomicU64) -> Value {
 }
 
 fn state(snapshot: &Snapshot<'_>, tier: &Runtime) -> &'static str {
-    match tier.state(snapshot.server) {
+    match tier.state(&snapshot.server.node) {
         _ if tier.fails_reads() => "failing",
         State::Ok => "ok",
         State::Full => "full",

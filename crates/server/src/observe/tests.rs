@@ -38,16 +38,16 @@ fn read(server: &Server, name: &str, labels: &[(&str, &str)]) -> Option<Value> {
 }
 
 fn number_of_get(server: &Server) -> usize {
-    server.registry.rows().into_iter().find(|(name, _)| name == "get").unwrap().1
+    server.node.engine.registry.rows().into_iter().find(|(name, _)| name == "get").unwrap().1
 }
 
 #[test]
 fn labelled_metrics_are_read_without_a_session() {
     let (server, _reactor) = with_workers(2);
     let get = number_of_get(&server);
-    server.workers[0].state.lock().count(get, 3000, false, true);
-    server.workers[1].state.lock().count(get, 5000, true, true);
-    server.applier_state.lock().count(get, 7000, false, true);
+    server.node.workers[0].state.lock().count(get, 3000, false, true);
+    server.node.workers[1].state.lock().count(get, 5000, true, true);
+    server.node.applier_state.lock().count(get, 7000, false, true);
     server.count_error("WRONGTYPE Operation against a key");
     let mut session = new_session(now());
     for line in ["SELECT 3", "SET a 1", "SET b 1 EX 1000"] {
@@ -81,26 +81,27 @@ fn a_read_returns_while_a_worker_keeps_its_state_and_a_slot() {
     let (server, _reactor) = with_workers(2);
     assert!(run_as_sent(&mut new_session(now()), &server, "SET a 1 EX 1000"));
     let commands = || read(&server, "total_commands_processed", &[]);
-    let mut busy = server.workers[0].state.lock();
+    let mut busy = server.node.workers[0].state.lock();
     let db = larder_store::DbIndex(0);
-    let slots = server.keyspace.occupied_slots(db);
-    let _view = server.keyspace.view_slots(&server.settings, db, &slots, now());
-    let _exclusive = server.exclusive.lock();
+    let slots = server.node.engine.keyspace.occupied_slots(db);
+    let _view =
+        server.node.engine.keyspace.view_slots(&server.node.engine.settings, db, &slots, now());
+    let _exclusive = server.node.exclusive.lock();
     busy.stats.commands = 10;
     server.report(0, &busy, Scope::Counters);
     busy.stats.commands = 15;
-    server.workers[1].state.lock().stats.commands = 100;
+    server.node.workers[1].state.lock().stats.commands = 100;
     assert_eq!(commands(), Some(Value::Count(110)), "the busy worker's last report counts");
     drop(busy);
     assert_eq!(commands(), Some(Value::Count(115)));
-    let _busy_again = server.workers[0].state.lock();
+    let _busy_again = server.node.workers[0].state.lock();
     assert_eq!(commands(), Some(Value::Count(115)), "a counter never runs backwards");
 }
 
 #[test]
 fn connections_of_a_busy_worker_are_counted() {
     let (server, _reactor) = with_workers(1);
-    let _busy = server.workers[0].state.lock();
+    let _busy = server.node.workers[0].state.lock();
     let connected = || read(&server, "connected_clients", &[]);
     (0..3).for_each(|_| server.reports.note_admitted());
     (0..2).for_each(|_| server.reports.note_arrived(0));

@@ -29,7 +29,7 @@ pub const CYCLES_PER_SECOND: Metric = Metric::gauge(
     "instantaneous_eventloop_cycles_per_sec",
     PerSecond,
     "Turns of a worker per second, lately: the mean of all workers.",
-    |s| Count(s.rates.turns / s.server.workers.len().max(1) as u64),
+    |s| Count(s.rates.turns / s.server.node.workers.len().max(1) as u64),
 );
 /// See [`CYCLES`].
 pub const DURATION_OF_ONE: Metric = Metric::gauge(

@@ -17,6 +17,7 @@ use larder_store::DbIndex;
 use super::file::{self, Saved};
 use super::host::{Claim, RegionHost};
 use crate::durability::region_state;
+use crate::node::Node;
 use crate::replication::primary::{LinkState, Primary};
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
@@ -30,8 +31,8 @@ const PROBE: Duration = Duration::from_secs(1);
 /// The file cannot be read.
 pub fn begin(server: &dyn RegionHost) -> Result<(), String> {
     let saved = file::read(server)?;
-    server.exclusively(|states| {
-        let loaded = &*server.regions.settings;
+    server.node().exclusively(|states| {
+        let loaded = &*server.engine().regions.settings;
         let Saved { settings, is_confirmed } = saved.unwrap_or_else(|| without_file(server));
         if !is_confirmed && settings.own().is_some() {
             *server.links().claim.lock() = Claim::Unconfirmed(None);
@@ -39,19 +40,22 @@ pub fn begin(server: &dyn RegionHost) -> Result<(), String> {
         let is_same_region = settings.identity() == loaded.identity();
         if settings != *loaded && (!is_same_region || settings.epoch >= loaded.epoch) {
             if !is_same_region && is_foreign(server, loaded, &settings) {
-                drop_travelling_keys(server, &settings);
+                drop_travelling_keys(server.node(), &settings);
             }
-            region_state::change_settings(server, &settings);
+            region_state::change_settings(server.node(), &settings);
             if !is_same_region && server.is_replica() {
                 // The stream of its primary builds on stamps that the loaded data does not have.
                 server.disown_history(states);
             }
         }
-        server.regions.begin_run(now());
-        if server.regions.is_on() {
+        server.engine().regions.begin_run(now());
+        if server.engine().regions.is_on() {
             super::rules::wait_for_replicas(server);
         }
-        if server.regions.is_on() && !server.is_replica() && !server.journal.is_active() {
+        if server.engine().regions.is_on()
+            && !server.is_replica()
+            && !server.engine().journal.is_active()
+        {
             server.set_journal(Mode::Own, None);
         }
     });
@@ -60,7 +64,7 @@ pub fn begin(server: &dyn RegionHost) -> Result<(), String> {
 
 /// The settings of a server that has data files and no regions.conf. It may be the region after the loss of a disk.
 fn without_file(server: &dyn RegionHost) -> Saved {
-    let (loaded, config) = (&*server.regions.settings, server.config());
+    let (loaded, config) = (&*server.engine().regions.settings, server.node().config());
     let ports = [
         config.port,
         config.tls_port,
@@ -73,7 +77,8 @@ fn without_file(server: &dyn RegionHost) -> Saved {
     let addresses = loaded.own().into_iter().flat_map(|own| &own.addresses);
     let is_listed =
         addresses.filter_map(|it| it.parse::<Address>().ok()).any(|it| ports.contains(&it.port));
-    let has_cluster = server.settings.in_cluster && Path::new(&config.cluster_config_file).exists();
+    let has_cluster =
+        server.engine().settings.in_cluster && Path::new(&config.cluster_config_file).exists();
     if loaded.own().is_none() || is_listed || has_cluster || server.is_replica() {
         return Saved { settings: loaded.clone(), is_confirmed: false };
     }
@@ -93,20 +98,21 @@ fn is_foreign(server: &dyn RegionHost, loaded: &Settings, settings: &Settings) -
 }
 
 /// A value without its stamps would pass for one from before the group, and the increments in it would be added once more.
-fn drop_travelling_keys(server: &dyn RegionHost, settings: &Settings) {
+fn drop_travelling_keys(node: &Node, settings: &Settings) {
     let (db, mut count, mut effect) = (DbIndex(0), 0, Vec::new());
     for slot in (0..).map_while(Slot::new) {
         let travels = |key: &[u8]| settings.mode_of(key).is_some();
-        let keys = server.keyspace.keys_in_slot(db, slot, usize::MAX);
+        let keys = node.engine.keyspace.keys_in_slot(db, slot, usize::MAX);
         for key in keys.iter().filter(|key| travels(key)) {
             encode_command(&mut effect, &[&b"UNLINK"[..], key]);
         }
-        let mut view = server.keyspace.view_slots(&server.settings, db, &[slot.get()], now());
+        let mut view =
+            node.engine.keyspace.view_slots(&node.engine.settings, db, &[slot.get()], now());
         count += view.remove_where(slot.get(), travels);
         view.release();
-        server.background.free(std::mem::take(&mut view.events.trash));
-        if !effect.is_empty() && server.journal.records_effects() {
-            server.journal.append(db, &effect);
+        node.background.free(std::mem::take(&mut view.events.trash));
+        if !effect.is_empty() && node.engine.journal.records_effects() {
+            node.engine.journal.append(db, &effect);
         }
         effect.clear();
     }
@@ -120,7 +126,7 @@ fn drop_travelling_keys(server: &dyn RegionHost, settings: &Settings) {
 /// Notes that REPLICAOF NO ONE is about to promote this server. That is a failover only if the primary is gone or steps down.
 pub fn note_promotion(server: &dyn RegionHost) {
     let former = server.replication().state().primary.clone();
-    if server.regions.is_on() {
+    if server.engine().regions.is_on() {
         *server.links().claim.lock() = former.map_or(Claim::Unconfirmed(None), Claim::Promoted);
     }
 }
@@ -132,10 +138,12 @@ pub(super) fn review(server: &dyn RegionHost) {
         return;
     }
     // A promotion sets the claim and then changes the role, both in the exclusive section.
-    drop(server.applier_state.lock());
+    drop(server.node().applier_state.lock());
     let reason = match &claim {
         Claim::Confirmed => None,
-        _ if server.regions.settings.peers().next().is_none() => Some("there is no other region"),
+        _ if server.engine().regions.settings.peers().next().is_none() => {
+            Some("there is no other region")
+        }
         _ if server.is_replica() => {
             let is_linked = server.replication().state().link == LinkState::Connected;
             is_linked.then_some("it replicates a server of that region")
@@ -155,8 +163,8 @@ pub(super) fn review(server: &dyn RegionHost) {
         (_, claim) if *present != claim => {}
         (Some(reason), _) => {
             *present = Claim::Confirmed;
-            let name = &server.regions.settings.own_name;
-            if server.regions.is_on() {
+            let name = &server.engine().regions.settings.own_name;
+            if server.engine().regions.is_on() {
                 notice(&format!("This server is region '{name}': {reason}"));
             }
         }
@@ -167,7 +175,7 @@ pub(super) fn review(server: &dyn RegionHost) {
 
 fn has_incoming_link(server: &dyn RegionHost) -> bool {
     let ledger = server.links().ledger.lock();
-    let mut peers = server.regions.settings.peers();
+    let mut peers = server.engine().regions.settings.peers();
     peers.any(|peer| ledger.progress(peer.id).unlinked_slots < ledger.owned().len())
 }
 
@@ -185,7 +193,7 @@ fn has_replica(server: &dyn RegionHost, wanted: &Primary) -> bool {
 
 /// Why this server must not dial other regions, and what an operator can do about it.
 pub(super) fn doubt(server: &dyn RegionHost) -> Option<String> {
-    let name = &server.regions.settings.own_name;
+    let name = &server.engine().regions.settings.own_name;
     (!server.links().is_confirmed()).then(|| {
         format!(
             "this server may be a copy of region '{name}' and waits until another region links to it. \

@@ -56,14 +56,15 @@ pub fn run(server: &Arc<dyn RegionHost>, peer: &Arc<Peer>) {
     let mut dialer = Dialer { server, peer, links: BTreeMap::new(), parked: BTreeMap::new() };
     let (mut dialed, mut pause) = (None::<Instant>, TICK);
     let (begun, mut next_survey) = (Instant::now(), Instant::now());
-    while !server.is_stopping() && !peer.is_dropped.load(Ordering::Acquire) {
+    while !server.node().is_stopping() && !peer.is_dropped.load(Ordering::Acquire) {
         let links = dialer.links.iter();
         let ended: Vec<u64> =
             links.filter(|it| it.1.thread.is_finished()).map(|it| *it.0).collect();
         ended.into_iter().for_each(|receiver| dialer.park(receiver));
         dialer.parked.retain(|_, session| session.can_resume(&**server));
         let is_complete = dialer.unlinked().is_empty();
-        let is_waiting = server.regions.settings.rules < Rules::Second && !server.is_replica();
+        let is_waiting =
+            server.engine().regions.settings.rules < Rules::Second && !server.is_replica();
         let may_dial = is_complete && server.links().is_confirmed();
         if is_waiting && may_dial && Instant::now() >= next_survey {
             rules::survey(&**server, peer, |address| dialer.inquire(address));
@@ -192,10 +193,10 @@ impl Dialer<'_> {
 
     /// Adds TLS to a new connection, if links use it.
     fn secure(&self, connection: Connection) -> Result<Connection, LinkError> {
-        if !self.server.config().tls_regions {
+        if !self.server.node().config().tls_regions {
             return Ok(connection);
         }
-        let tls = self.server.certificates.current();
+        let tls = self.server.node().certificates.current();
         let tls = tls.ok_or_else(|| LinkError::new("'tls-regions' needs certificates"))?;
         let connection = connection.encrypt(Some(&tls)).map_err(failed)?;
         let host = &connection.address().host;
@@ -210,7 +211,7 @@ impl Dialer<'_> {
 
     /// Logs in, and returns the announcement of the server if it makes one.
     fn log_in(&self, connection: &mut Connection) -> Result<Option<Announcement>, LinkError> {
-        let config = self.server.config();
+        let config = self.server.node().config();
         let (user, password) = match config.region_auth.reveal() {
             "" => (&config.primaryuser, config.primaryauth.reveal()),
             password => (&config.region_user, password),
@@ -231,11 +232,14 @@ impl Dialer<'_> {
     /// Logs in, adopts newer rules of the other region, and turns the connection into a link.
     fn open(&self, mut connection: Connection) -> Result<Stream, LinkError> {
         let (server, answer) = (&**self.server, self.log_in(&mut connection)?);
-        if let Some(answer) = answer.as_ref().filter(|it| rules::is_from(server, self.peer, it)) {
+        if let Some(answer) =
+            answer.as_ref().filter(|it| rules::is_from(server.engine(), self.peer, it))
+        {
             rules::start(server, answer.in_force)?;
         }
         let Some(text) = ask(&mut connection, &["REGION", "LINK", PROTOCOL])? else {
-            let is_old = answer.is_none() && server.regions.settings.rules == Rules::Second;
+            let is_old =
+                answer.is_none() && server.engine().regions.settings.rules == Rules::Second;
             return if is_old {
                 Err(LinkError(format!("it {}", rules::lacking())))
             } else {
@@ -253,7 +257,8 @@ impl Dialer<'_> {
     }
 
     fn greet(&self, stream: &Stream, incarnation: u64) -> Result<Welcome, LinkError> {
-        let (settings, to) = (self.server.regions.settings.clone(), self.peer.member.name.clone());
+        let (settings, to) =
+            (self.server.engine().regions.settings.clone(), self.peer.member.name.clone());
         let (mut wire, reading) = (Wire::new(stream, &[]), time::read());
         let time = reading.wall;
         wire.send_message(&Message::Hello(Box::new(Hello { settings, to, time, incarnation })))?;
@@ -262,7 +267,7 @@ impl Dialer<'_> {
             Message::Refused(reason) => return Err(LinkError::new(reason)),
             _ => return Err(LinkError::new("the peer sent a message out of turn")),
         };
-        time::confirm(&**self.server, reading);
+        time::confirm(self.server.engine(), reading);
         let halfway = time.saturating_add(uptime_ms().since(reading.uptime) / 2);
         self.peer.state.lock().clock_offset_ms = Some(welcome.time.since(halfway));
         Ok(welcome)

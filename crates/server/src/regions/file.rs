@@ -3,7 +3,7 @@
 //!
 //! A `seen` line for the own region holds the port at which this server was confirmed. Version 0.1 ignores that line.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -13,6 +13,7 @@ use larder_regions::{Settings, Slots};
 use super::host::RegionHost;
 use crate::config::folder::{Draft, SHARED};
 use crate::durability::region_state::check_room;
+use crate::node::Node;
 use crate::system::log::warning;
 
 const SEEN: &str = Settings::SEEN;
@@ -29,22 +30,22 @@ pub struct Saved {
 
 /// Reads the file, if there is one.
 pub fn read(server: &dyn RegionHost) -> Result<Option<Saved>, String> {
-    let path = server.config().region_config_file.clone();
+    let path = server.node().config().region_config_file.clone();
     let text = match fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text.map_err(|error| format!("Cannot read {path}: {error}"))?,
     };
     let settings = Settings::from_file(&text).map_err(|error| error.to_string());
-    let settings = settings.and_then(|settings| check_room(server).map(|()| settings));
+    let settings = settings.and_then(|settings| check_room(server.node()).map(|()| settings));
     let settings = settings.map_err(|reason| format!("Cannot use {path}: {reason}"))?;
-    let is_confirmed = lines_of(&text, &settings.own_name).all(|line| line == home(server));
+    let is_confirmed = lines_of(&text, &settings.own_name).all(|line| line == home(server.node()));
     *server.links().saved.lock() = text;
     Ok(Some(Saved { settings, is_confirmed }))
 }
 
 /// The port that tells this server from a copy of its folder.
-fn home(server: &dyn RegionHost) -> String {
-    let config = server.config();
+fn home(node: &Node) -> String {
+    let config = node.config();
     format!(":{}", if config.port == 0 { config.tls_port } else { config.port })
 }
 
@@ -76,10 +77,10 @@ pub fn save(server: &dyn RegionHost) {
 pub fn write(server: &dyn RegionHost, coming: Option<&Settings>) -> Result<(), String> {
     // The settings are read under this lock, so that no thread replaces the file with older ones.
     let _writing = server.links().writing.lock();
-    let settings = coming.unwrap_or(&server.regions.settings);
+    let settings = coming.unwrap_or(&server.engine().regions.settings);
     let mut text = if settings.epoch == 0 { String::new() } else { settings.to_string() };
     if let Some(own) = settings.own() {
-        let home = if server.links().is_confirmed() { &home(server) } else { UNCONFIRMED };
+        let home = if server.links().is_confirmed() { &home(server.node()) } else { UNCONFIRMED };
         text += &format!("{SEEN}{} {home}\n", own.name);
     }
     for member in settings.peers() {
@@ -90,7 +91,7 @@ pub fn write(server: &dyn RegionHost, coming: Option<&Settings>) -> Result<(), S
     }
     let mut saved = server.links().saved.lock();
     if *saved != text {
-        let path = &server.config().region_config_file;
+        let path = &server.node().config().region_config_file;
         let written = if text.is_empty() { fs::remove_file(path) } else { replace(path, &text) };
         written.map_err(|error| format!("cannot write {path}: {error}"))?;
         *saved = text;

@@ -29,7 +29,7 @@ const REQUEST: &[&[u8]] = &[b"REGION", b"LINK", PROTOCOL.as_bytes()];
 
 /// Takes over a connection from another region.
 pub fn take_over(server: &Arc<dyn RegionHost>, client: Client) {
-    let (client, buffered) = server.connected.handed_over.add(client, REQUEST);
+    let (client, buffered) = server.node().connected.handed_over.add(client, REQUEST);
     let theirs = Arc::clone(server);
     let thread = std::thread::Builder::new().name("region-in".to_owned());
     let begun = thread.spawn(move || {
@@ -43,11 +43,11 @@ pub fn take_over(server: &Arc<dyn RegionHost>, client: Client) {
             let (begun, limit) = (Instant::now(), Duration::from_secs(1));
             while begun.elapsed() < limit && wire.expect(limit).is_ok() {}
         }
-        theirs.connected.open.fetch_sub(1, Ordering::AcqRel);
+        theirs.node().connected.open.fetch_sub(1, Ordering::AcqRel);
     });
     if let Err(error) = begun {
         warning(&format!("No thread for a link from another region: {error}"));
-        server.connected.open.fetch_sub(1, Ordering::AcqRel);
+        server.node().connected.open.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
@@ -76,9 +76,9 @@ fn receive(
 ) -> Result<(), LinkError> {
     // Before the settings are read: if they change later, the first write fails.
     let mut data = Primary::new(server);
-    let (links, settings) = (server.links(), &*server.regions.settings);
+    let (links, settings) = (server.links(), &*server.engine().regions.settings);
     let reading = time::read();
-    time::catch_up(server, hello, reading);
+    time::catch_up(server.engine(), hello, reading);
     let from = hello.check(settings, reading.wall)?;
     time::confirm_by_sender(server, reading)?;
     super::rules::start(server, hello.settings.rules)?;
@@ -104,13 +104,13 @@ fn receive(
             let mut rest = &frame[..];
             while !rest.is_empty() {
                 let Some(only) = take_turn(server, client, wire) else { return Ok(()) };
-                time::check(server)?;
+                time::check(server.engine())?;
                 let portion;
                 (portion, rest) = Message::split(rest, PORTION)?;
                 let handled = receiver.handle(portion, &mut data, &mut out);
                 drop(only);
-                server.journal.wake();
-                server.wake_all();
+                server.engine().journal.wake();
+                server.node().wake_all();
                 handled.and_then(|()| data.check())?;
             }
             if wire.send(&mut out).is_err() {
@@ -155,7 +155,7 @@ pub fn other_nodes(server: &dyn RegionHost) -> Vec<NodeAddress> {
             .map(|(it, state)| node(&it.host(&state), state.port, Slots::default()))
             .collect();
     }
-    let (table, tls) = (server.cluster().table(), server.config().tls_regions);
+    let (table, tls) = (server.cluster().table(), server.node().config().tls_regions);
     let (mut runs, mut next) = (Vec::new(), Slot::new(0));
     while let Some(first) = next {
         let last = table.end_of_run(first).get();

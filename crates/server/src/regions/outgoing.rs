@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use larder_cluster::replication::Offset;
+use larder_engine::Engine;
 use larder_engine::journal::Reader;
 use larder_engine::regions::Effect;
 use larder_net::Stream;
@@ -56,7 +57,8 @@ impl Session {
         incarnation: u64,
     ) -> Result<Session, LinkError> {
         let failures = server.durability().gate.failures();
-        let reader = server.journal.join(server.journal.end()).map_err(|_| changed())?;
+        let reader =
+            server.engine().journal.join(server.engine().journal.end()).map_err(|_| changed())?;
         let (sender, lag) = (Sender::new(region, reader.position().0), Lag::default());
         let alive = Instant::now();
         Ok(Session { sender, incarnation, generation: 0, failures, reader, lag, alive })
@@ -69,14 +71,14 @@ impl Session {
 
     /// Fails if the session cannot go on from its place in the journal.
     fn check(&mut self, server: &dyn RegionHost) -> Result<(), LinkError> {
-        if !self.reader.is_current(&server.journal) {
+        if !self.reader.is_current(&server.engine().journal) {
             return Err(changed());
         }
         if self.failures != server.durability().gate.failures() {
             return Err(LinkError::new("the members of this shard did not confirm its writes"));
         }
-        let behind = server.journal.end().since(self.reader.position());
-        if self.lag.is_too_long(&server.config(), behind, uptime_ms()) {
+        let behind = server.engine().journal.end().since(self.reader.position());
+        if self.lag.is_too_long(&server.node().config(), behind, uptime_ms()) {
             return Err(LinkError::new(
                 "the link lags by more than 'client-output-buffer-limit replica'",
             ));
@@ -86,11 +88,11 @@ impl Session {
 
     /// How far the journal may leave this server.
     fn confirmed(&mut self, server: &dyn RegionHost) -> Result<Offset, LinkError> {
-        let end = server.journal.end().min(server.durability().gate.confirmed());
+        let end = server.engine().journal.end().min(server.durability().gate.confirmed());
         // The gate of a deposed primary is open, but its journal may end in writes that its successor lacks.
         let no_loss = &server.replication().no_loss;
         let is_deposed = no_loss.with_ledger(|it| it.orders().followed_term.is_some());
-        if is_deposed || !server.journal.records_effects() {
+        if is_deposed || !server.engine().journal.records_effects() {
             return Err(changed());
         }
         self.check(server).map(|()| end)
@@ -155,12 +157,12 @@ impl Step {
     fn take(
         sender: &mut Sender,
         data: &mut Primary<'_>,
-        server: &dyn RegionHost,
+        engine: &Engine,
     ) -> Result<Option<Step>, LinkError> {
         let mut messages = Vec::new();
         let has_stepped = sender.poll(data, &mut messages)?;
         data.check()?;
-        Ok(has_stepped.then(|| Step { messages, sent: 0, seen: server.journal.end() }))
+        Ok(has_stepped.then(|| Step { messages, sent: 0, seen: engine.journal.end() }))
     }
 
     /// Appends some messages to `out`, and returns whether they were the last.
@@ -192,7 +194,7 @@ impl Link {
     }
 
     fn must_stop(&self) -> bool {
-        self.stop.load(Ordering::Acquire) || self.server.is_stopping()
+        self.stop.load(Ordering::Acquire) || self.server.node().is_stopping()
     }
 
     fn send(&self, wire: &mut Wire<'_>, session: &mut Session) -> Result<(), LinkError> {
@@ -202,11 +204,11 @@ impl Link {
             Progress { offset, parsed: offset, pinged: offset, ..Progress::default() };
         let (mut step, mut out, mut shown) = (None, Vec::new(), None);
         while !self.must_stop() {
-            time::check(server)?;
+            time::check(server.engine())?;
             if step.is_none() {
-                step = Step::take(&mut session.sender, &mut data, server)?;
+                step = Step::take(&mut session.sender, &mut data, server.engine())?;
             }
-            if data.has_read_document && server.regions.settings.rules < Rules::Second {
+            if data.has_read_document && server.engine().regions.settings.rules < Rules::Second {
                 self.await_second_rules(session)?;
                 shown = None;
             }
@@ -246,8 +248,10 @@ impl Link {
             match () {
                 () if is_busy || progress.offset < confirmed => {}
                 () if left > 0 || !session.sender.is_accepted() => wire.wait(GATHER),
-                () if has_read || confirmed < server.journal.end() => std::thread::sleep(GATHER),
-                () => server.journal.wait_beyond(progress.offset, IDLE),
+                () if has_read || confirmed < server.engine().journal.end() => {
+                    std::thread::sleep(GATHER)
+                }
+                () => server.engine().journal.wait_beyond(progress.offset, IDLE),
             }
         }
         Ok(())
@@ -261,7 +265,7 @@ impl Link {
             "a shared key holds a JSON document, which needs Larder {} or later on every node of every region: upgrade them",
             Rules::SECOND_SINCE
         );
-        let rules_in_force = || self.server.regions.settings.rules;
+        let rules_in_force = || self.server.engine().regions.settings.rules;
         while rules_in_force() < Rules::Second {
             session.check(&*self.server)?;
             if self.must_stop() || begun.elapsed() > longest {
@@ -285,7 +289,7 @@ impl Link {
         confirmed: Offset,
         out: &mut Vec<u8>,
     ) -> Result<bool, LinkError> {
-        let (journal, links) = (&self.server.journal, self.server.links());
+        let (journal, links) = (&self.server.engine().journal, self.server.links());
         let latest = Arc::clone(&links.beat.lock());
         if !Arc::ptr_eq(&latest, &progress.last_beat) && latest.generation == session.generation {
             progress.beat.get_or_insert_with(|| Arc::clone(&latest));

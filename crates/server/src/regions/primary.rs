@@ -45,7 +45,7 @@ pub fn refresh(server: &dyn RegionHost) -> Situation {
     let mut ledger = links.ledger.lock();
     if known.replace(situation) != Some(situation) {
         let random = getrandom::u64().unwrap_or_else(|_| now().0.cast_unsigned());
-        ledger.restart(random.max(1), server.regions.settings.peers().map(|peer| peer.id));
+        ledger.restart(random.max(1), server.engine().regions.settings.peers().map(|peer| peer.id));
     }
     ledger.set_owned(owned);
     situation
@@ -53,24 +53,25 @@ pub fn refresh(server: &dyn RegionHost) -> Situation {
 
 /// Whether writes are held back, so that the journal must not grow.
 pub fn is_paused(server: &dyn RegionHost) -> bool {
-    server.restrictions.has(Restriction::Paused) && server.is_paused(true, now())
+    server.engine().restrictions.has(Restriction::Paused) && server.is_paused(true, now())
 }
 
 fn situation(server: &dyn RegionHost) -> Situation {
-    let (epoch, resets) = (server.regions.settings.epoch, server.regions.resets());
+    let (epoch, resets) =
+        (server.engine().regions.settings.epoch, server.engine().regions.resets());
     Situation { epoch, primary_generation: server.primary_generation(), resets }
 }
 
 /// Whether the server is a primary that may change its data.
 pub fn is_serving(server: &dyn RegionHost) -> bool {
-    server.journal.records_effects()
+    server.engine().journal.records_effects()
         && server.cluster().is_before_deadline(now())
-        && !server.restrictions.has(Restriction::Loading)
-        && !server.is_stopping()
+        && !server.engine().restrictions.has(Restriction::Loading)
+        && !server.node().is_stopping()
 }
 
 fn owned_slots(server: &dyn RegionHost) -> Slots {
-    let is_serving = is_serving(server) && server.regions.is_on();
+    let is_serving = is_serving(server) && server.engine().regions.is_on();
     if !is_serving || !server.cluster().is_on() {
         return Slots::filled(is_serving);
     }
@@ -98,7 +99,7 @@ impl<'s> Primary<'s> {
 
     /// Forgets the tombstones of a slot that have settled.
     pub fn collect(&mut self, slot: u16) -> Result<(), LinkError> {
-        let settled = self.server.regions.mark(slot).settled;
+        let settled = self.server.engine().regions.mark(slot).settled;
         let due = self.tombstones(slot, settled.time());
         due.iter().try_for_each(|key| {
             self.change(key, |keys, record| {
@@ -112,12 +113,12 @@ impl<'s> Primary<'s> {
 
     /// The keys of a slot whose tombstones can be collected once this time has settled.
     fn tombstones(&self, slot: u16, until: Millis) -> Vec<Vec<u8>> {
-        let (keyspace, settings) = (&self.server.keyspace, &self.server.settings);
+        let (keyspace, settings) = (&self.server.engine().keyspace, &self.server.engine().settings);
         keyspace.view_slots(settings, DbIndex::SHADOW, &[slot], now()).keys_due_by(slot, until)
     }
 
     fn has_shared_keys(&self) -> bool {
-        self.server.regions.settings.prefixes.iter().any(|(_, mode)| *mode == Mode::Shared)
+        self.server.engine().regions.settings.prefixes.iter().any(|(_, mode)| *mode == Mode::Shared)
     }
 
     /// Evicts keys for a value from another region. If that fails, a part more than `maxmemory` is still taken: the marks
@@ -126,12 +127,12 @@ impl<'s> Primary<'s> {
         const OVERDRAFT_SHARE: usize = 4;
         let (server, mut state) = (self.server, self.enter(Slot::of_key(key).get())?);
         let has_room = server.make_room(now(), &mut self.rng, &mut state.stats, &mut Vec::new());
-        let overdraft = server.maxmemory.load(Ordering::Relaxed) / OVERDRAFT_SHARE;
-        match has_room || server.memory_excess() <= overdraft {
+        let overdraft = server.node().maxmemory.load(Ordering::Relaxed) / OVERDRAFT_SHARE;
+        match has_room || server.node().memory_excess() <= overdraft {
             true => Ok(()),
             false => Err(LinkError(format!(
                 "the memory of region '{}' is full: raise 'maxmemory' there, or delete keys",
-                server.regions.settings.own_name
+                server.engine().regions.settings.own_name
             ))),
         }
     }
@@ -140,7 +141,7 @@ impl<'s> Primary<'s> {
     fn enter(&self, slot: u16) -> Result<MutexGuard<'s, WorkerState>, LinkError> {
         let server = self.server;
         loop {
-            let state = server.applier_state.lock();
+            let state = server.node().applier_state.lock();
             let is_own = is_serving(server) && server.cluster().is_open(slot);
             if !is_own || situation(server) != self.situation {
                 return Err(LinkError::new("the server there is no longer the primary of a slot"));
@@ -159,11 +160,11 @@ impl<'s> Primary<'s> {
         key: &[u8],
         work: impl FnOnce(&mut View<'_>, &mut dyn FnMut(Effect<'_>)) -> Result<R, Malformed>,
     ) -> Result<R, LinkError> {
-        let (server, at) = (self.server, self.server.keyspace.locate(key));
+        let (server, at) = (self.server, self.server.engine().keyspace.locate(key));
         let fetched = self.fetch(key)?;
         let mut state = self.enter(at.slot)?;
         let (moment, mut ready) = (now(), Vec::new());
-        let mut keys = server.keyspace.view_none(&server.settings, DB, moment);
+        let mut keys = server.engine().keyspace.view_none(&server.engine().settings, DB, moment);
         keys.lock_key(key, at);
         let lent = keys.lend(fetched.iter().map(|_| key)).map_err(unreadable)?;
         let effects = &mut self.effects;
@@ -173,29 +174,32 @@ impl<'s> Primary<'s> {
         keys.give_back(lent);
         if !effects.is_empty() {
             server.cluster().note_write();
-            server.effect_log().append_for_key(DB, key, effects);
+            server.engine().effect_log().append_for_key(DB, key, effects);
             keys.tally.dirty = keys.tally.dirty.max(1);
             effects.clear();
             effects.shrink_to(64 << 10);
         }
         state.stats.count(&keys.tally);
-        reporting::publish_changes(server, &mut keys, 0, &mut ready);
+        reporting::publish_changes(server.engine(), &mut keys, 0, &mut ready);
         if !ready.is_empty() {
-            server.serve_ready(&mut ready, moment, &mut state.stats, &mut self.rng);
+            server.node().serve_ready(&mut ready, moment, &mut state.stats, &mut self.rng);
         }
         result.map_err(|_| damaged(key))
     }
 
     /// Reads the value of a key from the storage tier, before any lock is taken.
     fn fetch(&self, key: &[u8]) -> Result<Option<larder_tier::Claim>, LinkError> {
-        self.server.tier.fetch_and_wait(&self.server.keyspace, [(DB, key)]).map_err(unreadable)
+        self.server
+            .tier()
+            .fetch_and_wait(&self.server.engine().keyspace, [(DB, key)])
+            .map_err(unreadable)
     }
 
     /// Deletes the `invalidate` keys of a slot here only.
     fn drop_cached(&mut self, slot: Slot) -> Result<(), LinkError> {
         let server = self.server;
-        for key in server.keyspace.keys_in_slot(DB, slot, usize::MAX) {
-            if server.regions.settings.mode_of(&key) != Some(Mode::Invalidate) {
+        for key in server.engine().keyspace.keys_in_slot(DB, slot, usize::MAX) {
+            if server.engine().regions.settings.mode_of(&key) != Some(Mode::Invalidate) {
                 continue;
             }
             encode_command(&mut self.effects, &[&b"UNLINK"[..], &key]);
@@ -220,7 +224,7 @@ fn damaged(key: &[u8]) -> LinkError {
 
 impl Node for Primary<'_> {
     fn now(&self) -> Millis {
-        self.server.regions.steady(now())
+        self.server.engine().regions.steady(now())
     }
 
     fn ledger<R>(&mut self, work: impl FnOnce(&mut Ledger) -> R) -> R {
@@ -228,21 +232,22 @@ impl Node for Primary<'_> {
     }
 
     fn marks(&self) -> Marks {
-        self.server.regions.marks()
+        self.server.engine().regions.marks()
     }
 
     fn next_occupied(&self, from: u16) -> Option<u16> {
         let databases = [DbIndex::SHADOW].into_iter().chain(self.has_shared_keys().then_some(DB));
-        databases.filter_map(|db| self.server.keyspace.occupied_from(db, from)).min()
+        databases.filter_map(|db| self.server.engine().keyspace.occupied_from(db, from)).min()
     }
 
     /// Every key with a state either has a value or is a tombstone.
     fn keys(&mut self, slot: u16) -> Vec<Vec<u8>> {
         let server = self.server;
         let all = Slot::new(slot).filter(|_| self.has_shared_keys());
-        let mut keys =
-            all.map(|it| server.keyspace.keys_in_slot(DB, it, usize::MAX)).unwrap_or_default();
-        keys.retain(|key| server.regions.is_shared(DB, key));
+        let mut keys = all
+            .map(|it| server.engine().keyspace.keys_in_slot(DB, it, usize::MAX))
+            .unwrap_or_default();
+        keys.retain(|key| server.engine().regions.is_shared(DB, key));
         let tombstones = self.tombstones(slot, Millis::MAX);
         if !tombstones.is_empty() {
             keys.extend(tombstones);
@@ -253,7 +258,7 @@ impl Node for Primary<'_> {
     }
 
     fn state(&mut self, key: &[u8]) -> State {
-        let (server, at) = (self.server, self.server.keyspace.locate(key));
+        let (server, at) = (self.server, self.server.engine().keyspace.locate(key));
         let _fetched = match self.fetch(key) {
             Ok(fetched) => fetched,
             Err(error) => {
@@ -261,9 +266,9 @@ impl Node for Primary<'_> {
                 return State::default();
             }
         };
-        let mut keys = server.keyspace.view_none(&server.settings, DB, Millis(0));
+        let mut keys = server.engine().keyspace.view_none(&server.engine().settings, DB, Millis(0));
         keys.lock_key(key, at);
-        let mode = server.regions.settings.mode_of(key).unwrap_or(Mode::Invalidate);
+        let mode = server.engine().regions.settings.mode_of(key).unwrap_or(Mode::Invalidate);
         let state = KeyState::lock(&mut keys, key, mode).read();
         if let Some(reason) = keys.take_unreadable() {
             self.damaged = Some(unreadable(reason));
@@ -276,15 +281,15 @@ impl Node for Primary<'_> {
     }
 
     fn observe(&mut self, stamp: Stamp) {
-        self.server.regions.clock.observe(stamp);
+        self.server.engine().regions.clock.observe(stamp);
     }
 
     fn receive(&mut self, key: &[u8], new: State, how: Arrival) -> Result<Received, LinkError> {
-        let regions = &self.server.regions;
-        while self.server.must_wait_for_budget() && is_serving(self.server) {
+        let regions = &self.server.engine().regions;
+        while self.server.node().must_wait_for_budget() && is_serving(self.server) {
             std::thread::sleep(Duration::from_millis(1));
         }
-        if self.server.is_out_of_memory() && new.has_value() {
+        if self.server.node().is_out_of_memory() && new.has_value() {
             self.make_room(key)?;
         }
         self.change(key, |keys, record| {
@@ -293,7 +298,7 @@ impl Node for Primary<'_> {
     }
 
     fn prune(&mut self, key: &[u8], settled: Stamp, parts: &[u64]) -> Result<bool, LinkError> {
-        if !self.server.regions.is_shared(DB, key) {
+        if !self.server.engine().regions.is_shared(DB, key) {
             return Ok(false);
         }
         self.change(key, |keys, record| {
@@ -314,8 +319,8 @@ impl Node for Primary<'_> {
         let _applier_state = self.enter(first)?;
         let slots = slots.and(&owned_slots(server));
         server.links().stale_slots.fetch_add(slots.len() as u64, Ordering::Relaxed);
-        let marks = server.regions.marks().zip(settled, Mark::raised_to);
-        region_state::change_marks(server, &server.regions.update_of(slots, marks));
+        let marks = server.engine().regions.marks().zip(settled, Mark::raised_to);
+        region_state::change_marks(server.node(), &server.engine().regions.update_of(slots, marks));
         Ok(())
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use larder_cluster::replication::ReplicaState;
 use larder_commands::CommandError;
+use larder_engine::Engine;
 use larder_regions::link::{LinkError, NodeAddress};
 use larder_regions::{Announcement, Rules, Settings};
 
@@ -19,7 +20,7 @@ const RECONNECT: Duration = Duration::from_secs(5);
 
 /// This server's answer to `REGION LINK rules`. `others` are the other servers of its region.
 pub fn announcement(server: &dyn RegionHost, others: Vec<NodeAddress>) -> Announcement {
-    let (settings, is_cluster) = (&*server.regions.settings, server.cluster().is_on());
+    let (settings, is_cluster) = (&*server.engine().regions.settings, server.cluster().is_on());
     let is_ready = |name: &String| {
         server.links().peer(name).is_some_and(|peer| peer.state.lock().rules.is_ready)
     };
@@ -36,8 +37,8 @@ pub fn announcement(server: &dyn RegionHost, others: Vec<NodeAddress>) -> Announ
 }
 
 /// Whether an answer comes from a server of this region in this group.
-pub(super) fn is_from(server: &dyn RegionHost, peer: &Peer, answer: &Announcement) -> bool {
-    answer.group == server.regions.settings.group && answer.region == peer.member.name
+pub(super) fn is_from(engine: &Engine, peer: &Peer, answer: &Announcement) -> bool {
+    answer.group == engine.regions.settings.group && answer.region == peer.member.name
 }
 
 /// Asks all nodes of another region, and starts the second rules if nothing is left to wait for. `ask` returns `None` for a
@@ -51,8 +52,9 @@ pub(super) fn survey(
     let mut inquire = |address: &str, must_be_member: bool| {
         let answer = ask(address).map_err(|error| format!("{address}: {error}"))?;
         let answer = answer.ok_or_else(|| format!("{address} {}", lacking()))?;
-        if is_from(server, peer, &answer) {
-            findings.vouches |= answer.ready_regions.contains(&server.regions.settings.own_name);
+        if is_from(server.engine(), peer, &answer) {
+            findings.vouches |=
+                answer.ready_regions.contains(&server.engine().regions.settings.own_name);
             // The next survey or link tries again.
             let _ = start(server, answer.in_force);
         } else if must_be_member {
@@ -85,7 +87,7 @@ pub fn obstacle(server: &dyn RegionHost) -> Option<String> {
         return Some(reason);
     }
     let mut is_vouched_for = !server.cluster().is_on();
-    for member in server.regions.settings.peers() {
+    for member in server.engine().regions.settings.peers() {
         let peer = server.links().peer(&member.name);
         let findings = peer.map(|peer| peer.state.lock().rules.clone()).unwrap_or_default();
         if !findings.is_ready {
@@ -102,11 +104,11 @@ pub fn obstacle(server: &dyn RegionHost) -> Option<String> {
 /// # Errors
 /// They cannot be saved or journaled now.
 pub(super) fn start(server: &dyn RegionHost, rules: Rules) -> Result<(), LinkError> {
-    if server.regions.settings.rules >= rules || server.is_replica() {
+    if server.engine().regions.settings.rules >= rules || server.is_replica() {
         return Ok(());
     }
-    let started = server.exclusively_unless(&server.stopping, |_| {
-        let old = &*server.regions.settings;
+    let started = server.node().exclusively_unless(&server.node().stopping, |_| {
+        let old = &*server.engine().regions.settings;
         if old.rules >= rules || old.own().is_none() || server.is_replica() {
             return Ok(());
         }
@@ -116,7 +118,7 @@ pub(super) fn start(server: &dyn RegionHost, rules: Rules) -> Result<(), LinkErr
         let settings = Settings { rules, ..old.clone() };
         file::write(server, Some(&settings)).map_err(LinkError)?;
         close_old_replicas(server);
-        region_state::change_settings(server, &settings);
+        region_state::change_settings(server.node(), &settings);
         notice(&format!("This region uses merge rules {}", rules.number()));
         Ok(())
     });
@@ -130,7 +132,7 @@ pub(super) fn wait_for_replicas(server: &dyn RegionHost) {
 
 /// The timekeeper's regular check. The rules can also arrive from a primary or with a slot, while an old replica is attached.
 pub(super) fn watch_replicas(server: &dyn RegionHost) {
-    if server.regions.settings.rules == Rules::Second {
+    if server.engine().regions.settings.rules == Rules::Second {
         close_old_replicas(server);
     } else if server.is_replica() || old_replica(server).is_some() {
         wait_for_replicas(server);
@@ -151,7 +153,7 @@ fn close_old_replicas(server: &dyn RegionHost) {
 /// # Errors
 /// The replica lacks the rules in force.
 pub fn check_replica(server: &Node, state: &ReplicaState) -> Result<(), CommandError> {
-    match server.regions.settings.rules == Rules::Second && is_old(state) {
+    match server.engine.regions.settings.rules == Rules::Second && is_old(state) {
         true => Err(CommandError::new(format!("ERR this replica {}", lacking()))),
         false => Ok(()),
     }

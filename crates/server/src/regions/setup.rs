@@ -19,7 +19,8 @@ use crate::system::log::{notice, warning};
 /// Starts the runtime once the server has settings, which may also come from its primary or with a slot. The main thread
 /// calls this on its timer.
 pub fn tick(server: &Arc<dyn RegionHost>) {
-    if server.regions.settings.epoch == 0 || server.links().is_running.swap(true, Ordering::AcqRel)
+    if server.engine().regions.settings.epoch == 0
+        || server.links().is_running.swap(true, Ordering::AcqRel)
     {
         return;
     }
@@ -36,7 +37,8 @@ pub fn tick(server: &Arc<dyn RegionHost>) {
 /// # Errors
 /// Why this server cannot take them.
 pub fn configure(server: &dyn RegionHost, text: &[u8]) -> Result<(), String> {
-    let (settings, old) = (region_state::parse_settings(server, text)?, &*server.regions.settings);
+    let (settings, old) =
+        (region_state::parse_settings(server.node(), text)?, &*server.engine().regions.settings);
     if server.is_replica() {
         return Err("this server is a replica, and gets its region from its primary".to_owned());
     }
@@ -66,7 +68,7 @@ pub fn configure(server: &dyn RegionHost, text: &[u8]) -> Result<(), String> {
     if settings.own().is_some() {
         keep_history(server);
     }
-    region_state::change_settings(server, &settings);
+    region_state::change_settings(server.node(), &settings);
     confirm(server);
     notice(&describe(&settings));
     Ok(())
@@ -93,7 +95,8 @@ fn check_fitness(server: &dyn RegionHost, settings: &Settings) -> Result<(), Str
     }
     let mut unmergeable = None;
     if !settings.patterns(larder_regions::Mode::Shared).is_empty() {
-        let mut view = server.keyspace.view_all(&server.settings, DbIndex(0), now());
+        let mut view =
+            server.engine().keyspace.view_all(&server.engine().settings, DbIndex(0), now());
         view.for_each_key(|key, record| {
             if unmergeable.is_none() && settings.mode_of(key) == Some(larder_regions::Mode::Shared)
             {
@@ -122,7 +125,7 @@ fn describe(settings: &Settings) -> String {
 /// # Errors
 /// The server is a region.
 pub fn refuse_in_region(server: &Node, what: &str, cure: &str) -> Result<(), CommandError> {
-    match server.regions.is_on() {
+    match server.engine.regions.is_on() {
         true => Err(CommandError::new(format!("ERR {what} is not allowed in a region: {cure}"))),
         false => Ok(()),
     }

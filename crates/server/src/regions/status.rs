@@ -59,14 +59,15 @@ pub struct PeerStatus {
 
 /// All other regions.
 pub fn peers(server: &dyn RegionHost, now: Millis) -> Vec<PeerStatus> {
-    let peers = server.regions.settings.peers().enumerate();
+    let peers = server.engine().regions.settings.peers().enumerate();
     peers.map(|(number, member)| peer(server, number, member, now)).collect()
 }
 
 /// The age of the oldest `settled` mark among this server's slots.
 pub fn settled_age_ms(server: &dyn RegionHost, now: Millis) -> Option<i64> {
     let owned = server.links().ledger.lock().owned().clone();
-    let oldest = server.regions.marks().values_in(&owned).map(|mark| mark.settled.time()).min();
+    let oldest =
+        server.engine().regions.marks().values_in(&owned).map(|mark| mark.settled.time()).min();
     oldest.filter(|time| time.0 > 0).map(|time| now.since(time))
 }
 

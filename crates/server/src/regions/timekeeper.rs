@@ -42,7 +42,7 @@ pub fn run(server: &Arc<dyn RegionHost>) {
     let begun = Instant::now();
     let (pass, audit) = ((None, begun), (0, begun));
     let mut keeper = Timekeeper { server, beaten: begun, pass, audit };
-    while !server.is_stopping() {
+    while !server.node().is_stopping() {
         primary::refresh(&**server);
         time::watch(&**server);
         claim::review(&**server);
@@ -52,19 +52,19 @@ pub fn run(server: &Arc<dyn RegionHost>) {
             keeper.beat();
             file::save(&**server);
         }
-        if server.regions.is_on() {
+        if server.engine().regions.is_on() {
             rules::watch_replicas(&**server);
             keeper.watch_memory();
             keeper.collect();
             keeper.audit();
         }
-        std::thread::sleep(if server.regions.is_on() { TICK } else { BEAT });
+        std::thread::sleep(if server.engine().regions.is_on() { TICK } else { BEAT });
     }
 }
 
 impl Timekeeper<'_> {
     fn keep_dialers(&self) {
-        let (server, settings) = (self.server, &*self.server.regions.settings);
+        let (server, settings) = (self.server, &*self.server.engine().regions.settings);
         server.links().peers.lock().retain(|peer| {
             let stays = settings.peers().any(|member| *member == peer.member);
             peer.is_dropped.store(!stays, Ordering::Release);
@@ -87,15 +87,15 @@ impl Timekeeper<'_> {
             return;
         }
         // In the exclusive section no command is between taking a stamp and journaling its delta.
-        server.exclusively_unless(&server.stopping, |_| {
+        server.node().exclusively_unless(&server.node().stopping, |_| {
             primary::refresh(server);
             let is_paused = primary::is_paused(server);
-            let (regions, ledger) = (&server.regions, links.ledger.lock());
+            let (regions, ledger) = (&server.engine().regions, links.ledger.lock());
             let Some(own) = regions.settings.own() else { return };
             if is_paused || ledger.owned().is_empty() {
                 return;
             }
-            let margin_ms = server.config().region_tombstone_margin * 1000;
+            let margin_ms = server.node().config().region_tombstone_margin * 1000;
             let (now, old) = (regions.steady(now()), regions.marks());
             if regions.time.is_confirmed() {
                 let have = old.runs().map(|(_, mark)| mark.have).max();
@@ -106,34 +106,39 @@ impl Timekeeper<'_> {
             let have = marks.map(|mark| mark.have);
             if marks != old {
                 let update = regions.update_of(ledger.owned().clone(), marks);
-                region_state::change_marks(server, &update);
+                region_state::change_marks(server.node(), &update);
             }
-            let (offset, generation) = (server.journal.end().0, ledger.generation());
+            let (offset, generation) = (server.engine().journal.end().0, ledger.generation());
             *links.beat.lock() = Arc::new(Beat { clock, offset, have, generation });
         });
-        server.journal.ring();
+        server.engine().journal.ring();
     }
 
     /// Refuses new tombstones while they can neither be collected nor be given room.
     fn watch_memory(&self) {
         let server = self.server;
-        let is_full = server.is_out_of_memory() && server.journal.records_effects() && {
-            let (mut state, mut rng) =
-                (server.applier_state.lock(), Rng::new(now().0.unsigned_abs()));
-            !server.make_room(now(), &mut rng, &mut state.stats, &mut Vec::new())
-        };
+        let is_full =
+            server.node().is_out_of_memory() && server.engine().journal.records_effects() && {
+                let (mut state, mut rng) =
+                    (server.node().applier_state.lock(), Rng::new(now().0.unsigned_abs()));
+                !server.make_room(now(), &mut rng, &mut state.stats, &mut Vec::new())
+            };
         let is_stalled = || {
             let owned = server.links().ledger.lock().owned().clone();
-            let usual_ms = i64::from(server.config().region_tombstone_margin) * 1000;
-            let mut marks = server.regions.marks().values_in(&owned);
+            let usual_ms = i64::from(server.node().config().region_tombstone_margin) * 1000;
+            let mut marks = server.engine().regions.marks().values_in(&owned);
             marks.any(|mark| now().since(mark.settled.time()) > usual_ms + STALLED_MS)
         };
-        server.regions.refuses_tombstones.store(is_full && is_stalled(), Ordering::Relaxed);
+        server
+            .engine()
+            .regions
+            .refuses_tombstones
+            .store(is_full && is_stalled(), Ordering::Relaxed);
     }
 
     fn collect(&mut self) {
         let (server, begun) = (&**self.server, Instant::now());
-        let has_tombstones = server.keyspace.volatile_len(DbIndex::SHADOW) > 0;
+        let has_tombstones = server.engine().keyspace.volatile_len(DbIndex::SHADOW) > 0;
         if self.pass.0.is_none() && self.pass.1.elapsed() >= PASS && has_tombstones {
             self.pass = (Some(0), begun);
         }
@@ -143,13 +148,13 @@ impl Timekeeper<'_> {
         let (mut data, owned) =
             (Primary::new(server), server.links().ledger.lock().owned().clone());
         while let Some(from) = self.pass.0.filter(|_| begun.elapsed() < COLLECTING) {
-            let slot = server.keyspace.occupied_from(DbIndex::SHADOW, from);
+            let slot = server.engine().keyspace.occupied_from(DbIndex::SHADOW, from);
             self.pass.0 = slot.filter(|_| !owned.is_empty()).map(|slot| slot + 1);
             // The next pass meets whatever this one could not collect.
             let _ = slot.filter(|slot| owned.get(*slot)).map(|slot| data.collect(slot));
         }
-        server.journal.wake();
-        server.wake_all();
+        server.engine().journal.wake();
+        server.node().wake_all();
     }
 
     fn audit(&mut self) {

@@ -98,7 +98,7 @@ pub fn succeeded(server: &dyn ReplicationHost) {
 /// The replica refused.
 pub fn refused(server: &dyn ReplicationHost) {
     if server.replication().failover.has_asked() {
-        server.exclusively(|_| give_up(server, "Failover target rejected psync request"));
+        server.node().exclusively(|_| give_up(server, "Failover target rejected psync request"));
     }
 }
 
@@ -112,7 +112,7 @@ fn stage_of(server: &dyn ReplicationHost, target: &Primary) -> Option<Stage> {
 
 /// A replica that has everything, if it is one that may lead.
 fn caught_up(server: &dyn ReplicationHost, target: Option<&Primary>) -> Option<Primary> {
-    let end = server.journal.end();
+    let end = server.engine().journal.end();
     server.replication().replicas.all().iter().find_map(|replica| {
         let replica_state = replica.replica_state.lock();
         let place = Primary { host: replica.host(&replica_state), port: replica_state.port };
@@ -132,7 +132,7 @@ pub fn tick(server: &dyn ReplicationHost, now: Millis) {
     };
     let Some((wanted, late)) = waiting() else { return };
     if late || caught_up(server, wanted.target.as_ref()).is_some() {
-        server.exclusively(|states| {
+        server.node().exclusively(|states| {
             // Until now it may have been aborted, or a question to the replicas been added to the stream.
             if let Some((wanted, late)) = waiting() {
                 go_on(server, states, wanted, late);

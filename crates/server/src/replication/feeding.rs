@@ -16,6 +16,7 @@ use larder_base::time::Millis;
 use larder_cluster::replication::{Decision, Offset, ReplicaState, Stage, SyncRequest};
 use larder_commands::rules::Special;
 use larder_commands::{Args, Run};
+use larder_engine::Engine;
 use larder_net::{ReadOutcome, Until, WriteOutcome};
 use larder_persist::rdb::Version;
 use larder_protocol::request::{RequestLimits, RequestParser, Step};
@@ -87,7 +88,7 @@ pub fn take_over(server: &Arc<dyn ReplicationHost>, mut client: Client, request:
     client.session.replication.role = Role::Replica;
     let input = std::mem::take(&mut client.connection.input).into_bytes();
     let before = std::mem::take(&mut client.session.out).split_off(client.session.delivery.sent);
-    if server.config().repl_disable_tcp_nodelay {
+    if server.node().config().repl_disable_tcp_nodelay {
         client.connection.stream.set_nodelay(false);
     }
     let replica = Arc::new(Replica::new(client, replica_state));
@@ -117,9 +118,9 @@ pub fn take_over(server: &Arc<dyn ReplicationHost>, mut client: Client, request:
 fn leave(server: &dyn ReplicationHost, replica: &Arc<Replica>) {
     replica.close();
     if server.replication().replicas.remove(replica) {
-        server.connected.open.fetch_sub(1, Ordering::AcqRel);
+        server.node().connected.open.fetch_sub(1, Ordering::AcqRel);
     }
-    server.replication().refresh(&server.config());
+    server.replication().refresh(&server.node().config());
 }
 
 /// Whether this server has what others may follow. Only in the exclusive section.
@@ -201,7 +202,7 @@ impl<'s> ReplicaSender<'s> {
         // From here on only `client-output-buffer-limit` bounds its lag: no write waits for a replica that is online.
         reader.set_budgeted(false);
         self.transfer = None;
-        self.server.journal.trim();
+        self.server.engine().journal.trim();
         let mut replica_state = self.replica.replica_state.lock();
         replica_state.stage = Stage::Online;
         // It counts as near from now on.
@@ -209,7 +210,7 @@ impl<'s> ReplicaSender<'s> {
         drop(replica_state);
         // While it received a copy it had nothing to say.
         self.replica.note_heard(now());
-        self.server.replication().refresh(&self.server.config());
+        self.server.replication().refresh(&self.server.node().config());
         let reader = Arc::new(reader);
         self.replica.outlet.open(
             Arc::clone(&reader),
@@ -225,9 +226,9 @@ impl<'s> ReplicaSender<'s> {
     fn continued(&mut self, request: &SyncRequest) -> Result<Option<Reader>, End> {
         let server = self.server;
         let replica_state = self.replica.replica_state.lock().clone();
-        let joined = server.exclusively(|_| {
+        let joined = server.node().exclusively(|_| {
             let history = server.replication().state().history;
-            let journal = &server.journal;
+            let journal = &server.engine().journal;
             if !may_follow(&**server) {
                 // A moment later it might, and would send everything for nothing: the replica shall ask again.
                 return Err(End::NoPrimary);
@@ -237,7 +238,7 @@ impl<'s> ReplicaSender<'s> {
             }
             Ok(match replica_state.decide(request, &history, journal.first(), journal.end()) {
                 Decision::Continue { from, line } => {
-                    changes::note_from_now(&**server, replica_state.is_larder);
+                    changes::note_from_now(server.node(), replica_state.is_larder);
                     journal.join(from).ok().map(|reader| (reader, from, line))
                 }
                 Decision::Full => None,
@@ -261,9 +262,9 @@ impl<'s> ReplicaSender<'s> {
         let replica_state = self.replica.replica_state.lock().clone();
         let recipe = Recipe {
             version: version_for(&**server, &replica_state),
-            diskless: replica_state.capabilities.eof && server.config().repl_diskless_sync,
+            diskless: replica_state.capabilities.eof && server.node().config().repl_diskless_sync,
             without_data: replica_state.without_data,
-            without_region: replica_state.snapshot_only && server.regions.is_on(),
+            without_region: replica_state.snapshot_only && server.engine().regions.is_on(),
         };
         if recipe.version == Version::REDIS_FIELD_TTL {
             self.field_ttls.log(&self.replica.client.connection.stream);
@@ -315,7 +316,7 @@ impl<'s> ReplicaSender<'s> {
             if told.elapsed() > SIGN_OF_LIFE {
                 told = Instant::now();
                 // A server that hangs must not seem alive.
-                if !self.server.exclusively(|_| may_follow(&**self.server)) {
+                if !self.server.node().exclusively(|_| may_follow(&**self.server)) {
                     return Err(End::NoPrimary);
                 }
                 self.send(b"\n", None)?;
@@ -402,7 +403,7 @@ impl<'s> ReplicaSender<'s> {
     /// Sends the journal as it grows, for as long as the link lives. While the replica keeps up, the workers send their own
     /// writes, and this thread sends only what other threads record.
     fn stream(&mut self, reader: &Reader) -> Result<std::convert::Infallible, End> {
-        let (journal, replication) = (&self.server.journal, self.server.replication());
+        let (journal, replication) = (&self.server.engine().journal, self.server.replication());
         let (outlet, stream) = (&self.replica.outlet, &self.replica.client.connection.stream);
         let mut looked = Instant::now();
         while !self.replica.is_gone() {
@@ -463,7 +464,7 @@ impl<'s> ReplicaSender<'s> {
 
     /// Ends a sync that keeps writes waiting. The replica has taken nothing for `stalled`.
     fn check_budget(&self, stalled: Duration) -> Result<(), End> {
-        match self.transfer.is_some() && self.server.drops_transfer(stalled) {
+        match self.transfer.is_some() && self.server.node().drops_transfer(stalled) {
             true => Err(End::OverBudget),
             false => Ok(()),
         }
@@ -475,9 +476,9 @@ impl<'s> ReplicaSender<'s> {
             return Err(End::Gone);
         }
         self.check_budget(Duration::ZERO)?;
-        let (config, moment) = (self.server.config(), now());
+        let (config, moment) = (self.server.node().config(), now());
         if let Some(reader) = reader {
-            let behind = self.server.journal.end().since(reader.position());
+            let behind = self.server.engine().journal.end().since(reader.position());
             if self.lag.is_too_long(&config, behind, moment) {
                 return Err(End::Behind);
             }
@@ -582,7 +583,7 @@ fn listen(server: &dyn ReplicationHost, replica: &Replica, input: Vec<u8>) {
         }
     }
     replica.close();
-    server.journal.ring();
+    server.engine().journal.ring();
 }
 
 /// It says what none has to say.
@@ -601,7 +602,7 @@ fn hear(
         let consumed = match parser.next(text, &limits, &mut ranges).map_err(|_| Disobeys)? {
             Step::Request { consumed } => {
                 let words: Vec<&[u8]> = ranges.iter().map(|range| range.of(text)).collect();
-                if asks(server, replica, Args::new(&words)) {
+                if asks(server.engine(), replica, Args::new(&words)) {
                     return Err(Disobeys);
                 }
                 news |= take(server, replica, &words, now());
@@ -623,10 +624,10 @@ fn hear(
 
 /// Whether it sends a command that would be answered: it has nothing to ask, and where the answer would be, it reads the
 /// stream.
-fn asks(server: &dyn ReplicationHost, replica: &Replica, args: Args<'_>) -> bool {
+fn asks(engine: &Engine, replica: &Replica, args: Args<'_>) -> bool {
     let peer = replica.client.connection.stream.peer();
     // An unknown command would be answered, too: with an error.
-    let command = server.registry.find(args.at(0)).map(|entry| entry.command);
+    let command = engine.registry.find(args.at(0)).map(|entry| entry.command);
     let name = command.map_or("<unset>", |command| command.name);
     if args.len() == 0 || command.is_some_and(|command| command.rules.has(Special::FromReplica)) {
         return false;
@@ -657,14 +658,14 @@ fn take(server: &dyn ReplicationHost, replica: &Replica, words: &[&[u8]], now: M
         return false;
     }
     // No replica has what there is not yet.
-    let end = server.journal.end();
+    let end = server.engine().journal.end();
     replica_state.acked = replica_state.acked.min(end);
     replica_state.durable = replica_state.durable.map(|durable| durable.min(end));
     let acknowledges = rest.first().is_some_and(|word| word.eq_ignore_ascii_case(b"ACK"));
     let (applied, synced) = (replica_state.acked, replica_state.durable);
     drop(replica_state);
     if let Some(link) = replica.credentials.as_ref().filter(|_| acknowledges) {
-        let place = (&**server, &server.durability().gate);
+        let place = (server.node(), &server.durability().gate);
         server.replication().no_loss.acknowledge(place, link, applied, synced);
     }
     if acknowledges {

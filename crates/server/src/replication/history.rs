@@ -18,27 +18,27 @@ pub fn point(server: &dyn ReplicationHost) -> Option<Point> {
     if !synced || !server.replication().kept.load(Ordering::Acquire) {
         return None;
     }
-    if server.journal.records_effects() {
+    if server.engine().journal.records_effects() {
         // A replica that goes on from here knows no database.
-        server.journal.forget_database();
+        server.engine().journal.forget_database();
     }
-    let database = server.journal.database().unwrap_or(DbIndex(0));
-    Some(Point { position: Position { id, offset: server.journal.end() }, database })
+    let database = server.engine().journal.database().unwrap_or(DbIndex(0));
+    Some(Point { position: Position { id, offset: server.engine().journal.end() }, database })
 }
 
 /// From now on the history is kept for those who come back. Only in the exclusive section.
 pub fn keep_history(server: &dyn ReplicationHost) {
     if !server.replication().kept.swap(true, Ordering::AcqRel) {
-        server.journal.set_backlog(server.config().repl_backlog_size);
+        server.engine().journal.set_backlog(server.node().config().repl_backlog_size);
     }
-    if !server.journal.is_active() {
+    if !server.engine().journal.is_active() {
         server.set_journal(Mode::Own, None);
     }
 }
 
 /// No replica came back for long: the past is not kept any more. One that comes later takes all data.
 pub(super) fn forget_history(server: &dyn ReplicationHost) {
-    server.exclusively(|_| {
+    server.node().exclusively(|_| {
         let replication = server.replication();
         if !replication.replicas.is_empty()
             || replication.is_replica()
@@ -47,10 +47,10 @@ pub(super) fn forget_history(server: &dyn ReplicationHost) {
             return;
         }
         replication.kept.store(false, Ordering::Release);
-        server.journal.set_backlog(0);
+        server.engine().journal.set_backlog(0);
         replication.begin_history();
         server.name_history();
-        if !server.journal.has_readers() {
+        if !server.engine().journal.has_readers() {
             server.set_journal(Mode::Off, None);
         }
     });

@@ -11,6 +11,7 @@ use super::history::forget_history;
 use super::host::ReplicationHost;
 use super::primary::Primary;
 use super::{failover, own_deadlines, primary_link, roles};
+use crate::node::Node;
 use crate::system::clock::now;
 
 /// Bytes of a sign of life.
@@ -19,7 +20,7 @@ pub(super) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 /// Says whom this server is to follow, from the first moment on: nothing is followed yet, but a client that asks while the data is
 /// loaded must not take it for a primary.
 pub fn prepare(server: &dyn ReplicationHost) {
-    let config = server.config();
+    let config = server.node().config();
     let primary = config.replicaof.clone().map(|(host, port)| Primary { host, port });
     server.replication().state().primary = primary;
     server.replication().refresh(&config);
@@ -31,18 +32,18 @@ pub fn prepare(server: &dyn ReplicationHost) {
 /// # Errors
 /// If there is no thread to be had.
 pub fn begin(server: &Arc<dyn ReplicationHost>) -> std::io::Result<()> {
-    server.exclusively(|states| {
+    server.node().exclusively(|states| {
         // As yet it was said and not done.
         let primary = server.replication().state().primary.take();
         if let Some(primary) = primary {
-            let database = server.journal.database();
+            let database = server.engine().journal.database();
             roles::follow(&**server, states, primary, false);
             if let Some(database) = database {
                 // The stream goes on where the file ended.
-                server.journal.append_raw(database, &[]);
+                server.engine().journal.append_raw(database, &[]);
             }
         }
-        server.restrictions.set(Restriction::Loading, false);
+        server.engine().restrictions.set(Restriction::Loading, false);
         server.refresh_pause();
     });
     primary_link::start(server)
@@ -51,13 +52,13 @@ pub fn begin(server: &Arc<dyn ReplicationHost>) -> std::io::Result<()> {
 /// What replication does by the clock: to be called about ten times a second, with no lock held.
 pub fn tick(server: &dyn ReplicationHost) {
     let replication = server.replication();
-    let only = server.exclusive.lock();
+    let only = server.node().exclusive.lock();
     // Read under the lock: nobody sets another meanwhile.
-    let (config, now) = (server.config(), now());
+    let (config, now) = (server.node().config(), now());
     replication.refresh(&config);
     drop(only);
     replication.waits.check(server);
-    if server.restrictions.has(Restriction::Paused) {
+    if server.engine().restrictions.has(Restriction::Paused) {
         // One that is over ends, whether anybody asks or not.
         server.is_paused(false, now);
     }
@@ -74,7 +75,7 @@ pub fn tick(server: &dyn ReplicationHost) {
         // Nothing is added to a history that is about to be handed over.
         if !follows && is_due && !replication.failover.is_running() {
             replication.pinged.store(now.0, Ordering::Relaxed);
-            ping(server);
+            ping(server.node());
         }
         return;
     }
@@ -92,42 +93,44 @@ pub fn tick(server: &dyn ReplicationHost) {
     }
 }
 
-pub(super) fn ping(server: &dyn ReplicationHost) {
+pub(super) fn ping(node: &Node) {
     // Under a lock of the exclusive section: nobody may turn the journal into another's meanwhile.
-    server.exclusively(|_| {
+    node.exclusively(|_| {
         // The data may have been saved for the end meanwhile: who has more than the file could not go on behind it.
-        let ends = server.stopping.load(Ordering::Acquire);
-        if server.journal.records_effects() && !ends {
-            server.journal.append_stream_only(PING);
+        let ends = node.stopping.load(Ordering::Acquire);
+        if node.engine.journal.records_effects() && !ends {
+            node.engine.journal.append_stream_only(PING);
         }
     });
-    server.journal.wake();
+    node.engine.journal.wake();
 }
 
 /// Advances the offset before a full sync in a cluster, where nodes compare their data by offsets. Writes from before the first
 /// replica have no offset, so that replica would otherwise rank with a node that has no data. Only in the exclusive section.
 pub(super) fn mark_full_sync(server: &dyn ReplicationHost) {
-    if server.settings.in_cluster
-        && server.journal.records_effects()
+    if server.engine().settings.in_cluster
+        && server.engine().journal.records_effects()
         && !server.cluster_pauses_writes(now())
     {
-        server.journal.append_stream_only(PING);
+        server.engine().journal.append_stream_only(PING);
     }
 }
 
 /// Lets replicas have what is still on its way to them, so that they can go on when this server comes back; the workers
 /// have ended.
 pub fn finish(server: &dyn ReplicationHost) {
-    let timeout_s = server.config().shutdown_timeout;
+    let timeout_s = server.node().config().shutdown_timeout;
     let until = now().saturating_add(i64::from(timeout_s) * 1000);
-    let lag = || server.replication().replicas.some_lag(server.journal.end());
+    let lag = || server.replication().replicas.some_lag(server.engine().journal.end());
     // A replica that is not waited for is not asked either: the question would lie behind what was saved.
     if timeout_s == 0 || server.replication().hurries.load(Ordering::Acquire) || !lag() {
         return;
     }
-    server.exclusively(|_| server.replication().waits.ask(server, server.journal.end()));
+    server
+        .node()
+        .exclusively(|_| server.replication().waits.ask(server, server.engine().journal.end()));
     server.replication().over.store(true, Ordering::Release);
-    server.journal.wake();
+    server.engine().journal.wake();
     while now() < until && lag() {
         std::thread::sleep(Duration::from_millis(10));
     }

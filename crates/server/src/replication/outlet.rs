@@ -14,7 +14,7 @@ use memchr::memmem;
 use parking_lot::Mutex;
 
 use crate::durability::journal::{Journal, Reader};
-use crate::node::search;
+use crate::search;
 use crate::system::log::warning;
 
 /// Bytes that are taken from the journal, and given to the socket, at a time.

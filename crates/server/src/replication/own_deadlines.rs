@@ -13,7 +13,7 @@ use super::host::ReplicationHost;
 
 /// Deletes what is due; to be called some times a second, with no lock held.
 pub fn tick(server: &dyn ReplicationHost, now: Millis) {
-    let own = &server.own_deadlines;
+    let own = &server.engine().own_deadlines;
     if !own.some.load(Ordering::Acquire) {
         return;
     }
@@ -21,8 +21,8 @@ pub fn tick(server: &dyn ReplicationHost, now: Millis) {
         // What is due goes of itself again.
         return own.clear();
     }
-    if server.restrictions.has(Restriction::Paused)
-        || !server.switches.sweeps.load(Ordering::Relaxed)
+    if server.engine().restrictions.has(Restriction::Paused)
+        || !server.node().switches.sweeps.load(Ordering::Relaxed)
     {
         return;
     }
@@ -30,20 +30,21 @@ pub fn tick(server: &dyn ReplicationHost, now: Millis) {
     if due.is_empty() {
         return;
     }
-    let (mut state, mut ready) = (server.applier_state.lock(), Vec::new());
+    let (mut state, mut ready) = (server.node().applier_state.lock(), Vec::new());
     for (when, (db, key)) in due {
-        let slot = server.keyspace.locate(&key).slot;
-        let mut view = server.keyspace.view_slots(&server.settings, db, &[slot], now);
+        let slot = server.engine().keyspace.locate(&key).slot;
+        let mut view =
+            server.engine().keyspace.view_slots(&server.engine().settings, db, &[slot], now);
         view.set_expiry_mode(ExpiryMode::Keep);
         if view.deadline(&key) == Some(Some(when)) {
             view.set_expiry_mode(ExpiryMode::Delete);
             view.contains(&key);
         }
         state.stats.count(&view.tally);
-        reporting::publish_changes(server, &mut view, 0, &mut ready);
+        reporting::publish_changes(server.engine(), &mut view, 0, &mut ready);
     }
     drop(state);
-    server.wake_all();
+    server.node().wake_all();
 }
 
 #[cfg(test)]

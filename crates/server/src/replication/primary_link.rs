@@ -92,9 +92,10 @@ pub fn start(server: &Arc<dyn ReplicationHost>) -> io::Result<()> {
 
 fn follow(server: &dyn ReplicationHost) {
     let replication = server.replication();
-    let mut applier = Applier::new(server, server.journal.database().unwrap_or(DbIndex(0)));
+    let mut applier =
+        Applier::new(server, server.engine().journal.database().unwrap_or(DbIndex(0)));
     let (mut rest, mut soon, mut refusals) = (AGAIN, AGAIN_SOON, 0);
-    while !server.stopping.load(Ordering::Acquire) {
+    while !server.node().stopping.load(Ordering::Acquire) {
         let mut state = replication.state();
         let Some(primary) = state.primary.clone() else {
             replication.wait_for_change(&mut state, AGAIN);
@@ -116,7 +117,7 @@ fn follow(server: &dyn ReplicationHost) {
         let differs = matches!(end, End::Differs(_));
         if differs {
             // A replica that was promoted meanwhile is the reference now.
-            server.exclusively(|_| roles::set_differs(server, replication.is_replica()));
+            server.node().exclusively(|_| roles::set_differs(server, replication.is_replica()));
         }
         if close_intake(server, generation) {
             continue;
@@ -170,7 +171,7 @@ fn note_link_down(server: &dyn ReplicationHost, mut state: MutexGuard<'_, State>
     state.peer = None;
     drop(state);
     server.link_changed();
-    server.replication().refresh(&server.config());
+    server.replication().refresh(&server.node().config());
 }
 
 /// Notes that nothing of a link is left to apply. A promotion that has waited for that gets time to happen before the next
@@ -311,7 +312,7 @@ impl<'s, 'a> Call<'s, 'a> {
     }
 
     fn timeout(&self) -> Duration {
-        Duration::from_secs(self.server.config().repl_timeout.into())
+        Duration::from_secs(self.server.node().config().repl_timeout.into())
     }
 
     fn live(&mut self, wire: &mut Wire) -> Result<std::convert::Infallible, End> {
@@ -328,11 +329,11 @@ impl<'s, 'a> Call<'s, 'a> {
                 // What has come to the disk meanwhile is news, too.
                 wire.link.applied(
                     now(),
-                    self.server.journal.end(),
+                    self.server.engine().journal.end(),
                     self.server.durability().durable(),
                 );
             }
-            wire.link.set_timeout(i64::from(self.server.config().repl_timeout) * 1000);
+            wire.link.set_timeout(i64::from(self.server.node().config().repl_timeout) * 1000);
             wire.link.tick(now())?;
         }
     }
@@ -346,7 +347,7 @@ impl<'s, 'a> Call<'s, 'a> {
         let mut addresses: Vec<_> = (host, port).to_socket_addrs()?.collect();
         let first = self.refusals % addresses.len().max(1);
         addresses.rotate_left(first);
-        if let Some(source) = &self.server.config().bind_source_addr {
+        if let Some(source) = &self.server.node().config().bind_source_addr {
             let address = (source.as_str(), 0).to_socket_addrs().map(|mut found| found.next());
             let stream = address.and_then(|address| {
                 Stream::connect_to_any(addresses.clone(), address.map(|found| found.ip()), timeout)
@@ -371,18 +372,18 @@ impl<'s, 'a> Call<'s, 'a> {
     }
 
     fn connect(&self) -> Result<Wire, End> {
-        let (server, config) = (self.server, self.server.config());
+        let (server, config) = (self.server, self.server.node().config());
         let Primary { host, port } = self.primary;
         notice(&format!("Connecting to the primary {host}:{port}"));
         let mut stream = self.reach(host, *port)?;
         if config.tls_replication {
-            let tls = server.certificates.current();
+            let tls = server.node().certificates.current();
             let tls = tls.ok_or_else(|| io::Error::other("there are no certificates for TLS"))?;
             stream = stream.connect_tls(&tls, self.timeout())?;
         }
         stream.set_keepalive(config.tcp_keepalive);
         let credentials = server.begin_link().map_err(End::Cluster)?;
-        let id = server.connected.next_id();
+        let id = server.node().connected.next_id();
         let mut client = Client::new(stream, id, true, now());
         client.session.replication.role = Role::Primary;
         let peer = Arc::new(client);
@@ -393,7 +394,7 @@ impl<'s, 'a> Call<'s, 'a> {
             }
             state.peer = Some(Arc::clone(&peer));
             state.link = LinkState::Handshake;
-            let position = Position { id: state.history.id, offset: server.journal.end() };
+            let position = Position { id: state.history.id, offset: server.engine().journal.end() };
             ((state.synced && !state.differs).then_some(position), state.asks_failover)
         };
         let password = config.primaryauth.reveal();
@@ -414,7 +415,7 @@ impl<'s, 'a> Call<'s, 'a> {
                 timeout_ms: i64::from(config.repl_timeout) * 1000,
                 position,
                 failover,
-                in_cluster: server.settings.in_cluster,
+                in_cluster: server.engine().settings.in_cluster,
                 member: credentials.map(|own| (own.to_string(), own.is_fresh)),
             },
             now(),
@@ -429,7 +430,7 @@ impl<'s, 'a> Call<'s, 'a> {
 
     /// Whether this link is still wanted.
     fn check(&self) -> Result<(), End> {
-        if self.server.stopping.load(Ordering::Acquire) {
+        if self.server.node().stopping.load(Ordering::Acquire) {
             return Err(End::Stopping);
         }
         match self.server.replication().state().generation == self.generation {
@@ -445,12 +446,13 @@ impl<'s, 'a> Call<'s, 'a> {
         }
         let server = self.server;
         let is_full =
-            self.held_back && self.input.len() > server.config().client_query_buffer_limit;
+            self.held_back && self.input.len() > server.node().config().client_query_buffer_limit;
         // Only the stream adds to what the log has yet to take. (And who hands over must hear that it may follow.)
         let adds = wire.link.phase() == Phase::Streaming;
-        let is_throttled = adds && server.must_wait_for_budget();
-        let must_wait =
-            is_full || is_throttled || (adds && server.durability().log_lags(&server.journal));
+        let is_throttled = adds && server.node().must_wait_for_budget();
+        let must_wait = is_full
+            || is_throttled
+            || (adds && server.durability().log_lags(&server.engine().journal));
         if must_wait && !self.is_draining() {
             self.send_deferred(wire)?;
             // The rest stays on its way: memory would have to keep it. That is no silence of the primary.
@@ -524,7 +526,7 @@ impl<'s, 'a> Call<'s, 'a> {
             Output::SnapshotEnd => self.end_copy(wire),
             Output::Continue(id) => {
                 let server = self.server;
-                server.exclusively(|_| {
+                server.node().exclusively(|_| {
                     self.check()?;
                     roles::rename(server, id);
                     self.connected();
@@ -543,7 +545,7 @@ impl<'s, 'a> Call<'s, 'a> {
 
     /// Data is to come. Who was asked to lead does so from now on, whatever becomes of the copy.
     fn accepted(&self) -> Result<(), End> {
-        self.server.exclusively(|_| {
+        self.server.node().exclusively(|_| {
             self.check()?;
             failover::succeeded(self.server);
             Ok(())
@@ -560,13 +562,13 @@ impl<'s, 'a> Call<'s, 'a> {
             state.has_linked = true;
         }
         self.server.link_changed();
-        self.server.replication().refresh(&self.server.config());
+        self.server.replication().refresh(&self.server.node().config());
     }
 
     /// Whether the data is to stand still (CLIENT PAUSE), for the primary's writes as for anybody's.
     fn is_paused(&self) -> bool {
         let server = self.server;
-        server.restrictions.has(Restriction::Paused)
+        server.engine().restrictions.has(Restriction::Paused)
             && server.is_paused(true, now())
             && !server.is_shutting_down()
             && !self.is_draining()
@@ -579,7 +581,7 @@ impl<'s, 'a> Call<'s, 'a> {
 
     /// Whether a pause holds this request back. The primary goes on asking how far this server is, and hears it.
     fn holds(&self, args: Args<'_>) -> bool {
-        let entry = self.server.registry.find_recorded(args.at(0));
+        let entry = self.server.engine().registry.find_recorded(args.at(0));
         let writes = entry.is_some_and(|entry| {
             may_write(entry.command.flags)
                 || matches!(entry.command.rules.replay, Replay::Begin | Replay::Commit)
@@ -592,7 +594,7 @@ impl<'s, 'a> Call<'s, 'a> {
         let server = self.server;
         let mut asked = false;
         let result = self.apply_input(&mut asked);
-        wire.link.applied(now(), server.journal.end(), server.durability().durable());
+        wire.link.applied(now(), server.engine().journal.end(), server.durability().durable());
         if asked {
             wire.link.acknowledge(now());
         }
@@ -605,8 +607,8 @@ impl<'s, 'a> Call<'s, 'a> {
         let result = self.repeat_input(asked);
         let waits = if self.held_back { self.input.len() } else { 0 };
         server.replication().held_back.store(waits, Ordering::Relaxed);
-        server.wake_all();
-        server.journal.wake();
+        server.node().wake_all();
+        server.engine().journal.wake();
         server.note_applied();
         result
     }
@@ -614,11 +616,17 @@ impl<'s, 'a> Call<'s, 'a> {
     /// Lets MONITOR see what the primary sends.
     #[cold]
     fn show(&self, args: Args<'_>) {
-        let Some(entry) = self.server.registry.find_recorded(args.at(0)) else { return };
+        let Some(entry) = self.server.engine().registry.find_recorded(args.at(0)) else { return };
         if monitor::is_shown(entry.command, args) {
             let from = format!("{}:{}", self.primary.host, self.primary.port);
             let db = self.applier.database();
-            self.server.monitors.show_from(self.server, db, &from, entry.command, args);
+            self.server.node().monitors.show_from(
+                self.server.engine(),
+                db,
+                &from,
+                entry.command,
+                args,
+            );
         }
     }
 
@@ -630,14 +638,14 @@ impl<'s, 'a> Call<'s, 'a> {
             RequestLimits { max_bulk, max_args: usize::MAX >> 2, ..RequestLimits::default() };
         let (mut ranges, mut used, mut fetched) = (Vec::new(), 0, 0);
         let mut _values;
-        let mut applier_state = server.applier_state.lock();
+        let mut applier_state = server.node().applier_state.lock();
         let mut result = Ok(());
         self.held_back = false;
         loop {
             let text = self.input.get(used..).unwrap_or(&[]);
             if used >= fetched {
                 let db = self.applier.database();
-                let group = prefetch::fetch(&server.keyspace, db, text);
+                let group = prefetch::fetch(&server.engine().keyspace, db, text);
                 _values = prefetch::read_ahead(server, db, text.get(..group).unwrap_or_default());
                 fetched = used + group;
             }
@@ -657,17 +665,19 @@ impl<'s, 'a> Call<'s, 'a> {
                 break;
             }
             let words: SmallVec<[&[u8]; 8]> = ranges.iter().map(|range| range.of(source)).collect();
-            if server.restrictions.has(Restriction::Paused) && self.holds(Args::new(&words)) {
+            if server.engine().restrictions.has(Restriction::Paused)
+                && self.holds(Args::new(&words))
+            {
                 self.held_back = true;
                 break;
             }
             let raw = text.get(..consumed).unwrap_or(&[]);
             let outcome = if words.is_empty() {
-                server.journal.append_stream_only(raw);
+                server.engine().journal.append_stream_only(raw);
                 Ok(Applied::Ping)
             } else {
                 let applied = self.applier.apply(&mut applier_state, Args::new(&words), raw);
-                if !server.monitors.is_idle() {
+                if !server.node().monitors.is_idle() {
                     self.show(Args::new(&words));
                 }
                 applied

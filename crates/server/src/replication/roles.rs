@@ -14,6 +14,7 @@ use crate::blocking::Waiter;
 use crate::client::connection::Client;
 use crate::durability::journal::Mode;
 use crate::durability::point::Point;
+use crate::node::Node;
 use crate::node::client_slots::Others;
 use crate::node::worker_messages::WorkerMessage;
 use crate::system::clock::now;
@@ -28,7 +29,7 @@ pub fn follow(
     asks_failover: bool,
 ) {
     let replication = server.replication();
-    let recorded = server.journal.is_active();
+    let recorded = server.engine().journal.is_active();
     let was_primary = {
         let mut state = replication.state();
         let was_primary = state.primary.replace(primary).is_none();
@@ -47,7 +48,7 @@ pub fn follow(
         server.set_journal(Mode::Follows, None);
         return_to_loaded_history(server);
         keep_history(server);
-        dismiss_waiting(server, others);
+        dismiss_waiting(server.node(), others);
     }
     enact(server);
 }
@@ -69,11 +70,12 @@ pub fn reconnect(server: &dyn ReplicationHost) {
 /// A cluster node learns its role only after loading, so [`resume`] has begun a new history. If that one is still empty, the node
 /// returns to the loaded one, which its primary can continue with a partial resync.
 fn return_to_loaded_history(server: &dyn ReplicationHost) {
-    let end = server.journal.end();
+    let end = server.engine().journal.end();
     let mut state = server.replication().state();
     let is_unchanged =
         |point: &Point| point.position == Position { id: state.history.previous, offset: end };
-    let Some(point) = state.loaded.filter(is_unchanged).filter(|_| server.settings.in_cluster)
+    let Some(point) =
+        state.loaded.filter(is_unchanged).filter(|_| server.engine().settings.in_cluster)
     else {
         return;
     };
@@ -81,7 +83,7 @@ fn return_to_loaded_history(server: &dyn ReplicationHost) {
     state.stream_database = Some(point.database);
     drop(state);
     server.name_history();
-    server.journal.append_raw(point.database, &[]);
+    server.engine().journal.append_raw(point.database, &[]);
 }
 
 /// Prepares a promotion: closes the link, so that its thread applies the writes that have arrived. The primary may have
@@ -111,7 +113,7 @@ pub fn drain_and_lead(server: &dyn ReplicationHost) {
                 .wait_for_change(&mut state, until.saturating_duration_since(Instant::now()));
         }
     }
-    server.exclusively(|_| lead(server));
+    server.node().exclusively(|_| lead(server));
 }
 
 /// Is a primary from now on: what it followed stays known, so that those who followed the same can go on here.
@@ -132,14 +134,14 @@ pub fn lead(server: &dyn ReplicationHost) {
         }
         was_synced = !std::mem::take(&mut state.differs) && state.synced;
         if was_synced {
-            state.history.promote(fresh_id(), server.journal.end());
+            state.history.promote(fresh_id(), server.engine().journal.end());
         } else {
             state.history.replace(fresh_id());
         }
         state.synced = true;
     }
     // What a copy that failed left behind is in no log: it begins anew.
-    let anew = (!was_synced).then(|| server.journal.end());
+    let anew = (!was_synced).then(|| server.engine().journal.end());
     server.set_journal(Mode::Own, anew);
     keep_history(server);
     // They learn the new name of the history when they come back.
@@ -152,7 +154,7 @@ pub fn lead(server: &dyn ReplicationHost) {
 /// more than this may go over to.
 pub fn resume(server: &dyn ReplicationHost, point: Point) {
     let Position { id, offset } = point.position;
-    let follows = server.config().replicaof.is_some();
+    let follows = server.node().config().replicaof.is_some();
     server.set_journal(if follows { Mode::Follows } else { Mode::Own }, Some(offset));
     {
         let mut state = server.replication().state();
@@ -165,7 +167,7 @@ pub fn resume(server: &dyn ReplicationHost, point: Point) {
     }
     server.name_history();
     if follows {
-        server.journal.append_raw(point.database, &[]);
+        server.engine().journal.append_raw(point.database, &[]);
     } else {
         keep_history(server);
     }
@@ -184,9 +186,9 @@ pub fn disown(server: &dyn ReplicationHost, others: &mut Others<'_>) {
     if let Some(primary) = primary {
         leave_history(server);
         follow(server, others, primary, false);
-    } else if server.journal.is_active() {
+    } else if server.engine().journal.is_active() {
         replication.begin_history();
-        server.set_journal(Mode::Own, Some(server.journal.end()));
+        server.set_journal(Mode::Own, Some(server.engine().journal.end()));
     }
 }
 
@@ -214,7 +216,7 @@ pub fn leave_history(server: &dyn ReplicationHost) {
 pub fn rename(server: &dyn ReplicationHost, id: ReplicationId) {
     let mut state = server.replication().state();
     if state.history.id != id {
-        let end = server.journal.end();
+        let end = server.engine().journal.end();
         state.history.continue_as(id, end);
         drop(state);
         server.name_history();
@@ -226,8 +228,9 @@ pub fn rename(server: &dyn ReplicationHost, id: ReplicationId) {
 fn enact(server: &dyn ReplicationHost) {
     let replication = server.replication();
     let primary = replication.state().primary.clone();
-    let config = server.config().with_primary(primary.map(|Primary { host, port }| (host, port)));
-    if let Err(error) = server.oom_score.apply(&config) {
+    let config =
+        server.node().config().with_primary(primary.map(|Primary { host, port }| (host, port)));
+    if let Err(error) = server.node().oom_score.apply(&config) {
         warning(&format!("Unable to write oom_score_adj: {error}"));
     }
     server.configure(config);
@@ -235,12 +238,14 @@ fn enact(server: &dyn ReplicationHost) {
 }
 
 /// Clients that wait for a key wait in vain on a replica: they are told, and may look for the new primary.
-fn dismiss_waiting(server: &dyn ReplicationHost, others: &mut Others<'_>) {
+fn dismiss_waiting(node: &Node, others: &mut Others<'_>) {
     const REASON: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance state \
         changed (master -> replica?)\r\n";
     // In a cluster the new routing table has sent on all but the READONLY readers, whom a replica can serve.
     let stays = |client: &Client, flags: Flags| {
-        server.settings.in_cluster && client.session.modes.reads_here && !flags.has(Flags::WRITE)
+        node.engine.settings.in_cluster
+            && client.session.modes.reads_here
+            && !flags.has(Flags::WRITE)
     };
     for client in others
         .iter_mut()
@@ -253,15 +258,14 @@ fn dismiss_waiting(server: &dyn ReplicationHost, others: &mut Others<'_>) {
         };
         if let Some(waiter) = client.session.waiting.as_ref().filter(|it| it.starts_over) {
             // It is redirected like a new request.
-            server.start_over(waiter);
+            node.engine.start_over(waiter);
         } else if let Some(waiter) =
             client.session.waiting.as_ref().filter(waits).filter(|waiter| waiter.end())
         {
-            server.blocked.remove(waiter);
+            node.engine.blocked.remove(waiter);
             let address = waiter.address;
             client.session.close();
-            server
-                .post(address.worker, WorkerMessage::Served(address.token, REASON.to_vec(), None));
+            node.post(address.worker, WorkerMessage::Served(address.token, REASON.to_vec(), None));
         }
     }
 }

@@ -14,7 +14,7 @@ pub fn role(server: &dyn ReplicationHost, reply: &mut Reply<'_>, as_primary: boo
         (state.primary.clone(), state.link)
     };
     if let Some(primary) = primary.filter(|_| !as_primary) {
-        let offset = i64::try_from(server.journal.end().0).unwrap_or(i64::MAX);
+        let offset = i64::try_from(server.engine().journal.end().0).unwrap_or(i64::MAX);
         reply.array(5);
         reply.bulk(b"slave");
         reply.bulk(primary.host.as_bytes());
@@ -37,7 +37,7 @@ pub fn role(server: &dyn ReplicationHost, reply: &mut Reply<'_>, as_primary: boo
         .collect();
     reply.array(3);
     reply.bulk(b"master");
-    reply.integer(i64::try_from(server.journal.end().0).unwrap_or(i64::MAX));
+    reply.integer(i64::try_from(server.engine().journal.end().0).unwrap_or(i64::MAX));
     reply.array(rows.len());
     for row in rows {
         reply.array(3);

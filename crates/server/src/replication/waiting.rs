@@ -25,11 +25,11 @@ impl Waits {
     /// Asks the replicas how far they are, unless they were asked since this offset. The caller holds a worker's
     /// state, so that nothing of it falls into another's transaction.
     pub fn ask(&self, server: &dyn ReplicationHost, offset: Offset) {
-        if server.journal.records_effects()
+        if server.engine().journal.records_effects()
             && !server.replication().replicas.is_empty()
             && self.asked.load(Ordering::Acquire) <= offset.0
         {
-            let end = server.journal.append_stream_only(GETACK);
+            let end = server.engine().journal.append_stream_only(GETACK);
             self.asked.store(end.0, Ordering::Release);
         }
     }
@@ -60,12 +60,12 @@ impl Waits {
             }
             let address = pending.waiter.address;
             let mail = WorkerMessage::Served(address.token, out, Some(Arc::clone(&pending.waiter)));
-            server.post(address.worker, mail);
+            server.node().post(address.worker, mail);
             false
         });
         self.count.store(list.len(), Ordering::Release);
         drop(list);
-        server.wake_all();
+        server.node().wake_all();
     }
 
     /// What a client is answered that has waited long enough; false if it waits for something else.

@@ -29,7 +29,7 @@ impl Server {
         if command.row(args).rules.has(Special::EndsPause) {
             return false;
         }
-        if self.restrictions.has(Restriction::BrieflyComparing)
+        if self.node.engine.restrictions.has(Restriction::BrieflyComparing)
             && (command.flags.has(Flags::NO_AUTH) || needs_settings(command.row(args)))
         {
             return true;
@@ -38,11 +38,15 @@ impl Server {
         let queued_writes = |words: &Vec<Vec<u8>>| {
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
             let args = Args::new(&words);
-            self.registry.find(args.at(0)).is_some_and(|entry| self.may_write(entry.command, args))
+            self.node
+                .engine
+                .registry
+                .find(args.at(0))
+                .is_some_and(|entry| self.may_write(entry.command, args))
         };
         let writes = self.may_write(command, args) || *is_exec && queued().any(queued_writes);
         self.is_paused(writes, now)
-            || (writes && self.is_throttled())
+            || (writes && self.node.is_throttled())
             || self.cluster.slot_jobs.pauses_reads(now)
     }
 
@@ -52,18 +56,19 @@ impl Server {
             return FunctionRegistry::is_change(args);
         }
         may_write(command.flags)
-            && declares_writes(&self.scripts.known, &self.functions, command, args) != Some(false)
+            && declares_writes(&self.node.scripts.known, &self.node.functions, command, args)
+                != Some(false)
     }
 
     /// Whether a connection may stay: answers and drops it if not.
     pub fn admit(&self, stream: &Stream, service: Service) -> Option<Admitted> {
-        let config = self.config();
+        let config = self.node.config();
         let unauthenticated = self.protected.load(Ordering::Relaxed);
         let is_denied = config.protected_mode && !unauthenticated && !stream.peer().is_local();
         let refusal = if !self.has_room_for_client() {
             Some("ERR max number of clients reached")
         } else if unauthenticated
-            && self.connected.unauthenticated.load(Ordering::Relaxed)
+            && self.node.connected.unauthenticated.load(Ordering::Relaxed)
                 >= (self.maxclients.load(Ordering::Relaxed) / 4).max(1)
         {
             // Clients that never authenticate must not keep out those that do.
@@ -79,11 +84,11 @@ impl Server {
         let may_enter_reserve = || {
             !is_denied
                 && service == Service::Resp
-                && self.connected.reserve.has_room()
+                && self.node.connected.reserve.has_room()
                 && self.users.has_privileged_login()
         };
         if let Some(text) = refusal.filter(|_| !may_enter_reserve()) {
-            self.connected.rejected.fetch_add(1, Ordering::Relaxed);
+            self.node.connected.rejected.fetch_add(1, Ordering::Relaxed);
             let line = match service {
                 Service::Memcached if is_denied => format!("SERVER_ERROR {text}\r\n"),
                 Service::Memcached => "ERROR Too many open connections\r\n".to_owned(),
@@ -93,38 +98,41 @@ impl Server {
             let _ = stream.write(line.as_bytes());
             return None;
         }
-        self.connected.open.fetch_add(1, Ordering::AcqRel);
+        self.node.connected.open.fetch_add(1, Ordering::AcqRel);
         self.reports.note_admitted();
         // Counted here, not where it is given a slot: a burst is admitted before the first of it has a client slot.
-        self.connected.unauthenticated.fetch_add(usize::from(unauthenticated), Ordering::Relaxed);
-        let id = self.connected.next_id();
+        self.node
+            .connected
+            .unauthenticated
+            .fetch_add(usize::from(unauthenticated), Ordering::Relaxed);
+        let id = self.node.connected.next_id();
         Some(Admitted { id, unauthenticated, service, refusal })
     }
 
     /// Whether fewer than `maxclients` connections are open, apart from those in the reserve.
     pub fn has_room_for_client(&self) -> bool {
-        let open = self.connected.open.load(Ordering::Acquire);
-        open.saturating_sub(self.connected.reserve.guests())
+        let open = self.node.connected.open.load(Ordering::Acquire);
+        open.saturating_sub(self.node.connected.reserve.guests())
             < self.maxclients.load(Ordering::Relaxed)
     }
 
     /// The client of a connection that may stay.
     pub fn client_of(&self, stream: Stream, admitted: Admitted, now: Millis) -> Client {
         let Admitted { id, unauthenticated, service, refusal } = admitted;
-        stream.set_keepalive(self.config().tcp_keepalive);
+        stream.set_keepalive(self.node.config().tcp_keepalive);
         // No password may be asked for any more since it was let in.
         let known = !unauthenticated || !self.protected.load(Ordering::Acquire);
         let mut client = Client::new(stream, id, known, now);
         client.session.log_in(self.users.default_user());
         client.session.login.guest = refusal.map(|refusal| {
-            self.connected.reserve.enter(id, &client.connection.stream, refusal, now)
+            self.node.connected.reserve.enter(id, &client.connection.stream, refusal, now)
         });
         if service != Service::Resp && self.cluster.is_on() {
             client.session.via = Via::Forwarding;
         }
         if service == Service::Memcached {
             client.connection.codec =
-                Codec::Memcached(Box::new(MemcachedCodec::new(&self.config())));
+                Codec::Memcached(Box::new(MemcachedCodec::new(&self.node.config())));
         }
         client.connection.unauthenticated = unauthenticated;
         client.connection.shows_certificate = client.connection.stream.is_tls();
@@ -140,7 +148,7 @@ impl Server {
         now: Millis,
     ) -> Option<Client> {
         let parent = Some(&trunk.session).filter(|session| !session.is_closing())?;
-        let id = self.connected.next_id();
+        let id = self.node.connected.next_id();
         let mut session = Session::new(id, parent.remote.clone(), true, now);
         session.log_in(parent.login.user.clone()?);
         (session.via, session.version) = (Via::Link, parent.version);

@@ -32,11 +32,11 @@ pub struct Limits {
 impl Limits {
     /// Takes over a configuration that changed.
     pub fn refresh(&mut self, server: &Server) -> bool {
-        let revision = server.revision.load(Ordering::Acquire);
+        let revision = server.node.revision.load(Ordering::Acquire);
         if revision == self.revision {
             return false;
         }
-        let config = server.config();
+        let config = server.node.config();
         self.revision = revision;
         self.query_buffer = config.client_query_buffer_limit;
         self.output = config.client_output_buffer_limit;
@@ -69,7 +69,7 @@ impl Limits {
         let waiting = client.connection.input.len();
         !client.connection.has_ended()
             && !self.input_exceeded(client, 2 * waiting)
-            && client.connection.unrun.take(&server.unrun, waiting)
+            && client.connection.unrun.take(&server.buffers.unrun, waiting)
     }
 
     /// Whether a connection has more output waiting than it may. Notes when it came above the soft limit.
@@ -133,7 +133,7 @@ impl Limits {
     /// Whether all connections together hold more than they may.
     #[inline]
     pub fn clients_exceed(&self, server: &Server) -> bool {
-        self.clients.is_some_and(|limit| server.clients_memory.load(Ordering::Relaxed) > limit)
+        self.clients.is_some_and(|limit| server.buffers.total.load(Ordering::Relaxed) > limit)
     }
 
     /// Chooses those that hold most until the others hold no more than they may; their workers close them. A connection whose
@@ -213,9 +213,9 @@ pub(crate) fn account(server: &Server, client: &mut Client) {
     }
     let bytes = client.view().memory();
     if bytes >= client.connection.accounted {
-        server.clients_memory.fetch_add(bytes - client.connection.accounted, Ordering::Relaxed);
+        server.buffers.total.fetch_add(bytes - client.connection.accounted, Ordering::Relaxed);
     } else {
-        server.clients_memory.fetch_sub(client.connection.accounted - bytes, Ordering::Relaxed);
+        server.buffers.total.fetch_sub(client.connection.accounted - bytes, Ordering::Relaxed);
     }
     client.connection.accounted = bytes;
 }

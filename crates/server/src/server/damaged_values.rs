@@ -15,12 +15,13 @@ use larder_engine::restrictions::Restriction;
 use larder_store::DbIndex;
 
 use crate::cluster::handover;
+use crate::node::Node;
 use crate::node::slot_wait;
-use crate::node::tier::{Damage, Runtime, files, micros};
 use crate::replication::roles;
 use crate::server::Server;
 use crate::system::clock::now;
 use crate::system::log::warning;
+use crate::tier::{Damage, Runtime, files, micros};
 
 /// Ends the reads that hang, and deals with the damage that was found. The main thread calls it ten times a second.
 pub fn tick(server: &Server) {
@@ -28,14 +29,15 @@ pub fn tick(server: &Server) {
     tier.fail_overdue_reads();
     if is_resigning(server, tier)
         || tier.damage.lock().is_empty()
-        || server.restrictions.has(Restriction::Loading)
+        || server.node.engine.restrictions.has(Restriction::Loading)
     {
         return;
     }
     let mut damage = std::mem::take(&mut *tier.damage.lock());
     // A write or an expiry may have removed the value meanwhile.
     damage.retain(|it| {
-        tier.storage.has(&it.location) && server.keyspace.refers_to(&it.key, it.location.address)
+        tier.storage.has(&it.location)
+            && server.node.engine.keyspace.refers_to(&it.key, it.location.address)
     });
     if damage.is_empty() {
         return;
@@ -51,7 +53,7 @@ pub fn tick(server: &Server) {
         tier.resigned_at.store(micros(), Relaxed);
         handover::begin(server, true);
         tier.damage.lock().append(&mut damage);
-    } else if !delete_keys(server, tier, &damage) {
+    } else if !delete_keys(&server.node, tier, &damage) {
         tier.damage.lock().append(&mut damage);
     }
 }
@@ -82,31 +84,31 @@ fn sync_again(server: &Server, tier: &Runtime, damage: &[Damage]) {
     warning(
         "A value is damaged in the storage tier. This replica asks for a full sync. Check the disk",
     );
-    server.exclusively(|_| {
+    server.node.exclusively(|_| {
         roles::set_differs(server, server.replication.is_replica());
         roles::reconnect(server);
     });
 }
 
 /// Deletes the keys as eviction would, so that replicas and the AOF follow. False if the data must not change now.
-fn delete_keys(server: &Server, tier: &Runtime, damage: &[Damage]) -> bool {
-    let Some(mut state) = server.applier_state.try_lock_for(slot_wait::PATIENCE) else {
+fn delete_keys(node: &Node, tier: &Runtime, damage: &[Damage]) -> bool {
+    let Some(mut state) = node.applier_state.try_lock_for(slot_wait::PATIENCE) else {
         return false;
     };
-    if server.keyspace.is_passive() {
+    if node.engine.keyspace.is_passive() {
         return false;
     }
     let (mut ready, mut deleted, mut file) = (Vec::new(), 0, 0);
 
     for Damage { key, location } in damage {
-        for db in (0..=u8::MAX).take(server.keyspace.databases()).map(DbIndex) {
-            if server.keyspace.is_empty(db) {
+        for db in (0..=u8::MAX).take(node.engine.keyspace.databases()).map(DbIndex) {
+            if node.engine.keyspace.is_empty(db) {
                 continue;
             }
-            let mut view = server.keyspace.view_none(&server.settings, db, now());
+            let mut view = node.engine.keyspace.view_none(&node.engine.settings, db, now());
             // If a script holds the slot, compaction finds the damage again.
             view.limit_wait(slot_wait::patience);
-            view.lock_key(key, server.keyspace.locate(key));
+            view.lock_key(key, node.engine.keyspace.locate(key));
             if !view.has_given_up()
                 && tier.storage.has(location)
                 && view.remove_damaged(key, location.address)
@@ -114,13 +116,13 @@ fn delete_keys(server: &Server, tier: &Runtime, damage: &[Damage]) -> bool {
                 (deleted, file) = (deleted + 1, location.id().0);
             }
             state.stats.count(&view.tally);
-            reporting::publish_changes(server, &mut view, 0, &mut ready);
+            reporting::publish_changes(&node.engine, &mut view, 0, &mut ready);
         }
     }
-    server.serve_ready(&mut ready, now(), &mut state.stats, &mut Rng::new(1));
+    node.serve_ready(&mut ready, now(), &mut state.stats, &mut Rng::new(1));
     drop(state);
-    server.wake_all();
-    server.journal.wake_sleepers();
+    node.wake_all();
+    node.engine.journal.wake_sleepers();
     if deleted > 0 {
         tier.counts.damaged.fetch_add(deleted, Relaxed);
         warning(&format!(

@@ -13,27 +13,31 @@ const EARLY_MS: i64 = 250;
 /// Flushes if that is due.
 pub fn tick(server: &Server) {
     let is_due = |at: &mut larder_base::time::Millis| at.since(now()) <= EARLY_MS;
-    if !server.memcached.flush_at.lock().as_mut().is_some_and(is_due) {
+    if !server.node.memcached.flush_at.lock().as_mut().is_some_and(is_due) {
         return;
     }
-    server.exclusively_unless(&server.stopping, |states| {
+    server.node.exclusively_unless(&server.node.stopping, |states| {
         if server.is_paused(true, now()) {
             return;
         }
         // A replica's data is its primary's to change.
-        if server.memcached.flush_at.lock().take_if(is_due).is_none()
+        if server.node.memcached.flush_at.lock().take_if(is_due).is_none()
             || server.replication.is_replica()
-            || server.regions.is_on()
+            || server.node.engine.regions.is_on()
         {
             return;
         }
         let keys = databases::flush(server, DbIndex(0), now(), false);
-        databases::tell_flushed(server);
-        record::record_request(server.effect_log(), DbIndex(0), Args::new(&[b"FLUSHDB"]));
+        databases::tell_flushed(&server.node.engine);
+        record::record_request(
+            server.node.engine.effect_log(),
+            DbIndex(0),
+            Args::new(&[b"FLUSHDB"]),
+        );
         if let Some(state) = states.last_mut() {
             state.stats.dirty += keys;
         }
     });
-    server.wake_all();
-    server.journal.wake();
+    server.node.wake_all();
+    server.node.engine.journal.wake();
 }

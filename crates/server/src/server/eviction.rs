@@ -47,42 +47,48 @@ impl Server {
         stats: &mut Stats,
         ready: &mut Vec<Ready>,
     ) -> bool {
-        if self.restrictions.has_any([Restriction::Loading, Restriction::LoadingBeside])
-            || (self.restrictions.has(Restriction::Paused) && self.is_paused(true, now))
+        if self.node.engine.restrictions.has_any([Restriction::Loading, Restriction::LoadingBeside])
+            || (self.node.engine.restrictions.has(Restriction::Paused) && self.is_paused(true, now))
         {
             return true;
         }
-        if self.tier_makes_room() {
+        if self.tier.makes_room(&self.node) {
             // The next writes wait for it.
-            self.watch_budget();
+            self.node.watch_budget();
             return true;
         }
-        let Some(eviction) = self.settings.eviction else { return false };
+        let Some(eviction) = self.node.engine.settings.eviction else { return false };
         let begun = Instant::now();
-        let patience = patience(self.config().maxmemory_eviction_tenacity);
-        let choice = Choice { keyspace: &self.keyspace, settings: &self.settings, eviction, now };
+        let patience = patience(self.node.config().maxmemory_eviction_tenacity);
+        let choice = Choice {
+            keyspace: &self.node.engine.keyspace,
+            settings: &self.node.engine.settings,
+            eviction,
+            now,
+        };
         // Another worker that evicts now has the pool; fresh samples alone do nearly as well.
         let mut own = Pool::default();
-        let mut shared = self.evictions.pool.try_lock();
+        let mut shared = self.node.evictions.pool.try_lock();
         let pool = shared.as_deref_mut().unwrap_or(&mut own);
         let (mut looked, mut vain, mut found) = (0u32, 0u32, true);
-        let limit = self.maxmemory.load(Ordering::Relaxed);
+        let limit = self.node.maxmemory.load(Ordering::Relaxed);
         let headroom = headroom(limit, self.memory_marks.at_start.load(Ordering::Relaxed));
         let goal = limit - headroom;
-        let wanted = match self.memory_above(limit) {
+        let wanted = match self.node.memory_above(limit) {
             0 => 0,
             excess => excess + headroom,
         };
         let (mut gone, mut usual_bytes) =
-            (0usize, self.evictions.usual_bytes.load(Ordering::Relaxed));
-        while gone < wanted && self.memory_above(goal) > 0 && !self.tier_makes_room() {
+            (0usize, self.node.evictions.usual_bytes.load(Ordering::Relaxed));
+        while gone < wanted && self.node.memory_above(goal) > 0 && !self.tier.makes_room(&self.node)
+        {
             let expected = (wanted - gone).div_ceil(usual_bytes.max(1));
             let Some(victim) = pool.victim(&choice, expected, rng) else {
                 found = false;
                 break;
             };
-            let (keyspace, at) = (&self.keyspace, victim.at);
-            let mut view = keyspace.view_none(&self.settings, victim.db, now);
+            let (keyspace, at) = (&self.node.engine.keyspace, victim.at);
+            let mut view = keyspace.view_none(&self.node.engine.settings, victim.db, now);
             view.limit_wait(slot_wait::patience);
             view.lock_slots(&[at.slot]);
             view.set_hint(&victim.key, at);
@@ -94,15 +100,15 @@ impl Server {
             } else if let Some(bytes) = view.evict(&victim.key) {
                 gone = gone.saturating_add(bytes);
                 usual_bytes = usual_bytes - usual_bytes / 8 + bytes / 8;
-                self.evictions.note(eviction, victim.idle_ms);
-                if self.key_stats.events.is_on() {
-                    self.key_stats.events.count_eviction(victim.db, &victim.key);
+                self.node.evictions.note(eviction, victim.idle_ms);
+                if self.node.key_stats.events.is_on() {
+                    self.node.key_stats.events.count_eviction(victim.db, &victim.key);
                 }
             } else if view.tally.expired == 0 {
                 vain += 1;
             }
             stats.count(&view.tally);
-            reporting::publish_changes(self, &mut view, 0, ready);
+            reporting::publish_changes(&self.node.engine, &mut view, 0, ready);
             if vain > 1000 {
                 found = false;
                 break;
@@ -111,11 +117,11 @@ impl Server {
                 break;
             }
         }
-        self.evictions.usual_bytes.store(usual_bytes, Ordering::Relaxed);
+        self.node.evictions.usual_bytes.store(usual_bytes, Ordering::Relaxed);
         let took = i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX);
-        self.latency.note("eviction-cycle", took, now);
+        self.node.latency.note("eviction-cycle", took, now);
         // Where nothing was wanted any more, another worker made room.
-        found || !self.is_out_of_memory()
+        found || !self.node.is_out_of_memory()
     }
 }
 

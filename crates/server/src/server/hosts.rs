@@ -23,10 +23,31 @@ use crate::config::Config;
 use crate::durability::host::{Durability, DurabilityHost};
 use crate::durability::point::Point;
 use crate::node::client_slots::Others;
+use crate::node::{Node, NodeHost};
 use crate::regions::host::{RegionHost, RegionLinks};
 use crate::replication::host::ReplicationHost;
 use crate::replication::{Replication, history, roles};
+use crate::search::{Indexes, SearchHost};
 use crate::telemetry::stats::Stats;
+use crate::tier::{Tier, TierHost};
+
+impl NodeHost for Server {
+    fn node(&self) -> &Node {
+        &self.node
+    }
+}
+
+impl TierHost for Server {
+    fn tier(&self) -> &Tier {
+        &self.tier
+    }
+}
+
+impl SearchHost for Server {
+    fn search(&self) -> &Indexes {
+        &self.search
+    }
+}
 
 impl DurabilityHost for Server {
     fn durability(&self) -> &Durability {
@@ -128,7 +149,7 @@ impl ReplicationHost for Server {
     }
 
     fn note_applied(&self) {
-        self.cluster.note_applied(self.journal.end().0);
+        self.cluster.note_applied(self.node.engine.journal.end().0);
     }
 
     fn link_changed(&self) {
@@ -168,12 +189,12 @@ impl ClusterHost for Server {
     }
 
     fn first_settings_summary(&self) -> Summary {
-        let has_secret = !self.config().cluster_secret.is_empty();
+        let has_secret = !self.node.config().cluster_secret.is_empty();
         Machine::first_summary(&self.held_settings().state().stored.map, has_secret)
     }
 
     fn observe_members(&self, view: View) {
-        self.held_settings().observe(&self.restrictions, view);
+        self.held_settings().observe(&self.node.engine.restrictions, view);
     }
 
     fn receive_settings(&self, from: NodeName, message: Vec<u8>) {

@@ -33,13 +33,15 @@ impl Server {
     }
 
     fn expire_kept_keys(&self, now: Millis, stats: &mut Stats, ready: &mut Vec<Ready>) -> bool {
-        if !self.regions.is_on() || self.keyspace.is_passive() {
+        if !self.node.engine.regions.is_on() || self.node.engine.keyspace.is_passive() {
             return false;
         }
-        let (kept, begun, before) = (&self.regions.kept_slots, Instant::now(), stats.expired);
+        let (kept, begun, before) =
+            (&self.node.engine.regions.kept_slots, Instant::now(), stats.expired);
         // The keys of a hidden slot are still those of the node that it comes from.
-        for slot in kept.iter().filter(|slot| !self.keyspace.is_hidden(*slot)) {
-            let mut view = self.keyspace.view_none(&self.settings, DbIndex(0), now);
+        for slot in kept.iter().filter(|slot| !self.node.engine.keyspace.is_hidden(*slot)) {
+            let mut view =
+                self.node.engine.keyspace.view_none(&self.node.engine.settings, DbIndex(0), now);
             view.lock_free(&[slot]);
             if view.has_given_up() {
                 continue;
@@ -50,12 +52,12 @@ impl Server {
                 kept.remove(slot);
             }
             stats.count(&view.tally);
-            reporting::publish_changes(self, &mut view, 0, ready);
+            reporting::publish_changes(&self.node.engine, &mut view, 0, ready);
             let is_late = stats.expired > before && begun.elapsed() >= PATIENCE;
-            if is_late || due.len() > BATCH || !self.is_out_of_memory() {
+            if is_late || due.len() > BATCH || !self.node.is_out_of_memory() {
                 return true;
             }
         }
-        !self.is_out_of_memory()
+        !self.node.is_out_of_memory()
     }
 }

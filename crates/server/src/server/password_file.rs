@@ -47,8 +47,9 @@ impl PasswordFile {
     /// Reads the file again. A file that cannot be used changes nothing.
     pub fn reload(&mut self, server: &Server) {
         let reloaded = read(&self.path).and_then(|logins| {
-            let applied =
-                server.exclusively_unless(&server.stopping, |_| self.apply(server, &logins));
+            let applied = server
+                .node
+                .exclusively_unless(&server.node.stopping, |_| self.apply(server, &logins));
             applied.ok_or("The server is shutting down")?.map(|()| logins)
         });
         match reloaded {
@@ -65,7 +66,8 @@ impl PasswordFile {
     /// As in memcached, clients that have logged in stay. A user who has left the file is therefore switched off, not deleted. No
     /// existing user's rights change, so the sessions need not be visited.
     fn apply(&self, server: &Server, logins: &Logins) -> Result<(), String> {
-        let (mut users, defaults) = (Users::clone(&server.users.all()), defaults(&server.config()));
+        let (mut users, defaults) =
+            (Users::clone(&server.users.all()), defaults(&server.node.config()));
         let left = self.logins.keys().filter(|name| !logins.contains_key(*name));
         let left = left.map(|name| (name, vec!["off".to_owned(), "resetpass".to_owned()]));
         let named = logins.iter().map(|(name, passwords)| (name, login_rules(passwords)));

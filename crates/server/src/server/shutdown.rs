@@ -47,14 +47,14 @@ pub enum Refused {
 /// Why the server goes on.
 pub fn ask(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Refused> {
     let ending = &server.shutdown;
-    if server.stopping.load(Ordering::Acquire) {
+    if server.node.stopping.load(Ordering::Acquire) {
         return Ok(());
     }
     if ending.is_wanted() {
         return if options.now { come(server, options, dirty) } else { Ok(()) };
     }
     if handover::begin(server, options.failover || !options.now) {
-        let (offset, until) = (server.journal.end(), now().saturating_add(HANDOVER_MS));
+        let (offset, until) = (server.node.engine.journal.end(), now().saturating_add(HANDOVER_MS));
         let handover = Some(Handover { until, done: None });
         *ending.run.lock() = Some(Run { options, until, offset, handover, waiters: Vec::new() });
         return Ok(());
@@ -70,7 +70,8 @@ fn wait_for_replicas(
     dirty: u64,
 ) -> Result<(), Refused> {
     let ending = &server.shutdown;
-    let (offset, timeout_s) = (server.journal.end(), server.config().shutdown_timeout);
+    let (offset, timeout_s) =
+        (server.node.engine.journal.end(), server.node.config().shutdown_timeout);
     if options.now || timeout_s == 0 || !server.replication.replicas.some_lag(offset) {
         if !waiters.is_empty() {
             // They are told if nothing comes of it.
@@ -90,7 +91,7 @@ fn wait_for_replicas(
 
 /// Asks for the end because a signal came, as configured for it.
 pub fn ask_by_signal(server: &Server, signal: i32) {
-    let config = server.config();
+    let config = server.node.config();
     let (name, words) = match signal {
         signal_hook::consts::SIGINT => ("SIGINT", &config.shutdown_on_sigint),
         _ => ("SIGTERM", &config.shutdown_on_sigterm),
@@ -107,11 +108,11 @@ pub fn ask_by_signal(server: &Server, signal: i32) {
         }
     };
     // Why it may not end is in the log.
-    let _ = server.exclusively(|states| {
+    let _ = server.node.exclusively(|states| {
         ask(server, options, states.iter().map(|state| state.stats.dirty).sum())
     });
-    server.journal.wake();
-    server.wake_all();
+    server.node.engine.journal.wake();
+    server.node.wake_all();
 }
 
 /// Lets an end come that has waited for replicas long enough.
@@ -129,13 +130,13 @@ pub fn tick(server: &Server) {
     if is_due().is_none() {
         return;
     }
-    server.exclusively(|states| {
+    server.node.exclusively(|states| {
         // It may have been called off meanwhile.
         if let Some((.., options)) = is_due() {
             let _ = come(server, options, states.iter().map(|state| state.stats.dirty).sum());
         }
     });
-    server.wake_all();
+    server.node.wake_all();
 }
 
 /// Looks how a handover goes; false while it goes on.
@@ -157,13 +158,13 @@ fn hand_over(server: &Server) -> bool {
         handover.done.map_or(gives_up, |done| moment.since(done) >= REDIRECT_MS)
     };
     if ended {
-        server.exclusively(|states| {
+        server.node.exclusively(|states| {
             // It may have been called off meanwhile.
             let Some(run) = server.shutdown.run.lock().take() else { return };
             let dirty = states.iter().map(|state| state.stats.dirty).sum();
             let _ = wait_for_replicas(server, run.options, run.waiters, dirty);
         });
-        server.wake_all();
+        server.node.wake_all();
     }
     false
 }
@@ -182,8 +183,8 @@ pub fn abort(server: &Server) -> bool {
 /// it holds. While it loads there is nothing to save.
 fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Refused> {
     tell_of_replicas(server);
-    let wanted = options.save.unwrap_or(!server.config().save.is_empty());
-    let saves = wanted && !server.restrictions.has(Restriction::Loading);
+    let wanted = options.save.unwrap_or(!server.node.config().save.is_empty());
+    let saves = wanted && !server.node.engine.restrictions.has(Restriction::Loading);
     let prepared = match options.force {
         true => Ok(()),
         false if options.safe && !server.cluster.table().own_slots.is_empty() => {
@@ -201,7 +202,7 @@ fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Ref
     // Replicas that were waited for are not waited for again: nothing was changed since.
     let hurries = options.now || server.shutdown.is_underway();
     server.replication.hurries.store(hurries, Ordering::Release);
-    server.stop();
+    server.node.stop();
     Ok(())
 }
 
@@ -226,7 +227,7 @@ fn prepare(
 /// Says which replicas have everything.
 fn tell_of_replicas(server: &Server) {
     let waited = server.shutdown.run.lock().as_ref().map(|run| run.offset);
-    let offset = waited.unwrap_or(server.journal.end());
+    let offset = waited.unwrap_or(server.node.engine.journal.end());
     let all = server.replication.replicas.all();
     let mut in_sync = 0;
     for replica in &all {
@@ -260,7 +261,7 @@ fn call_off(server: &Server) {
         let mut out = Vec::new();
         Reply::new(&mut out, waiter.version).error_bytes(REFUSAL.as_bytes());
         let address = waiter.address;
-        server.post(address.worker, WorkerMessage::Served(address.token, out, Some(waiter)));
+        server.node.post(address.worker, WorkerMessage::Served(address.token, out, Some(waiter)));
     }
 }
 

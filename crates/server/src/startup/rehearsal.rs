@@ -51,9 +51,14 @@ impl Replay<'_> {
     fn drop_data(&mut self) {
         let server = self.server;
         for (db, key) in self.written.drain() {
-            let at = server.keyspace.locate(&key);
+            let at = server.node.engine.keyspace.locate(&key);
             for db in [db, DbIndex::SHADOW] {
-                let mut view = server.keyspace.view(&server.settings, db, &[at], now());
+                let mut view = server.node.engine.keyspace.view(
+                    &server.node.engine.settings,
+                    db,
+                    &[at],
+                    now(),
+                );
                 view.set_expiry_mode(ExpiryMode::Keep);
                 match view.write::<Stream>(&key) {
                     Ok(Some(mut stream)) => _ = stream.trim(Bound::Len(0), false, None),
@@ -68,11 +73,12 @@ impl Replay<'_> {
 impl Rehearsal for Replay<'_> {
     fn key(&mut self, mut entry: Entry) {
         let (server, db) = (self.server, u8::try_from(entry.db).ok().map(DbIndex));
-        let db = db.filter(|db| usize::from(db.0) < server.keyspace.databases());
+        let db = db.filter(|db| usize::from(db.0) < server.node.engine.keyspace.databases());
         if let (Value::Stream(stream), Some(db)) = (&mut entry.value, db) {
             stream.trim(Bound::Len(0), false, None);
-            let at = server.keyspace.locate(&entry.key);
-            let mut view = server.keyspace.view(&server.settings, db, &[at], now());
+            let at = server.node.engine.keyspace.locate(&entry.key);
+            let mut view =
+                server.node.engine.keyspace.view(&server.node.engine.settings, db, &[at], now());
             view.put_new(&entry.key, entry.value, None);
         }
     }
@@ -81,16 +87,16 @@ impl Rehearsal for Replay<'_> {
         let server = self.server;
         let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let args = Args::new(&words);
-        if let Some(entry) = server.registry.find_recorded(args.at(0))
+        if let Some(entry) = server.node.engine.registry.find_recorded(args.at(0))
             && matches!(entry.command.run, Run::Data(_))
             && entry.command.fits(args.len())
         {
-            let request = Request::resolve(&server.keyspace, entry, args, None);
+            let request = Request::resolve(&server.node.engine.keyspace, entry, args, None);
             let db = self.applier.database();
             self.written.extend(request.keys.iter().map(|key| (db, key.name.to_vec())));
         }
         self.bytes += words.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
-        match self.applier.apply(&mut server.applier_state.lock(), args, &[]) {
+        match self.applier.apply(&mut server.node.applier_state.lock(), args, &[]) {
             Ok(_) | Err(ApplyError::PassedOver { .. }) => {}
             Err(error) => return Err(refusal(&error)),
         }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 use larder_commands::Args;
+use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_net::ReadOutcome;
 use larder_protocol::request::{self, ArgRange, ProtocolError, RequestLimits, RequestParser, Step};
@@ -345,7 +346,7 @@ impl Batch {
     fn parse(&mut self, server: &Server, client: &mut Client, token: u64, source: Source) {
         if client.session.is_closing()
             || client.session.waiting.is_some()
-            || !client.takes_replies(&server.unread)
+            || !client.takes_replies(&server.buffers.unread)
         {
             // Behind QUIT or an error nothing runs any more, whatever room there is.
             client.connection.behind |=
@@ -381,7 +382,7 @@ impl Batch {
         piece: &mut Piece,
     ) {
         let limits = RequestLimits {
-            max_bulk: server.settings.text_max,
+            max_bulk: server.node.engine.settings.text_max,
             auth_required: !client.session.login.authenticated,
             ..RequestLimits::default()
         };
@@ -459,7 +460,7 @@ impl Batch {
             let Some(len) = request::ordinary(rest, used, limits, ranges) else { break };
             used += len;
             let args = ranges.get(first..).unwrap_or(&[]);
-            requests.push(recognise(server, db, (args, input), first, used));
+            requests.push(recognise(&server.node.engine, db, (args, input), first, used));
         }
         piece.used = used;
     }
@@ -483,19 +484,26 @@ impl Batch {
         let (db, count, end) = (client.session.db, args.len(), piece.used);
         if let Some(split) = &piece.split {
             let text = |at| if at < split.args { &split.bytes } else { input };
-            let (entry, at) = look_up(server, |at| args.get(at).map(|arg| arg.of(text(at))), false);
+            let (entry, at) =
+                look_up(&server.node.engine, |at| args.get(at).map(|arg| arg.of(text(at))), false);
             let long = args.get(split.args).map_or(0, ArgRange::len);
             self.requests.push(Parsed { entry, at, db, first, count, end });
             piece.split_long(long);
         } else if !args.is_empty() {
-            self.requests.push(recognise(server, db, (args, input), first, end));
+            self.requests.push(recognise(&server.node.engine, db, (args, input), first, end));
         }
     }
 
     /// Takes an inline request, whose words are in `text`.
     fn push_inline(&mut self, server: &Server, client: &Client, text: &[u8], piece: &mut Piece) {
         let (db, first) = (client.session.db, self.ranges.len());
-        self.requests.push(recognise(server, db, (&self.scratch, text), first, piece.used));
+        self.requests.push(recognise(
+            &server.node.engine,
+            db,
+            (&self.scratch, text),
+            first,
+            piece.used,
+        ));
         let inline = piece.inline.get_or_insert_default();
         let base = inline.len();
         inline.extend_from_slice(text);
@@ -695,31 +703,31 @@ fn is_tls(bytes: &[u8]) -> bool {
 /// script counts too, so that its memory is prefetched.
 #[inline(always)]
 fn look_up<'b>(
-    server: &Server,
+    engine: &Engine,
     word: impl Fn(usize) -> Option<&'b [u8]>,
     scripts: bool,
 ) -> (Option<Entry>, Option<Located>) {
     const FIRST_KEY_OF_SCRIPT: usize = 3;
-    let entry = word(0).and_then(|name| server.registry.find(name));
+    let entry = word(0).and_then(|name| engine.registry.find(name));
     let key = match entry {
         Some(entry) if entry.one_key => word(1),
         Some(entry) if entry.runs_scripts && scripts => word(FIRST_KEY_OF_SCRIPT),
         _ => None,
     };
-    (entry, key.map(|key| server.keyspace.locate(key)))
+    (entry, key.map(|key| engine.keyspace.locate(key)))
 }
 
 /// A request with these arguments in `text`. Its first argument has the number `first` in the batch, and it ends at `end`.
 #[inline(always)]
 fn recognise(
-    server: &Server,
+    engine: &Engine,
     db: DbIndex,
     (args, text): (&[ArgRange], &[u8]),
     first: usize,
     end: usize,
 ) -> Parsed {
     let (entry, at) =
-        look_up(server, |at| args.get(at).and_then(|arg| text.get(arg.start..arg.end)), true);
+        look_up(engine, |at| args.get(at).and_then(|arg| text.get(arg.start..arg.end)), true);
     Parsed { entry, at, db, first, count: args.len(), end }
 }
 

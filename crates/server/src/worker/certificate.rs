@@ -13,7 +13,7 @@ use crate::system::log::verbose;
 #[cold]
 pub fn log_in_by_certificate(server: &Server, client: &mut Client) {
     client.connection.shows_certificate = false;
-    let field = match server.config().tls_auth_clients_user {
+    let field = match server.node.config().tls_auth_clients_user {
         TlsUser::Off => return,
         TlsUser::CommonName => CertificateField::CommonName,
         TlsUser::Uri => CertificateField::Uri,
@@ -33,7 +33,7 @@ pub fn log_in_by_certificate(server: &Server, client: &mut Client) {
                 at: now(),
                 client: client.view().describe(now()),
             };
-            server.users.log.add(entry, server.config().acllog_max_len);
+            server.users.log.add(entry, server.node.config().acllog_max_len);
             let peer = client.connection.stream.peer();
             verbose(&format!("The certificate of the client at {peer} names no user: {names:?}"));
         }

@@ -152,7 +152,7 @@ impl Worker {
                 done = next;
                 self.note_weight(0);
                 if produced(&client.session) > in_one_go
-                    || !client.takes_replies(&self.server.unread)
+                    || !client.takes_replies(&self.server.buffers.unread)
                 {
                     break;
                 }
@@ -178,7 +178,7 @@ impl Worker {
             if client.session.waiting.is_some()
                 || client.connection.departs.is_some()
                 || produced(&client.session) > in_one_go
-                || !client.takes_replies(&self.server.unread)
+                || !client.takes_replies(&self.server.buffers.unread)
             {
                 break;
             }
@@ -232,7 +232,7 @@ impl Worker {
         } else if held {
             client.connection.pending = true;
             if waits && self.long_scripts.is_empty() {
-                self.server.scripts.is_awaited.store(true, Ordering::Relaxed);
+                self.server.node.scripts.is_awaited.store(true, Ordering::Relaxed);
             }
             let held = if waits { &mut self.queues.barred.tokens } else { &mut self.queues.paused };
             held.push(token);
@@ -241,7 +241,7 @@ impl Worker {
             && !client.session.is_closing()
             && client.connection.departs.is_none()
         {
-            client.connection.behind = !client.takes_replies(&self.server.unread);
+            client.connection.behind = !client.takes_replies(&self.server.buffers.unread);
             if !client.connection.behind {
                 client.connection.pending = true;
                 let queue = if ran { &mut self.queues.again } else { &mut self.queues.first };
@@ -261,7 +261,7 @@ impl Worker {
     #[inline]
     fn note_weight(&mut self, weight: usize) {
         self.heavy += weight;
-        let own = self.server.workers.get(self.number);
+        let own = self.server.node.workers.get(self.number);
         if own.is_some_and(crate::node::worker_messages::WorkerHandle::has_much_to_tell) {
             self.heavy = HEAVY_MAX;
         }
@@ -408,7 +408,7 @@ impl Worker {
         let mut retry = None;
         state.put_back(token, client);
         let begun = MutexGuard::unlocked(state, || {
-            server.exclusively_if_soon(|others| {
+            server.node.exclusively_if_soon(|others| {
                 let Some(own) = others.get_mut(self.number) else {
                     unreachable!("the exclusive section has every worker's state")
                 };

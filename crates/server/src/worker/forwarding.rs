@@ -21,6 +21,7 @@ use crate::client::connection::{Client, Hold, PeerState};
 use crate::client::forwarding::Forwarding;
 use crate::client::session::{ReplyMode, Session, Via};
 use crate::forwarding::{Taken, Turn};
+use crate::node::Node;
 use crate::node::client_slots::{self, WorkerState};
 use crate::pubsub::Message;
 use crate::server::Server;
@@ -46,7 +47,7 @@ impl Worker {
         (client, token): (&mut Client, u64),
         args: Args<'_>,
     ) -> Ran {
-        let Some(entry) = self.server.registry.find(args.at(0)) else {
+        let Some(entry) = self.server.node.engine.registry.find(args.at(0)) else {
             unreachable!("only a known command is forwarded")
         };
         let lent = (&mut state.stats, self.rng.next_u64());
@@ -173,7 +174,7 @@ impl Worker {
 
     /// Looks at a client whose next request waits for pending replies.
     fn review_hold(&mut self, client: &mut Client, token: u64) {
-        if !client.takes_replies(&self.server.unread) {
+        if !client.takes_replies(&self.server.buffers.unread) {
             // No more replies come until it reads, and it may be sending a long pipeline before it does. So it is treated like
             // any client that does not read, whose requests are taken in without being run.
             let connection = &mut client.connection;
@@ -201,7 +202,7 @@ impl Worker {
         let waiting = session.unsent() + connection.replies.backlog();
         let waiting = waiting.saturating_sub(connection.replies.largest_reply());
         if waiting <= BACKLOG_BYTES_MIN
-            || waiting <= backlog_max(&self.server, &connection.forwarding)
+            || waiting <= backlog_max(&self.server.node, &connection.forwarding)
         {
             return true;
         }
@@ -213,8 +214,8 @@ impl Worker {
     }
 }
 
-fn backlog_max(server: &Server, forwarding: &Forwarding) -> usize {
-    match usize::try_from(server.config().maxmemory) {
+fn backlog_max(node: &Node, forwarding: &Forwarding) -> usize {
+    match usize::try_from(node.config().maxmemory) {
         Ok(memory @ 1..) if forwarding.uses_plain_links => {
             BACKLOG_BYTES_MAX.min(BACKLOG_BYTES_MIN + memory / UNREAD_SHARE_OF_MEMORY)
         }

@@ -4,6 +4,7 @@
 use larder_cluster::replication::Offset;
 use larder_commands::rules::Commit;
 use larder_commands::{Args, Flags, Run};
+use larder_engine::Engine;
 use larder_engine::journal::Scope;
 use larder_engine::request::Request;
 use larder_net::Interest;
@@ -39,7 +40,10 @@ pub(super) struct Before {
 impl Before {
     #[inline]
     pub(super) fn now(server: &Server) -> Before {
-        Before { end: server.journal.end(), failures: server.durability.gate.failures() }
+        Before {
+            end: server.node.engine.journal.end(),
+            failures: server.durability.gate.failures(),
+        }
     }
 }
 
@@ -53,7 +57,7 @@ pub(super) fn note_served(server: &Server, session: &mut Session, is_served: boo
             || command.row(Args::new(&words)).rules.commit == Commit::Background
     });
     if server.durability.gate.is_closing() && (is_served || has_written) {
-        let end = server.journal.end();
+        let end = server.node.engine.journal.end();
         server.durability.gate.depend(&mut session.delivery.depends, end);
         session.delivery.depends.wrote = end;
     }
@@ -63,7 +67,7 @@ pub(super) fn note_served(server: &Server, session: &mut Session, is_served: boo
 #[inline(always)]
 pub(super) fn note_read(server: &Server, session: &mut Session, at: Located) {
     if server.durability.gate.is_closing() {
-        let seen = server.journal.end_of_slot(at.slot);
+        let seen = server.node.engine.journal.end_of_slot(at.slot);
         server.durability.gate.depend(&mut session.delivery.depends, seen);
     }
 }
@@ -78,12 +82,12 @@ pub(super) fn note(
     before: Before,
 ) {
     if server.durability.gate.is_closing() {
-        note_dependency(server, client, parsed, args, before);
+        note_dependency(&server.node.engine, client, parsed, args, before);
     }
 }
 
 fn note_dependency(
-    server: &Server,
+    engine: &Engine,
     client: &mut Client,
     parsed: &Parsed,
     args: Args<'_>,
@@ -97,14 +101,14 @@ fn note_dependency(
     if !is_data && !writes {
         return;
     }
-    let end = server.journal.end();
+    let end = engine.journal.end();
     // Scripts and transactions can reach keys that the request does not name.
     let reads_named_keys = (!writes || flags.has(Flags::HIT_ONLY_READS))
         && matches!(entry.command.run, Run::Data(_))
         && entry.command.fits(args.len());
     let seen = match reads_named_keys {
-        true => server.journal.end_of(&Scope::of(&Request::resolve(
-            &server.keyspace,
+        true => engine.journal.end_of(&Scope::of(&Request::resolve(
+            &engine.keyspace,
             entry,
             args,
             parsed.at,
@@ -265,8 +269,8 @@ mod tests {
 
     fn catch_up(server: &Server, waiting: u32) {
         until("they wait", || server.durability.gate.waiting() == waiting);
-        server.durability.gate.reach(Watermark::Replicas, server.journal.end());
-        server.wake_all();
+        server.durability.gate.reach(Watermark::Replicas, server.node.engine.journal.end());
+        server.node.wake_all();
     }
 
     #[test]

@@ -32,7 +32,7 @@ impl Worker {
     pub(super) fn greet(&self, client: &mut Client) {
         if client.connection.unauthenticated && client.session.login.authenticated {
             client.connection.unauthenticated = false;
-            self.server.connected.unauthenticated.fetch_sub(1, Ordering::Relaxed);
+            self.server.node.connected.unauthenticated.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
@@ -40,9 +40,9 @@ impl Worker {
     pub(super) fn evict_clients(&mut self) {
         if self.limits.clients_exceed(&self.server) && !self.is_put_off() {
             let server = &self.server;
-            let done = server.exclusively_if_soon(|states| self.limits.evict(server, states));
+            let done = server.node.exclusively_if_soon(|states| self.limits.evict(server, states));
             self.note_exclusive(done.is_some());
-            self.server.wake_all();
+            self.server.node.wake_all();
         }
     }
 
@@ -61,8 +61,8 @@ impl Worker {
     pub(super) fn close_overdue(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         const SHARES: usize = 10;
         let unauthenticated = self.server.protected.load(Ordering::Relaxed);
-        self.server.connected.reserve.close_overdue(self.now);
-        let encrypted = self.server.certificates.are_shown();
+        self.server.node.connected.reserve.close_overdue(self.now);
+        let encrypted = self.server.node.certificates.are_shown();
         if self.limits.idle_ms > 0 || unauthenticated || encrypted {
             self.queues.idle_share = (self.queues.idle_share + 1) % SHARES;
             for token in state.tokens_from(self.queues.idle_share, SHARES) {

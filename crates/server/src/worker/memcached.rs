@@ -8,6 +8,7 @@ mod commands;
 mod fast_get;
 
 use larder_base::limits::UNREAD_OWN_BYTES_MAX;
+use larder_engine::Engine;
 use larder_memcached::{Action, Decoder, Limits, Request};
 use larder_store::DbIndex;
 use larder_store::keyspace::Located;
@@ -94,7 +95,7 @@ impl Worker {
         run.has_more = true;
         'windows: while run.requests < REQUESTS_MAX || run.used < BYTES_MIN {
             let last = decode_window(
-                &self.server,
+                &self.server.node.engine,
                 &mut client,
                 (input, run.used),
                 first_at.take(),
@@ -130,7 +131,7 @@ impl Worker {
                 }
                 if client.session.waiting.is_some()
                     || client.session.unsent() > in_one_go
-                    || !client.takes_replies(&self.server.unread)
+                    || !client.takes_replies(&self.server.buffers.unread)
                 {
                     break 'windows;
                 }
@@ -167,7 +168,7 @@ fn read_window_ahead<'w>(
 /// decoder's state there. `first_at` is where the first key is, if that is known.
 #[inline]
 fn decode_window<'a>(
-    server: &Server,
+    engine: &Engine,
     client: &mut Client,
     (input, mut used): (&'a [u8], usize),
     mut first_at: Option<Located>,
@@ -187,7 +188,7 @@ fn decode_window<'a>(
         used += len;
         let at = match (&request.action, first_at.take()) {
             (Action::Item { key, .. }, known) => {
-                known.or_else(|| Some(server.keyspace.locate(key)))
+                known.or_else(|| Some(engine.keyspace.locate(key)))
             }
             _ => None,
         };
@@ -195,7 +196,7 @@ fn decode_window<'a>(
     }
     if window.len() > 1 {
         let (keys, places) =
-            (server.keyspace.ahead(DbIndex(0)), || window.iter().filter_map(|decoded| decoded.at));
+            (engine.keyspace.ahead(DbIndex(0)), || window.iter().filter_map(|decoded| decoded.at));
         places().for_each(|at| keys.slot(at));
         places().for_each(|at| keys.bucket(at));
         places().for_each(|at| keys.record(at));

@@ -26,8 +26,9 @@ impl Worker {
         let server = &*self.server;
         let mut start = |parsed: &Parsed, args: Args<'_>| {
             let entry = parsed.entry.filter(|entry| entry.command.fits(args.len()));
-            let request =
-                entry.map(|entry| Request::resolve(&server.keyspace, entry, args, parsed.at));
+            let request = entry.map(|entry| {
+                Request::resolve(&server.node.engine.keyspace, entry, args, parsed.at)
+            });
             request.filter(Request::uses_values).is_none_or(|request| {
                 request.keys.iter().all(|key| read_ahead(server, session, key.name, key.at))
             })

@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use larder_engine::Engine;
 use larder_net::Interest;
 use parking_lot::MutexGuard;
 
 use super::Worker;
 use crate::client::connection::Client;
 use crate::client::session::Role;
+use crate::node::Node;
 use crate::node::client_slots::WorkerState;
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Space};
-use crate::server::Server;
 use crate::system::clock::Ticks;
 
 /// A worker is saturated when it worked for so many thousandths of the time,
@@ -126,12 +127,12 @@ impl Worker {
     /// Looks at the load, ten times a second, and plans what is to be moved.
     pub(super) fn place_connections(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let server = Arc::clone(&self.server);
-        let count = server.workers.len();
+        let count = server.node.workers.len();
         let worked = state.stats.turn_nanos + Ticks::now().nanos_since(self.begun);
         let now = Instant::now();
         let done = self.placement.look(now, worked);
         let share = self.placement.share_worked(now, done);
-        if let Some(own) = server.workers.get(self.number) {
+        if let Some(own) = server.node.workers.get(self.number) {
             own.share_worked.store(share, Ordering::Relaxed);
         }
         if count < 2 {
@@ -146,7 +147,7 @@ impl Worker {
             let width = server.spread.width();
             if width < count {
                 server.spread.widen(width, (2 * width).min(count));
-            } else if shares(&server).min().is_some_and(|least| least < SATURATED / 2) {
+            } else if shares(&server.node).min().is_some_and(|least| least < SATURATED / 2) {
                 // The busy ones met on the same worker: they are dealt out once more.
                 placement.width = 0;
             }
@@ -163,10 +164,10 @@ impl Worker {
     /// The first worker calls all connections back when it can serve them alone.
     fn judge_calm(&mut self) {
         let server = &self.server;
-        if server.config().spread_connections {
-            return server.spread.set(server.workers.len());
+        if server.node.config().spread_connections {
+            return server.spread.set(server.node.workers.len());
         }
-        let calm = shares(server).sum::<usize>() < CALM;
+        let calm = shares(&server.node).sum::<usize>() < CALM;
         let beats = if calm { self.placement.calm_beats + 1 } else { 0 };
         self.placement.calm_beats = beats;
         if beats >= CALM_BEATS && server.spread.width() > 1 {
@@ -219,7 +220,7 @@ impl Worker {
         let mut moves = std::mem::take(&mut self.placement.moves);
         let rest = moves.len().saturating_sub(MOVES_MAX);
         let server = Arc::clone(&self.server);
-        let moved = server.exclusively_if_soon(|states| {
+        let moved = server.node.exclusively_if_soon(|states| {
             for (token, to) in moves.drain(rest..) {
                 self.move_one(states, token, to);
             }
@@ -228,15 +229,15 @@ impl Worker {
         });
         self.placement.moves = moves;
         self.note_exclusive(moved.is_some());
-        server.wake_all();
+        server.node.wake_all();
     }
 
     /// Hands a connection to another worker. Everybody who knows where it is learns the new place before anything else happens.
     fn move_one(&mut self, states: &mut [MutexGuard<'_, WorkerState>], token: u64, to: usize) {
         let server = &self.server;
-        let Some(own) = server.workers.get(self.number) else { return };
+        let Some(own) = server.node.workers.get(self.number) else { return };
         // The last of the states is no worker's.
-        if to >= server.workers.len() || own.is_overrun(token) {
+        if to >= server.node.workers.len() || own.is_overrun(token) {
             return;
         }
         let Some(state) = states.get_mut(self.number) else { return };
@@ -249,7 +250,7 @@ impl Worker {
         client.connection.forwarding.usual_links.clear();
         client.connection.forwarding.owed.clear();
         client.connection.pending = false;
-        if is_told(server, &client) {
+        if is_told(&server.node.engine, &client) {
             for message in own.messages_for(token) {
                 client.session.push_message(&message);
             }
@@ -257,16 +258,16 @@ impl Worker {
         let Some(state) = states.get_mut(to) else { return };
         let new = Address { worker: to, token: state.add_client(client) };
         if let Some(client) = state.client(new.token) {
-            readdress(server, client, Address { worker: self.number, token }, new);
+            readdress(&server.node, client, Address { worker: self.number, token }, new);
         }
-        server.post(to, WorkerMessage::Moved(new.token));
+        server.node.post(to, WorkerMessage::Moved(new.token));
         let mut answers = Vec::new();
         let is_for_it =
             |mail: &WorkerMessage| matches!(mail, WorkerMessage::Served(at, ..) if *at == token);
         own.mailbox.drain_if(&mut answers, is_for_it);
         for mail in answers {
             if let WorkerMessage::Served(_, bytes, waiter) = mail {
-                server.post(to, WorkerMessage::Served(new.token, bytes, waiter));
+                server.node.post(to, WorkerMessage::Served(new.token, bytes, waiter));
             }
         }
     }
@@ -293,8 +294,8 @@ impl Worker {
 }
 
 /// The shares of their time that the workers spent on work.
-fn shares(server: &Server) -> impl Iterator<Item = usize> {
-    server.workers.iter().map(|worker| worker.share_worked.load(Ordering::Relaxed))
+fn shares(node: &Node) -> impl Iterator<Item = usize> {
+    node.workers.iter().map(|worker| worker.share_worked.load(Ordering::Relaxed))
 }
 
 /// Counts for each connection what it ran since the last beat; how many ran anything.
@@ -335,27 +336,27 @@ fn may_move(client: &Client) -> bool {
 }
 
 /// Whether others may have something to tell a connection.
-fn is_told(server: &Server, client: &Client) -> bool {
+fn is_told(engine: &Engine, client: &Client) -> bool {
     client.session.subscription_count() > 0
         || client.session.modes.monitor
-        || !server.tracking.is_idle()
+        || !engine.tracking.is_idle()
 }
 
 /// Tells everybody who sends messages to a connection where it is now.
-fn readdress(server: &Server, client: &Client, old: Address, new: Address) {
+fn readdress(node: &Node, client: &Client, old: Address, new: Address) {
     if client.session.subscription_count() > 0 {
-        let mut pubsub = server.pubsub.write();
+        let mut pubsub = node.engine.pubsub.write();
         let spaces = [Space::Channel, Space::Pattern, Space::Shard];
         for (space, names) in spaces.into_iter().zip(&client.session.subscriptions) {
             names.iter().for_each(|name| pubsub.readdress(space, name, old, new));
         }
     }
     if client.session.modes.monitor {
-        server.monitors.remove(old);
-        server.monitors.add(new);
+        node.monitors.remove(old);
+        node.monitors.add(new);
     }
-    if !server.tracking.is_idle() {
-        server.tracking.readdress(client.session.tracker.as_deref(), client.session.id, new);
+    if !node.engine.tracking.is_idle() {
+        node.engine.tracking.readdress(client.session.tracker.as_deref(), client.session.id, new);
     }
 }
 

@@ -78,7 +78,7 @@ impl Worker {
         if client.connection.batched || client.connection.pending || client.connection.is_barred() {
             return self.read_later(state, token, ended);
         }
-        let takes_replies = client.takes_replies(&self.server.unread);
+        let takes_replies = client.takes_replies(&self.server.buffers.unread);
         if !takes_replies {
             // What it sends only waits: it is weighed, and watched for what it may do then.
             self.queues.dirty.push(token);

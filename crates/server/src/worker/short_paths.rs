@@ -7,6 +7,7 @@ use std::sync::Arc;
 use larder_base::limits::UNREAD_OWN_BYTES_MAX;
 use larder_base::time::Millis;
 use larder_commands::{Flags, cache, string};
+use larder_engine::Engine;
 use larder_engine::reporting::Ready;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
@@ -152,7 +153,7 @@ impl Worker {
             self.clock = Ticks::now();
         }
         if !self.ready.is_empty() {
-            server.serve_ready(&mut self.ready, now, stats, &mut self.rng);
+            server.node.serve_ready(&mut self.ready, now, stats, &mut self.rng);
             // Serving other clients is no part of the next command's time.
             self.clock = Ticks::now();
         }
@@ -168,7 +169,8 @@ fn run_gets(
     out: &mut Vec<u8>,
 ) -> Option<Arc<Vec<u8>>> {
     let (server, batch, now) = (streak.recorder.server, streak.batch, streak.recorder.now);
-    let reads = server.keyspace.fast_reads(&server.settings, session.db, now);
+    let reads =
+        server.node.engine.keyspace.fast_reads(&server.node.engine.settings, session.db, now);
     let mut room = [&b""[..]; ARGS_MAX];
     let (mut reply, mut large) = (Reply::new(out, session.version), None);
     while let Some(parsed) = batch.requests.get(streak.next)
@@ -177,7 +179,15 @@ fn run_gets(
     {
         let (request, start) = (OneKey { entry, args, at }, reply.len());
         if !streak.pass.admits(server, session, request, now)
-            || !read_hit(server, &reads, session.db, request, now, &mut reply, &mut large)
+            || !read_hit(
+                &server.node.engine,
+                &reads,
+                session.db,
+                request,
+                now,
+                &mut reply,
+                &mut large,
+            )
         {
             break;
         }
@@ -187,7 +197,8 @@ fn run_gets(
             let read_again = || {
                 let mut out = Vec::new();
                 let reply = &mut Reply::new(&mut out, session.version);
-                read_hit(server, &reads, session.db, request, now, reply, &mut None).then_some(out)
+                read_hit(&server.node.engine, &reads, session.db, request, now, reply, &mut None)
+                    .then_some(out)
             };
             let audit = Audit { server, session, request, now };
             audit.check_read(reply.written_since(start), |reply| reply, read_again);
@@ -211,7 +222,7 @@ fn run_gets(
 /// Answers one hit, or puts its value into `large`. Returns false if there is more to the request: then nothing has happened.
 #[inline(always)]
 fn read_hit(
-    server: &Server,
+    engine: &Engine,
     reads: &FastReads<'_>,
     db: DbIndex,
     OneKey { entry, args, at }: OneKey<'_>,
@@ -228,8 +239,8 @@ fn read_hit(
             return true;
         }
         // A write command on a shared key is the engine's business, even where it would change nothing.
-        let is_shared = server.restrictions.has(Restriction::Region)
-            && server.engine.regions.is_shared(db, args.at(1));
+        let is_shared = engine.restrictions.has(Restriction::Region)
+            && engine.regions.is_shared(db, args.at(1));
         !is_shared && cache::answer_hit(reply, args, text, now)
     };
     reads.get(at, args.at(1), see) == Some(true)
@@ -245,7 +256,7 @@ fn run_simple(
     worker: usize,
 ) {
     let (server, batch, first) = (streak.recorder.server, streak.batch, streak.next);
-    let (own, mut room) = (server.workers.get(worker), [&b""[..]; ARGS_MAX]);
+    let (own, mut room) = (server.node.workers.get(worker), [&b""[..]; ARGS_MAX]);
     while let Some(parsed) = batch.requests.get(streak.next)
         && let Some((entry, at)) = parsed.of_one_key().filter(|(entry, _)| entry.is_simple)
         && (!entry.has_fast_path || streak.next == first)

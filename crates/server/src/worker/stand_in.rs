@@ -83,14 +83,14 @@ impl Post<'_> {
             }
         }
         let server = Arc::clone(&worker.server);
-        let Some(handle) = server.workers.get(worker.number) else {
+        let Some(handle) = server.node.workers.get(worker.number) else {
             unreachable!("a stand-in was started for a worker that does not exist")
         };
         let own = Arc::new(StandInState { state: Mutex::new(std::mem::take(*state)), lent });
         handle.stand_ins.lock().push(Arc::clone(&own));
         if let Err(error) = worker.serve(&own.state, &self.is_over) {
             crate::system::log::warning(&format!("The event loop of a worker broke: {error}"));
-            worker.server.stop();
+            worker.server.node.stop();
         }
         // Under the state's lock, so that no reader reports the state without its lent part.
         let mut last = own.state.lock();
@@ -114,7 +114,7 @@ impl Neighbours for StandIn<'_, '_, '_> {
         let post = self.post;
         let (worker, _) = &mut *post.worker.lock();
         // With one worker commands run one after the other, as in Redis.
-        if worker.server.workers.len() < 2 || worker.long_scripts.away.len() >= STAND_INS_MAX {
+        if worker.server.node.workers.len() < 2 || worker.long_scripts.away.len() >= STAND_INS_MAX {
             return;
         }
         let thread = thread::Builder::new().name(format!("stand-in-{}", worker.number));
@@ -124,7 +124,7 @@ impl Neighbours for StandIn<'_, '_, '_> {
         self.thread = Some(thread);
         connection.deregister(&worker.reactor);
         worker.long_scripts.away.push((post.token, vec![WorkerMessage::Moved(post.token)]));
-        worker.server.scripts.stand_ins.fetch_add(1, Ordering::AcqRel);
+        worker.server.node.scripts.stand_ins.fetch_add(1, Ordering::AcqRel);
     }
 
     fn visit_held_up(&mut self, visit: &mut dyn FnMut(&mut [ClientSlot])) -> bool {
@@ -170,7 +170,7 @@ impl Worker {
             };
             let outcome = runner.run(&mut client.session, token, parsed.entry, args, parsed.at);
             now = runner.now;
-            let ended = stand_in.thread.and(server.workers.get(number)).map(|handle| {
+            let ended = stand_in.thread.and(server.node.workers.get(number)).map(|handle| {
                 post.is_over.store(true, Ordering::Release);
                 handle.mailbox.wake();
                 Instant::now()
@@ -196,7 +196,7 @@ impl Worker {
     /// The stand-in has ended its last turn, so long after the script.
     #[cold]
     fn take_back(&mut self, waited: Duration) {
-        self.server.scripts.stand_ins.fetch_sub(1, Ordering::AcqRel);
+        self.server.node.scripts.stand_ins.fetch_sub(1, Ordering::AcqRel);
         let scripts = &mut self.long_scripts;
         self.inbox.extend(scripts.away.pop().into_iter().flat_map(|(_, mail)| mail));
         (scripts.is_back, scripts.has_ended) = (true, true);
@@ -215,7 +215,7 @@ impl Worker {
     pub(super) fn leave_gap(&mut self) {
         if std::mem::take(&mut self.long_scripts.has_ended)
             && self.long_scripts.is_empty()
-            && self.server.scripts.is_awaited.swap(false, Ordering::Relaxed)
+            && self.server.node.scripts.is_awaited.swap(false, Ordering::Relaxed)
         {
             thread::sleep(GAP);
         }

@@ -124,12 +124,16 @@ impl Worker {
         self.sweeper.again = None;
         let Worker { server, now, .. } = self;
         // While writes are held back, nothing goes of itself either.
-        let held = server.restrictions.has(Restriction::Paused) && server.is_paused(true, *now);
-        if held || !server.switches.sweeps.load(Ordering::Relaxed) || server.keyspace.is_passive() {
+        let held = server.node.engine.restrictions.has(Restriction::Paused)
+            && server.is_paused(true, *now);
+        if held
+            || !server.node.switches.sweeps.load(Ordering::Relaxed)
+            || server.node.engine.keyspace.is_passive()
+        {
             return;
         }
         let begun = Instant::now();
-        if self.sweeper.is_at_rest() && server.keyspace.next_due() > Tick::begun(*now) {
+        if self.sweeper.is_at_rest() && server.node.engine.keyspace.next_due() > Tick::begun(*now) {
             self.sweeper.last = Tick::begun(*now);
             self.sweeper.again = self.next_pass_at();
             return;
@@ -150,14 +154,14 @@ impl Worker {
         let took = begun.elapsed();
         state.stats.sweep_usec += u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let took = i64::try_from(took.as_millis()).unwrap_or(i64::MAX);
-        self.server.latency.note("expire-cycle", took, self.now);
+        self.server.node.latency.note("expire-cycle", took, self.now);
     }
 
     /// The beginning of the tick in which something is due next, if it is not far off: the round of background
     /// work has a look anyway.
     fn next_pass_at(&self) -> Option<Instant> {
         const FAR: i64 = 1000;
-        let next = self.server.keyspace.next_due().max(Tick(self.sweeper.last.0 + 1));
+        let next = self.server.node.engine.keyspace.next_due().max(Tick(self.sweeper.last.0 + 1));
         let left = next.moment().since(crate::system::clock::now());
         let left =
             u64::try_from(left.clamp(0, FAR)).ok().filter(|left| *left < FAR.unsigned_abs())?;
@@ -172,15 +176,17 @@ impl Worker {
         until: Instant,
     ) -> bool {
         let server = Arc::clone(&self.server);
-        let count = u16::try_from(server.workers.len()).unwrap_or(1).max(1);
+        let count = u16::try_from(server.node.workers.len()).unwrap_or(1).max(1);
         let mine = u16::try_from(self.number).unwrap_or(0);
         // What is due in a hidden slot is for the node to say that the slot comes from.
-        let is_mine = |slot: u16| slot % count == mine && !server.keyspace.is_hidden(slot);
-        while pass.advance(&server.keyspace, is_mine) {
+        let is_mine =
+            |slot: u16| slot % count == mine && !server.node.engine.keyspace.is_hidden(slot);
+        while pass.advance(&server.node.engine.keyspace, is_mine) {
             let db = DbIndex(pass.db);
             let from = pass.stop.filter(|stop| pass.slots.first() == Some(&stop.slot));
-            pass.fetch(&server.keyspace, is_mine);
-            let mut view = server.keyspace.view_none(&server.settings, db, self.now);
+            pass.fetch(&server.node.engine.keyspace, is_mine);
+            let mut view =
+                server.node.engine.keyspace.view_none(&server.node.engine.settings, db, self.now);
             view.lock_free(&pass.slots);
             if view.has_given_up() {
                 self.sweeper.owed.get_or_insert(pass.from);
@@ -193,7 +199,7 @@ impl Worker {
             }
             state.stats.expired += view.tally.expired;
             state.stats.expired_members += view.tally.expired_members;
-            reporting::publish_changes(&server, &mut view, 0, &mut self.ready);
+            reporting::publish_changes(&server.node.engine, &mut view, 0, &mut self.ready);
             if Instant::now() >= until {
                 return true;
             }
@@ -205,8 +211,9 @@ impl Worker {
     fn sweep_hashes(&mut self, state: &mut MutexGuard<'_, WorkerState>, until: Instant) {
         let server = Arc::clone(&self.server);
         while let Some((db, key)) = self.sweeper.hashes.pop_front() {
-            let at = server.keyspace.locate(&key);
-            let mut view = server.keyspace.view_none(&server.settings, db, self.now);
+            let at = server.node.engine.keyspace.locate(&key);
+            let mut view =
+                server.node.engine.keyspace.view_none(&server.node.engine.settings, db, self.now);
             view.lock_free(&[at.slot]);
             if view.has_given_up() {
                 self.sweeper.hashes.push_back((db, key));
@@ -216,7 +223,7 @@ impl Worker {
             self.sweeper.go_on_with(db, std::mem::take(&mut view.events.unfinished));
             state.stats.expired += view.tally.expired;
             state.stats.expired_members += view.tally.expired_members;
-            reporting::publish_changes(&server, &mut view, 0, &mut self.ready);
+            reporting::publish_changes(&server.node.engine, &mut view, 0, &mut self.ready);
             if Instant::now() >= until {
                 return;
             }

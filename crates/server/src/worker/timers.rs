@@ -64,14 +64,14 @@ impl Worker {
             next = Some(next.map_or(until, |when| when.min(until)));
         }
         let barred = match self.queues.barred.again {
-            _ if self.server.blocked.has_postponed() => BARRED_REST,
+            _ if self.server.node.engine.blocked.has_postponed() => BARRED_REST,
             _ if self.queues.barred.tokens.is_empty() => Duration::MAX,
             Some(again) => again.saturating_duration_since(Instant::now()),
             None => Duration::ZERO,
         };
         // Nothing announces that a snapshot or the AOF has released memory.
-        let is_throttled =
-            !self.queues.paused.is_empty() && self.server.restrictions.has(Restriction::Throttled);
+        let is_throttled = !self.queues.paused.is_empty()
+            && self.server.node.engine.restrictions.has(Restriction::Throttled);
         let barred = if is_throttled { barred.min(THROTTLED_REST) } else { barred };
         let over_rate = &self.queues.over_rate;
         let barred = if over_rate.is_empty() { barred } else { barred.min(over_rate.rest()) };
@@ -95,12 +95,12 @@ impl Worker {
                 continue;
             }
             if let Some(waiter) = client.session.waiting.as_ref().filter(|it| it.starts_over) {
-                self.server.start_over(waiter);
+                self.server.node.engine.start_over(waiter);
                 continue;
             }
             // A thread that ended the wait before has sent a message.
             if let Some(waiter) = client.session.waiting.take_if(|waiter| waiter.end()) {
-                self.server.blocked.remove(&waiter);
+                self.server.node.engine.blocked.remove(&waiter);
                 let start = client.session.out.len();
                 let mut reply = Reply::new(&mut client.session.out, client.session.version);
                 if !self.server.replication.waits.give_up(&*self.server, &waiter, &mut reply) {
@@ -118,8 +118,8 @@ impl Worker {
         }
         if !self.queues.paused.is_empty()
             && !self.server.is_paused(true, self.now)
-            && !self.server.is_throttled()
-            && !self.server.restrictions.has(Restriction::BrieflyComparing)
+            && !self.server.node.is_throttled()
+            && !self.server.node.engine.restrictions.has(Restriction::BrieflyComparing)
         {
             self.queues.again.append(&mut self.queues.paused);
         }
@@ -138,7 +138,7 @@ impl Worker {
     /// What is due `hz` times a second: idle connections, expired keys.
     pub(super) fn tick(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         self.load.judge();
-        if self.server.switches.ticks_paused.load(Ordering::Relaxed) {
+        if self.server.node.switches.ticks_paused.load(Ordering::Relaxed) {
             return;
         }
         if self.accepting.accept_again.is_some_and(|when| when <= Instant::now()) {
@@ -147,13 +147,13 @@ impl Worker {
         self.follow_cluster();
         self.close_overdue(state);
         self.relieve_stalled(state);
-        self.server.tracking.keep_limit(&self.server);
+        self.server.node.engine.tracking.keep_limit(&self.server.node.engine);
         // A pause may have been weakened: they look again, and wait on if it holds them still.
         self.queues.again.append(&mut self.queues.paused);
         self.sweep(state);
         // The invalidations of keys that were evicted in this turn take memory until they are sent. Evicting for that memory
         // would cause more of them.
-        if self.queues.dirty.is_empty() && self.server.is_out_of_memory() {
+        if self.queues.dirty.is_empty() && self.server.node.is_out_of_memory() {
             let WorkerState { stats, .. } = &mut **state;
             self.server.make_room(self.now, &mut self.rng, stats, &mut self.ready);
         }
@@ -169,12 +169,12 @@ impl Worker {
 
     /// Keys that expired or were evicted may be waited for: consumers of a stream that went are told.
     pub(super) fn tell_waiting(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        if self.server.blocked.has_postponed() {
-            self.ready.append(&mut self.server.blocked.take_postponed());
+        if self.server.node.engine.blocked.has_postponed() {
+            self.ready.append(&mut self.server.node.engine.blocked.take_postponed());
         }
         if !self.ready.is_empty() {
             let mut ready = std::mem::take(&mut self.ready);
-            self.server.serve_ready(&mut ready, self.now, &mut state.stats, &mut self.rng);
+            self.server.node.serve_ready(&mut ready, self.now, &mut state.stats, &mut self.rng);
         }
     }
 
@@ -193,7 +193,7 @@ impl Worker {
         let scope = if state.recent_rates.is_tenth_beat() { Scope::All } else { Scope::Counters };
         self.server.report(self.number, state, scope);
         if self.number == 0 {
-            self.server.evictions.watch(self.server.is_out_of_memory(), Instant::now());
+            self.server.node.evictions.watch(self.server.node.is_out_of_memory(), Instant::now());
             self.server.note_memory();
             self.server.note_snapshot_memory();
         }

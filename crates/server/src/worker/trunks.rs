@@ -69,8 +69,8 @@ impl Worker {
         client.connection.accounted = 0;
         self.server.reports.note_admitted();
         self.trunks.dealt += 1;
-        let worker = (self.number + self.trunks.dealt - 1) % self.server.workers.len();
-        self.server.post(worker, WorkerMessage::Trunk(client));
+        let worker = (self.number + self.trunks.dealt - 1) % self.server.node.workers.len();
+        self.server.node.post(worker, WorkerMessage::Trunk(client));
     }
 
     /// Begins to serve a trunk.

@@ -42,7 +42,7 @@ pub(super) fn send_bulk(server: &Server, client: &mut Client, stats: &mut Stats,
     session.out.extend_from_slice(END);
     let mut sent = 0;
     if may_leave {
-        server.replication.send_to_replicas(&server.journal);
+        server.replication.send_to_replicas(&server.node.engine.journal);
         let parts = [&session.out, value, END].map(IoSlice::new);
         // The write at the end of the turn meets a failure again, and deals with it.
         if let Some(WriteOutcome::Bytes(count)) = connection.stream.write_parts(&parts) {
@@ -70,7 +70,7 @@ impl Worker {
     #[inline]
     fn keep(&mut self, spare: Vec<u8>) {
         let fits = spare.capacity() <= KEEP_SMALL
-            || (spare.capacity() <= KEEP_BUFFER && !self.server.is_out_of_memory());
+            || (spare.capacity() <= KEEP_BUFFER && !self.server.node.is_out_of_memory());
         if fits && self.spare_out.len() < SPARE_MAX {
             self.spare_out.push(spare);
         }
@@ -90,7 +90,7 @@ impl Worker {
 
     /// Writes the replicas, and then every connection that has something to send, once.
     pub(super) fn flush(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        self.server.replication.send_to_replicas(&self.server.journal);
+        self.server.replication.send_to_replicas(&self.server.node.engine.journal);
         let mut dirty = std::mem::take(&mut self.queues.dirty);
         for token in dirty.drain(..) {
             self.write(state, token);
@@ -130,7 +130,7 @@ impl Worker {
         }
         let WorkerState { clients, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
-        let takes_replies = client.has_taken_replies(&self.server.unread);
+        let takes_replies = client.has_taken_replies(&self.server.buffers.unread);
         if !self.watch(client, token, takes_replies) {
             return self.close(state, token);
         }
@@ -146,7 +146,7 @@ impl Worker {
         if client.session.is_closing()
             && client.session.out.is_empty()
             && client.connection.replies.is_empty()
-            && !self.server.is_stopping()
+            && !self.server.node.is_stopping()
         {
             self.close(state, token);
         }
@@ -209,7 +209,7 @@ impl Worker {
         if !exceeds(self, state) {
             return false;
         }
-        self.server.replication.send_to_replicas(&self.server.journal);
+        self.server.replication.send_to_replicas(&self.server.node.engine.journal);
         !self.send(state, token) || exceeds(self, state)
     }
 

@@ -25,7 +25,7 @@ pub(super) fn list(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
     let others = others.filter(|client| !client.session.is_gone());
     let (replicas, primary) = links(call.runner.server);
     let links = replicas.iter().map(|replica| &replica.client).chain(primary.as_deref());
-    let handed_over = call.runner.server.connected.handed_over.all();
+    let handed_over = call.runner.server.node.connected.handed_over.all();
     let links = links.chain(handed_over.iter().map(|it| &it.client));
     let mut chosen: Vec<ClientView<'_>> = own
         .into_iter()
@@ -35,7 +35,7 @@ pub(super) fn list(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
     chosen.sort_by_key(|client| client.session.id);
     let mut text = String::new();
     for client in chosen {
-        text.push_str(&client_line(call.runner.server, client.describe(now)));
+        text.push_str(&client_line(&call.runner.server.node, client.describe(now)));
         text.push('\n');
     }
     call.reply().verbatim(text.as_bytes());
@@ -83,7 +83,7 @@ pub(super) fn kill(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
         primary.connection.stream.shutdown();
         killed += 1;
     }
-    let handed_over = call.runner.server.connected.handed_over.all();
+    let handed_over = call.runner.server.node.connected.handed_over.all();
     for connection in handed_over.iter().filter(|it| filter.has(it.client.view(), now)) {
         connection.close();
         killed += 1;

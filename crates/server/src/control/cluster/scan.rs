@@ -135,7 +135,11 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
 
     let (mut found, mut keys) = (0usize, Vec::new());
     let mut list = Reply::new(&mut keys, call.session.version);
-    let mut view = server.keyspace.view_none(&server.settings, call.session.db, call.runner.now);
+    let mut view = server.node.engine.keyspace.view_none(
+        &server.node.engine.settings,
+        call.session.db,
+        call.runner.now,
+    );
     // What is due is not shown. It goes when a command meets it that tells the replicas.
     view.set_expiry_mode(ExpiryMode::Hide);
     view.roam();

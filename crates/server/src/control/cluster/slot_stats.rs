@@ -18,7 +18,7 @@ const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "networ
 pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     let table = server.cluster.table();
-    let shown = if server.key_stats.slots.is_on() { METRICS.len() } else { 1 };
+    let shown = if server.node.key_stats.slots.is_on() { METRICS.len() } else { 1 };
     let own = |slot: &Slot| table.is_own(*slot) || table.is_copied(*slot);
     let wanted: Vec<(Slot, [u64; 4])> = if args.is(2, "SLOTSRANGE") && args.len() == 5 {
         let (first, last) = (slot(args, 3)?, slot(args, 4)?);
@@ -58,10 +58,11 @@ pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
 }
 
 fn values(server: &Server, slot: Slot) -> [u64; 4] {
-    let dbs = (0..server.keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
-    let keys: usize =
-        dbs.map(|db| server.keyspace.count_in_slot(larder_store::DbIndex(db), slot)).sum();
-    let taken = server.key_stats.slots.of(slot);
+    let dbs = (0..server.node.engine.keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
+    let keys: usize = dbs
+        .map(|db| server.node.engine.keyspace.count_in_slot(larder_store::DbIndex(db), slot))
+        .sum();
+    let taken = server.node.key_stats.slots.of(slot);
     [keys as u64, taken.micros, taken.received, taken.sent]
 }
 

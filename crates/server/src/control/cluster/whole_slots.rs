@@ -41,7 +41,7 @@ pub(super) fn run(
         "getslotmigrations" => server
             .cluster
             .slot_jobs
-            .write(&mut call.reply(), server.config().cluster_slot_migration_log_max_len),
+            .write(&mut call.reply(), server.node.config().cluster_slot_migration_log_max_len),
         "syncslots" => sync_slots(call, args)?,
         "flushslot" => flush_slot(call, args)?,
         _ => return Ok(false),
@@ -90,20 +90,26 @@ fn flush_slot(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
         return Err(CommandError::text("ERR FLUSHSLOT is not allowed in transactions"));
     }
     let server = call.runner.server;
-    crate::regions::setup::refuse_in_region(server, "FLUSHSLOT", "delete the keys with UNLINK")?;
-    let (Some(entry), Some(shared)) = (server.registry.find(args.at(0)), server.myself()) else {
+    crate::regions::setup::refuse_in_region(
+        &server.node,
+        "FLUSHSLOT",
+        "delete the keys with UNLINK",
+    )?;
+    let (Some(entry), Some(shared)) =
+        (server.node.engine.registry.find(args.at(0)), server.myself())
+    else {
         return Ok(());
     };
     let waiter = control::waiter(call, entry, args, None);
-    slots::in_background(server, move || {
+    slots::in_background(&server.node, move || {
         slots::delete_all_in(&*shared, &slots);
         if waiter.end() {
             let (mut out, address) = (Vec::new(), waiter.address);
             Reply::new(&mut out, waiter.version).ok();
-            shared.post(address.worker, WorkerMessage::Served(address.token, out, None));
+            shared.node.post(address.worker, WorkerMessage::Served(address.token, out, None));
         }
-        shared.wake_all();
-        shared.journal.wake();
+        shared.node.wake_all();
+        shared.node.engine.journal.wake();
     });
     Ok(())
 }
@@ -118,13 +124,15 @@ pub(super) fn move_slot(
     let server = call.runner.server;
     let target = NodeId::parse(target.as_bytes())
         .ok_or_else(|| CommandError::new(format!("ERR I don't know about node {target}")))?;
-    let (Some(entry), Some(shared)) = (server.registry.find(args.at(0)), server.myself()) else {
+    let (Some(entry), Some(shared)) =
+        (server.node.engine.registry.find(args.at(0)), server.myself())
+    else {
         return Ok(());
     };
     let slots = Slot::new(slot).into_iter().collect();
     let jobs = slot_export::begin(&(Arc::clone(&shared) as _), vec![(slots, target)])?;
     let waiter = control::waiter(call, entry, args, None);
-    slots::in_background(server, move || {
+    slots::in_background(&server.node, move || {
         let outcome = jobs.iter().try_for_each(|job| job.outcome());
         if waiter.end() {
             let (mut out, address) = (Vec::new(), waiter.address);
@@ -133,8 +141,8 @@ pub(super) fn move_slot(
                 Ok(()) => reply.ok(),
                 Err(reason) => reply.error(&format!("ERR {reason}")),
             }
-            shared.post(address.worker, WorkerMessage::Served(address.token, out, None));
-            shared.wake_all();
+            shared.node.post(address.worker, WorkerMessage::Served(address.token, out, None));
+            shared.node.wake_all();
         }
     });
     Ok(())

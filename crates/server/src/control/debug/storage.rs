@@ -6,7 +6,7 @@ use larder_tier::WriteError;
 
 use crate::dispatch::runner::Call;
 use crate::node::slot_wait::PATIENCE;
-use crate::node::tier::files::{Fault, name_of};
+use crate::tier::files::{Fault, name_of};
 
 const OFF: CommandError =
     CommandError::text("ERR The storage tier is off. Start the server with 'storage-provider'");
@@ -16,11 +16,11 @@ pub(super) fn storage(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(),
     let tier = server.tier.get().ok_or(OFF)?;
     match args.get(3) {
         None if args.is(2, "SPILL") => {
-            let count = tier.spill_all(server).map_err(refusal)?;
+            let count = tier.spill_all(&server.node).map_err(refusal)?;
             call.reply().count(count);
         }
         None if args.is(2, "COMPACT") => {
-            tier.compact_all(server).map_err(refusal)?;
+            tier.compact_all(&server.node).map_err(refusal)?;
             call.reply().ok();
         }
         Some(_) if args.is(2, "FAULT") => {
@@ -29,9 +29,12 @@ pub(super) fn storage(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(),
             call.reply().ok();
         }
         Some(key) if args.is(2, "WHERE") => {
-            let (db, at) = (call.session.db, server.keyspace.locate(key));
-            let found =
-                server.keyspace.presence(db, at, key, PATIENCE, |it| tier.storage.locate(it));
+            let (db, at) = (call.session.db, server.node.engine.keyspace.locate(key));
+            let found = server
+                .node
+                .engine
+                .keyspace
+                .presence(db, at, key, PATIENCE, |it| tier.storage.locate(it));
             let text = match found {
                 Presence::Memory => "memory".to_owned(),
                 Presence::Busy => "busy".to_owned(),

@@ -77,14 +77,14 @@ impl Attendant {
         // The first worker, which accepts, may be in a command that cannot wait aside for the script.
         let long_ago = now().saturating_add(-STANDSTILL_MS);
         let stands_still =
-            server.workers.first().is_some_and(|first| first.is_busy_since(long_ago));
+            server.node.workers.first().is_some_and(|first| first.is_busy_since(long_ago));
         if call.others.is_some() || (holds_up && own == 0) || stands_still {
             // Another worker serves new connections as ever.
             let width = server.spread.width();
             let is_free = call.others.is_none() && width > 1;
             self.accept(server, is_free.then_some((own + 1) % width));
         }
-        if let Some(handle) = server.workers.get(own).filter(|_| holds_up) {
+        if let Some(handle) = server.node.workers.get(own).filter(|_| holds_up) {
             let mut inbox = Vec::new();
             let is_new = |mail: &WorkerMessage| matches!(mail, WorkerMessage::Accepted(..));
             handle.mailbox.drain_if(&mut inbox, is_new);
@@ -105,13 +105,15 @@ impl Attendant {
             while let Ok(stream) = bound.listener.accept() {
                 let Some(admitted) = server.admit(&stream, bound.service) else { continue };
                 match to {
-                    Some(worker) => server.post(worker, WorkerMessage::Accepted(stream, admitted)),
+                    Some(worker) => {
+                        server.node.post(worker, WorkerMessage::Accepted(stream, admitted))
+                    }
                     None => self.arrived.push(server.client_of(stream, admitted, now())),
                 }
             }
         }
         if to.is_some() {
-            server.wake_all();
+            server.node.wake_all();
         }
     }
 
@@ -119,7 +121,7 @@ impl Attendant {
     pub(super) fn end(self, server: &Server, worker: usize) {
         let arrived = self.arrived.into_iter().map(|client| (worker, client));
         for (worker, client) in arrived.chain(self.streams) {
-            server.post(worker, WorkerMessage::Attended(Box::new(client)));
+            server.node.post(worker, WorkerMessage::Attended(Box::new(client)));
         }
     }
 }
@@ -133,7 +135,7 @@ pub fn answer_beside_script(
     token: u64,
     args: Args<'_>,
 ) -> bool {
-    let Some(busy) = server.scripts.slow.busy() else { return false };
+    let Some(busy) = server.node.scripts.slow.busy() else { return false };
     Counter { server, worker, busy, batch: None, controls }.answer(client, token, args);
     true
 }
@@ -219,7 +221,7 @@ impl Counter<'_> {
         self.answer_all(client, token);
         self.send(client);
         if client.session.is_closing() && token != 0 {
-            self.server.post(self.worker, WorkerMessage::Close(token));
+            self.server.node.post(self.worker, WorkerMessage::Close(token));
         }
     }
 
@@ -233,7 +235,7 @@ impl Counter<'_> {
         if !is_safe || client.session.delivery.overflown || client.session.delivery.wrote {
             return false;
         }
-        self.server.replication.send_to_replicas(&self.server.journal);
+        self.server.replication.send_to_replicas(&self.server.node.engine.journal);
         let unsent = client.session.out.get(client.session.delivery.sent..).unwrap_or_default();
         let WriteOutcome::Bytes(count) = client.connection.write(unsent) else {
             return false;
@@ -251,7 +253,7 @@ impl Counter<'_> {
     /// Answers all whole requests that a connection has sent.
     fn answer_all(&self, client: &mut Client, token: u64) {
         let limits = RequestLimits {
-            max_bulk: self.server.settings.text_max,
+            max_bulk: self.server.node.engine.settings.text_max,
             auth_required: !client.session.login.authenticated,
             ..RequestLimits::default()
         };
@@ -285,10 +287,10 @@ impl Counter<'_> {
     fn answer(&self, client: &mut Client, token: u64, args: Args<'_>) {
         let (server, start) = (self.server, client.session.out.len());
         let reply_mode = client.session.modes.reply_mode;
-        let entry = server.registry.find(args.at(0));
+        let entry = server.node.engine.registry.find(args.at(0));
         let done = gates::recognize(&client.session, entry, args).and_then(|entry| {
             gates::check_login(&client.session, entry, args)?;
-            let request = Request::resolve(&server.keyspace, entry, args, None);
+            let request = Request::resolve(&server.node.engine.keyspace, entry, args, None);
             rights::check_request(server, client.view(), &request, now())?;
             if !is_served(&client.session, entry, args) {
                 return Err(self.busy.clone());

@@ -28,6 +28,7 @@ use crate::dispatch::recorder::CompletedCommand;
 use crate::dispatch::runner::Call;
 use crate::dispatch::{rights, routing, running};
 use crate::durability::record::{Copies, Transaction};
+use crate::node::disk_wait;
 use crate::node::functions;
 use crate::node::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
 use crate::request::Request;
@@ -94,12 +95,14 @@ impl<'c> Locked<'c> {
     ) -> Option<Self> {
         let server: &'w Server = call.runner.server;
         let db = call.session.db;
-        let mut view = call.lock(keys.iter().map(|key| (db, server.keyspace.locate(key))))?;
+        let mut view =
+            call.lock(keys.iter().map(|key| (db, server.node.engine.keyspace.locate(key))))?;
         call.postponed = Some(Vec::new());
         view.no_touch = call.session.modes.no_touch;
         let caller = running::caller(server, call.session);
         let reply = Reply::new(said, call.session.version);
-        let execution = Execution::begin(server, Origin::Script, caller, reply, rng, || view);
+        let execution =
+            Execution::begin(&server.node.engine, Origin::Script, caller, reply, rng, || view);
         Some(Locked { execution })
     }
 
@@ -114,7 +117,7 @@ impl<'c> Locked<'c> {
         self.execution.reply().truncate(0);
         self.execution.keys().begin_command(request.keys.iter().map(|key| (key.name, key.at)));
         // A script cannot begin again, so it waits for the cold value of a key that it has not declared.
-        let _excused = crate::node::tier::allow_waiting();
+        let _excused = disk_wait::allow();
         self.execution.call(request, call.runner.ready).is_err()
     }
 
@@ -127,7 +130,7 @@ impl<'c> Locked<'c> {
             unit.record(execution.keys().db());
         }
         for message in call.postponed.take().into_iter().flatten() {
-            server.journal.append_stream_only(&message);
+            server.node.engine.journal.append_stream_only(&message);
         }
         execution.commit(call.runner.stats, call.runner.ready);
     }
@@ -177,15 +180,15 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         call.session.running.has_run_script = true;
         let is_own = locked.is_none() && call.transaction.is_none();
         if is_own {
-            call.transaction = Some(Transaction::of(server.effect_log()));
+            call.transaction = Some(Transaction::of(server.node.engine.effect_log()));
         }
-        let threshold = server.scripts.slow.threshold_ms.load(Ordering::Relaxed);
+        let threshold = server.node.scripts.slow.threshold_ms.load(Ordering::Relaxed);
         let crosses =
             flags.has(ScriptFlags::COMPATIBLE) || flags.has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS);
         let is_short = call.session.running.lacks_memory && !flags.has(ScriptFlags::ALLOW_OOM);
         let declared = what.1.at(3);
         let has_keys = !what.1.is(2, "0");
-        let mut memory = MemoryBudget::of(server);
+        let mut memory = MemoryBudget::of(&server.node);
         // Each argument counts with the framing that a reply would have: an empty one takes memory, too.
         memory.receive(what.1.from(3).iter().map(|argument| argument.len() + 6).sum());
         let keeps_to_slot =
@@ -196,7 +199,8 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             is_own,
             is_read_only: is_read_only || flags.has(ScriptFlags::NO_WRITES),
             is_short,
-            slot: (has_keys && keeps_to_slot).then(|| server.keyspace.locate(declared).slot),
+            slot: (has_keys && keeps_to_slot)
+                .then(|| server.node.engine.keyspace.locate(declared).slot),
             keeps_to_slot,
             has_written: false,
             memory,
@@ -214,9 +218,9 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let call = self.call;
         let server = call.runner.server;
         // The client that ended the server in the middle of a script wants nothing of it.
-        let is_cut_off = self.slow.is_some() && server.is_stopping();
+        let is_cut_off = self.slow.is_some() && server.node.is_stopping();
         if let Some(slow) = self.slow {
-            server.scripts.slow.remove(&slow.script);
+            server.node.scripts.slow.remove(&slow.script);
             slow.attendant.end(server, call.runner.worker);
         }
         if let Some(locked) = self.locked {
@@ -233,7 +237,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
     /// Finds a command that scripts may run, with the keys that it names.
     fn admit<'b>(&mut self, args: Args<'b>) -> Result<Request<'b>, CommandError> {
         let server = self.call.runner.server;
-        let entry = server.registry.find(args.at(0));
+        let entry = server.node.engine.registry.find(args.at(0));
         let entry = entry.ok_or(CommandError::text(refusal::UNKNOWN_COMMAND))?;
         let command = entry.command;
         let sub = command.subcommand(args).map(|(_, sub)| sub);
@@ -244,13 +248,13 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             return Err(CommandError::text(refusal::WRONG_ARITY));
         }
         let flags = sub.map_or(command.flags, |sub| sub.flags.or(command.flags));
-        let probes = server.switches.scripts_probe.load(Ordering::Relaxed)
+        let probes = server.node.switches.scripts_probe.load(Ordering::Relaxed)
             && command.rules.has(Special::Probe);
         if flags.has(Flags::NOSCRIPT) && !probes {
             return Err(CommandError::text(refusal::NOT_ALLOWED));
         }
-        let at = entry.one_key.then(|| server.keyspace.locate(args.at(1)));
-        let request = Request::resolve(&server.keyspace, entry, args, at);
+        let at = entry.one_key.then(|| server.node.engine.keyspace.locate(args.at(1)));
+        let request = Request::resolve(&server.node.engine.keyspace, entry, args, at);
         let now = self.call.runner.now;
         rights::check_script_call(server, self.call.client(), &request, now)?;
         // PUBLISH and PFCOUNT, too: such a script runs while writes are paused, when the journal must not grow.
@@ -289,7 +293,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
     #[cold]
     fn count_refusal(&mut self, args: Args<'_>, fault: &CommandError) {
         let runner = &mut *self.call.runner;
-        let entry = runner.server.registry.find(args.at(0));
+        let entry = runner.server.node.engine.registry.find(args.at(0));
         if let Some(stats) = entry.and_then(|entry| runner.commands.get_mut(entry.number(args))) {
             stats.rejected += 1;
         }
@@ -337,13 +341,13 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
                 has_written: false.into(),
                 is_killed: false.into(),
             });
-            server.scripts.slow.add(&script);
+            server.node.scripts.slow.add(&script);
             Slow { script, attendant: Attendant::new() }
         });
         slow.script.has_written.store(self.has_written, Ordering::Release);
         slow.attendant.look(self.call, &slow.script);
         let is_killed = slow.script.is_killed.load(Ordering::Acquire);
-        (is_killed || server.is_stopping()).then_some(Interruption::Killed)
+        (is_killed || server.node.is_stopping()).then_some(Interruption::Killed)
     }
 
     /// The script has taken so long that others would notice.
@@ -355,7 +359,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
                 let client = ClientView { session, connection: runner.connection.as_deref() };
                 neighbours.call_stand_in(client, runner.stats, runner.commands);
             }
-            unless_zero(runner.server.config().script_time_limit)
+            unless_zero(runner.server.node.config().script_time_limit)
         });
         let patience = if self.has_written { PATIENCE_WITH_WRITERS } else { 1 };
         if took >= limit.saturating_mul(patience) {
@@ -383,8 +387,14 @@ fn enter(
     call.runner.recorder().enter(call.session, &ran);
     call.session.count_script_call();
     let (server, command) = (call.runner.server, request.entry.command);
-    if !server.monitors.is_idle() && monitor::is_shown(command, request.args) {
-        server.monitors.show_from(server, call.session.db, &"lua", command, request.args);
+    if !server.node.monitors.is_idle() && monitor::is_shown(command, request.args) {
+        server.node.monitors.show_from(
+            &server.node.engine,
+            call.session.db,
+            &"lua",
+            command,
+            request.args,
+        );
     }
 }
 
@@ -428,11 +438,11 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
 
     fn may_run(&mut self, args: &[&[u8]]) -> Option<bool> {
         let (server, session) = (self.call.runner.server, &*self.call.session);
-        let entry = server.registry.find(args.first()?)?;
+        let entry = server.node.engine.registry.find(args.first()?)?;
         if !entry.command.fits(args.len()) {
             return None;
         }
-        let request = Request::resolve(&server.keyspace, entry, Args::new(args), None);
+        let request = Request::resolve(&server.node.engine.keyspace, entry, Args::new(args), None);
         let allows = |user: &Arc<User>| rights::judge(user, &request, session.db).is_ok();
         Some(session.login.user.as_ref().is_none_or(allows))
     }

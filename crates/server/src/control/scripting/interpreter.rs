@@ -9,6 +9,7 @@ use larder_script::{Arguments, Budget, Host, Interpreter, ScriptError};
 
 use super::Code;
 use crate::config::REDIS_VERSION;
+use crate::node::Node;
 use crate::node::slow_scripts::InterpreterBytes;
 use crate::server::Server;
 use crate::system::clock::now;
@@ -38,7 +39,7 @@ pub(super) fn interpret(
     let mut budget = Budget::default();
     budget.memory_bytes = host.memory_budget().unwrap_or(budget.memory_bytes);
     INTERPRETER.with_borrow_mut(|own| {
-        let own = own.get_or_insert_with(|| ThreadInterpreter::new(server));
+        let own = own.get_or_insert_with(|| ThreadInterpreter::new(&server.node));
         let done = match code {
             Code::Script(script) => own.interpreter.run(script, arguments, host, budget, reply),
             Code::Function(library, function) => {
@@ -61,21 +62,22 @@ pub fn forget_old_libraries(server: &Server) {
 }
 
 impl ThreadInterpreter {
-    fn new(server: &Server) -> ThreadInterpreter {
+    fn new(node: &Node) -> ThreadInterpreter {
         ThreadInterpreter {
             interpreter: Interpreter::new(REDIS_VERSION, now().0.cast_unsigned()),
             revision: 0,
-            sums: Arc::clone(&server.scripts.interpreter_bytes),
+            sums: Arc::clone(&node.scripts.interpreter_bytes),
             counted: [0; 2],
         }
     }
 
     /// Lets go of libraries that are gone, once after each change.
     fn forget_old_libraries(&mut self, server: &Server) {
-        let revision = server.functions.revision();
+        let revision = server.node.functions.revision();
         if std::mem::replace(&mut self.revision, revision) != revision {
             let interpreter = &mut self.interpreter;
             server
+                .node
                 .functions
                 .read(|all| interpreter.keep_libraries(|library| all.contains(library)));
         }

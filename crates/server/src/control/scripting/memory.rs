@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use larder_base::limits::MIB;
 
 use crate::config::machine;
-use crate::server::Server;
+use crate::node::Node;
 
 /// How much more of its own a script may take after a write.
 const WRITER_FACTOR: usize = 10;
@@ -33,12 +33,12 @@ pub(super) struct MemoryBudget {
 
 impl MemoryBudget {
     /// The budget of a script that begins now.
-    pub(super) fn of(server: &Server) -> MemoryBudget {
+    pub(super) fn of(node: &Node) -> MemoryBudget {
         static MACHINE: OnceLock<Option<usize>> = OnceLock::new();
         let machine = MACHINE.get_or_init(|| usize::try_from(machine::memory()?).ok());
-        let used = (server.memory.used)();
+        let used = (node.memory.used)();
         let free = machine.unwrap_or(usize::MAX).saturating_sub(used);
-        MemoryBudget::new(server.scripts.memory_limit.load(Ordering::Relaxed), used, free)
+        MemoryBudget::new(node.scripts.memory_limit.load(Ordering::Relaxed), used, free)
     }
 
     fn new(limit: usize, held: usize, free: usize) -> MemoryBudget {

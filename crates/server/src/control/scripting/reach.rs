@@ -35,7 +35,7 @@ pub fn extent_of(registry: &Registry, call: &CommandCall) -> Extent {
 /// Whether code names a command that one node cannot answer for the whole cluster. Names that it computes do not count: most
 /// such scripts are harmless, and programs that use them would stop working.
 pub fn may_need_several_nodes(server: &Server, reach: &Reach) -> bool {
-    if reach.extent(|call| extent_of(&server.registry, call)) != Extent::Everything {
+    if reach.extent(|call| extent_of(&server.node.engine.registry, call)) != Extent::Everything {
         return false;
     }
     let table = &server.cluster.table();
@@ -43,7 +43,7 @@ pub fn may_need_several_nodes(server: &Server, reach: &Reach) -> bool {
     let is_wide = |command: &Command| is_wide(command) || command.subcommands.iter().any(is_wide);
     let may_be_wide = |call: &CommandCall| match call.args.first() {
         Some(Argument::Text(name)) => {
-            server.registry.find(name).is_some_and(|it| is_wide(it.command))
+            server.node.engine.registry.find(name).is_some_and(|it| is_wide(it.command))
         }
         _ => false,
     };

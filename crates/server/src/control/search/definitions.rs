@@ -16,8 +16,8 @@ use crate::dispatch::outcome::Retry;
 use crate::dispatch::rights;
 use crate::dispatch::runner::Call;
 use crate::durability::record::Transaction;
-use crate::node::search::{INDEXED, LiveIndex, Progress, stored};
 use crate::request::Request;
+use crate::search::{INDEXED, LiveIndex, Progress, stored};
 use crate::server::Server;
 use crate::system::clock::now;
 use crate::system::log::notice;
@@ -46,7 +46,15 @@ pub(super) fn run_unless_done(
 }
 
 fn parse(call: &Call<'_, '_, '_>, args: Args<'_>) -> Result<Change, CommandError> {
-    match call.runner.server.registry.find(args.at(0)).map(|entry| entry.command.rules.replay) {
+    match call
+        .runner
+        .server
+        .node
+        .engine
+        .registry
+        .find(args.at(0))
+        .map(|entry| entry.command.rules.replay)
+    {
         Some(Replay::Index(kind)) => stored::parse(kind, args),
         _ => unreachable!("the row says which change it is"),
     }
@@ -62,7 +70,7 @@ fn change(
     if matches!(change, Change::Create(_)) && call.session.db != INDEXED {
         return Err(CommandError::text("Cannot create index on db != 0"));
     }
-    if server.settings.in_cluster {
+    if server.node.engine.settings.in_cluster {
         cluster::check(call, args, change)?;
     }
     if let Change::Drop { name, deletes_keys: true } = change
@@ -71,7 +79,7 @@ fn change(
     {
         return Ok(());
     }
-    if server.settings.in_cluster {
+    if server.node.engine.settings.in_cluster {
         return cluster::commit(call, args, change);
     }
     if let Some(transaction) = &mut call.transaction {
@@ -141,9 +149,10 @@ pub fn delete_keys(
 fn unlink(call: &mut Call<'_, '_, '_>, keys: &[Vec<u8>]) -> Result<(), CommandError> {
     let (server, start) = (call.runner.server, call.session.out.len());
     let is_own = call.transaction.is_none();
-    call.transaction.get_or_insert_with(|| Transaction::of(server.effect_log()));
+    call.transaction.get_or_insert_with(|| Transaction::of(server.node.engine.effect_log()));
     let selected = std::mem::replace(&mut call.session.db, INDEXED);
-    let mut visible = keys.iter().filter(|key| !server.keyspace.is_hidden(Slot::of_key(key).get()));
+    let mut visible =
+        keys.iter().filter(|key| !server.node.engine.keyspace.is_hidden(Slot::of_key(key).get()));
     let result = visible.try_for_each(|key| {
         with_unlink(call, key, |call, request| {
             check_rights(call, request)?;
@@ -165,10 +174,13 @@ fn with_unlink(
     act: fn(&mut Call<'_, '_, '_>, &Request<'_>) -> Result<(), CommandError>,
 ) -> Result<(), CommandError> {
     let server = call.runner.server;
-    let Some(entry) = server.registry.find_recorded(b"unlink") else {
+    let Some(entry) = server.node.engine.registry.find_recorded(b"unlink") else {
         unreachable!("a recorded command cannot be renamed away")
     };
-    act(call, &Request::resolve(&server.keyspace, entry, Args::new(&[b"UNLINK", key]), None))
+    act(
+        call,
+        &Request::resolve(&server.node.engine.keyspace, entry, Args::new(&[b"UNLINK", key]), None),
+    )
 }
 
 fn check_rights(call: &mut Call<'_, '_, '_>, request: &Request<'_>) -> Result<(), CommandError> {
@@ -179,14 +191,14 @@ fn check_rights(call: &mut Call<'_, '_, '_>, request: &Request<'_>) -> Result<()
 /// Drops the TEMPORARY indexes that were not used for their time, and keeps their keys. A replica waits for its primary.
 pub fn drop_abandoned(server: &Server) {
     let may_write = || {
-        !server.settings.in_cluster
-            && !server.keyspace.is_passive()
-            && !server.restrictions.has(Restriction::Loading)
+        !server.node.engine.settings.in_cluster
+            && !server.node.engine.keyspace.is_passive()
+            && !server.node.engine.restrictions.has(Restriction::Loading)
     };
     if !may_write() {
         return;
     }
-    server.exclusively_unless(&server.stopping, |_| {
+    server.node.exclusively_unless(&server.node.stopping, |_| {
         for index in server.search.all().iter().filter(|it| may_write() && it.is_abandoned(now())) {
             let change = Change::Drop { name: index.name.clone(), deletes_keys: false };
             if stored::commit(server, &change).is_ok() {
@@ -197,6 +209,6 @@ pub fn drop_abandoned(server: &Server) {
             }
         }
     });
-    server.journal.wake();
-    server.wake_all();
+    server.node.engine.journal.wake();
+    server.node.wake_all();
 }

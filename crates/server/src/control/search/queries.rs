@@ -22,8 +22,8 @@ use smallvec::SmallVec;
 
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
-use crate::node::search::{INDEXED, LiveIndex, Progress, documents, fault};
-use crate::node::tier;
+use crate::node::disk_wait;
+use crate::search::{INDEXED, LiveIndex, Progress, documents, fault};
 use crate::server::Server;
 
 /// How long a request works before other clients get their turn.
@@ -107,7 +107,7 @@ pub fn run_local(
     let rights = KeyRights::of(call, kind, words.at(0));
     let allows = |slot: Slot, key: &[u8]| {
         slots.is_none_or(|slots| slots.contains(slot))
-            && !server.keyspace.is_hidden(slot.get())
+            && !server.node.engine.keyspace.is_hidden(slot.get())
             && rights.allow(key)
     };
     loop {
@@ -164,7 +164,7 @@ impl Query {
                 Next::Step => prefetched = 0,
                 Next::Read(key) => {
                     if prefetched == 0 {
-                        prefetched = prefetch(&server.keyspace, job);
+                        prefetched = prefetch(&server.node.engine.keyspace, job);
                     }
                     prefetched -= 1;
                     if let Some(retry) =
@@ -183,7 +183,7 @@ impl Query {
     }
 
     fn check_timeout(&self, server: &Server) -> Result<(), CommandError> {
-        let limit = self.request.timeout_ms.unwrap_or_else(|| server.config().search_timeout);
+        let limit = self.request.timeout_ms.unwrap_or_else(|| server.node.config().search_timeout);
         if limit == 0 || self.began.elapsed() < Duration::from_millis(limit) {
             return Ok(());
         }
@@ -225,7 +225,7 @@ fn read(
     key: &[u8],
     fetched: &mut Vec<Vec<u8>>,
 ) -> Result<Option<Retry>, CommandError> {
-    let at = call.runner.server.keyspace.locate(key);
+    let at = call.runner.server.node.engine.keyspace.locate(key);
     let mut is_fetched = false;
     loop {
         let Some(mut view) = call.lock([(INDEXED, at)]) else { return Ok(call.retry.take()) };
@@ -233,7 +233,7 @@ fn read(
         // The job goes by the deadline in the index, and by its own moment.
         view.set_expiry_mode(ExpiryMode::Keep);
         if is_fetched || !view.stored_record(key).is_some_and(RecordRef::is_cold) {
-            let _excused = is_fetched.then(tier::allow_waiting);
+            let _excused = is_fetched.then(disk_wait::allow);
             let read = documents::with(&index.schema, view.record(key), scope.now, |document| {
                 job.read(&index.data.read(), scope, document)
             });
@@ -262,7 +262,7 @@ fn read(
 
 /// A large result must not evict much of a cache.
 pub(super) fn result_bytes_max(server: &Server) -> usize {
-    match server.maxmemory.load(Ordering::Relaxed) {
+    match server.node.maxmemory.load(Ordering::Relaxed) {
         0 => RESULT_BYTES_MAX,
         limit => (limit / 8).clamp(8 * MIB, RESULT_BYTES_MAX),
     }
@@ -273,9 +273,13 @@ fn touch(call: &Call<'_, '_, '_>, partial: &Partial) {
     const TOUCHED_MAX: usize = 100;
     let server = call.runner.server;
     for key in partial.keys().take(if call.session.modes.no_touch { 0 } else { TOUCHED_MAX }) {
-        let mut view = server.keyspace.view_none(&server.settings, INDEXED, call.runner.now);
+        let mut view = server.node.engine.keyspace.view_none(
+            &server.node.engine.settings,
+            INDEXED,
+            call.runner.now,
+        );
         view.set_expiry_mode(ExpiryMode::Hide);
-        if view.try_begin_again(key, server.keyspace.locate(key)) {
+        if view.try_begin_again(key, server.node.engine.keyspace.locate(key)) {
             view.read_kind(key);
         }
     }
@@ -294,7 +298,7 @@ impl<'a> KeyRights<'a> {
         let login = &call.session.login;
         let limited = login.user.as_ref().filter(|_| login.is_limited).map(|user| {
             let name: &[u8] = if kind == Kind::Search { b"ft.search" } else { b"ft.aggregate" };
-            let Some(entry) = call.runner.server.registry.find_recorded(name) else {
+            let Some(entry) = call.runner.server.node.engine.registry.find_recorded(name) else {
                 unreachable!("a recorded command cannot be renamed away")
             };
             (Arc::clone(user), CommandId(entry.number(Args::new(&[name]))))

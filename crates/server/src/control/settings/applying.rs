@@ -28,13 +28,14 @@ pub fn apply(server: &Server, map: &Map, is_first: bool) {
     if keys.is_empty() {
         return held.set_state(state);
     }
-    server.exclusively_unless(&server.stopping, |others| {
+    server.node.exclusively_unless(&server.node.stopping, |others| {
         let mut all = Users::clone(&server.users.all());
         // The command line wins when the node starts or joins. A later change takes effect, as CONFIG SET does.
         let is_overridden = |key: &Key| is_first && held.origins().pinned.contains(key);
         for key in keys.iter().copied().filter(|key| !is_overridden(key)) {
-            let applied = apply_option(server, map, key)
-                .and_then(|()| users::apply_entry(server, &mut all, &server.config(), map, key));
+            let applied = apply_option(server, map, key).and_then(|()| {
+                users::apply_entry(server, &mut all, &server.node.config(), map, key)
+            });
             match applied {
                 Ok(()) => state.refused.remove(key),
                 Err(reason) => state.refused.insert(key.clone(), reason),
@@ -49,7 +50,7 @@ pub fn apply(server: &Server, map: &Map, is_first: bool) {
         }
         held.set_state(state);
     });
-    server.wake_all();
+    server.node.wake_all();
     let names = names_for_log(keys.iter().copied());
     notice(&match map.version() {
         0 => format!("The settings are discarded, and the configuration files hold again: {names}"),
@@ -63,7 +64,7 @@ fn apply_option(server: &Server, map: &Map, key: &Key) -> Result<(), String> {
         return Ok(());
     }
     let changed =
-        options::with_entry(&server.config(), server.held_settings().origins(), map, key)?;
+        options::with_entry(&server.node.config(), server.held_settings().origins(), map, key)?;
     config::enact(server, changed.config, &changed.options).map_err(options::explain)
 }
 

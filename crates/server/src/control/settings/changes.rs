@@ -77,7 +77,7 @@ pub fn plan(
     let next = map.edited(edits.clone(), [0; 40], 0, ClusterId::MIN);
     let origins = server.held_settings().origins();
     let before =
-        Setup { config: (*server.config()).clone(), users: Users::clone(&server.users.all()) };
+        Setup { config: (*server.node.config()).clone(), users: Users::clone(&server.users.all()) };
     // A restart brings back the command line's options, such as an old `masterauth`, and must lock nobody out either.
     let mut at_start = before.clone();
     for key in origins.pinned.iter().filter(|key| key.kind == Kind::OPTION) {
@@ -140,7 +140,7 @@ impl Draft<'_> {
                 self.values.insert(Kind::USER.key(name), None);
                 let limits = Kind::LIMITS.key(name);
                 if self.value(&limits).is_some()
-                    || !self.server.config().user_limits.get(name).is_none()
+                    || !self.server.node.config().user_limits.get(name).is_none()
                 {
                     self.values.insert(limits, None);
                 }
@@ -164,7 +164,7 @@ impl Draft<'_> {
             None => {}
         }
         let failed = |error| format!("The {key} is refused. {error}");
-        all.set(catalog, defaults(&self.server.config()), name, rules).map_err(failed)?;
+        all.set(catalog, defaults(&self.server.node.config()), name, rules).map_err(failed)?;
         let value = all.find(name).map(|user| user.describe(catalog));
         self.values.insert(key, value);
         Ok(())
@@ -178,7 +178,7 @@ impl Draft<'_> {
             Some(value) if row.kind == OptionKind::OutputLimits => {
                 let earlier = self.value(&key).flatten().map(|it| [it, b" "].concat());
                 let value = [&earlier.unwrap_or_default(), value].concat();
-                let set = self.server.config().set(&[(&key.name, &value)]);
+                let set = self.server.node.config().set(&[(&key.name, &value)]);
                 Some(options::value_in(&set.map_err(options::explain)?.0, &key.name))
             }
             value => value.map(<[u8]>::to_vec),

@@ -74,11 +74,11 @@ fn other_users(server: &Server, after: &Users) -> Vec<Key> {
 }
 
 fn other_options(server: &Server, after: &Config) -> Vec<Key> {
-    let now = server.config();
+    let now = server.node.config();
     // A start makes the folder's path absolute, and lowers `maxclients` to what the system allows.
     let mut after = after.with_value_of(&now, "dir");
     if after.maxclients > now.maxclients
-        && clients_possible(after.maxclients, server.workers.len()) <= now.maxclients
+        && clients_possible(after.maxclients, server.node.workers.len()) <= now.maxclients
     {
         after = after.with_value_of(&now, "maxclients");
     }

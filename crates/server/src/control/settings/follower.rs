@@ -33,11 +33,11 @@ pub fn start(server: Arc<Server>) -> io::Result<SyncSender<Vec<u8>>> {
 
 /// Sends one message. A failure needs no report: the state machine tries again, and the replication link logs the cause.
 fn ask(server: &Server, kept: &mut Option<Connection>, message: &[u8]) -> Option<Input> {
-    let config = server.config();
+    let config = server.node.config();
     let address = config.replicaof.as_ref().map(|(host, port)| Address::new(host, *port))?;
     kept.take_if(|connection| *connection.address() != address || connection.is_stale());
     if kept.is_none() {
-        let tls = server.certificates.current().filter(|_| config.tls_replication);
+        let tls = server.node.certificates.current().filter(|_| config.tls_replication);
         *kept = Some(Connection::connect(&address, TIMEOUT).ok()?.encrypt(tls.as_ref()).ok()?);
     }
     let connection = kept.as_mut()?;

@@ -101,8 +101,8 @@ impl Setup {
 /// A command that `rename-command` has taken away needs no right.
 fn may_run(server: &Server, user: &User, words: &[&[u8]]) -> bool {
     let args = Args::new(words);
-    server.registry.find(args.at(0)).is_none_or(|entry| {
-        let request = Request::resolve(&server.keyspace, entry, args, None);
+    server.node.engine.registry.find(args.at(0)).is_none_or(|entry| {
+        let request = Request::resolve(&server.node.engine.keyspace, entry, args, None);
         rights::judge(user, &request, DbIndex(0)).is_ok()
     })
 }

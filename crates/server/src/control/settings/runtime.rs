@@ -75,7 +75,7 @@ pub fn start(server: &Arc<Server>) -> Result<(), String> {
     runtime.step(&mut machine, news);
     let thread = std::thread::Builder::new().name("settings".to_owned());
     let run = move || {
-        while !runtime.server.is_stopping() {
+        while !runtime.server.node.is_stopping() {
             let news = runtime.server.held_settings().wait((!machine.is_idle()).then_some(TICK));
             runtime.step(&mut machine, news);
         }
@@ -85,7 +85,7 @@ pub fn start(server: &Arc<Server>) -> Result<(), String> {
 
 /// `cluster-secret`, if it is set.
 pub(super) fn configured_secret(server: &Server) -> Option<Secret> {
-    Secret::new(server.config().cluster_secret.reveal().as_bytes())
+    Secret::new(server.node.config().cluster_secret.reveal().as_bytes())
 }
 
 /// A clock that never jumps.
@@ -95,7 +95,7 @@ fn clock() -> Millis {
 
 fn place_outside_cluster(server: &Server) -> Place {
     let mut digits = server.run_id.bytes();
-    match server.config().replicaof {
+    match server.node.config().replicaof {
         Some(_) => Place::Replica,
         None => Place::Primary(std::array::from_fn(|_| digits.next().unwrap_or(b'0'))),
     }
@@ -126,7 +126,7 @@ impl Runtime {
             machine.advance(self, clock());
         }
         let (held, access) = (server.held_settings(), machine.access());
-        if held.set_access(&server.restrictions, access, !machine.is_comparing()) {
+        if held.set_access(&server.node.engine.restrictions, access, !machine.is_comparing()) {
             // Wakes the workers, whose clients may have waited.
             server.refresh_pause();
             self.log_standing(access.standing);
@@ -220,8 +220,8 @@ impl Runtime {
             let mut out = Vec::new();
             write(&mut Reply::new(&mut out, waiter.version));
             let address = waiter.address;
-            self.server.post(address.worker, WorkerMessage::Served(address.token, out, None));
-            self.server.wake_all();
+            self.server.node.post(address.worker, WorkerMessage::Served(address.token, out, None));
+            self.server.node.wake_all();
         }
     }
 

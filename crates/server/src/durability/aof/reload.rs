@@ -14,6 +14,7 @@ use crate::durability::aof_files::{open, reason_of};
 use crate::durability::aof_load;
 use crate::durability::aof_log::Trouble;
 use crate::durability::host::DurabilityHost;
+use crate::node::Node;
 use crate::node::client_slots::Others;
 use crate::node::worker_messages::WorkerMessage;
 use crate::system::clock::now;
@@ -26,7 +27,7 @@ impl Writer {
             return;
         }
         let server = Arc::clone(&self.server);
-        let result = server.exclusively(|states| self.read_back(&*server, states));
+        let result = server.node().exclusively(|states| self.read_back(&*server, states));
         if matches!(result, Ok(true)) && self.log.is_some() {
             self.begin_again();
         }
@@ -35,9 +36,9 @@ impl Writer {
             Err(reason) => warning(&format!("DEBUG LOADAOF failed: {reason}")),
         }
         for waiter in std::mem::take(&mut self.reloads) {
-            answer(&*server, waiter, result.is_ok());
+            answer(server.node(), waiter, result.is_ok());
         }
-        server.wake_all();
+        server.node().wake_all();
     }
 
     /// Returns whether the data is not what it was: no log is written, or the end of the AOF was missing.
@@ -47,10 +48,12 @@ impl Writer {
         states: &mut Others<'_>,
     ) -> Result<bool, String> {
         // A copy of the primary's data is on its way into the store.
-        if server.restrictions.has(Restriction::Loading) && (!self.unread || server.is_replica()) {
+        if server.engine().restrictions.has(Restriction::Loading)
+            && (!self.unread || server.is_replica())
+        {
             return Err("data is being loaded".to_owned());
         }
-        let config = server.config();
+        let config = server.node().config();
         let opened;
         let set = match &mut self.log {
             Some(log) if log.begins => return Err("the log has no base yet".to_owned()),
@@ -74,7 +77,7 @@ impl Writer {
         let loaded = aof_load::reload(server, set, applier_state);
         if loaded.is_err() || self.unread {
             // No client is served, and nothing takes the place of what is on disk, until it was read or a copy came.
-            server.restrictions.set(Restriction::Loading, loaded.is_err());
+            server.engine().restrictions.set(Restriction::Loading, loaded.is_err());
             server.refresh_pause();
         }
         self.unread = loaded.is_err();
@@ -94,16 +97,18 @@ impl Writer {
 /// Those who wait for keys find them now.
 fn serve_waiting(server: &dyn DurabilityHost, states: &mut Others<'_>) {
     let Some(applier_state) = states.last_mut() else { return };
-    if server.journal.is_active() && !server.journal.records_effects() {
+    if server.engine().journal.is_active() && !server.engine().journal.records_effects() {
         return;
     }
-    let databases = (0..server.keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
-    let mut ready = databases.flat_map(|db| server.blocked.waited_for(DbIndex(db))).collect();
+    let databases =
+        (0..server.engine().keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
+    let mut ready =
+        databases.flat_map(|db| server.engine().blocked.waited_for(DbIndex(db))).collect();
     let mut rng = Rng::new(now().0.cast_unsigned());
-    server.serve_ready(&mut ready, now(), &mut applier_state.stats, &mut rng);
+    server.node().serve_ready(&mut ready, now(), &mut applier_state.stats, &mut rng);
 }
 
-fn answer(server: &dyn DurabilityHost, waiter: Arc<Waiter>, fine: bool) {
+fn answer(node: &Node, waiter: Arc<Waiter>, fine: bool) {
     if !waiter.end() {
         return;
     }
@@ -115,5 +120,5 @@ fn answer(server: &dyn DurabilityHost, waiter: Arc<Waiter>, fine: bool) {
         reply.error("ERR Error trying to load the AOF files, check server logs.");
     }
     let address = waiter.address;
-    server.post(address.worker, WorkerMessage::Served(address.token, out, Some(waiter)));
+    node.post(address.worker, WorkerMessage::Served(address.token, out, Some(waiter)));
 }

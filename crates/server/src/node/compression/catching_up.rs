@@ -87,7 +87,7 @@ impl FirstTraining {
             self.trained_at.store(0, Relaxed);
         }
         if self.is_due(node) {
-            catch_up(node, &node.keyspace, options);
+            catch_up(node, &node.engine.keyspace, options);
             node.watch_budget();
         }
     }
@@ -98,7 +98,7 @@ impl FirstTraining {
         maxmemory > 0
             && from <= HOLD_FROM_BYTES
             && (from..HEAP_BYTES_MAX).contains(&larder_heap::used())
-            && !node.restrictions.has_any([Restriction::Loading, Restriction::LoadingBeside])
+            && !node.engine.restrictions.has_any([Restriction::Loading, Restriction::LoadingBeside])
     }
 }
 
@@ -128,7 +128,7 @@ impl<'a> Arrivals<'a> {
             return;
         }
         self.checked = self.bytes;
-        let Some(options) = self.node.settings.compression else { return };
+        let Some(options) = self.node.engine.settings.compression else { return };
         // Training reads all keys, which does not pay for a small addition to much data.
         let heap = larder_heap::used();
         let from = first_bytes(self.maxmemory).max(self.trained.saturating_mul(GROWTH));
@@ -140,7 +140,7 @@ impl<'a> Arrivals<'a> {
 
     /// The load is complete. If the data does not fit, training gets a last chance before keys are evicted.
     pub fn finish(self) {
-        let Some(options) = self.node.settings.compression else { return };
+        let Some(options) = self.node.engine.settings.compression else { return };
         let heap = larder_heap::used();
         if self.bytes > self.trained && self.has_outgrown_memory(heap) {
             catch_up(self.node, self.keyspace, options);

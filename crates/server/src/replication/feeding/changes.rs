@@ -14,15 +14,16 @@ use crate::durability::changed::{Gathered, KeyFingerprint};
 use crate::durability::cut::{Cut, cut};
 use crate::durability::journal::Reader;
 use crate::durability::rdb_file;
+use crate::node::Node;
 use crate::replication::host::ReplicationHost;
 use crate::system::log::notice;
 
 /// From now on changes are noted for replicas, if one of them is of our kind and none are yet. Only in the exclusive
 /// section.
-pub(super) fn note_from_now(server: &dyn ReplicationHost, is_larder: bool) {
-    let writes = server.journal.records_effects();
-    if is_larder && writes && !server.changed.is_on() {
-        server.changed.start(server.config().repl_changed_keys, server.journal.end());
+pub(super) fn note_from_now(node: &Node, is_larder: bool) {
+    let writes = node.engine.journal.records_effects();
+    if is_larder && writes && !node.engine.changed.is_on() {
+        node.engine.changed.start(node.config().repl_changed_keys, node.engine.journal.end());
     }
 }
 
@@ -39,13 +40,15 @@ impl ReplicaSender<'_> {
         {
             return Ok(None);
         }
-        let Some(gathered) = server.changed.gather(position.offset) else { return Ok(None) };
-        let taken = server.exclusively(|_| self.cut_since(position, gathered));
+        let Some(gathered) = server.engine().changed.gather(position.offset) else {
+            return Ok(None);
+        };
+        let taken = server.node().exclusively(|_| self.cut_since(position, gathered));
         let Some((taken, tags, id)) = taken else { return Ok(None) };
         let Cut { mut snapshot, offset, database, reader } = taken;
         let sent = match reader {
             Some(reader) => {
-                self.transfer = Some(server.budget.begin_transfer());
+                self.transfer = Some(server.node().budget.begin_transfer());
                 reader.set_budgeted(true);
                 let at = Position { id, offset };
                 let database = database.map_or(0, |db| db.0).to_string();
@@ -53,7 +56,7 @@ impl ReplicaSender<'_> {
             }
             None => Err(End::OutOfReach),
         };
-        rdb_file::finish(&**server, snapshot);
+        rdb_file::finish(server.engine(), snapshot);
         let reader = sent?;
         self.wait_until_loaded(&reader)?;
         Ok(Some(reader))
@@ -66,16 +69,16 @@ impl ReplicaSender<'_> {
     ) -> Option<(Cut, HashSet<KeyFingerprint>, ReplicationId)> {
         let server = self.server;
         let history = server.replication().state().history;
-        let writes = server.journal.records_effects() && may_follow(&**server);
-        if !writes || !history.can_continue(from, Offset(0), server.journal.end()) {
+        let writes = server.engine().journal.records_effects() && may_follow(&**server);
+        if !writes || !history.can_continue(from, Offset(0), server.engine().journal.end()) {
             return None;
         }
-        let tags = server.changed.complete(gathered)?;
-        let dbs = (0..server.keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
-        let keys: usize = dbs.map(|db| server.keyspace.len(DbIndex(db))).sum();
+        let tags = server.engine().changed.complete(gathered)?;
+        let dbs = (0..server.engine().keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
+        let keys: usize = dbs.map(|db| server.engine().keyspace.len(DbIndex(db))).sum();
         // With most of them changed, all of them are simpler.
         let few = tags.len() <= keys / 2;
-        few.then(|| cut(server).ok()).flatten().map(|taken| (taken, tags, history.id))
+        few.then(|| cut(server.node()).ok()).flatten().map(|taken| (taken, tags, history.id))
     }
 
     fn send_changes(
@@ -86,7 +89,7 @@ impl ReplicaSender<'_> {
         snapshot: &mut Snapshot,
         reader: &Reader,
     ) -> Result<(), End> {
-        let (server, config) = (self.server, self.server.config());
+        let (server, config) = (self.server, self.server.node().config());
         let replica_state = {
             let mut replica_state = self.replica.replica_state.lock();
             replica_state.stage = Stage::Sending;

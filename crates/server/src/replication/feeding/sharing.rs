@@ -78,19 +78,19 @@ pub(super) fn wait(server: &dyn ReplicationHost, recipe: Recipe, is_larder: bool
 /// Begins a copy for those who have waited long enough, if there is room for one.
 pub(super) fn begin_due(server: &Arc<dyn ReplicationHost>) {
     let gathering = &server.replication().gathering;
-    let due = gathering.take_due(&server.config(), Instant::now());
+    let due = gathering.take_due(&server.node().config(), Instant::now());
     let Some(recipe) = due.first().map(|request| request.recipe) else { return };
-    let made = server.exclusively(|_| {
+    let made = server.node().exclusively(|_| {
         if !may_follow(&**server) {
             return None;
         }
         keep_history(&**server);
         mark_full_sync(&**server);
-        changes::note_from_now(&**server, due.iter().any(|request| request.is_larder));
+        changes::note_from_now(server.node(), due.iter().any(|request| request.is_larder));
         let id = server.replication().state().history.id;
-        let taken = cut(server).ok()?;
+        let taken = cut(server.node()).ok()?;
         // A reader each, from the same moment on.
-        let readers = due.iter().map(|_| server.journal.join(taken.offset).ok()).collect();
+        let readers = due.iter().map(|_| server.engine().journal.join(taken.offset).ok()).collect();
         Some((taken, id, readers))
     });
     let Some((taken, id, readers)) = made else { return gathering.put_back(due) };
@@ -98,7 +98,7 @@ pub(super) fn begin_due(server: &Arc<dyn ReplicationHost>) {
     let Cut { snapshot, offset, database, reader } = taken;
     drop(reader);
     let position = Position { id, offset };
-    let (mut takers, transfer) = (Vec::new(), server.budget.begin_transfer());
+    let (mut takers, transfer) = (Vec::new(), server.node().budget.begin_transfer());
     for (request, reader) in due.into_iter().zip(readers) {
         let (sink, pieces) = sync_channel(AHEAD);
         let transfer = Arc::clone(&transfer);
@@ -133,7 +133,7 @@ fn spawn(server: &Arc<dyn ReplicationHost>, copy: Copy, snapshot: Snapshot) {
     if let Err(error) = thread {
         warning(&format!("No thread to copy the data: {error}"));
         if let Some((_, snapshot)) = handed.lock().take() {
-            rdb_file::finish(&**server, snapshot);
+            rdb_file::finish(server.engine(), snapshot);
         }
         server.replication().gathering.copies.fetch_sub(1, Ordering::AcqRel);
     }
@@ -169,7 +169,7 @@ impl Copy {
             true => self.write_pieces(&mut snapshot),
             false => self.write_file(&mut snapshot),
         };
-        rdb_file::finish(&*self.server, snapshot);
+        rdb_file::finish(self.server.engine(), snapshot);
         let last = |_: &Taker| match &written {
             Ok(None) => Piece::End,
             Ok(Some(file)) => Piece::File(Arc::clone(file)),
@@ -219,11 +219,11 @@ impl Copy {
         watched: &[Arc<AtomicBool>],
         sink: &mut dyn Write,
     ) -> Result<(), SaveError> {
-        let config = self.server.config();
+        let config = self.server.node().config();
         let (offset, database) = (self.position.offset.to_string(), self.database.to_string());
         let table = self.server.routing_table();
         let (open_slots, imports) = (table.open_slots(), table.slot_imports());
-        let origin = self.server.regions.settings.origin().to_string();
+        let origin = self.server.engine().regions.settings.origin().to_string();
         let mut notes = vec![
             ("repl-stream-db", &*database),
             ("repl-id", self.position.id.as_str()),

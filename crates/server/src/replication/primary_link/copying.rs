@@ -11,6 +11,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use larder_cluster::replication::{Output, Position};
+use larder_engine::Engine;
 use larder_engine::restrictions::Restriction;
 use larder_persist::rdb::Reader;
 use larder_store::{DbIndex, Keyspace};
@@ -112,11 +113,11 @@ impl Read for Incoming<'_, '_, '_> {
 impl<'s> Call<'s, '_> {
     pub(super) fn begin_copy(&mut self, position: Option<Position>) -> Result<(), End> {
         let server = self.server;
-        let config = server.config();
-        let databases = 0..server.keyspace.databases();
+        let config = server.node().config();
+        let databases = 0..server.engine().keyspace.databases();
         let is_empty = databases
             .filter_map(|number| u8::try_from(number).ok())
-            .all(|number| server.keyspace.len(DbIndex(number)) == 0);
+            .all(|number| server.engine().keyspace.len(DbIndex(number)) == 0);
         let place = match config.repl_diskless_load {
             DisklessLoad::SwapDb => Place::Beside,
             DisklessLoad::FlushBeforeLoad => Place::Direct,
@@ -178,7 +179,7 @@ impl<'s> Call<'s, '_> {
         // How much comes is not known.
         server.durability().load_progress.begin(0);
         let beside = match copying.place {
-            Place::Beside => Some(server.keyspace.beside()),
+            Place::Beside => Some(server.engine().keyspace.beside()),
             Place::Direct | Place::File(..) => None,
         };
         match &beside {
@@ -198,7 +199,7 @@ impl<'s> Call<'s, '_> {
         }
         let result = self.take_over(wire, copying, beside.as_ref(), loaded, failed);
         if let Some(beside) = beside {
-            databases::give_up(server, &beside);
+            databases::give_up(server.node(), &beside);
         }
         result
     }
@@ -207,7 +208,7 @@ impl<'s> Call<'s, '_> {
     fn begin_beside(&self, copying: &Copying) -> Result<(), End> {
         let server = self.server;
         notice("MASTER <-> REPLICA sync: Loading DB in memory");
-        server.exclusively(|_| {
+        server.node().exclusively(|_| {
             self.check()?;
             let same = {
                 let state = server.replication().state();
@@ -215,7 +216,7 @@ impl<'s> Call<'s, '_> {
                 state.synced && id == Some(state.history.id)
             };
             let state = if same { Restriction::LoadingBeside } else { Restriction::Loading };
-            server.restrictions.set(state, true);
+            server.engine().restrictions.set(state, true);
             Ok(())
         })
     }
@@ -234,7 +235,7 @@ impl<'s> Call<'s, '_> {
         file.sync_all().map_err(no_file)?;
         let server = self.server;
         let mut source = BufReader::with_capacity(1 << 20, File::open(path).map_err(no_file)?);
-        verify(server, &mut source).map_err(End::Snapshot)?;
+        verify(server.engine(), &mut source).map_err(End::Snapshot)?;
         // Nothing may fail between the end of the old data and `take_over`.
         source.rewind().map_err(no_file)?;
         server.durability().load_progress.begin(file.metadata().map_err(no_file)?.len());
@@ -250,10 +251,10 @@ impl<'s> Call<'s, '_> {
     fn empty(&mut self, stays: bool) -> Result<(), End> {
         let server = self.server;
         notice("MASTER <-> REPLICA sync: Loading DB in memory");
-        let at_once = !server.config().replica_lazy_flush;
-        server.exclusively(|_| {
+        let at_once = !server.node().config().replica_lazy_flush;
+        server.node().exclusively(|_| {
             self.check()?;
-            server.restrictions.set(Restriction::Loading, true);
+            server.engine().restrictions.set(Restriction::Loading, true);
             server.replication().state().synced = false;
             server.replication().replicas.close_all();
             if !stays {
@@ -273,8 +274,8 @@ impl<'s> Call<'s, '_> {
         failed: Option<End>,
     ) -> Result<(), End> {
         let server = self.server;
-        let at_once = !server.config().replica_lazy_flush;
-        let result = server.exclusively(|_| {
+        let at_once = !server.node().config().replica_lazy_flush;
+        let result = server.node().exclusively(|_| {
             let result = match (&loaded, failed) {
                 (_, Some(end)) => Err(end),
                 (Err(reason), None) => Err(End::Snapshot(reason.clone())),
@@ -282,8 +283,9 @@ impl<'s> Call<'s, '_> {
                     if let Some(beside) = beside {
                         server.replication().replicas.close_all();
                         databases::replace(server, beside, now(), at_once);
-                        crate::node::search::stored::load(server, &loaded.indexes);
-                        region_state::load(server, loaded.region_notes()).map_err(End::Snapshot)?;
+                        loaded.definitions.keys_loaded(server);
+                        region_state::load(server.node(), loaded.region_notes())
+                            .map_err(End::Snapshot)?;
                     }
                     self.adopt(copying, loaded);
                     Ok(())
@@ -295,15 +297,15 @@ impl<'s> Call<'s, '_> {
                 roles::leave_history(server);
             }
             if copying.changes {
-                databases::tell_some_changed(server);
+                databases::tell_some_changed(server.engine());
             }
-            server.restrictions.set(Restriction::Loading, false);
-            server.restrictions.set(Restriction::LoadingBeside, false);
+            server.engine().restrictions.set(Restriction::Loading, false);
+            server.engine().restrictions.set(Restriction::LoadingBeside, false);
             // This server may lead by now: what is due goes again.
             server.refresh_pause();
             result
         });
-        server.wake_all();
+        server.node().wake_all();
         result?;
         let keys = loaded.as_ref().map_or(0, |loaded| loaded.keys);
         let what = if copying.changes { "changed keys" } else { "full copy" };
@@ -320,14 +322,14 @@ impl<'s> Call<'s, '_> {
             .note("repl-stream-db")
             .and_then(larder_base::number::parse_u64)
             .and_then(|number| u8::try_from(number).ok())
-            .filter(|number| usize::from(*number) < server.keyspace.databases())
+            .filter(|number| usize::from(*number) < server.engine().keyspace.databases())
             .map_or(DbIndex(0), DbIndex);
         let (id, offset) = match copying.position {
             Some(Position { id, offset }) => (id, offset),
             None => (fresh_id(), larder_cluster::replication::Offset(0)),
         };
         server.set_journal(Mode::Follows, Some(offset));
-        server.journal.append_raw(database, &[]);
+        server.engine().journal.append_raw(database, &[]);
         {
             let mut state = server.replication().state();
             state.history.replace(id);
@@ -375,9 +377,9 @@ fn no_file(error: io::Error) -> End {
 }
 
 /// Reads all of it and keeps nothing: whether it is whole.
-fn verify(server: &dyn ReplicationHost, source: impl BufRead) -> Result<(), String> {
+fn verify(engine: &Engine, source: impl BufRead) -> Result<(), String> {
     let refuse = |error: larder_persist::rdb::Error| error.to_string();
-    let mut reader = Reader::new(source, &server.settings.thresholds).map_err(refuse)?;
+    let mut reader = Reader::new(source, &engine.settings.thresholds).map_err(refuse)?;
     while reader.next_item().map_err(refuse)?.is_some() {}
     Ok(())
 }

@@ -8,8 +8,8 @@ use larder_store::{DbIndex, Keyspace};
 use larder_tier::Claim;
 use smallvec::SmallVec;
 
-use crate::node::Node;
 use crate::request::Request;
+use crate::tier::TierHost;
 
 /// Commands whose misses overlap.
 const GROUP: usize = 16;
@@ -43,18 +43,18 @@ pub(super) fn fetch(keyspace: &Keyspace, db: DbIndex, stream: &[u8]) -> usize {
 
 /// Starts the reads from the storage tier that the first commands of `stream` will wait for, so that they overlap. The result
 /// holds the values.
-pub(super) fn read_ahead(node: &Node, db: DbIndex, mut stream: &[u8]) -> Option<Claim> {
-    let tier = node.tier.get()?;
+pub(super) fn read_ahead(server: &dyn TierHost, db: DbIndex, mut stream: &[u8]) -> Option<Claim> {
+    let (engine, tier) = (server.engine(), server.tier().get()?);
     let mut claim = Claim::new(&tier.reads);
     let (mut parser, limits, mut ranges) =
         (RequestParser::default(), RequestLimits::default(), Vec::new());
     while let Ok(Step::Request { consumed }) = parser.next(stream, &limits, &mut ranges) {
         let words: SmallVec<[&[u8]; 8]> = ranges.iter().map(|range| range.of(stream)).collect();
-        let entry = words.first().and_then(|name| node.registry.find_recorded(name));
+        let entry = words.first().and_then(|name| engine.registry.find_recorded(name));
         if let Some(entry) = entry.filter(|entry| entry.command.fits(words.len())) {
-            let request = Request::resolve(&node.keyspace, entry, Args::new(&words), None);
-            let keys = request.keys_with_values(node).map(|key| (db, key.name));
-            tier.claim_all(&mut claim, &node.keyspace, keys);
+            let request = Request::resolve(&engine.keyspace, entry, Args::new(&words), None);
+            let keys = request.keys_with_values(engine).map(|key| (db, key.name));
+            tier.claim_all(&mut claim, &engine.keyspace, keys);
         }
         stream = stream.get(consumed..)?;
     }

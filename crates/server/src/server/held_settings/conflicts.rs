@@ -87,7 +87,7 @@ fn is_in(server: &Server, config: &Config, users: &Users, map: &Map, key: &Key) 
 /// All conflicts. A node that ignores its settings has none.
 pub fn find(server: &Server) -> Arc<[Conflict]> {
     let held = server.held_settings();
-    let (state, config, users) = (held.state(), server.config(), server.users.all());
+    let (state, config, users) = (held.state(), server.node.config(), server.users.all());
     if let Some(found) = &*held.conflicts.0.lock()
         && Arc::ptr_eq(&found.state, &state)
         && Arc::ptr_eq(&found.config, &config)

@@ -7,7 +7,7 @@ use larder_settings::map::{ClusterId, MAP_BYTES_MAX};
 use larder_settings::{Edit, Key, Kind, Map, NodeName};
 
 use super::State;
-use crate::node::search::{documents, fault};
+use crate::search::{documents, fault};
 use crate::server::Server;
 
 /// Indexes may fill the settings up to this size. The rest is kept for the operator's users and options.
@@ -34,7 +34,7 @@ pub fn install(server: &Server, state: &mut State) {
             }
         }
     }
-    server.search.set_all(&server.keyspace, definitions);
+    server.search.set_all(&server.node.engine.keyspace, definitions);
 }
 
 /// The edits of `map` that make a client's change.

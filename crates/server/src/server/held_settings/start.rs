@@ -144,7 +144,7 @@ impl Starting {
             let names = names_for_log(keys.map(|(key, _)| key));
             notice(&format!("The settings in {path} override the configuration files: {names}"));
             if config.cluster_enabled || config.replicaof.is_some() {
-                held.enact(&mut held.inbox.lock(), &server.restrictions, COMPARING);
+                held.enact(&mut held.inbox.lock(), &server.node.engine.restrictions, COMPARING);
             }
         }
         indexes::install(server, &mut state);

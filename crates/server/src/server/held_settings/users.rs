@@ -74,7 +74,7 @@ pub fn apply_entry(
 /// Puts the settings on top of users that were just read from a file, so that reading it again revives no deleted user.
 pub fn over_files(server: &Server, mut users: Users) -> Users {
     let held = server.held_settings();
-    let (state, config) = (held.state(), server.config());
+    let (state, config) = (held.state(), server.node.config());
     let map = &state.stored.map;
     let is_in_force = |key: &Key| !held.is_ignored() && !held.origins().pinned.contains(key);
     for (key, entry) in map.iter().filter(|(key, _)| is_in_force(key)) {

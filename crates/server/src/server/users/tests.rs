@@ -108,8 +108,8 @@ fn sample(parent: Option<&Command>, command: &Command) -> Vec<String> {
 fn is_refused(server: &Server, rules: &str, words: &[String]) -> bool {
     let user = user(rules);
     let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-    let entry = server.registry.find(args[0]).unwrap();
-    let request = Request::resolve(&server.keyspace, entry, Args::new(&args), None);
+    let entry = server.node.engine.registry.find(args[0]).unwrap();
+    let request = Request::resolve(&server.node.engine.keyspace, entry, Args::new(&args), None);
     let judged = judge(&user, &request, larder_store::DbIndex(0)).is_err();
     let mut session = new_session(now());
     session.log_in(user);
@@ -121,8 +121,8 @@ fn is_refused(server: &Server, rules: &str, words: &[String]) -> bool {
 
 fn check_keys(server: &Server, words: &[String]) {
     let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-    let entry = server.registry.find(args[0]).unwrap();
-    let request = Request::resolve(&server.keyspace, entry, Args::new(&args), None);
+    let entry = server.node.engine.registry.find(args[0]).unwrap();
+    let request = Request::resolve(&server.node.engine.keyspace, entry, Args::new(&args), None);
     let mut keys: Vec<&[u8]> = request.keys.iter().map(|key| key.name).collect();
     keys.sort_unstable();
     let mut wanted: Vec<&[u8]> =

@@ -34,7 +34,7 @@ impl Batch {
         let mut decoder = codec.decoder;
         let first = (input.len() <= PEEK_BYTES_MAX).then(|| decoder.next(input, &limits)).flatten();
         let at = first.and_then(|(request, _)| match request.action {
-            Action::Item { key, .. } => Some(server.keyspace.locate(&key)),
+            Action::Item { key, .. } => Some(server.node.engine.keyspace.locate(&key)),
             _ => None,
         });
         let from = self.requests.len();

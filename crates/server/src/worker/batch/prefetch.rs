@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use larder_commands::Flags;
+use larder_engine::Engine;
 use larder_engine::restrictions::Restriction;
 use larder_store::DbIndex;
 use larder_store::keyspace::{Ahead, Located};
@@ -36,9 +37,9 @@ impl Batch {
         let requests = self.requests.get(running..).filter(|_| self.requests.len() > 1);
         let Some(requests @ [first, ..]) = requests else { return };
         // Nearly all are of one database.
-        let near = server.keyspace.ahead(first.db);
+        let near = server.node.engine.keyspace.ahead(first.db);
         let keys = |parsed: &Parsed| {
-            Some(if parsed.db == first.db { near } else { far(server, parsed.db) })
+            Some(if parsed.db == first.db { near } else { far(&server.node.engine, parsed.db) })
         };
         // At the start of a batch, and after requests that were left out, each step catches up.
         let is_steady = running == due && running > 0;
@@ -47,8 +48,8 @@ impl Batch {
             Some(window) if is_steady => fetch_steps(steps(window, true), keys),
             _ => fetch_steps(steps(requests, is_steady), keys),
         }
-        if server.restrictions.has(Restriction::Region) {
-            fetch_shadows(server, steps(requests, is_steady));
+        if server.node.engine.restrictions.has(Restriction::Region) {
+            fetch_shadows(&server.node.engine, steps(requests, is_steady));
         }
     }
 }
@@ -64,14 +65,14 @@ fn steps(requests: &[Parsed], is_steady: bool) -> [&[Parsed]; 4] {
 }
 
 #[cold]
-fn far(server: &Server, db: DbIndex) -> Ahead<'_> {
-    server.keyspace.ahead(db)
+fn far(engine: &Engine, db: DbIndex) -> Ahead<'_> {
+    engine.keyspace.ahead(db)
 }
 
 /// In a region, a write also changes the key's record in the shadow database.
 #[inline(never)]
-fn fetch_shadows(server: &Server, steps: [&[Parsed]; 4]) {
-    let shadow = server.keyspace.ahead(DbIndex::SHADOW);
+fn fetch_shadows(engine: &Engine, steps: [&[Parsed]; 4]) {
+    let shadow = engine.keyspace.ahead(DbIndex::SHADOW);
     fetch_steps(steps, |parsed| parsed.entry?.command.flags.has(Flags::WRITE).then_some(shadow));
 }
 

@@ -113,7 +113,7 @@ impl Worker {
                 );
                 return Some((client, Progress::Failed));
             }
-            Action::Shutdown if !self.server.config().memcached_enable_shutdown => {
+            Action::Shutdown if !self.server.node.config().memcached_enable_shutdown => {
                 form.write_failure(Failure::NoShutdown, &mut client.session.out);
                 return Some((client, Progress::Failed));
             }
@@ -147,7 +147,7 @@ impl Worker {
                 (&[b"config", b"set", b"loglevel", text.as_bytes()], Expected::Wish)
             }
             Action::ReloadCertificates => {
-                text = self.server.config().tls_cert_file.clone();
+                text = self.server.node.config().tls_cert_file.clone();
                 (&[b"config", b"set", b"tls-cert-file", text.as_bytes()], Expected::Done)
             }
             Action::Shutdown => (&[b"shutdown"], Expected::Done),
@@ -239,7 +239,11 @@ impl Worker {
         at: Option<Located>,
     ) -> Option<(Box<Client>, Ran)> {
         let args = Args::new(words);
-        let parsed = Parsed::internal(self.server.registry.find(args.at(0)), client.session.db, at);
+        let parsed = Parsed::internal(
+            self.server.node.engine.registry.find(args.at(0)),
+            client.session.db,
+            at,
+        );
         self.run_one(lent.state, client, lent.token, (&parsed, lent.batch), args)
     }
 }

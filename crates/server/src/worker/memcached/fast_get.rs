@@ -36,12 +36,21 @@ impl PlainRead<'_> {
         let PlainRead { operation, form, key, db, at } = *self;
         let see = |text: Text<'_>, note: Note| {
             let wants_cas = operation.options.has(Options::CAS);
-            let cas =
-                if wants_cas { items::cas_of(server.keyspace.hasher(), text, note) } else { 0 };
+            let cas = if wants_cas {
+                items::cas_of(server.node.engine.keyspace.hasher(), text, note)
+            } else {
+                0
+            };
             let hit = Outcome { flags: note.flags, cas, ..Outcome::of(Status::Done) };
             text.with_bytes(|value| form.write_outcome(operation, &Outcome { value, ..hit }, out));
         };
-        let found = server.keyspace.try_fast_item(&server.settings, (db, at), key, now, see);
+        let found = server.node.engine.keyspace.try_fast_item(
+            &server.node.engine.settings,
+            (db, at),
+            key,
+            now,
+            see,
+        );
         if found == FastRead::Miss {
             form.write_outcome(operation, &Outcome::of(Status::Missing), out);
         }
@@ -84,7 +93,8 @@ impl Worker {
         if !operation.is_plain_get() {
             return false;
         }
-        let (Some(pass), Some(entry)) = (pass_of(server, client, pass), server.registry.find(NAME))
+        let (Some(pass), Some(entry)) =
+            (pass_of(server, client, pass), server.node.engine.registry.find(NAME))
         else {
             return false;
         };

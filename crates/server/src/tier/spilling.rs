@@ -10,8 +10,9 @@ use larder_store::Keyspace;
 use larder_store::cold::{Admission, Sweep};
 use larder_tier::{Batch, WriteError};
 
-use super::{Obstacle, Runtime, State, micros, rest, wake};
+use super::{Obstacle, Runtime, State, Tier, TierHost, micros, rest, wake};
 use crate::node::Node;
+use crate::node::budget::Spilling;
 use crate::system::clock::now;
 use crate::system::log::{notice, verbose, warning};
 
@@ -116,7 +117,7 @@ impl Runtime {
         if *self.obstacle.lock() == Obstacle::None {
             self.set_obstacle(Obstacle::Writing(micros()));
         }
-        let attempt = self.spill(node, &node.keyspace, &mut spiller.sweep, choice, bytes);
+        let attempt = self.spill(node, &node.engine.keyspace, &mut spiller.sweep, choice, bytes);
         let (begun, was_thorough) = spiller.round;
         match attempt.spilled {
             Err(error) => self.give_way(error),
@@ -229,7 +230,8 @@ impl Runtime {
             is_pinned: &is_pinned,
         };
         let (mut batch, bytes) = (Batch::default(), bytes.min(self.storage.batch_bytes()));
-        let round = sweep.gather(keyspace, &node.settings, now, admission, &mut batch, bytes);
+        let round =
+            sweep.gather(keyspace, &node.engine.settings, now, admission, &mut batch, bytes);
         let bytes = batch.len();
         let spilled = if batch.is_empty() { Ok(0) } else { self.write(keyspace, batch) };
         Attempt { spilled, bytes, found_none: round == Some(0), ended_round: round.is_some() }
@@ -257,7 +259,8 @@ impl Runtime {
     pub fn spill_all(&self, node: &Node) -> Result<usize, WriteError> {
         let (mut sweep, mut all, mut before_round) = (Sweep::default(), 0, 0);
         while !self.storage.is_full() {
-            let attempt = self.spill(node, &node.keyspace, &mut sweep, Choice::All, usize::MAX);
+            let attempt =
+                self.spill(node, &node.engine.keyspace, &mut sweep, Choice::All, usize::MAX);
             all += attempt.spilled?;
             if attempt.ended_round && std::mem::replace(&mut before_round, all) == all {
                 return Ok(all);
@@ -270,6 +273,7 @@ impl Runtime {
 /// Keeps a load of more data than memory holds within `maxmemory`.
 pub struct Loading<'n> {
     node: &'n Node,
+    tier: &'n Tier,
     keyspace: &'n Keyspace,
     sweep: Sweep,
     /// The keyspace had nothing to spill, and is left alone until then.
@@ -278,16 +282,22 @@ pub struct Loading<'n> {
 
 impl<'n> Loading<'n> {
     /// For a load into this keyspace, which may lie beside the node's own.
-    pub fn new(node: &'n Node, keyspace: &'n Keyspace) -> Loading<'n> {
-        Loading { node, keyspace, sweep: Sweep::default(), rests_until: None }
+    pub fn new(server: &'n dyn TierHost, keyspace: &'n Keyspace) -> Loading<'n> {
+        Loading {
+            node: server.node(),
+            tier: server.tier(),
+            keyspace,
+            sweep: Sweep::default(),
+            rests_until: None,
+        }
     }
 
     /// Waits until there is room for more. The caller holds no slot.
     #[inline]
     pub fn keep_pace(&mut self) {
-        let Some(tier) = self.node.tier.get() else { return };
+        let Some(tier) = self.tier.get() else { return };
         // The `spill` thread sees only the node's own keyspace.
-        if !std::ptr::eq(self.keyspace, &self.node.keyspace) {
+        if !std::ptr::eq(self.keyspace, &self.node.engine.keyspace) {
             self.spill_beside(tier);
         }
         while tier.holds_writes(self.node) && !self.node.is_stopping() {

@@ -40,7 +40,7 @@ impl Runtime {
         while !node.is_stopping() {
             self.review_limit();
             self.trim_allocator(node, &mut trimmed);
-            let result = self.compact_next(&node.keyspace, micros());
+            let result = self.compact_next(&node.engine.keyspace, micros());
             let is_failing = matches!(result, Err(WriteError::Disk(_)));
             if let (Err(WriteError::Disk(error)), false) = (&result, was_failing) {
                 warning(&format!("The storage tier cannot give space back: {error}"));
@@ -60,7 +60,7 @@ impl Runtime {
         const KEPT_BYTES: usize = 10 << 20;
         let written =
             self.counts.spilled_bytes.load(Relaxed) + self.counts.compacted_bytes.load(Relaxed);
-        let is_busy = written != last.1 || node.keyspace.has_snapshot();
+        let is_busy = written != last.1 || node.engine.keyspace.has_snapshot();
         if !is_busy || micros() - last.0 < EVERY_MICROS {
             return;
         }
@@ -78,7 +78,7 @@ impl Runtime {
     pub fn compact_all(&self, node: &Node) -> Result<(), WriteError> {
         self.storage.close_open_segments();
         let begun = micros();
-        while self.compact_next(&node.keyspace, begun)? {}
+        while self.compact_next(&node.engine.keyspace, begun)? {}
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use larder_commands::{Args, CommandError};
 use larder_engine::record;
 use larder_search::{Change, Definition, Verb, shown};
 
-use super::{INDEXED, documents, fault};
+use super::{INDEXED, SearchHost, documents, fault};
 use crate::node::Node;
 use crate::system::log::warning;
 
@@ -19,14 +19,14 @@ pub fn has_had_any() -> bool {
     HAS_HAD_ANY.load(Ordering::Acquire)
 }
 
-fn install(node: &Node, definitions: Vec<Definition>) {
+fn install(server: &dyn SearchHost, definitions: Vec<Definition>) {
     HAS_HAD_ANY.fetch_or(!definitions.is_empty(), Ordering::Release);
-    node.search.set_all(&node.keyspace, definitions);
+    server.search().set_all(&server.engine().keyspace, definitions);
 }
 
 /// The definitions that a snapshot holds.
-pub fn definitions(node: &Node) -> Vec<Definition> {
-    if node.settings.in_cluster { Vec::new() } else { node.search.definitions() }
+pub fn definitions(server: &dyn SearchHost) -> Vec<Definition> {
+    if server.engine().settings.in_cluster { Vec::new() } else { server.search().definitions() }
 }
 
 /// Reads the definitions in a snapshot.
@@ -35,7 +35,7 @@ pub fn definitions(node: &Node) -> Vec<Definition> {
 /// They are damaged.
 pub fn decode(node: &Node, bytes: &[u8]) -> Result<Vec<Definition>, String> {
     let all = Definition::decode_all(bytes).map_err(|error| error.to_string())?;
-    for definition in all.iter().filter(|_| node.settings.in_cluster) {
+    for definition in all.iter().filter(|_| node.engine.settings.in_cluster) {
         let name = shown(&definition.name);
         warning(&format!(
             "Skipped the search index '{name}' of a lone server. Create it in the cluster with FT.CREATE"
@@ -45,16 +45,16 @@ pub fn decode(node: &Node, bytes: &[u8]) -> Result<Vec<Definition>, String> {
 }
 
 /// Takes over the definitions of a snapshot, or none after a flush.
-pub fn load(node: &Node, definitions: &[Definition]) {
-    if !node.settings.in_cluster {
-        install(node, definitions.to_vec());
+pub fn load(server: &dyn SearchHost, definitions: &[Definition]) {
+    if !server.engine().settings.in_cluster {
+        install(server, definitions.to_vec());
     }
 }
 
 /// The keyspace has taken over another's records, which the indexes that outlived the flush must read.
-pub fn adopt(node: &Node) {
-    node.search.all().iter().for_each(|index| node.search.0.retire(index.start_over()));
-    node.search.0.wake();
+pub fn adopt(server: &dyn SearchHost) {
+    server.search().all().iter().for_each(|index| server.search().0.retire(index.start_over()));
+    server.search().0.wake();
 }
 
 /// Parses a command whose row says that it changes indexes.
@@ -78,8 +78,8 @@ pub fn parse(kind: IndexChange, args: Args<'_>) -> Result<Change, CommandError> 
 ///
 /// # Errors
 /// The change does not fit them.
-pub fn plan(node: &Node, change: &Change) -> Result<Vec<Definition>, CommandError> {
-    let mut all = node.search.definitions();
+pub fn plan(server: &dyn SearchHost, change: &Change) -> Result<Vec<Definition>, CommandError> {
+    let mut all = server.search().definitions();
     change.apply(&mut all).map_err(fault)?;
     if let Change::Create(Definition { name, .. }) | Change::Alter { name, .. } = change {
         let changed = all.iter().find(|definition| definition.is_called(name));
@@ -92,9 +92,9 @@ pub fn plan(node: &Node, change: &Change) -> Result<Vec<Definition>, CommandErro
 ///
 /// # Errors
 /// As [`plan`].
-pub fn commit(node: &Node, change: &Change) -> Result<(), CommandError> {
-    install(node, plan(node, change)?);
-    record::record_request(node.effect_log(), INDEXED, Args::new(&change.effect()));
+pub fn commit(server: &dyn SearchHost, change: &Change) -> Result<(), CommandError> {
+    install(server, plan(server, change)?);
+    record::record_request(server.engine().effect_log(), INDEXED, Args::new(&change.effect()));
     Ok(())
 }
 
@@ -102,15 +102,15 @@ pub fn commit(node: &Node, change: &Change) -> Result<(), CommandError> {
 ///
 /// An index holds no data of its own, so one that Larder cannot build does not stop the stream. A Redis primary may have fields
 /// for places, for example. Deleted keys follow as commands of their own.
-pub fn replay(node: &Node, kind: IndexChange, args: Args<'_>) {
+pub fn replay(server: &dyn SearchHost, kind: IndexChange, args: Args<'_>) {
     let replayed = parse(kind, args).and_then(|change| {
-        if node.settings.in_cluster {
+        if server.engine().settings.in_cluster {
             return Err(CommandError::text(
                 "in a cluster, indexes are defined by the cluster's settings",
             ));
         }
-        if !change.is_done(&node.search.definitions()) {
-            install(node, plan(node, &change)?);
+        if !change.is_done(&server.search().definitions()) {
+            install(server, plan(server, &change)?);
         }
         Ok(())
     });

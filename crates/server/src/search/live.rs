@@ -13,8 +13,10 @@ use larder_store::{ExpiryMode, Keyspace, Readable, RecordRef, View};
 use parking_lot::{Mutex, RwLock};
 
 use super::{INDEXED, documents};
-use crate::node::{Node, slot_wait, tier};
+use crate::node::disk_wait;
+use crate::node::{Node, slot_wait};
 use crate::system::clock::now;
+use crate::tier::TierHost;
 
 /// Records that one step of a scan looks at under the lock of a slot.
 const STEP_KEYS: usize = 8;
@@ -165,15 +167,17 @@ impl LiveIndex {
 
     /// Does one step of what must precede a query at `now`: reading the existing keys, and hashes whose fields have expired.
     /// Only a caller that `may_wait` reads values from the storage tier.
-    pub fn catch_up(&self, node: &Node, now: Millis, may_wait: bool) -> Progress {
-        let scanned = self.scan_step(node, now, may_wait);
+    pub fn catch_up(&self, server: &dyn TierHost, now: Millis, may_wait: bool) -> Progress {
+        let scanned = self.scan_step(server, now, may_wait);
         if scanned != Progress::Complete {
             return scanned;
         }
         let Some(key) = self.data.read().outdated_key(now).map(<[u8]>::to_vec) else {
             return Progress::Complete;
         };
-        let Some(mut view) = lock(node, Slot::of_key(&key), now) else { return Progress::Barred };
+        let Some(mut view) = lock(server.node(), Slot::of_key(&key), now) else {
+            return Progress::Barred;
+        };
         // A hash whose fields expire is never cold, so a cold one was written and indexed meanwhile.
         if !view.stored_record(&key).is_some_and(RecordRef::is_cold) {
             self.update(&key, view.record(&key), now);
@@ -182,7 +186,7 @@ impl LiveIndex {
     }
 
     /// Reads a few of the existing keys.
-    pub(super) fn scan_step(&self, node: &Node, now: Millis, may_wait: bool) -> Progress {
+    pub(super) fn scan_step(&self, server: &dyn TierHost, now: Millis, may_wait: bool) -> Progress {
         if self.slots_left.load(Acquire) == 0 {
             return Progress::Complete;
         }
@@ -193,13 +197,13 @@ impl LiveIndex {
         };
         let Some(mut scan) = scan else { return Progress::Barred };
         // The keys of a hidden slot cannot be listed. It stays in the set until it is shown.
-        let is_visible = |slot: &Slot| !node.keyspace.is_hidden(slot.get());
+        let is_visible = |slot: &Slot| !server.engine().keyspace.is_hidden(slot.get());
         let begun = scan.position.filter(|(slot, _)| is_visible(slot));
         let first = || scan.left.iter().find(is_visible).map(|slot| (slot, u64::from(slot.get())));
         let progress = match begun.or_else(first).filter(|_| scan.cold.len() < COLD_KEYS) {
-            Some((slot, cursor)) => self.read_slot(node, &mut scan, slot, cursor, now),
+            Some((slot, cursor)) => self.read_slot(server.node(), &mut scan, slot, cursor, now),
             None if scan.cold.is_empty() => Progress::Complete,
-            None if may_wait => self.read_cold(node, &mut scan.cold, now),
+            None if may_wait => self.read_cold(server, &mut scan.cold, now),
             None => Progress::Barred,
         };
         self.slots_left.store(scan.left.len().max(usize::from(!scan.cold.is_empty())), Release);
@@ -226,22 +230,23 @@ impl LiveIndex {
             }
         }
         scan.position = Some((slot, next)).filter(|_| next != 0);
-        if next == 0 && !node.keyspace.is_hidden(slot.get()) {
+        if next == 0 && !node.engine.keyspace.is_hidden(slot.get()) {
             scan.left.remove(slot);
         }
         Progress::Partial
     }
 
     /// Indexes keys whose values are on disk. While the disk fails, the index stays incomplete.
-    fn read_cold(&self, node: &Node, keys: &mut Vec<Vec<u8>>, now: Millis) -> Progress {
-        let _excused = tier::allow_waiting();
-        let fetched =
-            node.tier.fetch_and_wait(&node.keyspace, keys.iter().map(|key| (INDEXED, &**key)));
+    fn read_cold(&self, server: &dyn TierHost, keys: &mut Vec<Vec<u8>>, now: Millis) -> Progress {
+        let _excused = disk_wait::allow();
+        let fetched = server
+            .tier()
+            .fetch_and_wait(&server.engine().keyspace, keys.iter().map(|key| (INDEXED, &**key)));
         if matches!(fetched, Err(Unreadable::Disk)) {
             return Progress::Barred;
         }
         while let Some(key) = keys.last() {
-            let Some(mut view) = lock(node, Slot::of_key(key), now) else {
+            let Some(mut view) = lock(server.node(), Slot::of_key(key), now) else {
                 return Progress::Barred;
             };
             self.update(key, view.record(key), now);
@@ -257,7 +262,7 @@ impl LiveIndex {
 
 /// Locks a slot without waiting long. The view shows keys that are due: the index knows their deadlines, and deletes none.
 fn lock(node: &Node, slot: Slot, now: Millis) -> Option<View<'_>> {
-    let mut view = node.keyspace.view_none(&node.settings, INDEXED, now);
+    let mut view = node.engine.keyspace.view_none(&node.engine.settings, INDEXED, now);
     view.set_expiry_mode(ExpiryMode::Keep);
     view.limit_wait(slot_wait::patience);
     view.lock_slots(&[slot.get()]);

@@ -8,9 +8,7 @@ use std::time::{Duration, Instant};
 use larder_search::shown;
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
-use super::{LiveIndex, Progress};
-use crate::node::Node;
-use crate::node::chores::Owner;
+use super::{LiveIndex, Progress, SearchHost};
 use crate::system::clock::now;
 use crate::system::log::notice;
 
@@ -29,15 +27,15 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// If the system has no thread.
-pub fn start<S: Owner>(server: &Arc<S>, drop_abandoned: fn(&S)) -> io::Result<()> {
+pub fn start<S: SearchHost>(server: &Arc<S>, drop_abandoned: fn(&S)) -> io::Result<()> {
     let weak = Arc::downgrade(server);
     let work = move || {
         let mut reported = Instant::now();
-        while let Some(server) = weak.upgrade().filter(|server| !server.is_stopping()) {
-            let retired = std::mem::take(&mut *server.search.0.retired.lock());
+        while let Some(server) = weak.upgrade().filter(|server| !server.node().is_stopping()) {
+            let retired = std::mem::take(&mut *server.search().0.retired.lock());
             drop(retired);
-            let all = server.search.all();
-            let is_busy = all.iter().filter(|index| tend(&server, index)).count() > 0;
+            let all = server.search().all();
+            let is_busy = all.iter().filter(|index| tend(&*server, index)).count() > 0;
             if all.iter().any(|index| index.is_abandoned(now())) {
                 drop_abandoned(&server);
             }
@@ -53,15 +51,15 @@ pub fn start<S: Owner>(server: &Arc<S>, drop_abandoned: fn(&S)) -> io::Result<()
         }
     };
     let thread = std::thread::Builder::new().name("search".to_owned()).spawn(work)?;
-    server.search.0.thread.get_or_init(|| thread.thread().clone());
+    server.search().0.thread.get_or_init(|| thread.thread().clone());
     Ok(())
 }
 
 /// Works on an index for one turn. Returns whether there is more to do.
-fn tend(node: &Node, index: &LiveIndex) -> bool {
+fn tend(server: &dyn SearchHost, index: &LiveIndex) -> bool {
     let begun = Instant::now();
     while begun.elapsed() < TURN {
-        if index.scan_step(node, now(), true) != Progress::Partial {
+        if index.scan_step(server, now(), true) != Progress::Partial {
             let writes = index.writes();
             if !link(index) {
                 return false;

@@ -19,6 +19,7 @@ use parking_lot::{Mutex, RwLock};
 
 pub use self::live::{LiveIndex, Progress};
 use crate::system::clock::now;
+use crate::tier::TierHost;
 
 /// The only database that can have indexes.
 pub const INDEXED: DbIndex = DbIndex(0);
@@ -29,6 +30,12 @@ const RETIRED_MAX: usize = 16;
 /// An error of the search crate as a command's reply.
 pub fn fault(error: larder_search::Error) -> CommandError {
     CommandError::quoting(error.as_bytes().to_vec())
+}
+
+/// The server as search sees it: the node, the storage tier for cold documents, and the indexes.
+pub trait SearchHost: TierHost {
+    /// The indexes.
+    fn search(&self) -> &Indexes;
 }
 
 /// All indexes of a node.

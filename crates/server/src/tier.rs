@@ -27,11 +27,11 @@ use larder_tier::{Reads, Storage};
 use parking_lot::Mutex;
 
 use self::files::Folder;
-pub use self::reading::{Damage, Deferral, allow_waiting, forbid_waiting, unreadable};
+pub use self::reading::{Damage, Deferral, unreadable};
 pub use self::spilling::Loading;
-use super::Node;
-use super::chores::Owner;
 use crate::config::Config;
+use crate::node::budget::Spilling;
+use crate::node::{Node, NodeHost};
 use crate::system::clock::uptime_nanos;
 use crate::system::log::{notice, warning};
 use crate::telemetry::histogram::Histogram;
@@ -46,6 +46,12 @@ const SPILL_PERCENT: usize = 90;
 const KEYS_PERCENT_MAX: usize = 85;
 /// What a key takes in its table.
 const TABLE_BYTES_PER_KEY: usize = 12;
+
+/// The server as the storage tier sees it.
+pub trait TierHost: NodeHost {
+    /// The tier's state.
+    fn tier(&self) -> &Tier;
+}
 
 /// Whether the tier takes further values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,8 +188,8 @@ impl Stubs {
 ///
 /// # Errors
 /// Why the folder cannot be used.
-pub fn start<S: Owner>(server: &Arc<S>) -> Result<(), String> {
-    let config = server.config();
+pub fn start<S: TierHost>(server: &Arc<S>) -> Result<(), String> {
+    let config = server.node().config();
     let Some(path) = &config.storage_provider.folder else { return Ok(()) };
     let folder = Folder::open(path)?;
     let runtime = Arc::new(Runtime {
@@ -207,15 +213,20 @@ pub fn start<S: Owner>(server: &Arc<S>) -> Result<(), String> {
         compactor: OnceLock::new(),
     });
     let is_first = cold::install(Arc::clone(&runtime) as _);
-    assert!(is_first && server.tier.0.set(Arc::clone(&runtime)).is_ok(), "a process has one tier");
-    server.restrictions.set(Restriction::Tiered, true);
+    assert!(
+        is_first && server.tier().0.set(Arc::clone(&runtime)).is_ok(),
+        "a process has one tier"
+    );
+    server.node().budget.spilling.get_or_init(|| Arc::clone(&runtime) as _);
+    server.engine().restrictions.set(Restriction::Tiered, true);
     // The `spill` thread frees values as fast as the workers store them.
     larder_heap::wait_for_room();
-    server.configure_tier(&config);
+    server.tier().configure(server.node(), &config);
     runtime.review_limit();
     let spawn = |name: String, work: fn(&Runtime, &Node)| {
         let (runtime, server) = (Arc::clone(&runtime), Arc::clone(server));
-        let thread = std::thread::Builder::new().name(name).spawn(move || work(&runtime, &server));
+        let thread =
+            std::thread::Builder::new().name(name).spawn(move || work(&runtime, server.node()));
         let thread = thread.map_err(|error| format!("No thread for the storage tier: {error}"))?;
         Ok::<_, String>(thread.thread().clone())
     };
@@ -243,15 +254,14 @@ impl Tier {
     pub fn get(&self) -> Option<&Runtime> {
         self.0.get().map(|runtime| &**runtime)
     }
-}
 
-impl Node {
     /// Lets the options of the tier take effect.
-    pub fn configure_tier(&self, config: &Config) {
-        let Some(tier) = self.tier.get() else { return };
+    pub fn configure(&self, node: &Node, config: &Config) {
+        let Some(tier) = self.get() else { return };
         tier.maxmemory.store(usize::try_from(config.maxmemory).unwrap_or(usize::MAX), Relaxed);
         tier.spills_all.store(config.storage_spill_all, Relaxed);
-        tier.evicts_any.store(self.settings.eviction.is_some_and(|it| !it.volatile_only), Relaxed);
+        tier.evicts_any
+            .store(node.engine.settings.eviction.is_some_and(|it| !it.volatile_only), Relaxed);
         tier.maxstorage.store(config.maxstorage, Relaxed);
         wake(&tier.spiller);
         wake(&tier.compactor);
@@ -259,14 +269,14 @@ impl Node {
 
     /// Whether the tier will make room in memory, so that no key must be evicted and no write refused.
     #[inline]
-    pub fn tier_makes_room(&self) -> bool {
-        self.tier.get().is_some_and(|tier| tier.state(self) == State::Ok)
+    pub fn makes_room(&self, node: &Node) -> bool {
+        self.get().is_some_and(|tier| tier.state(node) == State::Ok)
     }
 
     /// Whether writes must wait until the tier has made room. It also wakes the `spill` thread if that has work.
     #[inline]
-    pub fn tier_holds_writes(&self) -> bool {
-        self.tier.get().is_some_and(|tier| tier.holds_writes(self))
+    pub fn holds_writes(&self, node: &Node) -> bool {
+        self.get().is_some_and(|tier| tier.holds_writes(node))
     }
 }
 
@@ -281,7 +291,7 @@ impl Runtime {
             Obstacle::None | Obstacle::Writing(_) | Obstacle::NoRoom(_) => {}
         }
         // The entries of flushed keys count until the background has freed their stubs.
-        let is_freeing = || node.background.waiting() > 0 && !node.keyspace.has_snapshot();
+        let is_freeing = || node.background.waiting() > 0 && !node.engine.keyspace.has_snapshot();
         if self.storage.is_full() && !is_freeing() {
             State::Full
         } else if self.is_crowded() && !is_freeing() {
@@ -318,15 +328,6 @@ impl Runtime {
         failed_at != 0 && micros().saturating_sub(failed_at) < 2 * PATIENCE_MICROS
     }
 
-    fn holds_writes(&self, node: &Node) -> bool {
-        let excess = self.excess(node);
-        if excess == 0 {
-            return false;
-        }
-        wake(&self.spiller);
-        excess > self.margin() && self.state(node) == State::Ok
-    }
-
     /// By how much memory exceeds the level at which spilling begins.
     fn excess(&self, node: &Node) -> usize {
         node.memory_above(self.maxmemory.load(Relaxed) - self.margin())
@@ -353,6 +354,17 @@ impl Runtime {
 
     fn is_pinned(&self) -> impl Fn(u64) -> bool {
         |hash| self.reads.pins.has(hash)
+    }
+}
+
+impl Spilling for Runtime {
+    fn holds_writes(&self, node: &Node) -> bool {
+        let excess = self.excess(node);
+        if excess == 0 {
+            return false;
+        }
+        wake(&self.spiller);
+        excess > self.margin() && self.state(node) == State::Ok
     }
 }
 

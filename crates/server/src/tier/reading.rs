@@ -1,6 +1,6 @@
 //! Reading cold values: the reader threads, the store's [`Source`], and what follows from a read that fails.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,6 +12,7 @@ use larder_store::{DbIndex, Keyspace, Unreadable};
 use larder_tier::{Address, Claim, Location, Read, ReadError, Waiter};
 
 use super::{PATIENCE_MICROS, Runtime, Tier, micros, wake};
+use crate::node::disk_wait;
 use crate::node::slot_wait::PATIENCE;
 use crate::system::log::warning;
 
@@ -23,8 +24,6 @@ const RUN_BYTES_MAX: u32 = 512 << 10;
 const SNAPSHOT_READERS: usize = 4;
 
 thread_local! {
-    /// Whether this thread runs an event loop, and nothing excuses a wait for the disk.
-    static MUST_NOT_WAIT: Cell<bool> = const { Cell::new(false) };
     /// The keys that [`Deferral`] collects, while there is one.
     static DEFERRED: RefCell<Option<Vec<Box<[u8]>>>> = const { RefCell::new(None) };
 }
@@ -62,24 +61,6 @@ impl BadSectors {
             self.failures.remove(&id);
         }
     }
-}
-
-struct Restore(bool);
-
-impl Drop for Restore {
-    fn drop(&mut self) {
-        MUST_NOT_WAIT.set(self.0);
-    }
-}
-
-/// Marks the thread as a worker. A debug build ends the server if a worker waits for the disk.
-pub fn forbid_waiting() -> impl Drop {
-    Restore(MUST_NOT_WAIT.replace(true))
-}
-
-/// Excuses a worker for as long as the result lives, because it cannot know its keys in advance.
-pub fn allow_waiting() -> impl Drop {
-    Restore(MUST_NOT_WAIT.replace(false))
 }
 
 /// While this lives, its thread does not wait for a value that was not fetched. The value counts as unreadable instead.
@@ -161,7 +142,7 @@ impl Runtime {
         if reads.is_empty() {
             return;
         }
-        debug_assert!(!MUST_NOT_WAIT.get(), "a worker waits for the storage tier");
+        debug_assert!(disk_wait::is_allowed(), "a worker waits for the storage tier");
         let (sender, receiver) = channel::<()>();
         let waiter: Waiter = Arc::new(sender);
         reads.iter().for_each(|read| read.add_waiter(&waiter));
