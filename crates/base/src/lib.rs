@@ -16,6 +16,7 @@ pub mod rng;
 pub mod slot;
 pub mod slot_set;
 mod slot_table;
+pub mod sort;
 pub mod time;
 
 pub use hash::KeyHasher;
