@@ -26,59 +26,92 @@ pub fn help() -> String {
         .to_owned()
 }
 
-/// The page `docs/configuration.md`.
+const INTRODUCTION: &str = "\
+# Configuration
+
+<!-- Made from the option table by a test; change the table, not this page. -->
+
+Larder [reads](command-line.md#larder-server) the format of `redis.conf`, and a later line overrides an earlier one. It knows every
+option of Redis 7.0 to 8.8, Valkey 9.1 and KeyDB 6.3. Some of them have [no effect](#appendix-options-without-effect) or are
+[refused](#appendix-refused-options).
+
+`CONFIG SET` cannot change an *immutable* option, and changes a *protected* one only if `enable-protected-configs` allows it.
+`CONFIG GET` shows a *hidden* option only by its full name.
+
+Defaults are those of Redis 7.4, except for `bind`, `lazyfree-*`, `replica-lazy-flush`, `activedefrag`, `active-defrag-ignore-bytes`,
+`hide-user-data-from-log`, `syslog-ident` and `repl-diskless-sync-delay`.
+
+The file may have LF, CRLF or CR line ends, and may be UTF-8 or UTF-16, with or without a byte order mark. `CONFIG REWRITE` writes
+UTF-8 with LF. Only passwords may contain control characters. Besides options, the file may have these lines:
+
+- `include PATH` reads other files, up to 16 levels deep. The path may contain wildcards.
+- `rename-command NAME NEW` renames a command, or disables it if the new name is empty.
+- `user NAME RULES` declares a [user](security.md#users-and-acls).
+- `loadmodule PATH` is accepted for a [built-in module](compatibility.md#modules).
+
+Other modules, their options, `sentinel`, and KeyDB's `scratch-file-path`, `tls-allowlist`, `tls-auditlog-blocklist` and
+`version-override` are refused.
+";
+
+const WITHOUT_EFFECT: &str = "\n## Appendix: options without effect\n\n\
+    Larder accepts, validates and shows these options, so that existing files load. The log says that they have no effect.\n\n\
+    | Option | Default | Reason |\n|---|---|---|\n";
+
+const REFUSED: &str = "\n## Appendix: refused options\n\n\
+    These options belong to features that Larder lacks. Other values than those below are refused, at start-up and by \
+    `CONFIG SET`.\n\n\
+    | Option | Accepted | Reason |\n|---|---|---|\n";
+
+/// The page `docs/configuration.md`: the working options by theme, and the others in two appendices.
 pub fn page() -> String {
-    let mut page = String::from(
-        "# Configuration\n\n\
-         <!-- Made from the option table by a test; change the table, not this page. -->\n\n\
-         Larder reads `redis.conf`: `larder [file] [-] [--option value ...]`; a later line wins. Every option of \
-         Redis 7.0 to 8.8, Valkey 9.1 and KeyDB 6.3 is known. The file may have LF, CRLF or CR line ends, and may be UTF-8 or \
-         UTF-16, with or without a byte order mark; CONFIG REWRITE writes UTF-8 with LF.\n\n\
-         - **works**: as described.\n\
-         - **no effect**: accepted, checked and shown, and a line in the log says that nothing obeys it.\n\
-         - **refused**: only the default is accepted, because the feature behind it is not there.\n\n\
-         Defaults are those of Redis 7.4 but for these: `bind` is the own host only; `lazyfree-*`, \
-         `replica-lazy-flush` are `yes` as in Valkey 8; `activedefrag` is `yes`, with an `active-defrag-ignore-bytes` of 16mb; `hide-user-data-from-log` is `yes`; `repl-diskless-sync-delay` is 0, since a copy costs no fork; \
-         `pidfile` is shown as empty with `daemonize yes`, too, though `/var/run/redis.pid` is written as by Redis; `syslog-ident` is `larder`; `dir` is shown as typed. `maxmemory-clients` and the output limit of normal \
-         clients stay off as in Redis, so that no client is closed by a limit that nobody set. `databases` ends at \
-         256.\n\n\
-         Lines that are no options: `include` (nested 16 deep; the path may hold patterns), \
-         `rename-command NAME NEW` (an empty name takes the command away), \
-         `user NAME RULES` ([users](security.md)), and `loadmodule` for a [built-in module](compatibility.md#modules). Other modules, their options, `sentinel`, and KeyDB's `scratch-file-path`, `tls-allowlist`, \
-         `tls-auditlog-blocklist` and `version-override` are refused. Values with control characters are refused, passwords apart. CONFIG SET cannot change options marked *at start*, \
-         and those marked *protected* only if `enable-protected-configs` allows it.\n",
-    );
+    let mut page = INTRODUCTION.to_owned();
+    let (mut without_effect, mut refused) = (WITHOUT_EFFECT.to_owned(), REFUSED.to_owned());
     for (theme, rows) in options::THEMES {
-        // Writing to a String cannot fail.
-        let _ = write!(
-            page,
-            "\n## {theme}\n\n| Option | Takes | Default | Change | Here | Meaning |\n|---|---|---|---|---|---|\n"
-        );
+        let mut working = String::new();
         for row in *rows {
-            page.push_str(&table_row(row));
+            match row.support {
+                Support::Supported => working += &working_row(row),
+                Support::Harmless(reason) => without_effect += &appendix_row(row, reason),
+                Support::Later(reason) => refused += &appendix_row(row, reason),
+            }
+        }
+        if !working.is_empty() {
+            // Writing to a String cannot fail.
+            let _ = write!(
+                page,
+                "\n## {theme}\n\n| Option | Takes | Default | Meaning |\n|---|---|---|---|\n{working}"
+            );
         }
     }
-    page
+    [page, without_effect, refused].concat()
 }
 
-fn table_row(row: &Row) -> String {
+fn working_row(row: &Row) -> String {
+    let mut takes = takes(row.kind);
+    takes.extend(row.synonyms.iter().map(|(other, own)| format!("; `{other}` = {own}")));
+    format!("| {} | {takes} | {} | {} |\n", marked_name(row), shown(row.default), row.about)
+}
+
+fn appendix_row(row: &Row, reason: &str) -> String {
+    let mut values = shown(row.default);
+    values.extend(row.inert.iter().map(|value| format!(", {}", shown(value))));
+    format!("| {} | {values} | {reason} |\n", marked_name(row))
+}
+
+/// An option's name and alias, with the marks that the introduction explains.
+fn marked_name(row: &Row) -> String {
     let alias = row.alias.map(|alias| format!(" (`{alias}`)")).unwrap_or_default();
-    let default =
-        if row.default.is_empty() { "empty".to_owned() } else { format!("`{}`", row.default) };
     let change = match row.change {
-        Change::Mutable => "any time",
-        Change::Immutable => "at start",
-        Change::Protected => "protected",
+        Change::Mutable => "",
+        Change::Immutable => ", immutable",
+        Change::Protected => ", protected",
     };
     let hidden = if row.hidden { ", hidden" } else { "" };
-    let here = match row.support {
-        Support::Supported => "works".to_owned(),
-        Support::Harmless(reason) => format!("no effect: {reason}"),
-        Support::Later(reason) => format!("refused: {reason}"),
-    };
-    let (name, mut takes, about) = (row.name, takes(row.kind), row.about);
-    takes.extend(row.synonyms.iter().map(|(other, own)| format!("; `{other}` = {own}")));
-    format!("| `{name}`{alias} | {takes} | {default} | {change}{hidden} | {here} | {about} |\n")
+    format!("`{}`{alias}{change}{hidden}", row.name)
+}
+
+fn shown(value: &str) -> String {
+    if value.is_empty() { "empty".to_owned() } else { format!("`{value}`") }
 }
 
 /// What an option takes, in a few words.

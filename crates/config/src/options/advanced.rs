@@ -3,7 +3,7 @@
 use super::super::values::{LogLevel, OomScoreAdj, Supervision};
 use super::{INT, Kind, Row};
 
-const SYSLOG: &str = "there is no system log: lines go to the standard output or to 'logfile'";
+const SYSLOG: &str = "the log goes only to standard output or 'logfile'";
 const CPULIST: &str = "threads are not bound to cores";
 const PANIC: &str = "a failure is reported in the log and the process ends";
 const SIGNALS: &[&str] = &["default", "save", "nosave", "now", "force", "safe", "failover"];
@@ -13,7 +13,7 @@ pub(super) static ROWS: &[Row] = &[
         "workers",
         Kind::Integer(0, 1024),
         "0",
-        "Threads that serve clients; 0 = one for each core. Larder's own; KeyDB calls it `server-threads`.",
+        "Threads that serve clients; 0 = one for each core.",
     )
     .alias("server-threads")
     .immutable(),
@@ -21,24 +21,29 @@ pub(super) static ROWS: &[Row] = &[
         "spread-connections",
         Kind::Bool,
         "no",
-        "Spreads connections over all workers from the start, not only when a core is fully busy. Larder's own.",
+        "Spreads connections over all workers from the start, not only when a core is fully busy.",
     ),
     Row::new(
         "huge-pages",
         Kind::Bool,
         "yes",
-        "Puts the data into huge pages, where the system has them. Larder's own.",
+        "Keeps the data in huge pages, where the system has them.",
     )
     .immutable(),
     Row::new("io-threads", Kind::Integer(1, 256), "1", "Threads for reading and writing.")
         .immutable()
         .harmless("'workers' says how many threads run"),
-    Row::new("io-threads-do-reads", Kind::Bool, "no", "Whether those threads read, too.")
+    Row::new("io-threads-do-reads", Kind::Bool, "no", "Whether I/O threads also read requests.")
         .immutable()
         .harmless("every worker reads and writes"),
-    Row::new("io-threads-always-active", Kind::Bool, "no", "Whether they work without load, too.")
-        .hidden()
-        .harmless("'spread-connections' says whether all workers serve from the start"),
+    Row::new(
+        "io-threads-always-active",
+        Kind::Bool,
+        "no",
+        "Whether I/O threads also run without load.",
+    )
+    .hidden()
+    .harmless("'spread-connections' says whether all workers serve from the start"),
     Row::new("hash-seed", Kind::Secret, "", "Makes cursors of SCAN valid on other servers.")
         .immutable()
         .later("each process draws its own seed"),
@@ -46,16 +51,11 @@ pub(super) static ROWS: &[Row] = &[
         "hz",
         Kind::Integer(0, INT),
         "10",
-        "Rounds of background work each second; taken as 1 to 500.",
+        "Runs of background tasks per second, clamped to between 1 and 500.",
     ),
-    Row::new("dynamic-hz", Kind::Bool, "yes", "More rounds with more clients.")
+    Row::new("dynamic-hz", Kind::Bool, "yes", "Raises hz with the number of clients.")
         .harmless("background work is shared by the workers and follows the load"),
-    Row::new(
-        "loglevel",
-        Kind::Choice(LogLevel::NAMES),
-        "notice",
-        "Least important lines that are logged.",
-    ),
+    Row::new("loglevel", Kind::Choice(LogLevel::NAMES), "notice", "Verbosity of the log."),
     Row::new("logfile", Kind::Text, "", "File for the log; empty = standard output.").immutable(),
     Row::new("log-format", Kind::Choice(&["legacy", "logfmt"]), "legacy", "Form of a log line.")
         .harmless("there is one form"),
@@ -82,13 +82,19 @@ pub(super) static ROWS: &[Row] = &[
     )
     .immutable()
     .harmless(SYSLOG),
-    Row::new("pidfile", Kind::Text, "", "File that holds the process number.").immutable(),
+    Row::new(
+        "pidfile",
+        Kind::Text,
+        "",
+        "File for the process ID. With daemonize yes, empty means /var/run/redis.pid.",
+    )
+    .immutable(),
     Row::new("daemonize", Kind::Bool, "no", "Run in the background.").immutable(),
     Row::new(
         "supervised",
         Kind::Choice(Supervision::NAMES),
         "no",
-        "Tells systemd (a service of type 'notify') that the server is ready, and that it ends.",
+        "Notifies systemd (Type=notify) when the server is ready and when it shuts down.",
     )
     .immutable(),
     Row::new(
@@ -97,35 +103,45 @@ pub(super) static ROWS: &[Row] = &[
         "10",
         "Seconds a shutdown waits for replicas.",
     ),
-    Row::new("shutdown-on-sigint", Kind::Words(SIGNALS), "default", "How SIGINT shuts down."),
-    Row::new("shutdown-on-sigterm", Kind::Words(SIGNALS), "default", "How SIGTERM shuts down."),
-    Row::new("always-show-logo", Kind::Bool, "no", "Picture at the start.")
+    Row::new(
+        "shutdown-on-sigint",
+        Kind::Words(SIGNALS),
+        "default",
+        "The SHUTDOWN options that SIGINT uses.",
+    ),
+    Row::new(
+        "shutdown-on-sigterm",
+        Kind::Words(SIGNALS),
+        "default",
+        "The SHUTDOWN options that SIGTERM uses.",
+    ),
+    Row::new("always-show-logo", Kind::Bool, "no", "Prints the logo at start-up.")
         .immutable()
-        .harmless("there is no picture"),
+        .harmless("there is no logo"),
     Row::new("set-proc-title", Kind::Bool, "yes", "Shows the state in the title of the process.")
         .immutable()
-        .harmless("the title is left alone"),
+        .harmless("the process title is never changed"),
     Row::new(
         "proc-title-template",
         Kind::Title,
         "{title} {listen-addr} {server-mode}",
         "Title of the process.",
     )
-    .harmless("the title is left alone"),
-    Row::new("locale-collate", Kind::Text, "", "Locale for comparing texts in SORT ALPHA.")
-        .later("texts are compared by their bytes")
+    .harmless("the process title is never changed"),
+    Row::new("locale-collate", Kind::Text, "", "Locale for comparing strings in SORT ALPHA.")
+        .later("strings are compared byte by byte")
         .inert(&["C", "POSIX"]),
     Row::new(
         "oom-score-adj",
         Kind::Choice(OomScoreAdj::NAMES),
         "no",
-        "Whether the kernel is told how willingly to kill this process.",
+        "Whether the server sets its score for the kernel's OOM killer.",
     ),
     Row::new(
         "oom-score-adj-values",
         Kind::OomScores,
         "0 200 800",
-        "The scores for a primary, a replica and a saving child; the last one is not used, as there are no children.",
+        "OOM scores for a primary, a replica and a child process. The third is unused, because saves do not fork.",
     ),
     Row::new("disable-thp", Kind::Bool, "yes", "Turns huge pages off for this process.")
         .immutable()
@@ -155,8 +171,8 @@ pub(super) static ROWS: &[Row] = &[
     )
     .hidden()
     .harmless("there is no watchdog"),
-    Row::new("ignore-warnings", Kind::Text, "", "Warnings of the start to pass over.")
-        .harmless("none of those warnings is given"),
+    Row::new("ignore-warnings", Kind::Text, "", "Start-up warnings to suppress.")
+        .harmless("Larder has none of the warnings that it suppresses"),
     Row::new("server_cpulist", Kind::Text, "", "Cores for the serving threads.")
         .alias("server-cpulist")
         .immutable()
@@ -173,5 +189,11 @@ pub(super) static ROWS: &[Row] = &[
         .alias("bgsave-cpulist")
         .immutable()
         .harmless(CPULIST),
-    Row::new("dir", Kind::Text, ".", "Directory of the data files.").protected(),
+    Row::new(
+        "dir",
+        Kind::Text,
+        ".",
+        "Directory of the data files. CONFIG GET shows it as it was given.",
+    )
+    .protected(),
 ];

@@ -28,6 +28,6 @@ pub(super) static ROWS: &[Row] = &[
         "bf.bloom-memory-usage-limit",
         Kind::Memory(0, LONG),
         "524288000",
-        "Bytes beyond which no command creates or grows a filter.",
+        "Maximum size to which a command may create or grow a filter. The default lets a DUMP payload fit proto-max-bulk-len.",
     ),
 ];

@@ -43,7 +43,7 @@ pub(super) static ROWS: &[Row] = &[
         "slowlog-log-slower-than",
         Kind::Integer(-1, i64::MAX),
         "10000",
-        "Microseconds above which a command is logged; -1 = never, 0 = always.",
+        "Microseconds above which a command enters the slow log; -1 = never, 0 = always.",
     )
     .alias("commandlog-execution-slower-than"),
     Row::new("slowlog-max-len", Kind::Integer(0, i64::MAX), "128", "Entries kept in the slow log.")
@@ -58,7 +58,7 @@ pub(super) static ROWS: &[Row] = &[
         "commandlog-large-request-max-len",
         Kind::Integer(0, i64::MAX),
         "128",
-        "Entries kept of large requests.",
+        "Large requests kept by COMMANDLOG.",
     ),
     Row::new(
         "commandlog-reply-larger-than",
@@ -70,7 +70,7 @@ pub(super) static ROWS: &[Row] = &[
         "commandlog-large-reply-max-len",
         Kind::Integer(0, i64::MAX),
         "128",
-        "Entries kept of large replies.",
+        "Large replies kept by COMMANDLOG.",
     ),
     Row::new(
         "latency-monitor-threshold",
@@ -94,7 +94,7 @@ pub(super) static ROWS: &[Row] = &[
         "busy-reply-threshold",
         Kind::Integer(0, i64::MAX),
         "5000",
-        "Milliseconds after which whoever needs what a script holds is answered BUSY, and may end it; 0 = never.",
+        "Milliseconds after which requests that wait for a running script get BUSY; 0 = never.",
     )
     .alias("lua-time-limit"),
     Row::new(
@@ -107,13 +107,13 @@ pub(super) static ROWS: &[Row] = &[
         "script-time-limit",
         Kind::Integer(0, i64::MAX),
         "60000",
-        "Milliseconds after which a slow script is ended that has written nothing; others have ten times as long. 0 = no limit.",
+        "Milliseconds after which a script is stopped. A script that has written gets ten times as long; 0 = no limit.",
     ),
     Row::new(
         "script-memory-limit",
         Kind::Memory(0, LONG),
         "64mb",
-        "Bytes that a script or function may allocate, in addition to 64 times the size of the arguments and replies that it receives. After its first write it may allocate ten times this limit. No script gets more than half of the free memory of the machine or container; 0 = only that bound. Larder's own.",
+        "Memory that a script may allocate, plus 64 times the size of its arguments and of the replies that it receives. A script that has written gets ten times this limit. No script gets more than half of the free memory; 0 = only that bound.",
     ),
     Row::new("lua-enable-deprecated-api", Kind::Bool, "no", "Old functions in scripts.")
         .alias("lua-enable-insecure-api")
@@ -130,7 +130,7 @@ pub(super) static ROWS: &[Row] = &[
         "availability-zone",
         Kind::Announced(Announced::Name),
         "",
-        "Zone shown by HELLO and INFO.",
+        "This node's zone. A cluster spreads its primaries and replicas over zones.",
     ),
     Row::new("hide-user-data-from-log", Kind::Bool, "yes", "Keeps keys and values out of the log.")
         .harmless("keys and values are never logged"),
@@ -140,7 +140,7 @@ pub(super) static ROWS: &[Row] = &[
         "no",
         "How deeply RESTORE checks what it is given.",
     )
-    .harmless("what RESTORE is given is always checked in full"),
+    .harmless("RESTORE payloads are always fully checked"),
     Row::new(
         "client-default-resp",
         Kind::Integer(2, 3),
@@ -188,7 +188,7 @@ pub(super) static ROWS: &[Row] = &[
         "min-string-size-avoid-copy-reply-threaded",
         Kind::Integer(0, INT),
         "65536",
-        "As above, with threads.",
+        "Bytes from which a reply is not copied, with I/O threads.",
     )
     .hidden()
     .harmless("the server chooses by itself"),
@@ -204,7 +204,7 @@ pub(super) static ROWS: &[Row] = &[
         "loading-process-events-interval-bytes",
         Kind::Memory(1024, LONG >> 32),
         "2mb",
-        "Bytes loaded between two looks at the clients.",
+        "Bytes loaded between two checks for clients.",
     )
     .hidden()
     .harmless("clients are served by other threads than the one that loads"),

@@ -9,36 +9,36 @@ pub(super) static ROWS: &[Row] = &[
         "cluster-databases",
         Kind::Integer(1, 16),
         "1",
-        "Databases of a node in cluster mode; `databases` counts elsewhere.",
+        "Number of databases in cluster mode, in place of `databases`.",
     )
     .immutable(),
-    Row::new("cluster-config-file", Kind::Text, "nodes.conf", "File of the nodes.").immutable(),
+    Row::new("cluster-config-file", Kind::Text, "nodes.conf", "File in which the node stores the cluster's state.").immutable(),
     Row::new(
         "cluster-config-save-behavior",
         Kind::Choice(&["sync", "best-effort"]),
         "sync",
-        "Whether a node goes on when that file cannot be written.",
+        "Whether a node goes on when cluster-config-file cannot be written.",
     )
     .later("a node that forgot its vote could elect two primaries, so it waits for the disk"),
     Row::new(
         "cluster-message-gossip-perc",
         Kind::Integer(1, 100),
         "10",
-        "Percentage of the nodes that a heartbeat tells of.",
+        "Percentage of the nodes that each heartbeat reports on.",
     )
     .hidden()
-    .harmless("heartbeats tell of a tenth of the nodes, 12 at most"),
+    .harmless("heartbeats report on a tenth of the nodes, 12 at most"),
     Row::new(
         "cluster-node-timeout",
         Kind::Integer(0, i64::MAX),
         "15000",
-        "Milliseconds after which a node is suspected.",
+        "Milliseconds without an answer after which a node is suspected to have failed.",
     ),
     Row::new(
         "cluster-ping-interval",
         Kind::Integer(0, i64::MAX),
         "0",
-        "Milliseconds after which a node is pinged anew; 0 = a quarter of cluster-node-timeout, in large clusters half of it.",
+        "Milliseconds between pings to a node; 0 = a quarter of cluster-node-timeout, or half in large clusters.",
     )
     .hidden(),
     Row::new(
@@ -58,14 +58,14 @@ pub(super) static ROWS: &[Row] = &[
         "cluster-replica-no-failover",
         Kind::Bool,
         "no",
-        "This replica is never promoted by itself.",
+        "This replica is never promoted automatically.",
     )
     .alias("cluster-slave-no-failover"),
     Row::new(
         "cluster-replica-validity-factor",
         Kind::Integer(0, INT),
         "10",
-        "How stale a replica may be to be promoted.",
+        "A replica that was disconnected for about so many node timeouts is not promoted automatically; 0 = no limit.",
     )
     .alias("cluster-slave-validity-factor"),
     Row::new(
@@ -74,7 +74,7 @@ pub(super) static ROWS: &[Row] = &[
         "yes",
         "Replicas move to primaries that have none.",
     ),
-    Row::new("cluster-migration-barrier", Kind::Integer(0, INT), "1", "Replicas a primary keeps."),
+    Row::new("cluster-migration-barrier", Kind::Integer(0, INT), "1", "Replicas that a primary must keep when one moves to another shard."),
     Row::new(
         "cluster-balance",
         Kind::Bool,
@@ -103,26 +103,26 @@ pub(super) static ROWS: &[Row] = &[
         "cluster-secret",
         Kind::Secret,
         "",
-        "Secret that nodes prove to each other, as seeds and before they exchange settings. It is never sent.",
+        "Shared secret with which nodes authenticate seeds and the exchange of settings. That proof does not reveal it, but SETTINGS SECRET returns it to an administrator.",
     ),
-    Row::new("cluster-allow-reads-when-down", Kind::Bool, "no", "Reads while the cluster is down."),
+    Row::new("cluster-allow-reads-when-down", Kind::Bool, "no", "Serves reads while the cluster is down."),
     Row::new(
         "cluster-allow-pubsubshard-when-down",
         Kind::Bool,
         "yes",
-        "Shard channels while the cluster is down.",
+        "Serves sharded pub/sub while the cluster is down.",
     ),
     Row::new(
         "cluster-link-sendbuf-limit",
         Kind::Memory(0, u64::MAX),
         "0",
-        "Most bytes waiting on a link.",
+        "Maximum send buffer of one link of the cluster bus.",
     ),
     Row::new(
         "cluster-announce-ip",
         Kind::Announced(Announced::Address),
         "",
-        "Address this node gives itself.",
+        "Address announced to other nodes.",
     ),
     Row::new(
         "cluster-announce-client-ipv4",
@@ -146,13 +146,13 @@ pub(super) static ROWS: &[Row] = &[
         "cluster-announce-client-tls-port",
         Kind::Integer(0, 65535),
         "0",
-        "The same for TLS.",
+        "TLS port shown to clients; 0 = the one that other nodes use.",
     ),
     Row::new(
         "cluster-announce-hostname",
         Kind::Announced(Announced::Host),
         "",
-        "Host name this node gives itself.",
+        "Host name announced to other nodes and clients.",
     ),
     Row::new(
         "cluster-announce-human-nodename",
@@ -160,55 +160,55 @@ pub(super) static ROWS: &[Row] = &[
         "",
         "Name of this node in logs.",
     ),
-    Row::new("cluster-announce-port", Kind::Integer(0, 65535), "0", "Port this node gives itself."),
+    Row::new("cluster-announce-port", Kind::Integer(0, 65535), "0", "Client port announced to other nodes."),
     Row::new(
         "cluster-announce-tls-port",
         Kind::Integer(0, 65535),
         "0",
-        "TLS port this node gives itself.",
+        "TLS port announced to other nodes.",
     ),
     Row::new(
         "cluster-announce-bus-port",
         Kind::Integer(0, 65535),
         "0",
-        "Bus port this node gives itself.",
+        "Bus port announced to other nodes.",
     ),
     Row::new(
         "cluster-preferred-endpoint-type",
         Kind::Choice(EndpointType::NAMES),
         "ip",
-        "What redirections show.",
+        "How redirects and CLUSTER SLOTS name a node.",
     ),
     Row::new(
         "cluster-blacklist-ttl",
         Kind::Integer(0, i64::MAX),
         "60",
-        "Seconds a forgotten node stays forgotten.",
+        "Seconds after CLUSTER FORGET in which gossip cannot add the node again.",
     ),
     Row::new(
         "cluster-slot-stats-enabled",
         Kind::Bool,
         "no",
-        "Counts what the commands of each slot take, for CLUSTER SLOT-STATS.",
+        "Counts CPU time and traffic per slot, for CLUSTER SLOT-STATS.",
     )
     .synonyms(&[("cpu", "yes"), ("net", "yes"), ("cpu net", "yes"), ("net cpu", "yes")]),
     Row::new(
         "cluster-manual-failover-timeout",
         Kind::Integer(1, INT),
         "5000",
-        "Milliseconds of a failover by hand.",
+        "Milliseconds after which a manual failover is aborted.",
     ),
     Row::new(
         "slot-migration-max-failover-repl-bytes",
         Kind::Integer(-1, i64::MAX),
         "0",
-        "Bytes that may be left to send when writes are held back to move a slot; -1: any.",
+        "An atomic slot migration pauses writes once at most so many bytes remain to be sent; -1 = any amount.",
     )
     .hidden(),
     Row::new(
         "cluster-slot-migration-log-max-len",
         Kind::Integer(0, INT),
         "1000",
-        "Moves of slots that are remembered once they have ended.",
+        "Finished migrations kept by CLUSTER GETSLOTMIGRATIONS.",
     ),
 ];

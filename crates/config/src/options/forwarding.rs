@@ -9,12 +9,17 @@ pub(super) static ROWS: &[Row] = &[
         "0",
         "TCP port on which this node forwards requests to the owners of their keys instead of redirecting; 0 = none.",
     ),
-    Row::new("forward-tls-port", Kind::Integer(0, 65535), "0", "The same with TLS; 0 = none."),
+    Row::new(
+        "forward-tls-port",
+        Kind::Integer(0, 65535),
+        "0",
+        "Forwarding port with TLS; 0 = none.",
+    ),
     Row::new(
         "forward-timeout",
         Kind::Integer(0, INT),
         "0",
-        "Milliseconds that a forwarded request waits for a working owner; 0 = twice cluster-node-timeout.",
+        "Milliseconds that a forwarded request waits for a working owner; 0 = twice cluster-node-timeout, and at least 5 seconds.",
     ),
     Row::new(
         "forward-split-transactions",

@@ -68,16 +68,26 @@ pub(super) static ROWS: &[Row] = &[
         "storage-flush-period",
         Kind::Integer(1, 10000),
         "500",
-        "Milliseconds between two writes to it.",
+        "Milliseconds between two writes to the flash storage.",
     )
     .hidden()
     .harmless("a value is written to the storage tier only when it becomes cold"),
-    Row::new("flash-disable-key-cache", Kind::Bool, "no", "Keeps no list of its keys in memory.")
-        .hidden()
-        .harmless("all keys stay in memory"),
-    Row::new("delete-on-evict", Kind::Bool, "no", "Eviction removes a key from it, too.")
-        .hidden()
-        .harmless("eviction always removes a key from both tiers"),
+    Row::new(
+        "flash-disable-key-cache",
+        Kind::Bool,
+        "no",
+        "Keeps no list of the flash storage's keys in memory.",
+    )
+    .hidden()
+    .harmless("all keys stay in memory"),
+    Row::new(
+        "delete-on-evict",
+        Kind::Bool,
+        "no",
+        "Eviction also removes a key from the flash storage.",
+    )
+    .hidden()
+    .harmless("eviction always removes a key from both tiers"),
     Row::new("db-s3-object", Kind::Text, "", "S3 object that receives the snapshot.")
         .hidden()
         .later("snapshots are written to local files only"),
@@ -148,7 +158,7 @@ pub(super) static ROWS: &[Row] = &[
     .later("replies are bounded by 'client-output-buffer-limit'"),
     Row::new("enable-motd", Kind::Bool, "yes", "Fetches a message of the day.")
         .hidden()
-        .harmless("there is no such message"),
+        .harmless("there is no message of the day"),
     Row::new("use-fork", Kind::Bool, "yes", "Saves in a child process.")
         .hidden()
         .harmless("snapshots need no child process"),
@@ -179,7 +189,7 @@ pub(super) static ROWS: &[Row] = &[
         "max-snapshot-slip",
         Kind::Integer(0, 5000),
         "400",
-        "Milliseconds by which such reads may lag.",
+        "Milliseconds by which asynchronous reads may lag.",
     )
     .hidden()
     .harmless(INTERNALS),

@@ -9,7 +9,7 @@ pub(super) static ROWS: &[Row] = &[
         "0",
         "TCP port for memcached's text, meta and binary protocols; 0 = none.",
     ),
-    Row::new("memcached-tls-port", Kind::Integer(0, 65535), "0", "The same with TLS; 0 = none."),
+    Row::new("memcached-tls-port", Kind::Integer(0, 65535), "0", "TLS port for memcached's protocols; 0 = none."),
     Row::new(
         "memcached-announce-port",
         Kind::Integer(0, 65535),
@@ -20,20 +20,20 @@ pub(super) static ROWS: &[Row] = &[
         "memcached-announce-tls-port",
         Kind::Integer(0, 65535),
         "0",
-        "The same for TLS; 0 = memcached-tls-port.",
+        "TLS port that auto discovery shows to clients; 0 = memcached-tls-port.",
     ),
     Row::new(
         "memcached-unixsocket",
         Kind::Text,
         "",
-        "Path of a Unix socket for these protocols, with unixsocketperm and unixsocketgroup; empty = none.",
+        "Path of a Unix socket for memcached's protocols; empty = none. unixsocketperm and unixsocketgroup apply.",
     )
     .immutable(),
     Row::new(
         "memcached-item-size-max",
         Kind::Memory(1 << 10, 1 << 30),
         "1mb",
-        "The largest item that a memcached client may store, with its key and 59 bytes. A change applies to new connections.",
+        "Maximum size of a memcached item, including its key and 59 bytes of overhead. A change applies to new connections.",
     ),
     Row::new(
         "memcached-protocol",

@@ -4,26 +4,26 @@
 use super::super::values::EvictionPolicy;
 use super::{INT, Kind, LONG, MEBI, Row};
 
-const LAZY: &str = "big values are always freed off the hot path";
+const LAZY: &str = "large values are always freed in the background";
 
 pub(super) static ROWS: &[Row] = &[
     Row::new(
         "maxmemory",
         Kind::MemoryOrShare,
         "0",
-        "Bytes above which keys are evicted; 0 = no limit. A share, as `75%`, is one of the memory that the control group or else the machine has when it is set; CONFIG GET shows it in bytes. Redis does not know shares.",
+        "Memory limit at which maxmemory-policy applies; 0 = no limit. A percentage refers to the container's limit, or else the machine's memory, and is converted to bytes when it is set.",
     ),
     Row::new(
         "maxmemory-policy",
         Kind::Choice(EvictionPolicy::NAMES),
         "noeviction",
-        "Which keys go first.",
+        "Which keys are evicted at maxmemory.",
     ),
     Row::new(
         "maxmemory-samples",
         Kind::Integer(1, INT),
         "5",
-        "Keys looked at for each eviction, 64 at most.",
+        "Keys sampled for each eviction, 64 at most.",
     ),
     Row::new(
         "maxmemory-eviction-tenacity",
@@ -35,42 +35,42 @@ pub(super) static ROWS: &[Row] = &[
         "maxmemory-clients",
         Kind::MemoryOrPercent,
         "0",
-        "Most memory of all clients together, in bytes or as a share of maxmemory; 0 = no limit (the default of Redis is kept: a limit that nobody asked for would close clients by surprise).",
+        "Memory of all clients together above which clients are disconnected, in bytes or as a percentage of maxmemory; 0 = no limit.",
     ),
     Row::new(
         "snapshot-memory-limit",
         Kind::MemoryOrPercent,
         "15%",
-        "Most memory that saves, AOF rewrites, full syncs and slot moves may add. Near it, writes wait. A percentage means that share of maxmemory plus 30 MB, and no limit without maxmemory. A size below 16mb counts as 16mb; 0 = no limit. Redis does not know it.",
+        "Maximum extra memory for saves, AOF rewrites, full syncs and slot moves. Near it, writes wait. A percentage means that share of maxmemory plus 30 MB, and no limit without maxmemory. The minimum is 16mb; 0 = no limit.",
     ),
-    Row::new("lfu-log-factor", Kind::Integer(0, INT), "10", "Larger counts accesses more slowly."),
+    Row::new("lfu-log-factor", Kind::Integer(0, INT), "10", "The higher this is, the more accesses it takes to raise a key's LFU counter."),
     Row::new(
         "lfu-decay-time",
         Kind::Integer(0, INT),
         "1",
-        "Minutes after which a count loses one; 0 = never.",
+        "Idle minutes after which a key's LFU counter drops by one; 0 = never.",
     ),
     Row::new(
         "active-expire-effort",
         Kind::Integer(1, 10),
         "1",
-        "How hard expired keys are looked for.",
+        "Effort spent on finding expired keys.",
     )
     .harmless(
-        "a mark beside each key says when it is due: all of them are found, without searching",
+        "all expired keys are found without sampling",
     ),
     Row::new(
         "lazyfree-lazy-eviction",
         Kind::Bool,
         "yes",
-        "Replicas free evicted values in the background: they hear UNLINK, not DEL. Here it is always so.",
+        "Propagates evictions as UNLINK instead of DEL. Larder itself always frees large values in the background.",
     ),
-    Row::new("lazyfree-lazy-expire", Kind::Bool, "yes", "The same of expired values."),
+    Row::new("lazyfree-lazy-expire", Kind::Bool, "yes", "Propagates expirations as UNLINK instead of DEL."),
     Row::new(
         "lazyfree-lazy-server-del",
         Kind::Bool,
         "yes",
-        "The same of values that a command deletes on its way (SPOP, RESTORE).",
+        "Propagates implicit deletions, such as by SPOP or RESTORE, as UNLINK instead of DEL.",
     ),
     Row::new("lazyfree-lazy-user-del", Kind::Bool, "yes", "DEL frees as UNLINK does.")
         .harmless(LAZY),
@@ -85,14 +85,14 @@ pub(super) static ROWS: &[Row] = &[
         "hash-max-listpack-entries",
         Kind::Integer(0, i64::MAX),
         "512",
-        "Fields of a hash in the compact encoding.",
+        "Maximum number of fields in a listpack-encoded hash.",
     )
     .alias("hash-max-ziplist-entries"),
     Row::new(
         "hash-max-listpack-value",
         Kind::Memory(0, LONG),
         "64",
-        "Bytes of a field or value in the compact encoding.",
+        "Maximum length of a field or value in a listpack-encoded hash.",
     )
     .alias("hash-max-ziplist-value"),
     Row::new(
@@ -113,32 +113,32 @@ pub(super) static ROWS: &[Row] = &[
         "set-max-intset-entries",
         Kind::Integer(0, i64::MAX),
         "512",
-        "Integers of a set in the compact encoding.",
+        "Maximum number of members in an intset-encoded set.",
     ),
     Row::new(
         "set-max-listpack-entries",
         Kind::Integer(0, i64::MAX),
         "128",
-        "Members of a set in the compact encoding.",
+        "Maximum number of members in a listpack-encoded set.",
     ),
     Row::new(
         "set-max-listpack-value",
         Kind::Integer(0, i64::MAX),
         "64",
-        "Bytes of a member in the compact encoding.",
+        "Maximum length of a member in a listpack-encoded set.",
     ),
     Row::new(
         "zset-max-listpack-entries",
         Kind::Integer(0, i64::MAX),
         "128",
-        "Members of a sorted set in the compact encoding.",
+        "Maximum number of members in a listpack-encoded sorted set.",
     )
     .alias("zset-max-ziplist-entries"),
     Row::new(
         "zset-max-listpack-value",
         Kind::Memory(0, LONG),
         "64",
-        "Bytes of a member in the compact encoding.",
+        "Maximum length of a member in a listpack-encoded sorted set.",
     )
     .alias("zset-max-ziplist-value"),
     Row::new(
@@ -151,13 +151,13 @@ pub(super) static ROWS: &[Row] = &[
         "stream-node-max-bytes",
         Kind::Memory(0, LONG),
         "4096",
-        "Bytes of a block of a stream's entries; 0 = no bound.",
+        "Maximum size of one node of a stream; 0 = no limit.",
     ),
     Row::new(
         "stream-node-max-entries",
         Kind::Integer(0, i64::MAX),
         "100",
-        "Entries of a block of a stream; 0 = no bound.",
+        "Maximum entries in one node of a stream; 0 = no limit.",
     ),
     Row::new("activerehashing", Kind::Bool, "yes", "Spends idle time on growing tables.")
         .harmless("tables grow step by step with each write"),
@@ -174,57 +174,57 @@ pub(super) static ROWS: &[Row] = &[
         "Shorter strings are not compressed.",
     ),
     Row::new("storage-provider", Kind::StorageProvider, "none", "Moves cold values to files in this folder when memory is nearly full. The files do not outlive a restart.").immutable(),
-Row::new("maxstorage", Kind::Memory(0, i64::MAX.unsigned_abs()), "0", "The most that those files may take. 0 allows 95 % of the room in their file system."),
-Row::new("storage-spill-all", Kind::Bool, "no", "Moves every value to those files at once, for tests.").hidden(),
+Row::new("maxstorage", Kind::Memory(0, i64::MAX.unsigned_abs()), "0", "Maximum size of the storage tier's files; 0 = 95 % of the available disk space."),
+Row::new("storage-spill-all", Kind::Bool, "no", "Moves every value to the storage tier at once, for tests.").hidden(),
 Row::new(
         "activedefrag",
         Kind::Bool,
         "yes",
-        "Moves data together, so that sparse memory returns to the system.",
+        "Defragments memory in the background, and returns it to the system.",
     ),
     Row::new(
         "active-defrag-ignore-bytes",
         Kind::Memory(1, LONG),
         "16mb",
-        "Waste below which nothing is moved.",
+        "Defragmentation starts only above this many wasted bytes.",
     ),
     Row::new(
         "active-defrag-threshold-lower",
         Kind::Integer(0, 1000),
         "10",
-        "Percent of waste at which moving starts.",
+        "Defragmentation starts only above this percentage of waste.",
     ),
     Row::new(
         "active-defrag-threshold-upper",
         Kind::Integer(0, 1000),
         "100",
-        "Percent of waste at which moving is hardest.",
+        "Percentage of waste at which defragmentation uses active-defrag-cycle-max.",
     ),
     Row::new(
         "active-defrag-cycle-min",
         Kind::Integer(1, 99),
         "1",
-        "Least percent of a core for moving.",
+        "Minimum percentage of a core for defragmentation.",
     ),
     Row::new(
         "active-defrag-cycle-max",
         Kind::Integer(1, 99),
         "25",
-        "Most percent of a core for moving.",
+        "Maximum percentage of a core for defragmentation.",
     ),
     Row::new(
         "active-defrag-cycle-us",
         Kind::Integer(0, 100_000),
         "500",
-        "Microseconds of moving between two pauses.",
+        "Microseconds of defragmentation between two pauses.",
     ),
     Row::new(
         "active-defrag-max-scan-fields",
         Kind::Integer(1, i64::MAX),
         "1000",
-        "Elements above which a value is moved in parts.",
+        "Elements above which a value is defragmented in steps.",
     )
-    .harmless("every large value is moved in parts"),
+    .harmless("large values are always defragmented in steps"),
     Row::new(
         "jemalloc-bg-thread",
         Kind::Bool,
@@ -236,18 +236,18 @@ Row::new(
         "client-query-buffer-limit",
         Kind::Memory(MEBI, LONG),
         "1gb",
-        "Most bytes of unread input of one client.",
+        "Maximum unprocessed input of one client.",
     ),
     Row::new(
         "proto-max-bulk-len",
         Kind::Memory(MEBI, LONG),
         "512mb",
-        "Most bytes of one argument, and of a string; more than 2 GB count as 2 GB.",
+        "Maximum size of an argument or a string. Values above 2 GB count as 2 GB.",
     ),
     Row::new(
         "client-output-buffer-limit",
         Kind::OutputLimits,
         "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60",
-        "For each class of clients: bytes of waiting output at which it is closed at once, bytes at which it is closed after some seconds, and those seconds; 0 = no limit.",
+        "A client of this class is disconnected when its pending output reaches the first size, or stays above the second for so many seconds; 0 = no limit.",
     ),
 ];

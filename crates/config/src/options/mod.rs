@@ -265,5 +265,5 @@ pub fn find(name: &str) -> Option<(OptionId, &'static Row, &'static str)> {
 const INT: i64 = i32::MAX as i64;
 const LONG: u64 = i64::MAX as u64;
 const MEBI: u64 = 1 << 20;
-const NO_SCRIPTS: &str = "print, getfenv and setfenv are never there";
+const NO_SCRIPTS: &str = "print, getfenv and setfenv are never available";
 const NO_MODULES: &str = "Larder loads no modules";

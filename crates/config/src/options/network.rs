@@ -7,7 +7,7 @@ pub(super) static ROWS: &[Row] = &[
         "bind",
         Kind::Bind,
         "127.0.0.1 -::1",
-        "Addresses to listen on; a leading '-' means: go on without it if it is not there. The default is the own host only, where Redis listens everywhere.",
+        "Addresses to listen on. An address with a leading '-' is skipped if it is unavailable.",
     ),
     Row::new("port", Kind::Integer(0, 65535), "6379", "TCP port; 0 = none."),
     Row::new(
@@ -20,7 +20,7 @@ pub(super) static ROWS: &[Row] = &[
         "tcp-backlog",
         Kind::Integer(0, super::INT),
         "511",
-        "Connections the kernel may keep waiting to be accepted.",
+        "Length of the kernel's queue of connections that wait to be accepted.",
     )
     .immutable(),
     Row::new(
@@ -41,7 +41,7 @@ pub(super) static ROWS: &[Row] = &[
         "unixsocketperm",
         Kind::Octal(0, 0o777),
         "0",
-        "Permissions of the Unix socket; 0 = what the umask leaves.",
+        "Permissions of the Unix socket; 0 = the umask decides.",
     )
     .immutable(),
     Row::new(
@@ -64,7 +64,7 @@ pub(super) static ROWS: &[Row] = &[
         "",
         "Further names of this node that http-port accepts in the Host header without a password: patterns, separated by spaces, in one string.",
     ),
-    Row::new("maxclients", Kind::Integer(1, 4_294_967_295), "10000", "Most clients at one time."),
+    Row::new("maxclients", Kind::Integer(1, 4_294_967_295), "10000", "Maximum number of connected clients."),
     Row::new(
         "bind-source-addr",
         Kind::Text,
@@ -80,54 +80,54 @@ pub(super) static ROWS: &[Row] = &[
     .immutable()
     .later("marking sockets is not implemented"),
     Row::new("mptcp", Kind::Bool, "no", "Multipath TCP for clients.").immutable().later(TCP_ONLY),
-    Row::new("repl-mptcp", Kind::Bool, "no", "The same for replicas.").immutable().later(TCP_ONLY),
+    Row::new("repl-mptcp", Kind::Bool, "no", "Multipath TCP for replication.").immutable().later(TCP_ONLY),
     Row::new("rdma-port", Kind::Integer(0, 65535), "0", "Port for RDMA; 0 = none.").later(TCP_ONLY),
     Row::new("rdma-bind", Kind::Text, "", "Addresses for RDMA.").later(TCP_ONLY),
-    Row::new("rdma-rx-size", Kind::Integer(1 << 16, 1 << 24), "1048576", "Its receive buffer.")
+    Row::new("rdma-rx-size", Kind::Integer(1 << 16, 1 << 24), "1048576", "Size of the RDMA receive buffer.")
         .immutable()
         .later(TCP_ONLY),
-    Row::new("rdma-completion-vector", Kind::Integer(-1, 1024), "-1", "Its completion vector.")
+    Row::new("rdma-completion-vector", Kind::Integer(-1, 1024), "-1", "Completion vector for RDMA.")
         .immutable()
         .later(TCP_ONLY),
     Row::new(
         "max-new-connections-per-cycle",
         Kind::Integer(1, 1000),
         "10",
-        "Connections accepted at one go.",
+        "Connections accepted per event loop iteration.",
     )
-    .harmless("workers accept with a bound of their own"),
+    .harmless("workers use a built-in limit"),
     Row::new(
         "max-new-tls-connections-per-cycle",
         Kind::Integer(1, 1000),
         "1",
-        "TLS connections accepted at one go.",
+        "TLS connections accepted per event loop iteration.",
     )
-    .harmless("workers accept with a bound of their own"),
+    .harmless("workers use a built-in limit"),
     Row::new("tls-port", Kind::Integer(0, 65535), "0", "TCP port for TLS; 0 = none."),
     Row::new(
         "tls-cluster",
         Kind::Bool,
         "no",
-        "TLS between the nodes of a cluster: on the bus and for MIGRATE. All of them need it alike, and tls-port.",
+        "Uses TLS on the cluster bus and for MIGRATE. All nodes need the same value, and a tls-port.",
     )
     .immutable(),
     Row::new(
         "tls-replication",
         Kind::Bool,
         "no",
-        "TLS towards the primary, whose tls-port replicaof names then. Servers accept each other by the authority of their certificates, whatever names these bear.",
+        "Uses TLS for replication; replicaof must name the primary's tls-port. Certificates are checked against the CA, but host names are not.",
     ),
     Row::new(
         "tls-auth-clients",
         Kind::Choice(&["no", "yes", "optional"]),
         "yes",
-        "Whether clients must show a certificate, signed by one of the trusted authorities.",
+        "Whether clients must present a certificate from a trusted CA.",
     ),
     Row::new(
         "tls-auth-clients-user",
         Kind::Choice(&["off", "cn", "uri"]),
         "off",
-        "What in a client's certificate names its user: the common name (cn) or a URI among the alternative names. That user needs no password; where there is none of that name, the client begins as any other.",
+        "Logs a client in as the user that its certificate names, by common name (cn) or alternative name (uri). Without such a user, the client must log in as usual.",
     ),
     Row::new("tls-prefer-server-ciphers", Kind::Bool, "no", "The server chooses the cipher."),
     Row::new("tls-session-caching", Kind::Bool, "yes", "Keeps TLS sessions for reuse."),
@@ -135,7 +135,7 @@ pub(super) static ROWS: &[Row] = &[
         "tls-session-cache-size",
         Kind::Integer(0, super::INT),
         "20480",
-        "Number of TLS sessions kept; 0 = as many as a million.",
+        "Maximum number of cached TLS sessions; 0 = one million.",
     ),
     Row::new(
         "tls-session-cache-timeout",
@@ -147,56 +147,56 @@ pub(super) static ROWS: &[Row] = &[
         "tls-cert-file",
         Kind::Text,
         "",
-        "File of the server's certificate in PEM, followed by those between it and its authority. All files of TLS are read again, for new connections, when they change or are set anew.",
+        "PEM file with the server's certificate, followed by any intermediate certificates. All TLS files are reloaded when they change.",
     ),
     Row::new(
         "tls-auto-reload-interval",
         Kind::Integer(0, super::INT),
         "0",
-        "Seconds between two looks whether the files of TLS have changed; 0 = one.",
+        "Seconds between checks for changed TLS files; 0 = every second.",
     ),
     Row::new(
         "tls-key-file",
         Kind::Text,
         "",
-        "File of its private key in PEM.",
+        "PEM file with the server's private key.",
     ),
     Row::new(
         "tls-key-file-pass",
         Kind::Secret,
         "",
-        "Pass phrase of the private key, if that is encrypted with AES or 3DES.",
+        "Passphrase of tls-key-file, if that is encrypted with AES or 3DES.",
     ),
     Row::new(
         "tls-client-cert-file",
         Kind::Text,
         "",
-        "Certificate shown to other servers; empty = that of tls-cert-file.",
+        "Client certificate for connections to other servers; empty = tls-cert-file.",
     ),
-    Row::new("tls-client-key-file", Kind::Text, "", "Private key used towards other servers."),
-    Row::new("tls-client-key-file-pass", Kind::Secret, "", "Pass phrase of that key."),
+    Row::new("tls-client-key-file", Kind::Text, "", "Private key of tls-client-cert-file."),
+    Row::new("tls-client-key-file-pass", Kind::Secret, "", "Passphrase of tls-client-key-file."),
     Row::new("tls-dh-params-file", Kind::Text, "", "Diffie-Hellman parameters.")
-        .harmless("keys are agreed on by elliptic curves only"),
+        .harmless("key exchange uses elliptic curves only"),
     Row::new(
         "tls-ca-cert-file",
         Kind::Text,
         "",
-        "File of the authorities trusted to sign the certificates of clients and other servers.",
+        "File of CA certificates, for verifying clients and other servers.",
     ),
-    Row::new("tls-ca-cert-dir", Kind::Text, "", "Directory with files of such authorities."),
+    Row::new("tls-ca-cert-dir", Kind::Text, "", "Directory of CA certificates."),
     Row::new(
         "tls-protocols",
         Kind::Text,
         "",
-        "Protocol versions allowed, TLSv1.2 and TLSv1.3, in one text; empty = both. TLSv1 and TLSv1.1 may be named beside them, but are never offered.",
+        "Allowed versions, TLSv1.2 and TLSv1.3, in one string; empty = both. Older versions may be listed too, but are never offered.",
     ),
     Row::new(
         "tls-ciphers",
         Kind::Text,
         "",
-        "Ciphers of TLS 1.2 in OpenSSL's words, in order; empty = all that are offered, which are the ECDHE ones with AES-GCM or ChaCha20.",
+        "Ciphers for TLS 1.2, in OpenSSL's syntax; empty = all ECDHE ciphers with AES-GCM or ChaCha20.",
     ),
-    Row::new("tls-ciphersuites", Kind::Text, "", "The same for TLS 1.3."),
+    Row::new("tls-ciphersuites", Kind::Text, "", "Cipher suites for TLS 1.3; empty = all."),
 ];
 
 const TCP_ONLY: &str = "connections are plain TCP, TLS or Unix sockets";

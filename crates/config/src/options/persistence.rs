@@ -11,27 +11,32 @@ pub(super) static ROWS: &[Row] = &[
         "save",
         Kind::Save,
         "3600 1 300 100 60 10000",
-        "Snapshot after so many seconds if there were so many changes, and at an orderly end; empty = never.",
+        "Saves an RDB snapshot after so many seconds with at least so many changes, and at shutdown; empty = never.",
     ),
-    Row::new("appendonly", Kind::Bool, "no", "Append-only file."),
+    Row::new("appendonly", Kind::Bool, "no", "Logs every write to the append-only file (AOF)."),
     Row::new(
         "appendfsync",
         Kind::Choice(&["everysec", "always", "no"]),
         "everysec",
-        "When the append-only file is forced to disk.",
+        "How often the AOF is fsynced.",
     ),
     Row::new("appendfilename", APPENDFILENAME, "appendonly.aof", "Name of the append-only file.")
         .immutable(),
-    Row::new("appenddirname", APPENDDIRNAME, "appendonlydir", "Directory of the append-only files.")
-        .immutable(),
-    Row::new("dbfilename", DBFILENAME, "dump.rdb", "Name of the snapshot.").protected(),
-    Row::new("rdbchecksum", Kind::Bool, "yes", "Checksum in the snapshot.").immutable(),
-    Row::new("rdbcompression", Kind::Bool, "yes", "Compressed texts in the snapshot."),
+    Row::new(
+        "appenddirname",
+        APPENDDIRNAME,
+        "appendonlydir",
+        "Directory of the append-only files.",
+    )
+    .immutable(),
+    Row::new("dbfilename", DBFILENAME, "dump.rdb", "Name of the RDB file.").protected(),
+    Row::new("rdbchecksum", Kind::Bool, "yes", "Protects RDB files with a checksum.").immutable(),
+    Row::new("rdbcompression", Kind::Bool, "yes", "Compresses strings in RDB files."),
     Row::new(
         "rdb-field-ttl-format",
         Kind::Choice(&["redis", "valkey"]),
         "redis",
-        "Form of snapshots and DUMP payloads that hold hash fields with a TTL: Redis 7.4 and later read one, Valkey 9 the other.",
+        "Format of hash field TTLs in RDB files and DUMP payloads: that of Redis 7.4 and later, or of Valkey 9.",
     ),
     Row::new(
         "rdb-version-check",
@@ -41,26 +46,26 @@ pub(super) static ROWS: &[Row] = &[
     )
     .harmless("newer versions are refused by their number, as with strict"),
     Row::new("rdb-del-sync-files", Kind::Bool, "no", "Deletes snapshots made for replicas.")
-        .harmless("a snapshot for a replica is no file that stays"),
+        .harmless("a full sync leaves no file behind"),
     Row::new(
         "rdb-save-incremental-fsync",
         Kind::Bool,
         "yes",
-        "Forces the snapshot to disk in parts.",
+        "Fsyncs an RDB file in steps while it is written.",
     )
-    .harmless("a snapshot is forced to disk once, at its end"),
+    .harmless("a snapshot is fsynced once, at its end"),
     Row::new(
         "rdb-key-save-delay",
         Kind::Integer(-2_147_483_648, INT),
         "0",
-        "Microseconds that saving a key takes longer, for tests; negative: keys a microsecond.",
+        "Microseconds of delay per saved key, for tests; -N = 1/N microseconds.",
     )
     .hidden(),
     Row::new(
         "key-load-delay",
         Kind::Integer(-2_147_483_648, INT),
         "0",
-        "Microseconds that loading a key takes longer, for tests; negative: keys a microsecond.",
+        "Microseconds of delay per loaded key, for tests; -N = 1/N microseconds.",
     )
     .hidden(),
     Row::new(
@@ -69,36 +74,50 @@ pub(super) static ROWS: &[Row] = &[
         "yes",
         "Refuses writes after a failed snapshot.",
     ),
-    Row::new("no-appendfsync-on-rewrite", Kind::Bool, "no", "No forcing to disk during a rewrite."),
+    Row::new(
+        "no-appendfsync-on-rewrite",
+        Kind::Bool,
+        "no",
+        "Skips the AOF's fsync during a rewrite.",
+    ),
     Row::new(
         "auto-aof-rewrite-percentage",
         Kind::Integer(0, INT),
         "100",
-        "Growth that starts a rewrite.",
+        "Growth of the AOF, in percent since the last rewrite, that starts another; 0 = never.",
     ),
     Row::new(
         "auto-aof-rewrite-min-size",
         Kind::Memory(0, LONG),
         "64mb",
-        "Least size for a rewrite.",
+        "Minimum size of the AOF for an automatic rewrite.",
     ),
     Row::new(
         "aof-rewrite-incremental-fsync",
         Kind::Bool,
         "yes",
-        "Forces a rewrite to disk in parts.",
+        "Fsyncs an AOF rewrite in steps while it is written.",
     )
-    .harmless("a rewrite is forced to disk once, at its end"),
-    Row::new("aof-load-truncated", Kind::Bool, "yes", "Loads a file with a cut tail."),
-    Row::new("aof-use-rdb-preamble", Kind::Bool, "yes", "Rewritten files start as a snapshot."),
-    Row::new("aof-timestamp-enabled", Kind::Bool, "no", "Times in the append-only file."),
+    .harmless("a rewrite is fsynced once, at its end"),
+    Row::new(
+        "aof-load-truncated",
+        Kind::Bool,
+        "yes",
+        "Loads an AOF with an incomplete tail, instead of refusing to start.",
+    ),
+    Row::new(
+        "aof-use-rdb-preamble",
+        Kind::Bool,
+        "yes",
+        "Writes the AOF's base file in RDB format.",
+    ),
+    Row::new("aof-timestamp-enabled", Kind::Bool, "no", "Adds timestamps to the AOF."),
     Row::new(
         "aof-checksum-enabled",
         Kind::Bool,
         "yes",
-        "Checksums in the append-only file, and where in the replication history it is, as notes that Redis 7 \
-         skips.",
+        "Adds checksums and the replication offset to the AOF, as annotations that Redis 7 skips.",
     )
     .immutable(),
-    Row::new("aof-disable-auto-gc", Kind::Bool, "no", "Keeps old append-only files."),
+    Row::new("aof-disable-auto-gc", Kind::Bool, "no", "Keeps the old AOF files after a rewrite."),
 ];

@@ -124,13 +124,13 @@ pub(super) static ROWS: &[Row] = &[
         "stream-idmp-duration",
         Kind::Integer(1, 86400),
         "100",
-        "Seconds for which a producer's IDs are remembered.",
+        "Seconds for which a stream remembers the idempotent IDs of XADD IDMP.",
     ),
     Row::new(
         "stream-idmp-maxsize",
         Kind::Integer(1, 10000),
         "100",
-        "IDs remembered for each producer.",
+        "Idempotent IDs that a stream remembers for each producer.",
     ),
     Row::new(
         "vset-force-single-threaded-execution",

@@ -3,14 +3,14 @@
 use super::{INT, Kind, LONG, Row};
 
 pub(super) static ROWS: &[Row] = &[
-    Row::new("replicaof", Kind::ReplicaOf, "", "The primary to copy.").alias("slaveof").immutable(),
-    Row::new("masterauth", Kind::Secret, "", "Password for the primary.").alias("primaryauth"),
-    Row::new("masteruser", Kind::Text, "", "User for the primary.").alias("primaryuser"),
+    Row::new("replicaof", Kind::ReplicaOf, "", "Makes this server a replica of that primary.").alias("slaveof").immutable(),
+    Row::new("masterauth", Kind::Secret, "", "Password for logging in to the primary and other nodes.").alias("primaryauth"),
+    Row::new("masteruser", Kind::Text, "", "User for logging in to the primary and other nodes.").alias("primaryuser"),
     Row::new(
         "replica-serve-stale-data",
         Kind::Bool,
         "yes",
-        "A replica without its primary still answers.",
+        "A replica serves reads while its link to the primary is down.",
     )
     .alias("slave-serve-stale-data"),
     Row::new("replica-read-only", Kind::Bool, "yes", "A replica refuses writes.")
@@ -19,7 +19,7 @@ pub(super) static ROWS: &[Row] = &[
         "replica-lazy-flush",
         Kind::Bool,
         "yes",
-        "A replica empties itself in the background.",
+        "In a full sync, a replica frees its old data in the background.",
     )
     .alias("slave-lazy-flush"),
     Row::new("replica-ignore-maxmemory", Kind::Bool, "yes", "A replica does not evict.")
@@ -32,46 +32,46 @@ pub(super) static ROWS: &[Row] = &[
     )
     .harmless("a replica goes on in any case; INFO says how the last write ended"),
     Row::new("replica-announced", Kind::Bool, "yes", "Sentinels may show this replica."),
-    Row::new("replica-announce-ip", Kind::Text, "", "Address a replica gives itself.")
+    Row::new("replica-announce-ip", Kind::Text, "", "Address that a replica reports to its primary.")
         .alias("slave-announce-ip"),
-    Row::new("replica-announce-port", Kind::Integer(0, 65535), "0", "Port a replica gives itself.")
+    Row::new("replica-announce-port", Kind::Integer(0, 65535), "0", "Port that a replica reports to its primary.")
         .alias("slave-announce-port"),
     Row::new(
         "replica-priority",
         Kind::Integer(0, INT),
         "100",
-        "Order in which replicas are promoted.",
+        "Sentinel promotes the replica with the lowest value; 0 = never this one.",
     )
     .alias("slave-priority"),
     Row::new("repl-disable-tcp-nodelay", Kind::Bool, "no", "Fewer, larger packets to replicas."),
-    Row::new("repl-diskless-sync", Kind::Bool, "yes", "Full copies go straight to the socket."),
+    Row::new("repl-diskless-sync", Kind::Bool, "yes", "Streams a full sync to the replica without writing a file."),
     Row::new(
         "repl-diskless-sync-delay",
         Kind::Integer(0, INT),
         "0",
-        "Seconds that a replica waits for others to share a full copy.",
+        "Seconds that a full sync waits for more replicas to share it.",
     ),
     Row::new(
         "repl-diskless-sync-max-replicas",
         Kind::Integer(0, INT),
         "0",
-        "Replicas after which waiting ends; 0 = time alone.",
+        "Starts a delayed full sync once so many replicas wait; 0 = always wait.",
     ),
     Row::new(
         "repl-diskless-load",
         Kind::Choice(&["disabled", "on-empty-db", "swapdb", "flush-before-load"]),
         "disabled",
-        "A replica loads straight from the socket; swapdb: beside its data.",
+        "Whether a replica loads a full sync directly from the socket. swapdb keeps the old data meanwhile.",
     )
     .synonyms(&[("flushdb", "flush-before-load")]),
     Row::new(
         "dual-channel-replication-enabled",
         Kind::Bool,
         "no",
-        "Copy and stream on two connections.",
+        "Uses a second connection for the snapshot of a full sync.",
     )
-    .harmless("the stream waits in the journal while the copy is sent, on one connection"),
-    Row::new("repl-timeout", Kind::Integer(1, INT), "60", "Seconds after which a link is dead."),
+    .harmless("the primary keeps the stream until the full sync is over"),
+    Row::new("repl-timeout", Kind::Integer(1, INT), "60", "Seconds of silence after which a replication link is closed."),
     Row::new(
         "repl-ping-replica-period",
         Kind::Integer(1, INT),
@@ -83,33 +83,32 @@ pub(super) static ROWS: &[Row] = &[
         "repl-backlog-size",
         Kind::Memory(1, LONG),
         "1mb",
-        "Bytes kept for replicas that return.",
+        "Size of the replication backlog, which allows partial resyncs.",
     ),
     Row::new(
         "repl-changed-keys",
         Kind::Integer(0, 1 << 30),
         "4194304",
-        "Changes remembered by key (8 bytes each) for replicas of this kind that were away for longer than the \
-         backlog lasts; 0 = none.",
+        "Number of key changes remembered (8 bytes each), so that a Larder replica beyond the backlog needs only the changed keys; 0 = none.",
     ),
     Row::new(
         "repl-backlog-ttl",
         Kind::Integer(0, i64::MAX),
         "3600",
-        "Seconds those bytes are kept without a replica.",
+        "Seconds without replicas after which the backlog is freed.",
     ),
     Row::new(
         "min-replicas-to-write",
         Kind::Integer(0, INT),
         "0",
-        "Replicas without which writes are refused.",
+        "Refuses writes while fewer replicas are connected and current.",
     )
     .alias("min-slaves-to-write"),
     Row::new(
         "min-replicas-max-lag",
         Kind::Integer(0, INT),
         "10",
-        "Seconds a replica may lag to count.",
+        "Seconds that a replica may lag and still count for min-replicas-to-write.",
     )
     .alias("min-slaves-max-lag"),
 ];

@@ -9,7 +9,7 @@ pub(super) static ROWS: &[Row] = &[
         "aclfile",
         Kind::Text,
         "",
-        "File of users, for ACL LOAD and ACL SAVE, in place of lines `user` here; empty = none.",
+        "File of users for ACL LOAD and ACL SAVE, instead of `user` lines; empty = none.",
     )
     .immutable(),
     Row::new(
