@@ -1,7 +1,7 @@
 //! Temporary folders for the files of a test.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A new folder that is removed when it is dropped. If the test fails, the end of its file `log` is printed first.
@@ -38,6 +38,12 @@ impl Folder {
     /// The path of a file in the folder.
     pub fn path(&self, name: &str) -> PathBuf {
         self.0.join(name)
+    }
+}
+
+impl AsRef<Path> for Folder {
+    fn as_ref(&self) -> &Path {
+        &self.0
     }
 }
 

@@ -87,6 +87,18 @@ impl Peer {
         })
     }
 
+    /// The path of the server program. A test that calls this is marked `#[ignore = "needs Redis 7.4"]` or similar.
+    ///
+    /// # Panics
+    ///
+    /// If the peer is not installed.
+    #[track_caller]
+    pub fn server(self) -> String {
+        let missing =
+            || format!("{self} is missing: run `cargo xtask setup`, or set {}", self.variable());
+        crate::or_fail(self.found().ok_or_else(missing)).display().to_string()
+    }
+
     /// The path of the server program. `None` means that this machine lacks it: the calling test is then recorded
     /// as skipped, and must return early.
     ///

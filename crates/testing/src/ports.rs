@@ -1,8 +1,7 @@
 //! Loopback ports for the servers that tests start.
 
 use std::collections::VecDeque;
-use std::fs::{self, File};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -20,24 +19,23 @@ const LOCKED_MAX: usize = 400;
 ///
 /// # Panics
 ///
-/// If no port is free, or the folder of temporary files is not writable.
+/// If no port is free.
 pub fn free_port() -> u16 {
     free_ports(1)
 }
 
 /// The first of so many ports in a row.
 ///
-/// A file is locked for each of them, so that tests of several processes and checkouts run side by side.
+/// The UDP port with the same number serves as the lock of each, so that tests of several processes, checkouts and
+/// users run side by side without sharing a file.
 ///
 /// # Panics
 ///
-/// If there is no such row, or the folder of temporary files is not writable.
-#[allow(clippy::panic, clippy::expect_used, reason = "a test without a port has failed")]
+/// If there is no such row.
+#[allow(clippy::panic, reason = "a test without a port has failed")]
 pub fn free_ports(count: u16) -> u16 {
-    static LOCKS: Mutex<VecDeque<File>> = Mutex::new(VecDeque::new());
+    static LOCKS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let folder = std::env::temp_dir().join("larder-ports");
-    fs::create_dir_all(&folder).expect("a folder for the locks of ports");
     let begin = std::process::id().wrapping_mul(131) % u32::from(COUNT);
     let begin = u16::try_from(begin).unwrap_or_default();
     for _ in 0..COUNT {
@@ -47,10 +45,10 @@ pub fn free_ports(count: u16) -> u16 {
             continue;
         }
         let lock = |port: u16| {
-            let file = File::create(folder.join(port.to_string())).ok()?;
-            (file.try_lock().is_ok() && is_free(port) && is_free(port + BUS)).then_some(file)
+            let lock = UdpSocket::bind(("127.0.0.1", port)).ok()?;
+            (is_free(port) && is_free(port + BUS)).then_some(lock)
         };
-        let locks: Option<Vec<File>> = (first..first + count).map(lock).collect();
+        let locks: Option<Vec<UdpSocket>> = (first..first + count).map(lock).collect();
         if let Some(locks) = locks {
             let mut all = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
             all.extend(locks);

@@ -1,12 +1,16 @@
 //! A server process that belongs to a test: Larder, a peer, a Sentinel or a whole `larder up`.
 
-use std::io::{self, BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::{fs, io};
 
+use crate::client::Client;
 use crate::folder::Folder;
+use crate::or_fail;
 use crate::ports::free_port;
-use crate::wait::{PATIENCE, holds_in_time};
+use crate::reply::Reply;
+use crate::request::Request;
+use crate::wait::holds_in_time;
 
 /// A running server. It is killed when it is dropped.
 pub struct Server {
@@ -16,6 +20,8 @@ pub struct Server {
     pub port: u16,
     /// Its working directory, unless the command names another one.
     pub home: Folder,
+    /// The arguments of AUTH with which [`Server::connect`] logs in, if there are any.
+    pub login: Vec<String>,
     command: Command,
     /// Whether it has processes of its own, which a kill would leave running.
     supervises: bool,
@@ -40,15 +46,12 @@ impl Server {
 
     /// Runs a command that listens on `port`, and returns at once.
     pub fn launch(mut command: Command, port: u16) -> io::Result<Server> {
-        // Named by the port, because CONFIG REWRITE records it for the next server on that port.
-        let home = Folder(
-            std::env::temp_dir().join(format!("larder-server-{}-{port}", std::process::id())),
-        );
-        std::fs::create_dir_all(&home.0)?;
+        let home = Folder(home_of(port));
+        fs::create_dir_all(&home.0)?;
         if command.get_current_dir().is_none() {
             // A relative path names the program from the caller's directory, not from the server's.
             if command.get_program().as_encoded_bytes().contains(&b'/')
-                && std::path::Path::new(command.get_program()).is_relative()
+                && Path::new(command.get_program()).is_relative()
             {
                 let path = command.get_program().display();
                 return Err(io::Error::other(format!("{path}: give the program's absolute path")));
@@ -56,7 +59,7 @@ impl Server {
             command.current_dir(&home.0);
         }
         let child = spawn(&mut command)?;
-        Ok(Server { child, port, home, command, supervises: false })
+        Ok(Server { child, port, home, login: Vec::new(), command, supervises: false })
     }
 
     /// Runs `larder up`, whose first node listens on `port`, and returns at once. Dropping it stops the nodes as
@@ -90,20 +93,8 @@ impl Server {
     }
 
     /// Sends a signal, written as an option of `kill`. With `-STOP` it returns when the process has stopped.
-    pub fn signal(&self, signal: &str) -> io::Result<()> {
-        let id = self.child.id().to_string();
-        if !Command::new("kill").args([signal, &id]).status()?.success() {
-            return Err(self.error(&format!("did not take the signal {signal}")));
-        }
-        // One thread receives the signal and stops the others, which serve until then.
-        let is_stopped = || {
-            let state = Command::new("ps").args(["-o", "state=", "-p", &id]).output();
-            state.is_ok_and(|state| state.stdout.trim_ascii().starts_with(b"T"))
-        };
-        if signal == "-STOP" && !holds_in_time(is_stopped) {
-            return Err(self.error("does not stop"));
-        }
-        Ok(())
+    pub fn signal(&self, name: &str) -> io::Result<()> {
+        signal(self.child.id(), name)
     }
 
     /// Ends the process as `kill -9` does.
@@ -125,9 +116,94 @@ impl Server {
         self.wait_until_serving()
     }
 
+    /// Kills the process, and starts it again with the files that it left.
+    pub fn restart(&mut self) -> io::Result<()> {
+        self.kill()?;
+        self.start_again()
+    }
+
+    /// Its address, as `127.0.0.1:PORT`.
+    pub fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
+    }
+
+    /// The path of a file in its working directory.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.command.get_current_dir().unwrap_or(&self.home.0).join(name)
+    }
+
+    /// The text of the file `log` in its working directory.
+    #[track_caller]
+    pub fn log(&self) -> String {
+        or_fail(fs::read_to_string(self.path("log")))
+    }
+
     fn error(&self, what: &str) -> io::Error {
         let program = self.command.get_program().display();
-        io::Error::other(format!("{program} on port {} {what}", self.port))
+        let log = fs::read_to_string(self.path("log")).unwrap_or_default();
+        let last = log.lines().last().map(|line| format!("; its log ends with: {line}"));
+        io::Error::other(format!(
+            "{program} on port {} {what}{}",
+            self.port,
+            last.unwrap_or_default()
+        ))
+    }
+}
+
+/// Each of these opens a new connection. [`Client`] describes the commands.
+impl Server {
+    /// Connects, and logs in if the server has a [`Server::login`].
+    #[track_caller]
+    pub fn connect(&self) -> Client {
+        or_fail(self.try_connect())
+    }
+
+    /// Connects, and logs in if the server has a [`Server::login`].
+    pub fn try_connect(&self) -> io::Result<Client> {
+        connect_as(self.port, &self.login)
+    }
+
+    /// Sends a command that must succeed, and returns its reply.
+    #[track_caller]
+    pub fn ask(&self, request: impl Request) -> Reply {
+        self.connect().ask(request)
+    }
+
+    /// Sends a command that must succeed, and returns its reply.
+    pub fn try_ask(&self, request: impl Request) -> io::Result<Reply> {
+        self.try_connect()?.try_ask(request)
+    }
+
+    /// Sends a command that must be refused, and returns the error.
+    #[track_caller]
+    #[must_use = "check that it is the right error"]
+    pub fn ask_error(&self, request: impl Request) -> String {
+        self.connect().ask_error(request)
+    }
+
+    /// Sends a command, and returns its reply even if that is an error.
+    #[track_caller]
+    #[must_use = "the reply may be an error"]
+    pub fn ask_any(&self, request: impl Request) -> Reply {
+        self.connect().ask_any(request)
+    }
+
+    /// A field of INFO, which must exist.
+    #[track_caller]
+    pub fn field(&self, name: &str) -> String {
+        self.connect().field(name)
+    }
+
+    /// A field of INFO, which must be a whole number.
+    #[track_caller]
+    pub fn figure(&self, name: &str) -> u64 {
+        self.connect().figure(name)
+    }
+
+    /// Its node ID in a cluster.
+    #[track_caller]
+    pub fn id(&self) -> String {
+        self.ask("CLUSTER MYID").text()
     }
 }
 
@@ -138,6 +214,44 @@ impl Drop for Server {
         }
         let _ = self.kill();
     }
+}
+
+/// Sends a signal such as `-TERM` to a process that the caller started, directly or through `larder up`. With `-STOP`
+/// it returns when the process has stopped.
+pub fn signal(process: u32, name: &str) -> io::Result<()> {
+    // The shell has `kill` built in, whereas small systems lack the program of that name.
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", r#"kill "$0" "$1""#, name, &process.to_string()]);
+    // One thread receives SIGSTOP and stops the others, which serve until then.
+    if shell.status()?.success() && (name != "-STOP" || holds_in_time(|| is_stopped(process))) {
+        return Ok(());
+    }
+    Err(io::Error::other(format!("process {process} did not take the signal {name}")))
+}
+
+fn is_stopped(process: u32) -> bool {
+    let Ok(threads) = fs::read_dir(format!("/proc/{process}/task")) else {
+        // Systems without /proc always have `ps`.
+        let state = Command::new("ps").args(["-o", "state=", "-p", &process.to_string()]).output();
+        return state.is_ok_and(|state| state.stdout.trim_ascii().starts_with(b"T"));
+    };
+    threads.flatten().all(|thread| {
+        fs::read_to_string(thread.path().join("status"))
+            .is_ok_and(|status| status.contains("State:\tT"))
+    })
+}
+
+/// The folder is named by the port, because CONFIG REWRITE records it for the next server on that port.
+pub(crate) fn home_of(port: u16) -> PathBuf {
+    std::env::temp_dir().join(format!("larder-server-{}-{port}", std::process::id()))
+}
+
+pub(crate) fn connect_as(port: u16, login: &[String]) -> io::Result<Client> {
+    let mut client = Client::try_to(port)?;
+    if !login.is_empty() {
+        client.try_ask([&["AUTH".to_owned()], login].concat())?;
+    }
+    Ok(client)
 }
 
 fn spawn(command: &mut Command) -> io::Result<Child> {
@@ -160,18 +274,10 @@ pub enum Probe {
 
 /// Sends a PING to a loopback port.
 pub fn probe(port: u16) -> Probe {
-    let reply = || -> io::Result<Vec<u8>> {
-        let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.write_all(b"PING\r\n")?;
-        let mut line = Vec::new();
-        BufReader::new(stream).read_until(b'\n', &mut line)?;
-        Ok(line)
-    };
-    match reply() {
-        Ok(line) if line.starts_with(b"-LOADING") => Probe::Loading,
+    match Client::try_to(port).and_then(|mut client| client.try_ask_any("PING")) {
+        Ok(reply) if reply.is_error("LOADING") => Probe::Loading,
+        Ok(Reply::Status(_) | Reply::Error(_)) => Probe::Serving,
         // A connection to a closed port can meet itself, and then reads its own PING.
-        Ok(line) if line.starts_with(b"+") || line.starts_with(b"-") => Probe::Serving,
         Ok(_) | Err(_) => Probe::Silent,
     }
 }
